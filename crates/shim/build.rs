@@ -1,4 +1,5 @@
-//! Builds the two binaries embedded in the shim: the monitor, and the PID 1 of `--init`.
+//! Builds the two binaries embedded in the shim: the monitor, which supervises a running container, and the PID 1 of
+//! `--init`.
 //!
 //! Stable cargo does not let a crate depend on another crate's binary, so this script invokes rustc and cargo itself.
 
@@ -27,10 +28,11 @@ const INIT_OPTIONS: [&str; 12] = [
 ];
 
 const MONITOR: &str = "skep-monitor";
-/// The cargo profile of the monitor. Every build of skep uses it, so tests run the same monitor as users.
+/// The cargo profile for compiling the embedded monitor binary. It is used whatever profile skep itself is built with,
+/// so tests run the same monitor as users.
 const MONITOR_PROFILE: &str = "monitor";
-/// Links the monitor statically and at a fixed address, because relocated pages would be private memory in each
-/// container's monitor.
+/// Compiler options that link the monitor binary statically and at a fixed address. One monitor runs per container, and
+/// pages modified by relocation could not be shared between them.
 const MONITOR_OPTIONS: [&str; 2] = ["-Ctarget-feature=+crt-static", "-Crelocation-model=static"];
 /// The monitor's sources, relative to this directory.
 const MONITOR_SOURCES: [&str; 7] =

@@ -9,8 +9,8 @@ use skep_model::node::AttachmentRequest;
 use skep_model::{Error, ErrorKind, Result};
 use std::net::IpAddr;
 
-/// Acquires the swarm network attachments for a new container. Dropping the result releases those that no container
-/// uses.
+/// Asks a manager for a new container's addresses on each swarm network in `spec`. Dropping the result releases the
+/// addresses again, unless a container uses them by then.
 pub(crate) async fn acquire_for_new_container(backend: &Backend, spec: &mut ContainerSpec) -> Result<Vec<Attachment>> {
     let mode = spec.host.network_mode.clone();
     let mut names: Vec<String> = spec.networks.keys().cloned().collect();

@@ -1,4 +1,4 @@
-//! The API's backend: handles that the daemon wires together.
+//! The interfaces through which the API's handlers reach the rest of the daemon, such as the engine and the swarm.
 
 use async_trait::async_trait;
 use ipnet::IpNet;
@@ -34,11 +34,11 @@ pub struct SystemInfo {
     pub hostname: String,
     pub data_root: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// Generic resources that tasks may reserve on this node, as counts by kind. `named_resources` holds the named
-    /// ones.
+    /// The amount of each countable generic resource that tasks may reserve on this node, by kind. Resources with
+    /// individual names are in `named_resources` instead.
     pub counted_resources: BTreeMap<String, i64>,
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
-    /// Kinds of host access that this node's operator allows for services.
+    /// The kinds of access to the host that the operator permits swarm services to have on this node.
     pub allowed: BTreeSet<String>,
     /// The directories that CDI files are read from.
     pub cdi_directories: Vec<PathBuf>,
@@ -70,17 +70,19 @@ pub trait Swarm: Send + Sync + 'static {
     async fn readdress(&self, _request: AddressRequest) -> Result<()> {
         Err(Error::not_implemented("this node has no addresses"))
     }
-    /// Requests a swarm network attachment for a standalone container that is about to be created.
+    /// Asks a manager to allocate addresses on a swarm network for a standalone container that is about to be created.
     ///
     /// # Errors
     /// The network does not exist or is not attachable.
     async fn request_attachment(&self, request: AttachmentRequest) -> Result<Attachment> {
         Err(Error::not_found(format!("network {} not found", request.network)))
     }
-    /// Returns the control handle of this node's manager. Fails with 503 and Docker's message if there is none.
+    /// Returns the handle for calling the control API of this node's manager. If the node is not a manager, fails with
+    /// 503 and Docker's message.
     fn control(&self) -> Result<Control>;
     fn status(&self) -> SwarmStatus;
-    /// Returns the interface to services' backup plans. Only available on a manager.
+    /// Returns the interface for testing and running services' scheduled volume backups. Fails unless this node is a
+    /// manager.
     fn backup_plans(&self) -> Result<Box<dyn BackupPlans>> {
         Err(Error::not_implemented("this node does not back up services"))
     }
@@ -91,7 +93,8 @@ pub trait Swarm: Send + Sync + 'static {
 pub trait NodeNetwork: Send + Sync + 'static {
     /// Returns netd's status.
     async fn status(&self) -> Result<NetdStatus>;
-    /// Lists the differences between the kernel and netd's desired state, one per line.
+    /// Lists the differences between the kernel's actual network configuration and the one that the network daemon
+    /// should have applied, as one line of text each.
     async fn verify(&self) -> Result<Vec<String>>;
     /// Traces the path of a service's packets on this node. `service` is an ID or a name.
     async fn trace(&self, service: &str) -> Result<ServiceTrace>;
@@ -106,7 +109,7 @@ pub struct Attachment {
     pub id: AttachmentId,
     pub network: NetworkId,
     pub addresses: Vec<IpNet>,
-    /// Guard that releases the attachment on drop, unless a container uses it.
+    /// A guard that releases the allocated addresses when it is dropped, unless a container uses them by then.
     pub hold: Box<dyn Send + Sync>,
 }
 
@@ -114,7 +117,8 @@ pub struct Attachment {
 pub struct InitRequest {
     /// The listen address. Empty means `0.0.0.0:2377`.
     pub listen_addr: String,
-    /// An address or interface, with optional port. If empty, the host's only candidate address is used.
+    /// The address or interface to advertise to other nodes, with an optional port. If it is empty, the host must have
+    /// exactly one suitable address, which is then used.
     pub advertise_addr: String,
     pub data_path_addr: String,
     /// The UDP port for overlay traffic. 0 means the default, 4789.

@@ -72,8 +72,8 @@ fn map_access<'de>(map: Map<String, Value>) -> impl MapAccess<'de, Error = Error
     MapDeserializer::new(map.into_iter().map(|(key, value)| (key, CaseInsensitive(value))))
 }
 
-/// Converts a value to a map keyed by the struct's field names. An array supplies the fields in order, because PHP and
-/// Lua encode an empty object as `[]`.
+/// Converts a JSON value to an object whose keys are spelled like the struct's `fields`. An array is also accepted, as
+/// the field values in order, because PHP and Lua clients encode an empty object as `[]`.
 fn to_field_map(value: Value, fields: &[&'static str], expected: &dyn Expected) -> Result<Map<String, Value>, Error> {
     let found = match value {
         Value::Object(map) => return Ok(with_field_names(map, fields)),

@@ -1,4 +1,4 @@
-//! HTTP/1 settings for connections from listeners and from tunnels between nodes.
+//! The HTTP/1 server settings for API connections, both from clients and from other nodes.
 
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioTimer;

@@ -28,8 +28,9 @@ impl DetachKeys {
         }
     }
 
-    /// Returns the bytes to forward, and whether the detach sequence is complete. A partial match is buffered until it
-    /// completes or fails.
+    /// Scans a chunk of client input for the detach keys. Returns the bytes to forward to the process, and whether the
+    /// whole sequence was typed. Bytes that may be the start of the sequence are held back until later input decides
+    /// it.
     pub(crate) fn feed(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(input.len() + self.matched);
         for &byte in input {

@@ -78,7 +78,8 @@ impl Filters {
         })
     }
 
-    /// Whether `labels` contains every `key` or `key=value` in the filter.
+    /// Whether `labels` satisfies every value of the filter named `key`. Each value has the form `label` or
+    /// `label=value`.
     pub(crate) fn labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
         self.values(key).all(|wanted| has_label(labels, wanted))
     }

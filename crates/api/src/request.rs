@@ -1,4 +1,5 @@
-//! Extractors for handlers: path names, queries and JSON bodies, all failing with a message a client can show.
+//! Axum extractors for path parameters, query strings and JSON bodies. They reject bad input with messages that a
+//! client can show to its user.
 
 use crate::case_insensitive::CaseInsensitive;
 use crate::error::ApiError;
@@ -18,7 +19,8 @@ use skep_engine::image::RegistryAuth;
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeMap;
 
-/// Maximum size of a JSON body in bytes. A service spec with the largest config is below 2 MiB in base64.
+/// Maximum size of a JSON request body in bytes. This is ample, because even the largest swarm config takes less than 2
+/// MiB in base64.
 const JSON_BODY_MAX: usize = 4 << 20;
 /// Maximum size in bytes of an `X-Registry-Auth` or `X-Registry-Config` header value.
 const REGISTRY_AUTH_MAX: usize = 64 << 10;

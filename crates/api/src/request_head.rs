@@ -13,29 +13,32 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Request lines longer than this have their query string removed.
+/// Request lines longer than this many bytes are too long for hyper, so their query string is taken out and passed to
+/// the handler separately.
 const LINE_BYTES: usize = 60_000;
 /// Docker's limit for a request line. Longer lines are passed to hyper, which rejects them.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// If the first read of a request is shorter than this many bytes and has no newline, the request is assumed to be
-/// typed by hand.
+/// The size from which a request's first chunk is buffered as a possibly oversized request line if it has no newline. A
+/// shorter chunk without a newline is assumed to be typed by hand.
 const TYPED_CHUNK_BYTES_MAX: usize = 1024;
 /// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
 const READ_BYTES: usize = 64 << 10;
-/// The placeholder that replaces a removed query string in the URL.
+/// The text that stands in the URL for a query string that was taken out because it is too long for hyper.
 const QUERY_PLACEHOLDER: &str = "taken-out";
 
 /// Request extension that holds a query string too long for hyper, which was replaced by a placeholder in the URL.
 #[derive(Debug, Clone)]
 pub(crate) struct LongQuery(pub(crate) Arc<str>);
 
-/// Holds a removed query string until hyper has parsed the request.
+/// Holds a query string that was taken out of a request because it is too long for hyper, until hyper has parsed the
+/// rest of the request.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RemovedQuery(Arc<Mutex<Option<String>>>);
 
 impl RemovedQuery {
-    /// Attaches the removed query string as a [`LongQuery`] if the request has the placeholder.
+    /// If the request's query string was taken out for being too long, attaches it to the parsed request as a
+    /// [`LongQuery`] extension.
     pub(crate) fn restore_query<B>(&self, mut request: Request<B>) -> Request<B> {
         if request.uri().query() == Some(QUERY_PLACEHOLDER)
             && let Some(query) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
@@ -45,7 +48,8 @@ impl RemovedQuery {
         request
     }
 
-    /// Percent-encodes the URL and, if the request line is too long, replaces the query string with the placeholder.
+    /// Percent-encodes the URL in a raw request. If the request line is too long for hyper, also stores the query
+    /// string in `self` and leaves a short placeholder in its place.
     fn shorten(&self, request: Vec<u8>) -> Vec<u8> {
         let request = escape_target(request);
         let line = request.split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -58,9 +62,10 @@ impl RemovedQuery {
     }
 }
 
-/// Wraps a client connection and rewrites its request heads. Rewriting stops after the first request with a body,
-/// because the start of the next request is then unknown. In practice, clients send at most a version check before a
-/// long request.
+/// Wraps a client connection to rewrite request lines and headers that Docker accepts but hyper does not.
+///
+/// Rewriting stops after the first request with a body, because the start of the next request is then unknown. That
+/// suffices in practice, since clients send at most a version check before a request with a long URL.
 pub(crate) struct HeadRewriter<S> {
     inner: S,
     state: State,
@@ -136,7 +141,8 @@ fn missing_upgrade_offset(request: &[u8]) -> Option<usize> {
     (talks && !has_header(&request[..head], b"\nupgrade:")).then_some(head + 2)
 }
 
-/// Returns the next state, given the first chunk of a request.
+/// Decides from the first bytes of a request whether it must be buffered for rewriting, and returns the rewriter's
+/// corresponding state.
 fn next_state(piece: &[u8]) -> State {
     let line = piece.iter().position(|byte| *byte == b'\n');
     let is_typed =

@@ -22,8 +22,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
-/// Maximum number of concurrent connections across all listeners. Each attach, followed log and event stream holds one,
-/// so the limit is far above what a busy host uses.
+/// Maximum number of concurrent API connections across all listeners. The limit is set far above what a busy host uses,
+/// because each attach, followed log and event stream keeps a connection open.
 const CONNECTIONS_MAX: usize = 4096;
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -151,7 +151,8 @@ async fn serve_connection(
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// An accepted connection before its TLS handshake, which must not block the accept loop.
+/// An accepted connection whose TLS handshake, if any, is still to be done. The handshake is deferred so that it cannot
+/// block the accept loop.
 enum Accepted {
     Plain(Box<dyn Stream>),
     Tls(TcpStream, SocketAddr, TlsAcceptor),

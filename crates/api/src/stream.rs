@@ -49,7 +49,8 @@ pub(crate) fn encode_frame(stream: OutputStream, data: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Encodes a daemon error as a frame on stream 3, which makes the client fail.
+/// Encodes an error message as a frame on stream 3 of Docker's multiplexed format. Clients treat that stream as a
+/// daemon error and abort.
 pub(crate) fn encode_error_frame(message: &str) -> Bytes {
     let mut out = BytesMut::with_capacity(8 + message.len());
     out.put_slice(&[3, 0, 0, 0]);
@@ -99,7 +100,8 @@ fn format_log_time(at: Timestamp) -> String {
     at.to_chrono().to_rfc3339_opts(chrono::SecondsFormat::Nanos, true)
 }
 
-/// Encodes a container's log lines as a body stream, adding the same `details` to each.
+/// Encodes a container's log lines as a streaming response body. `details` is the attribute text for `logs --details`,
+/// which is added to every line.
 pub(crate) fn log_body(
     lines: mpsc::Receiver<LogLine>,
     details: String,
@@ -115,11 +117,11 @@ pub(crate) struct AttachStreamOptions {
     pub(crate) version: ApiVersion,
 }
 
-/// Connects the client to a process. Hijacks the connection if the client asked for an upgrade, and otherwise uses the
-/// request and response bodies for input and output.
+/// Connects the client to a process's standard streams. Hijacks the connection if the client asked for an upgrade, and
+/// otherwise uses the request and response bodies for input and output.
 ///
-/// On an upgrade, `process` is awaited only after the response is sent, because SDKs lose output that they read
-/// together with the response head.
+/// On an upgrade, the future `process`, which yields the streams, is awaited only after the response is sent. Otherwise
+/// output could arrive together with the response headers, and Docker's SDKs would lose it.
 pub(crate) async fn serve_attach_stream(
     mut request: Request,
     conversation: AttachStreamOptions,

@@ -94,7 +94,8 @@ impl TaskService {
     }
 }
 
-/// Middleware that only allows requests for task containers and for maintenance.
+/// Middleware that rejects a manager's request unless it concerns a swarm task's container, or node maintenance such as
+/// pruning.
 async fn restrict_to_tasks(State(backend): State<Backend>, request: Request, next: Next) -> Response {
     let checked = check_request_allowed(&backend.engine, request.method(), request.uri().path());
     match checked {

@@ -16,7 +16,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A request body that is drained when dropped early. Docker clients send the whole body before reading the response,
 /// and would otherwise report a broken connection instead of the real error.
 struct DrainOnDrop {
-    /// `None` once the body has ended.
+    /// The unread part of the request body; `None` once the body has ended.
     stream: Option<BodyDataStream>,
 }
 

@@ -15,21 +15,22 @@ const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 pub struct Request {
     pub session: String,
     pub options: BuildOptions,
-    /// Session IDs by local directory name. Directories not listed here are served by `session`.
+    /// The ID of the BuildKit session that serves each of the client's directories, by directory name. Directories not
+    /// listed here are served by the request's main `session`.
     pub(crate) directory_sessions: BTreeMap<String, String>,
-    /// The names under which the client serves the context directory and the Dockerfile directory.
+    /// The name under which the client's session serves the build context directory.
     pub(crate) context_directory: String,
     pub(crate) dockerfile_directory: String,
-    /// Whether the Dockerfile comes from the client's Dockerfile directory, even if the context is remote.
+    /// Whether the Dockerfile is read from a directory on the client, even if the build context is remote.
     pub(crate) has_own_dockerfile: bool,
     /// URL of a remote or uploaded context; empty if the context is a directory on the client.
     pub(crate) address: String,
-    /// Named build contexts, in the client's notation.
+    /// The additional build contexts by name, each as the client wrote it, such as `docker-image://NAME` or a URL.
     pub(crate) named: BTreeMap<String, String>,
     /// Whether to push the image's tags after the build.
     pub(crate) push: bool,
     pub(crate) output: Output,
-    /// A frontend subrequest (such as lint) to serve instead of building.
+    /// A query about the Dockerfile, such as a lint check, to answer instead of running the build.
     pub(crate) question: Option<Subrequest>,
     /// Warnings for the client about ignored options.
     pub(crate) warnings: Vec<String>,
@@ -222,7 +223,7 @@ fn parse_extra_hosts(text: &str) -> Vec<String> {
     text.split(',').filter(|entry| !entry.is_empty()).map(|entry| entry.replacen('=', ":", 1)).collect()
 }
 
-/// A frontend subrequest, which is served without running a build.
+/// A query about a Dockerfile that is answered without building it, which BuildKit calls a frontend subrequest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Subrequest {
     /// Lint warnings for the Dockerfile.

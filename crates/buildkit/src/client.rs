@@ -1,4 +1,4 @@
-//! Calls from a build to its client, through the client's session.
+//! gRPC calls through which a build fetches secrets, credentials and other inputs from the client's BuildKit session.
 
 use crate::proto::filesync::CredentialsRequest;
 use crate::proto::filesync::auth_client::AuthClient;
@@ -27,7 +27,8 @@ const AGENT_METHOD: &str = "/moby.sshforward.v1.SSH/CheckAgent";
 const CREDENTIALS_METHOD: &str = "/moby.filesync.v1.Auth/Credentials";
 /// The metadata key that names the SSH agent.
 const AGENT_KEY: &str = "buildkit.ssh.id";
-/// The key under which the engine looks up Docker Hub credentials. Sessions use `DOCKER_HUB_HOST` instead.
+/// The registry name by which the engine asks for Docker Hub credentials. A BuildKit client expects `DOCKER_HUB_HOST`
+/// instead.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 /// Capacity of the queue of messages to a forwarded SSH agent.
@@ -38,13 +39,14 @@ const SECRET_MESSAGE_MAX: usize = SECRET_BYTES_MAX + 4096;
 
 /// The URL by which a client refers to a build context that it reads from its standard input.
 pub(crate) const UPLOAD_ADDRESS: &str = "http://buildkit-session";
-/// The gRPC metadata key that tells the client which of its offered uploads to stream.
+/// The gRPC metadata key for the URL path that identifies which build context the client should upload.
 const UPLOAD_KEY: &str = "urlpath";
 
-/// Streams the client's standard input.
+/// Streams a build context that the client reads from its standard input. `path` is the URL path that the client
+/// assigned to this upload.
 ///
 /// # Errors
-/// The client does not offer this upload.
+/// The client has no upload with this path.
 pub(crate) async fn stream_client_stdin(
     session: &Session,
     path: &str,

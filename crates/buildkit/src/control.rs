@@ -212,7 +212,8 @@ impl Drop for FinishGuard {
     }
 }
 
-/// Returns the request's only exporter, from either the deprecated or the current field.
+/// Returns the exporter (the `--output`) of a build request, which must not have more than one. Both BuildKit's current
+/// field and its deprecated field are read.
 fn single_exporter(request: &SolveRequest) -> skep_model::Result<Exporter> {
     match request.exporters.as_slice() {
         [] => Ok(Exporter { r#type: request.exporter.clone(), attrs: request.exporter_attrs.clone() }),

@@ -1,7 +1,7 @@
-//! Downloads a client directory as a tar stream, using BuildKit's `DiffCopy` protocol.
+//! Downloads a directory from the client as a tar stream, using BuildKit's `DiffCopy` protocol.
 //!
-//! The client first lists its files (one packet per file, then an empty packet). We then request files by index, a few
-//! ahead, and their contents arrive in interleaved chunks.
+//! The client first lists its files, with one packet per file and then an empty packet. The daemon then requests the
+//! files by index. Several requests are outstanding at a time, so the contents arrive in interleaved chunks.
 
 use crate::proto::filesync::file_sync_client::FileSyncClient;
 use crate::proto::filesync::packet::Type;
@@ -32,7 +32,7 @@ const PIPE_BYTES: usize = 256 << 10;
 /// Maximum size of a client message, which holds a file chunk or one file's metadata.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// File type and permission bits of Go's `fs.FileMode`.
+/// The bit of Go's `fs.FileMode` that marks a directory.
 pub(crate) const GO_DIRECTORY: u32 = 1 << 31;
 pub(crate) const GO_LINK: u32 = 1 << 27;
 pub(crate) const GO_DEVICE: u32 = 1 << 26;
@@ -235,13 +235,15 @@ struct ContentReceiver {
     packets: Streaming<Packet>,
     /// Indexes and sizes of the requested files, in request order.
     asked: VecDeque<(usize, u64)>,
-    /// Buffered chunks of files that arrived early, and whether each file is complete.
+    /// The chunks received for files that the tar writer has not reached yet, by file index, and whether each file is
+    /// complete.
     waiting: HashMap<usize, (Vec<Bytes>, bool)>,
     ahead: u64,
 }
 
 impl ContentReceiver {
-    /// Requests files starting at `from` until the read-ahead window is full. Returns the next index to request.
+    /// Asks the client for the contents of the files in `stats`, starting at the index `from`, until the limit on
+    /// outstanding requests is reached. Returns the index of the next file to request.
     async fn request_ahead(&mut self, stats: &[Stat], current: usize, from: usize) -> Result<usize> {
         let mut number = from.max(current);
         while let Some(stat) = stats.get(number) {
@@ -300,7 +302,8 @@ impl ContentReceiver {
         Ok(())
     }
 
-    /// Buffers a chunk that arrived early. Fails if the file exceeds its announced size.
+    /// Buffers a chunk of the file with the index `id`, which the tar writer has not reached yet. Fails if the file
+    /// exceeds the size that the client announced.
     fn buffer_chunk(&mut self, id: usize, data: Vec<u8>) -> Result<()> {
         let (kept, is_complete) = self.waiting.entry(id).or_default();
         if data.is_empty() {
@@ -316,7 +319,8 @@ impl ContentReceiver {
     }
 }
 
-/// Whether the entry is a regular file with content to request. Hard links have none.
+/// Whether a listed file is a regular file whose content must be requested from the client. A hard link does not count,
+/// because it has no content of its own.
 fn is_regular_file(stat: &Stat) -> bool {
     let kinds = GO_DIRECTORY | GO_LINK | GO_DEVICE | GO_PIPE | GO_SOCKET | (1 << 19) | (1 << 21);
     stat.mode & kinds == 0 && stat.linkname.is_empty()

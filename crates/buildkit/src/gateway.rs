@@ -1,5 +1,6 @@
-//! BuildKit's gateway API, for clients such as buildx that drive a build themselves. The client opens a build with
-//! `Solve`, requests builds under that build's name, and then returns the result to keep.
+//! BuildKit's gateway API, for clients such as buildx that control a build step by step. The client first opens a named
+//! build with the `Solve` call. It then runs Dockerfile builds through gateway calls that carry this name, and finally
+//! says which result to keep.
 
 use crate::attrs::{DOCKERFILE_FRONTEND, Request as BuildRequest};
 use crate::error::status;
@@ -24,9 +25,10 @@ use tonic::{Request, Response, Status};
 
 /// The metadata key that names the build.
 const BUILD_KEY: &str = "buildkit-controlapi-buildid";
-/// How long a gateway call waits for its `Solve` call. Clients send both concurrently.
+/// How long a call to BuildKit's gateway API waits for the `Solve` call that opens its build. Clients send both
+/// concurrently, so they can arrive in either order.
 const SOLVE_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Maximum number of results per gateway build.
+/// Maximum number of results that a client can create within one build through BuildKit's gateway API.
 const RESULTS_MAX: usize = 64;
 /// The supported capabilities, by BuildKit's names.
 const CAPABILITIES: [&str; 6] =
@@ -42,7 +44,8 @@ impl Drop for GatewayGuard<'_> {
 }
 
 impl BuildKit {
-    /// Registers a gateway build and waits for the client to return its result.
+    /// Registers a build that the client controls through BuildKit's gateway API, and waits until the client names the
+    /// final result.
     pub(crate) async fn gateway_build(&self, request: &SolveRequest, status_log: &Arc<StatusLog>) -> Result<Built> {
         let (sender, returned) = oneshot::channel();
         let gateway = Gateway {

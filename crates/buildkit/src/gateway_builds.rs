@@ -1,4 +1,4 @@
-//! Registry of running gateway builds and their results.
+//! Tracks the running builds that clients control through BuildKit's gateway API, and their results.
 
 use crate::proto::gateway::Result as BuildResult;
 use crate::proto::gateway::result::Result as Reference;

@@ -188,8 +188,9 @@ async fn send_content(path: &Path, id: u32, sender: &mpsc::Sender<Packet>) -> Re
     }
 }
 
-/// Lists everything below `root`: each entry's metadata, with its path placed under `directory`, and its local path.
-/// Parents precede their children and siblings are sorted by name, as the client requires.
+/// Lists all files below `root`, each as the metadata to send to the client and its local path. The paths in the
+/// metadata are prefixed with `directory`. Parents precede their children and siblings are sorted by name, as the
+/// client requires.
 fn list_tree(directory: &str, root: &Path) -> Result<Vec<(Stat, PathBuf)>> {
     let mut stats = Vec::new();
     let mut links: HashMap<(u64, u64), String> = HashMap::new();

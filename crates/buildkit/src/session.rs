@@ -16,11 +16,12 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Maximum number of open sessions.
 const SESSIONS_MAX: usize = 256;
-/// How long a build waits for its session to open. Clients start both concurrently.
+/// How long a build waits for its client's BuildKit session to open. Clients send both requests concurrently, so the
+/// build may arrive first.
 const SESSION_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of gRPC methods that one session may announce.
 const METHODS_MAX: usize = 128;
-/// Headers of the HTTP upgrade request that opens a session.
+/// The header that carries the session ID in the HTTP upgrade request that opens a BuildKit session.
 const ID_HEADER: &str = "x-docker-expose-session-uuid";
 const METHOD_HEADER: &str = "x-docker-expose-session-grpc-method";
 

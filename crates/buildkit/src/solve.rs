@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 /// Size limit for a Dockerfile together with its ignore file.
 const DOCKERFILE_BYTES_MAX: u64 = 4 << 20;
-/// Base number for internal steps, which run before the Dockerfile's steps (numbered from 1).
+/// The base for numbering the `[internal]` steps in the progress output, such as loading the Dockerfile. It is high so
+/// that they cannot collide with the Dockerfile's steps, which are numbered from 1.
 const INTERNAL_STEPS: u32 = 1 << 20;
 
 impl BuildKit {
@@ -151,8 +152,9 @@ pub(crate) async fn fetch_dockerfile(
     Ok((decode_utf8_lossy(&content), own))
 }
 
-/// Returns the context's exclude patterns. They come from `own`, the text of the Dockerfile's own `NAME.dockerignore`,
-/// or else from the directory's `.dockerignore`.
+/// Returns the patterns of files to exclude from the build context. `own` is the content of
+/// `<Dockerfile>.dockerignore`, which is used if it exists. Otherwise `.dockerignore` is fetched from the client's
+/// `directory`.
 async fn fetch_ignore_patterns(session: &Session, directory: &str, own: Option<String>) -> Result<Vec<String>> {
     const NAME: &str = ".dockerignore";
     let rules = match own {

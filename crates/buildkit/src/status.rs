@@ -7,13 +7,14 @@ use tokio::sync::watch;
 
 /// Maximum number of builds with a status log.
 const BUILDS_MAX: usize = 1024;
-/// Maximum number of finished builds whose status no client has read to the end.
+/// Maximum number of finished builds whose progress messages are kept because no client has read them all yet.
 const UNREAD_BUILDS_MAX: usize = 32;
-/// The number of status messages per build after which output and transfer progress are dropped. The start and the end
-/// of a step are always kept: there are only two per step, and clients need them to show the result.
+/// The number of progress messages stored per build, beyond which command output and transfer progress are dropped.
+/// Messages for the start and end of a step are always kept, because there are only two per step and clients need them
+/// to show the result.
 const MESSAGES_MAX: usize = 200_000;
 
-/// The status log of one build.
+/// The progress messages of one build, stored for clients of BuildKit's `Status` call.
 #[derive(Debug, Default)]
 pub(crate) struct StatusLog {
     messages: Mutex<Vec<Arc<StatusResponse>>>,
@@ -49,15 +50,16 @@ impl StatusLog {
     }
 }
 
-/// The status logs of all builds, by client-chosen name. Clients request a build and its status concurrently, so the
-/// status call may arrive first, or after a short build has finished.
+/// The progress messages of all builds, by the name that the client gave each build. They are stored separately from
+/// the builds because a client's `Status` call may arrive before its build starts, or after a short build has finished.
 #[derive(Debug, Default)]
 pub(crate) struct StatusLogs(Mutex<LogsByBuild>);
 
 #[derive(Debug, Default)]
 struct LogsByBuild {
     by_name: HashMap<String, Arc<StatusLog>>,
-    /// The names of finished builds, oldest first. May include builds whose logs a client has since read.
+    /// The names of finished builds, oldest first. A name may remain here after a client has read that build's log and
+    /// the log was removed.
     over: VecDeque<String>,
 }
 

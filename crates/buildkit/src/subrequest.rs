@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, HashMap};
 const VERSION: &str = "1.0.0";
 
 impl BuildKit {
-    /// Serves a subrequest and returns the result metadata that BuildKit clients expect.
+    /// Answers a query about a Dockerfile, such as a lint check, without building it. Returns the answer as the result
+    /// metadata that BuildKit clients expect.
     ///
     /// # Errors
     /// The Dockerfile is missing or is not on the client.

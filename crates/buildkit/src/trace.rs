@@ -11,8 +11,8 @@ const NANOSECONDS: i64 = 1_000_000_000;
 /// Status texts that end a layer's transfer.
 const LAYER_DONE_STATUSES: [&str; 4] = ["Pull complete", "Already exists", "Pushed", "Layer already exists"];
 
-/// Converts build events to status messages. Tracks started steps, because every message about a step repeats its start
-/// data.
+/// Converts build events to BuildKit status messages. It remembers each started step, because every later message about
+/// the step must repeat details such as its name and start time.
 #[derive(Debug)]
 pub struct StatusEncoder {
     /// The build's name, hashed into step digests to make them unique across builds.

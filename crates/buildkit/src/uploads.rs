@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::AsyncRead;
 use tokio::sync::oneshot;
 
-/// How long an uploaded context and its build wait for each other.
+/// How long a build waits for its context to be uploaded, and how long an uploaded context waits for its build.
 const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A build context uploaded in a separate request.
@@ -17,7 +17,8 @@ pub type Upload = Box<dyn AsyncRead + Send + Unpin>;
 #[derive(Default)]
 pub(crate) struct Uploads(Mutex<HashMap<String, UploadSlot>>);
 
-/// Rendezvous between a build and its context, filled by whichever arrives first.
+/// The state of handing an uploaded context to its build: either the context is waiting for the build, or the build is
+/// waiting for the context.
 enum UploadSlot {
     Context(Upload),
     Build(oneshot::Sender<Upload>),

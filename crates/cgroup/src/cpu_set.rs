@@ -8,14 +8,15 @@ use nix::unistd::Pid;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Files that list the available CPUs: the root cpuset on cgroup v2, on v1, and the online CPUs as a fallback.
+/// The files from which the available CPUs are read, in order of preference: the root cpuset of cgroup v2, the root
+/// cpuset of cgroup v1, and the list of online CPUs.
 const SOURCES: [&str; 3] = [
     "/sys/fs/cgroup/cpuset.cpus.effective",
     "/sys/fs/cgroup/cpuset/cpuset.effective_cpus",
     "/sys/devices/system/cpu/online",
 ];
-/// Highest CPU number accepted. Exceeds the kernel's largest `CONFIG_NR_CPUS`, and bounds the work for a range such as
-/// `0-99999999999`.
+/// The highest CPU number accepted in a CPU list, so that a range such as `0-99999999999` cannot cause unbounded work.
+/// It is above the kernel's largest `CONFIG_NR_CPUS`.
 const NUMBER_MAX: usize = 65_535;
 
 /// A set of CPUs, written in cpuset(7) list format: `0-3,8`.

@@ -27,7 +27,8 @@ pub struct Hierarchy {
     point: PathBuf,
     /// The cgroup visible at the mount point. Differs from `/` if the host is itself a container.
     root: PathBuf,
-    /// Controller names or `name=...`, plus other mount options. Empty for cgroup v2.
+    /// The mount options of a cgroup v1 hierarchy, which include its controller names or its `name=...`. Empty for
+    /// cgroup v2.
     names: Vec<String>,
 }
 
@@ -40,7 +41,8 @@ impl Hierarchy {
         Self::parse_mountinfo(&String::from_utf8_lossy(&mountinfo))
     }
 
-    /// Parses `mountinfo` by hand, because the monitor links this crate and the `procfs` crate would enlarge it.
+    /// Extracts the cgroup hierarchies from the text of `mountinfo`. The `procfs` crate is not used, because it would
+    /// enlarge the per-container monitor binary, which links this crate.
     fn parse_mountinfo(mountinfo: &str) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
         for hierarchy in mountinfo.lines().filter_map(Self::parse_mount_line) {
@@ -77,7 +79,8 @@ impl Hierarchy {
         self.point == Path::new(ROOT) || self.names.iter().any(|name| MANAGED.contains(&name.as_str()))
     }
 
-    /// Returns the directory of an OCI spec's cgroup `path`, or `None` if the path is not safely below the root.
+    /// Returns the directory of the cgroup `path` in this hierarchy. Returns `None` if `path` is the root cgroup or
+    /// contains `..`.
     #[must_use]
     pub fn group(&self, path: &Path) -> Option<PathBuf> {
         Some(self.point.join(relative_to_root(path)?))
@@ -95,8 +98,8 @@ impl Hierarchy {
         !self.names.is_empty()
     }
 
-    /// Returns the individual controller names if several are co-mounted, such as `cpu` and `cpuacct`. Programs also
-    /// look the hierarchy up under each of these names.
+    /// Returns the individual controller names if several share this hierarchy, such as `cpu` and `cpuacct`. These are
+    /// needed because programs also look for the hierarchy under each of these names.
     pub fn aliases(&self) -> impl Iterator<Item = &str> {
         let name = self.name().and_then(Path::to_str).filter(|name| name.contains(','));
         name.into_iter().flat_map(|name| name.split(','))

@@ -28,9 +28,10 @@ const REMOVE_RETRY_MS: u64 = 2;
 /// Maximum rounds of SIGKILL. Each round catches processes forked during the previous one.
 const KILL_ROUNDS_MAX: u32 = 20;
 
-/// The cgroup file that moves a whole process. Writing `0` moves the writer with all its threads.
+/// The file through which a whole process is moved into a cgroup. Writing `0` moves the calling process with all its
+/// threads.
 const PROCS_FILE: &str = "cgroup.procs";
-/// The cgroup file that moves a single thread. Exists only in cgroup v1.
+/// The file through which a single thread is moved into a cgroup. It exists only in cgroup v1.
 const TASKS_FILE: &str = "tasks";
 
 /// The file to which a single-threaded process writes `0` to join a cgroup.
@@ -53,8 +54,9 @@ impl Entry {
     }
 }
 
-/// Warms up the kernel's cgroup migration lock (see [`Entry`]), so that a process move within the next 10 ms or so does
-/// not wait. Blocks until the lock was acquired; changes no membership.
+/// Makes the kernel take its cgroup migration lock once, without changing any process's cgroup. The first acquisition
+/// after an idle period is slow (see [`Entry`]), so this spares that delay for a process that changes cgroups within
+/// about the next 10 ms. Blocks until the lock was acquired.
 pub fn warm_up_migration_lock() {
     static TURN: Mutex<()> = Mutex::new(());
     // One concurrent warm-up serves all callers.
@@ -113,7 +115,8 @@ impl CgroupDirs {
 
     /// Kills every process left in the cgroup, including frozen ones.
     ///
-    /// `reap` is called after each round so that the parent can reap the killed processes.
+    /// SIGKILL is sent in several rounds, to catch newly forked processes. `reap` is called after each round, so that
+    /// the caller can reap its killed children.
     pub fn kill_all(&self, reap: impl Fn()) {
         for dir in &self.dirs {
             // cgroup v1 does not deliver signals to frozen processes. v2 has no such file.

@@ -1,13 +1,16 @@
-//! Temporary membership in the cgroups that libcontainer does not create.
+//! Temporarily moves this process into those of a container's cgroups that libcontainer does not create, so that the
+//! container inherits them.
 
 use crate::Hierarchy;
 use std::fs;
 use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
 
-/// Temporarily moves this process into a container's cgroups in the hierarchies that libcontainer skips: named ones
-/// (`name=systemd`), v2 in hybrid mode, and controllers newer than its list. Children forked meanwhile start there;
-/// otherwise the container would share the daemon's cgroups.
+/// Temporarily moves this process into a container's cgroups in the hierarchies that libcontainer ignores. The
+/// container is forked meanwhile and so inherits them, instead of staying in the daemon's cgroups.
+///
+/// Libcontainer ignores named hierarchies (`name=systemd`), the v2 hierarchy in hybrid mode, and newer controllers that
+/// it does not know.
 #[derive(Debug)]
 pub struct TemporaryMembership {
     /// This process's original cgroups, to which it returns afterwards.
@@ -46,9 +49,9 @@ impl TemporaryMembership {
     }
 }
 
-/// On cgroup v2, creates the parent cgroup before libcontainer tries to. Libcontainer checks for the directory and then
-/// creates it, so when the first two containers after boot race, one can fail with "File exists". On v1, libcontainer
-/// tolerates an existing directory.
+/// On cgroup v2, creates the parent of the container cgroup `path`, to avoid a race in libcontainer. Libcontainer
+/// checks for that directory and then creates it, so if the first two containers after boot start together, one can
+/// fail with "File exists". Cgroup v1 is unaffected, because there libcontainer tolerates an existing directory.
 fn create_unified_parent(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
     let unified = hierarchies.iter().find(|hierarchy| hierarchy.is_managed() && !hierarchy.is_version_1());
     let group = unified.and_then(|hierarchy| hierarchy.group(path));

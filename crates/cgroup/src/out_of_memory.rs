@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 #[derive(Debug)]
 pub struct OomWatcher {
     groups: CgroupDirs,
-    /// The number of kills already reported. `None` on cgroup v1, which needs no counter.
+    /// The number of OOM kills already reported, used to detect new ones. It is `None` on cgroup v1, where no counter
+    /// is needed.
     known: Option<u64>,
     directory: PathBuf,
 }

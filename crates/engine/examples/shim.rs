@@ -1,4 +1,5 @@
-//! The shim as a standalone binary for this crate's tests: `shim shim <run directory>`.
+//! Runs the shim, a container's parent process, as a standalone binary for this crate's tests. It takes the same
+//! arguments as `skep` does for this: `shim <run directory>`.
 
 fn main() -> std::process::ExitCode {
     let run_dir = std::env::args_os().nth(2).unwrap_or_default();

@@ -16,7 +16,8 @@ pub struct EngineConfig {
     pub exec_root: PathBuf,
     /// The skep binary, run as `<program> shim <run directory>`.
     pub program: PathBuf,
-    /// The embedded monitor executable, which a shim executes once its container is running.
+    /// The executable of the monitor, a small program that replaces a container's shim process once the container is
+    /// running.
     pub monitor: &'static [u8],
     /// Registries (`host[:port]` or CIDR) that may use plain HTTP or unverified certificates. Loopback is always
     /// allowed.
@@ -65,7 +66,8 @@ pub struct Defaults {
     pub bridge: DefaultBridge,
     /// Whether to leave the host's IP forwarding setting unchanged.
     pub leaves_forwarding: bool,
-    /// Whether the host may forward traffic between its own interfaces when skep is what enabled IP forwarding.
+    /// Whether to allow forwarding between the host's own interfaces, and not just for containers. This matters only if
+    /// IP forwarding was off until skep enabled it.
     pub forwards_all: bool,
     /// Whether netd proxies published ports in user space instead of using DNAT, so that the host's input firewall
     /// rules apply to them.
@@ -95,7 +97,7 @@ pub struct DefaultBridge {
     /// The part of the subnet from which container addresses are allocated.
     pub range: Option<IpNet>,
     pub ipv6: bool,
-    /// The bridge's own IPv6 address and its prefix length, or only the subnet.
+    /// The bridge's IPv6 address in CIDR notation. A plain subnet is accepted too.
     pub ipv6_address: Option<IpNet>,
 }
 

@@ -8,8 +8,10 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// Runs `work` on a dedicated thread within the current runtime. Tokio's blocking pool is small and reserved for work
-/// that finishes by itself: if all its threads waited on outside parties, no container could start.
+/// Runs `work` on a new thread that has access to the current Tokio runtime.
+///
+/// Use this for work that may wait indefinitely, for example on a client or a registry. Tokio's blocking pool is small,
+/// so such work could occupy all its threads and keep containers from starting.
 ///
 /// # Errors
 /// The thread cannot be spawned.

@@ -28,13 +28,16 @@ pub(crate) fn subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<()>) {
     (names, complete)
 }
 
-/// Whether a directory name ends in the suffix that marks a removal in progress. A match is ambiguous if the name has
-/// no leading dot: it may be a leftover of an older version, or an object's real name.
+/// Whether a directory name ends in `.removing`, the suffix of directories that are being deleted.
+///
+/// This proves a deletion only if the name also starts with a dot. Otherwise the directory may be left over from a
+/// deletion by an older version, or may simply be named that way.
 pub(crate) fn is_being_removed(name: &str) -> bool {
     name.ends_with(REMOVING_SUFFIX)
 }
 
-/// Removes a tree of leftover files in place. A failure only wastes space, so it is logged.
+/// Recursively removes a leftover directory without renaming it first. A failure is only logged, because it merely
+/// wastes disk space.
 pub(crate) fn remove_leftovers(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir)
         && error.kind() != std::io::ErrorKind::NotFound

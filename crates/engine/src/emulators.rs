@@ -9,7 +9,8 @@ const BINFMT_MISC_DIR: &str = "/proc/sys/fs/binfmt_misc";
 /// Offset of the `e_machine` field (the target architecture) in an ELF header.
 const E_MACHINE_OFFSET: usize = 18;
 const LITTLE_ENDIAN: u8 = 1;
-/// Architectures by class (1: 32 bits, 2: 64 bits), byte order (1: little) and `e_machine`.
+/// Maps ELF header values to architecture names, as (class, byte order, `e_machine`, name). Class 1 is 32-bit and 2 is
+/// 64-bit; byte order 1 is little-endian.
 const ELF_ARCHITECTURES: [(u8, u8, u16, &str); 10] = [
     (1, 1, 3, "386"),
     (2, 1, 62, "amd64"),

@@ -1,8 +1,8 @@
-//! Entry points for fuzzers: the private parsers of untrusted input.
+//! Fuzzing entry points, which expose this crate's private parsers of untrusted input.
 
 use crate::{build, container, image, plugin};
 
-/// Parses one input as a Dockerfile, a `.dockerignore`, patterns and words with variables.
+/// Feeds `text` to the builder's parsers for Dockerfiles, `.dockerignore` files, glob patterns and variable expansion.
 pub fn dockerfile(text: &str) {
     build::fuzz(text);
 }

@@ -1,7 +1,7 @@
 //! Ids of containers, execs, networks, plugins and anonymous volumes.
 
-/// Generates an ID of 64 random hex digits. The short form always has a letter, so that clients cannot mistake it for a
-/// number.
+/// Generates an ID of 64 random hex digits. Its abbreviated form always contains a letter, so that clients cannot
+/// mistake that for a number.
 pub(crate) fn new_id() -> String {
     loop {
         let id = hex::encode(rand::random::<[u8; 32]>());

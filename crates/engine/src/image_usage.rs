@@ -10,7 +10,7 @@ use skep_model::image::ImageInfo;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The image store, together with the containers that use it.
+/// Wraps the image store to tag and remove images, taking into account which containers use them and emitting events.
 pub(crate) struct Images {
     store: ImageStore,
     registry: Arc<Registry>,
@@ -37,7 +37,8 @@ impl Images {
         self.remove_with(|images, in_use| images.remove(name, force, in_use))
     }
 
-    /// Runs `remove` with a lookup of the containers that use each image, then emits events for the result.
+    /// Calls `remove` with the image store and a function that lists the containers using an image. Then emits an event
+    /// for each image that was untagged or deleted.
     pub(crate) fn remove_with(
         &self,
         remove: impl FnOnce(&ImageStore, ImageUsersLookup<'_>) -> Result<Vec<Removed>>,
@@ -75,7 +76,8 @@ impl Images {
     }
 }
 
-/// Wraps `in_use` so that the `needed` images appear to be used by a running container.
+/// Wraps `in_use`, a function that lists the containers using an image, so that it reports a running container for each
+/// image ID in `needed`. This protects those images from removal.
 pub(crate) fn treat_needed_as_in_use<'a>(
     needed: &'a BTreeSet<String>,
     in_use: ImageUsersLookup<'a>,

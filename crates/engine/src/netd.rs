@@ -9,7 +9,8 @@ use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalN
 /// Every call is idempotent and returns once the change is in effect.
 #[async_trait]
 pub trait Netd: Send + Sync + 'static {
-    /// Replaces all local networks and endpoints with the engine's state after startup.
+    /// Replaces the network daemon's whole set of local networks and endpoints with `state`. The engine calls this
+    /// after it starts.
     async fn sync(&self, state: LocalNetState) -> Result<()>;
 
     /// Creates or changes a network.

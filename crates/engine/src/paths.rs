@@ -5,7 +5,8 @@ use skep_model::container::ContainerInfo;
 use skep_model::id::ContainerId;
 use std::path::PathBuf;
 
-/// Number of ID characters in a run directory's name, kept small because socket paths are limited.
+/// How many characters of a container's ID are used to name its run directory. The number is small because the
+/// directory holds Unix sockets, whose paths have a length limit.
 const RUN_DIR_ID_LENGTH: usize = 16;
 
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl Paths {
         clean(&format!("/{parent}/{}", info.id))
     }
 
-    /// Returns the path of the shim's log file. It is exposed to clients only for the json-file driver.
+    /// Returns the path of a container's log file. API clients are shown this path only if the log driver is json-file.
     pub(crate) fn log_path(&self, info: &ContainerInfo) -> PathBuf {
         self.container_dir(&info.id).join(format!("{}-json.log", info.id))
     }

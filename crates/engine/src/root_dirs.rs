@@ -1,6 +1,6 @@
-//! Restricts the data root and the exec root to the root user. Images contain setuid binaries with known
-//! vulnerabilities, and volumes and records contain private data. Containers do not need to traverse these directories,
-//! because they reach their files through mounts.
+//! Makes the data root and the exec root accessible only to root, because images contain setuid binaries with known
+//! vulnerabilities, and volumes and state files contain private data. Containers are unaffected, since they reach their
+//! files through mounts.
 
 use skep_model::{Error, Result};
 use std::fs::{DirBuilder, Permissions};
@@ -12,13 +12,15 @@ const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 const DATA_ROOT_DIRS: [&str; 7] = ["build", "containers", "image", "network", "overlay", "plugins", "volumes"];
 const EXEC_ROOT_DIRS: [&str; 5] = ["c", "p", "runtime", "seccomp", "volumes"];
-/// The exec root subdirectory of third-party plugin sockets, whose permissions are left alone.
+/// The subdirectory of the exec root in which third-party plugins put their sockets. The engine does not restrict its
+/// permissions.
 const PLUGIN_SOCKET_DIR: &str = "plugins";
 
-/// Creates the engine's directories and tightens permissions left open by an older version or a umask.
+/// Creates the data root and the exec root. Also restricts any permissions in them that an older version or a lax umask
+/// left too open.
 ///
 /// # Errors
-/// A directory cannot be created. Failing to restrict one is only logged.
+/// A directory cannot be created. A failure to change permissions is only logged.
 pub(crate) fn prepare(data_root: &Path, exec_root: &Path) -> Result<()> {
     for (root, names) in [(data_root, &DATA_ROOT_DIRS[..]), (exec_root, &EXEC_ROOT_DIRS)] {
         for name in names {

@@ -7,7 +7,8 @@ use crate::sys::kernel::Kernel;
 use crate::tasks::Tasks;
 use std::sync::Arc;
 
-/// The shared dependencies passed to constructors, which keep only the ones they need.
+/// The dependencies that the engine's components have in common, such as the configuration and the event bus. Each
+/// component's constructor takes the parts it needs.
 pub(crate) struct Shared {
     pub(crate) config: Arc<EngineConfig>,
     pub(crate) kernel: Arc<Kernel>,

@@ -1,7 +1,7 @@
 //! The engine's JSON state files, which are validated on read and replaced atomically.
 //!
-//! An unparsable file may be the last trace of a user's data, or come from a newer version. It is logged and renamed
-//! aside before anything replaces it.
+//! A file that cannot be parsed is never overwritten, because it may be the last trace of a user's data or come from a
+//! newer version. It is logged and kept under another name instead.
 
 use serde::de::{DeserializeOwned, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 /// The mode of state files. Only root may read them, because variables and options can hold passwords.
 const MODE: u32 = 0o600;
-/// The suffix of damaged files that were renamed aside.
+/// The suffix added to the name of a damaged state file, so that it is kept when a new file replaces it.
 const ASIDE: &str = "damaged";
-/// Maximum number of damaged copies that are kept of one file. Reaching it points to a problem other than occasional
-/// damage.
+/// Maximum number of damaged copies kept of one state file. Occasional corruption never reaches this limit, so hitting
+/// it indicates another problem.
 const ASIDE_MAX: u32 = 1000;
 
 /// The error for a file that exists but cannot be read or parsed.
@@ -36,10 +36,11 @@ impl Unreadable {
     }
 }
 
-/// Reads and parses a JSON file, or returns `None` if it does not exist. Also restricts its mode if others can read it.
+/// Reads and parses a JSON file, or returns `None` if it does not exist. If other users can read the file, its
+/// permissions are also tightened.
 ///
 /// # Errors
-/// An I/O error, a damaged file, or an unknown value.
+/// The file cannot be read, is damaged, or holds a value that this version does not know.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Unreadable> {
     let Some(bytes) = read_bytes(path)? else { return Ok(None) };
     match serde_json::from_slice(&bytes) {
@@ -113,12 +114,13 @@ pub(crate) fn recover_items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
     found.into_iter().filter_map(|item| serde_json::from_value(item).ok()).collect()
 }
 
-/// Removes a field from the result of [`recover_fields`]. Returns the default if it is missing or invalid.
+/// Removes the field `name` from `fields`, a JSON object from [`recover_fields`], and deserializes it. Returns the
+/// default value if the field is missing or invalid.
 pub(crate) fn take<T: DeserializeOwned + Default>(fields: &mut Map<String, Value>, name: &str) -> T {
     fields.remove(name).and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
 }
 
-/// Renames a damaged file aside, preserving its content, and returns the new path.
+/// Renames a damaged file so that its replacement does not overwrite it, and returns the new path.
 ///
 /// # Errors
 /// The rename fails.
@@ -154,8 +156,8 @@ fn damaged_copy_path(path: &Path, number: u32) -> PathBuf {
     name.into()
 }
 
-/// Replaces a JSON file atomically. If the disk is full and the new text fits into the old file, overwrites that in
-/// place instead, because recording a removal must work without free space.
+/// Replaces a JSON file atomically. If the disk is full and the new text is no longer than the old, the file is
+/// overwritten in place instead, so that users can still remove objects to free space.
 pub(crate) fn replace_json(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
     match AtomicFile::new(path).durability(durability).write(bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
@@ -170,7 +172,8 @@ pub(crate) fn write(path: &Path, bytes: &[u8], durability: Durability) -> skep_m
     replace_json(path, bytes, durability).map_err(|error| skep_model::Error::from(error).context(path.display()))
 }
 
-/// Returns the names that an interrupted write of `name` may leave, by this version or an older one.
+/// Returns the names of the temporary files that an interrupted write of the file `name` may leave behind, in this
+/// version of skep and in older ones.
 pub(crate) fn temporary_names(name: &str) -> [String; 2] {
     [format!(".{name}.tmp"), format!("{name}.tmp")]
 }

@@ -7,7 +7,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Runs all work on the runtime that opened the engine, so that it never blocks the threads that serve clients.
+/// Spawns the engine's async tasks on the Tokio runtime in which the engine was opened, so that they never block the
+/// threads that serve API clients.
 pub(crate) struct Tasks {
     runtime: Handle,
     /// The operations in progress, which a shutdown waits for.
@@ -50,7 +51,8 @@ impl Tasks {
         self.runtime.spawn(task.boxed());
     }
 
-    /// Spawns follow-up work that a shutdown waits for. It is accepted even during shutdown.
+    /// Spawns a task that the engine's shutdown waits for. Unlike a new operation, it may be spawned even after the
+    /// shutdown has begun.
     pub(crate) fn finish(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         self.operations.spawn(work)
     }

@@ -11,7 +11,8 @@ use std::time::Instant;
 
 /// Maximum length of a request, which is one short line.
 const REQUEST_LENGTH_MAX: usize = 64 * 1024;
-/// Maximum output buffered for one client. Beyond it the process is made to wait, as long as the client keeps reading.
+/// Maximum bytes of output buffered for one attached client. While the buffer is full, the process's output is not
+/// read, so the process blocks until the client catches up or is dropped for not reading.
 pub(crate) const OUTPUT_BUFFER_MAX: usize = 1024 * 1024;
 const FRAME_HEADER_LENGTH: usize = 8;
 
@@ -25,7 +26,7 @@ pub(crate) enum Role {
         stdout: bool,
         stderr: bool,
     },
-    /// The client is waiting for the exit record.
+    /// The client is waiting to be told that the process has exited.
     Waiting,
     /// The reply has been queued.
     Responded,
@@ -38,7 +39,8 @@ pub(crate) struct Client {
     pub(crate) role: Role,
     request: Vec<u8>,
     output: VecDeque<u8>,
-    /// When the client last read output or had none pending.
+    /// The last time that the client read some output or had nothing left to read. It is used to detect stalled
+    /// clients.
     #[serde(skip, default = "Instant::now")]
     pub(crate) last_progress: Instant,
     /// Whether to close the connection once the output is delivered.
@@ -90,7 +92,8 @@ impl Client {
         self.output.len() >= OUTPUT_BUFFER_MAX
     }
 
-    /// Whether the buffered output exceeds the limit by more than an exited process's pipes can hold.
+    /// Whether the client's buffered output has reached twice the normal limit. The extra room is for the output that
+    /// is still in a process's pipes when it exits.
     pub(crate) fn is_overfull(&self) -> bool {
         self.output.len() >= 2 * OUTPUT_BUFFER_MAX
     }

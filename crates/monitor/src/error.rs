@@ -30,7 +30,8 @@ pub fn exit_status(outcome: Result<(), ShimError>) -> u8 {
     u8::from(outcome.inspect_err(|error| log_error(&error.to_string())).is_err())
 }
 
-/// Writes to standard error: a file in the run directory, which the engine reads when a start fails.
+/// Writes an error message to standard error. A shim's standard error is a file in its run directory, which the engine
+/// reads when a start fails.
 pub(crate) fn log_error(text: &str) {
     // A failure here cannot be reported anywhere.
     let _ = writeln!(std::io::stderr(), "skep shim: {text}");

@@ -1,5 +1,5 @@
-//! Forwards log lines to syslog or journald as datagrams. A slow service loses lines but never blocks the container;
-//! the log file has them all.
+//! Forwards log lines to syslog or journald as datagrams. If the service is too slow, lines are dropped rather than
+//! blocking the container, but they are still written to the local log file.
 
 use crate::error::ShimError;
 use crate::inherited::InheritedFd;

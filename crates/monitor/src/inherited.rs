@@ -6,8 +6,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use std::ops::{Deref, DerefMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
-/// A descriptor that serializes as its number and then stays open across `execve`. The next program deserializes it
-/// once and takes ownership.
+/// A file descriptor that can be handed to the next program across `execve`. Serializing it writes its number and keeps
+/// it open. The next program must deserialize it only once, because that takes ownership of it.
 pub(crate) struct InheritedFd<T = OwnedFd>(pub(crate) T);
 
 impl<T: AsFd> Serialize for InheritedFd<T> {

@@ -1,9 +1,10 @@
-//! The monitor: a shim's work while its process runs. It copies output to the log and to clients, serves requests, and
-//! writes the exit record. See [`skep_model::shim`] for the protocol with the engine.
+//! The monitor, which supervises a container or exec process after the shim has started it. It copies output to the log
+//! and to clients, serves requests, and records the exit status. See [`skep_model::shim`] for the protocol with the
+//! engine.
 //!
-//! This is both a library for `skep_shim`, which starts the process, and a standalone program. A container's shim
-//! executes that program once the container runs, releasing the memory of `skep` and libcontainer. It is
-//! single-threaded, with one `poll` loop and no async runtime.
+//! This is both a library for `skep_shim` and a standalone program. A container's shim executes that program once the
+//! container runs, in order to release the memory of `skep` and libcontainer. It is single-threaded, with one `poll`
+//! loop and no async runtime.
 
 mod clients;
 mod error;

@@ -28,9 +28,9 @@ pub struct LogFile {
     forwarder: Option<Forwarder>,
     /// The `"attrs":{...},` text added to every entry; empty if there are no attributes.
     attributes: String,
-    /// The last write ended in the middle of an entry.
+    /// Whether the last write to the file stopped in the middle of a log entry.
     is_torn: bool,
-    /// The last write or rotation failed, and that has been reported.
+    /// Whether the last write or rotation failed. That failure has been reported, so further ones need not be.
     is_failing: bool,
 }
 
@@ -61,7 +61,8 @@ impl LogFile {
         })
     }
 
-    /// Appends a chunk of output to the log. A full disk loses log lines but never stops the container.
+    /// Appends a chunk of the process's output to the log. If the disk is full, the lines are dropped so that the
+    /// container keeps running.
     pub(crate) fn append(&mut self, stream: OutputStream, mut bytes: &[u8], at: Timestamp) {
         let mut partial = std::mem::take(self.partial_line(stream));
         let mut out = Vec::new();

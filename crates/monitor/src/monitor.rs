@@ -1,4 +1,5 @@
-//! Supervises a running process until its exit is recorded, and hands over from the shim to the monitor program.
+//! Supervises a running process until its exit is recorded. Also handles the `execve` with which the shim replaces
+//! itself by the smaller monitor program.
 
 use crate::error::{ShimError, log_error};
 use crate::files::write_json;
@@ -16,7 +17,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// A shim's complete state once its process is running.
+/// All the state needed to supervise a running container or exec process. The shim passes it on when it executes the
+/// monitor program.
 #[derive(Serialize, Deserialize)]
 pub struct Monitor {
     pub run_dir: PathBuf,
@@ -37,8 +39,9 @@ pub struct CleanUp {
 }
 
 impl Monitor {
-    /// Executes the monitor `program`, keeping this process's PID, arguments, children and descriptors. Returns only if
-    /// the host forbids that; [`Monitor::run`] then does the same work in this process.
+    /// Replaces this process with the small monitor executable `program`, keeping its PID, arguments, children and
+    /// descriptors. Returns only if the host forbids executing it, in which case the caller supervises the container
+    /// itself with [`Monitor::run`].
     pub fn exec_monitor(&self, program: OwnedFd) {
         let Err(error) = self.execute(program);
         log_error(&format!("cannot execute the monitor, so the shim uses more memory: {error}"));
@@ -83,7 +86,8 @@ impl Monitor {
 }
 
 impl CleanUp {
-    /// Removes the container's cgroups and state. Returns whether it was OOM-killed.
+    /// Removes the container's cgroups and libcontainer's state directory. Returns whether the container was
+    /// OOM-killed.
     fn run(self) -> bool {
         let groups = CgroupDirs::of_path(&self.groups);
         let oom_killed = groups.oom_kills() > 0;
@@ -97,7 +101,8 @@ impl CleanUp {
     }
 }
 
-/// Sets this process's name for `top` and `pgrep`. Otherwise the kernel would name it after a descriptor.
+/// Sets the process name that `top` and `pgrep` show. This program is executed from a file descriptor, so the kernel
+/// would otherwise name it after that descriptor.
 pub fn set_name() {
     // PR_SET_NAME fails only for an invalid pointer.
     let _ = nix::sys::prctl::set_name(c"skep-shim");

@@ -32,7 +32,8 @@ const READ_LENGTH: usize = 32 * 1024;
 /// A client whose buffer is full and that reads nothing for this long is dropped, so that it cannot block the container
 /// forever.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait after the process has exited for other processes to close its output.
+/// How long to keep reading output after the process has exited, in case other processes still hold its stdout or
+/// stderr open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The lifecycle state of the container or exec process that the shim supervises.
@@ -40,8 +41,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 enum ProcessState {
     NotStarted,
     Running(libc::pid_t),
-    /// The process has exited. This state is never serialized, because only [`Server::run_to_exit`] reaps the process,
-    /// and by then the shim has already executed the monitor binary if it is going to.
+    /// The process has exited.
+    ///
+    /// This state is never serialized. The shim serializes its state only to execute the monitor binary, which happens
+    /// before [`Server::run_to_exit`] can reap the process.
     #[serde(skip)]
     Ended {
         exit_code: i32,
@@ -54,7 +57,8 @@ enum ProcessState {
 #[derive(Serialize, Deserialize)]
 pub struct Server {
     listener: InheritedFd<UnixListener>,
-    /// A signalfd(2) for SIGCHLD. The signal stays blocked and pending across `execve`.
+    /// A signalfd(2) for SIGCHLD. No exit is missed when the shim executes the monitor, because the signal stays
+    /// blocked and pending across `execve`.
     signals: InheritedFd,
     clients: Vec<Client>,
     stdout: Option<InheritedFd>,
@@ -62,7 +66,7 @@ pub struct Server {
     stdin: Option<InheritedFd>,
     /// Input queued for the process, including input received before it started.
     input: VecDeque<u8>,
-    /// Close stdin once `input` is written.
+    /// Whether to close the process's stdin once the queued `input` has been written.
     input_ended: bool,
     terminal: bool,
     stdin_once: bool,
@@ -72,10 +76,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// Creates the server, before the process exists.
+    /// Creates the event loop, before the container's process is started.
     ///
-    /// Blocks SIGCHLD and the signals that init sends to every process at shutdown: a shim must outlive its container
-    /// to record the last output and the exit code.
+    /// Blocks SIGCHLD, and also the signals that the host's init sends to every process at shutdown, because a shim
+    /// must outlive its container to record the last output and the exit code.
     ///
     /// # Errors
     /// A system call fails.
@@ -256,7 +260,8 @@ impl Server {
         })
     }
 
-    /// Returns the `poll` timeout. Only stalled clients and the output drain after exit have deadlines.
+    /// Returns the `poll` timeout, which is the time until the next deadline: dropping a client that has stopped
+    /// reading, or giving up on further output from an exited process.
     fn timeout(&self) -> PollTimeout {
         let stall = self
             .clients

@@ -2,8 +2,8 @@
 
 use std::os::fd::OwnedFd;
 
-/// The shim's non-blocking ends of the process's standard streams. With a terminal, `stdin` and `stdout` are both its
-/// master.
+/// The non-blocking descriptors through which the shim writes a process's stdin and reads its output. If the process
+/// has a TTY, `stdin` and `stdout` both refer to the pseudoterminal's master.
 #[derive(Default)]
 pub struct ShimEnds {
     pub stdin: Option<OwnedFd>,

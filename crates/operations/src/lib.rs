@@ -1,5 +1,5 @@
-//! Swarm operations that both the API, for a user, and the leader's background jobs perform: choosing the build of an
-//! image that a service runs, sending requests to other nodes, and describing volume backups.
+//! Swarm operations that are shared by the API handlers and the leader's background jobs: choosing which node-built
+//! image a service runs, sending requests to other nodes, and describing volume backups.
 
 pub mod backup;
 pub mod node_client;

@@ -7,7 +7,8 @@ use skep_manager::Control;
 use skep_model::id::NodeId;
 use skep_model::{Error, ErrorKind, Result};
 
-/// The API version of these requests, which every node that can share a swarm with this one must support.
+/// The API version prefix of requests to other nodes. Every skep version that can be in the same swarm must support
+/// this API version.
 const VERSION_PREFIX: &str = "/v1.50";
 /// Maximum size of an error response.
 const ERROR_BYTES_MAX: usize = 64 << 10;

@@ -1,8 +1,9 @@
 //! Resolves a service's image tag to an image built on a node, for images that are not in a registry.
 //!
-//! A worker must not be able to choose what other nodes run. An image built on a worker is therefore used in only two
-//! cases: a user requested the change, and the response names the worker; or the service is configured to follow that
-//! worker's builds. It is never used for an image name with a registry host.
+//! A worker must not be able to choose what other nodes run, so an image built on a worker is used in only two cases.
+//! Either a user is creating or updating the service, and the response tells them which worker built the image; or the
+//! service is configured to update to that worker's builds. A worker's image is never used if its name includes a
+//! registry host.
 
 mod age;
 
@@ -24,22 +25,25 @@ const REGISTRY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What triggered an image lookup.
+/// The reason for looking up which node-built image a service should run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinTrigger {
     /// A user is creating or updating the service and will see the response.
     Request,
-    /// The leader is checking for a new build, because the service is configured to update whenever its tag moves.
+    /// The leader is checking for a newer image, because the service is configured to update whenever its tag points to
+    /// a new build.
     Following,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PinOutcome {
-    /// Pin the service to this build. `worker` is the hostname of the node that built it, or `None` for a manager.
+    /// The service should run exactly the image `pin`. `worker` is the hostname of the worker that built it, or `None`
+    /// if a manager did.
     To { pin: ImagePin, worker: Option<String> },
-    /// The best build with that name must not be used, for the given reason.
+    /// A node has an image with the requested name (`pin`), but the service must not run it, for the given `reason`.
     Refused { pin: ImagePin, reason: String },
-    /// No pin is needed: the image is in a registry or is referenced by digest.
+    /// The service need not be tied to a node-built image, because its image is in a registry or is referenced by
+    /// digest.
     Needless,
     /// No live node has an image with that name.
     Nowhere,
@@ -47,8 +51,8 @@ pub enum PinOutcome {
     Unknown { reason: String },
 }
 
-/// Looks for the image of `spec` among the images built on nodes. `present` is the existing service, if any. An image
-/// older than the one that this service runs is rejected.
+/// Looks for the image that `spec` names among the images built on the swarm's nodes. `present` is the service being
+/// updated, if any; an image older than the one it already runs is rejected.
 pub async fn pin_image(
     engine: &Engine,
     control: &Control,
@@ -117,8 +121,8 @@ async fn list_builds(control: &Control, image: &str) -> skep_model::Result<Image
     }
 }
 
-/// Finds the newest build of the image on a manager or on a node whose builds the service follows. If there is none,
-/// falls back to other workers.
+/// Finds the most recently tagged image with the name in `spec`, and the node that has it. Managers, and nodes that the
+/// service is configured to take builds from, are preferred over other workers. `find` looks up a node by ID.
 fn find_best_build<'a>(
     images_by_node: &'a ImagesByNode,
     spec: &ServiceSpec,
@@ -134,7 +138,7 @@ fn is_trusted(node: &Node, spec: &ServiceSpec) -> bool {
     node.role == Role::Manager || (is_followed && !has_registry_host(&spec.task.container.image))
 }
 
-/// Returns the reason why the build on `node` must not be used, or `None` if it may be used.
+/// Returns the reason why the service must not run an image built on `node`, or `None` if it may.
 fn rejection_reason(node: &Node, spec: &ServiceSpec, trigger: PinTrigger) -> Option<String> {
     let image = &spec.task.container.image;
     let name = &node.description.hostname;
@@ -159,8 +163,9 @@ fn rejection_reason(node: &Node, spec: &ServiceSpec, trigger: PinTrigger) -> Opt
 }
 
 impl PinOutcome {
-    /// Returns the image that the service is pinned to after this lookup. `before` is its previous pin for the same
-    /// image name, which is kept if the lookup found the same build.
+    /// Returns the exact image to record in the service's spec after this lookup, or `None` if none is needed. `before`
+    /// is the image recorded so far under the same name. It is kept if the lookup found the same content or no usable
+    /// image.
     pub fn after(self, before: Option<&ImagePin>) -> Option<ImagePin> {
         match self {
             Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),
@@ -169,7 +174,7 @@ impl PinOutcome {
         }
     }
 
-    /// Returns the host name of the worker whose build was chosen.
+    /// Returns the hostname of the worker that built the chosen image, or `None` if no worker's image was chosen.
     pub fn worker(&self) -> Option<&str> {
         match self {
             Self::To { worker, .. } => worker.as_deref(),

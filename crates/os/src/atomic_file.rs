@@ -1,8 +1,8 @@
 //! Replaces a file atomically with rename(2), so that readers see either the old or the new content, even after a
 //! crash.
 //!
-//! The temporary file has a fixed name. With random names, as `tempfile` uses, each `kill -9` would leave another file
-//! behind.
+//! The temporary file has a fixed name, because with random names like those of the `tempfile` crate, each `kill -9`
+//! would leave another file behind.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -13,11 +13,12 @@ use std::path::{Path, PathBuf};
 /// The guarantee that a write gives if the power fails afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// No guarantee. For files that a reboot removes or makes obsolete.
+    /// The file may be lost or incomplete after a power failure. This suits files that a reboot removes or makes
+    /// obsolete anyway.
     Volatile,
-    /// The file is complete, but may still have the old content.
+    /// After a power failure, the file has either all of its old content or all of its new content.
     Whole,
-    /// The file has the new content.
+    /// After a power failure, the file is guaranteed to have the new content.
     Durable,
 }
 

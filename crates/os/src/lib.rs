@@ -1,5 +1,5 @@
-//! Operating system helpers shared by the crates that do I/O, and off limits to pure crates: the wall clock, atomic
-//! file replacement, in-memory files, and opening a subpath.
+//! Operating system helpers: the wall clock, atomic file replacement, in-memory files, and safely opening a path inside
+//! an untrusted directory. Crates that must be free of I/O may not depend on this one.
 
 mod atomic_file;
 mod memory_file;

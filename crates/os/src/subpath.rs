@@ -7,8 +7,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-/// Maximum number of openat2(2) attempts. The kernel returns EAGAIN if anything was renamed or mounted while it
-/// resolved a `..`.
+/// Maximum number of openat2(2) attempts. Retries are needed because the call fails with `EAGAIN` if anything on the
+/// host is renamed or mounted while it resolves a `..`.
 const ATTEMPTS_MAX: u32 = 64;
 
 /// Returns an `O_PATH` descriptor for `subpath` inside `root`. Symlinks are followed as long as they stay inside

@@ -36,7 +36,7 @@ pub enum Access {
     Login,
 }
 
-/// A manifest as the registry sent it; its digest is computed here.
+/// The raw manifest that a registry sent, with a digest computed locally from those bytes.
 #[derive(Debug)]
 pub struct FetchedManifest {
     pub media_type: String,
@@ -44,7 +44,7 @@ pub struct FetchedManifest {
     pub body: Vec<u8>,
 }
 
-/// A connection to one repository. It keeps the token that it last obtained.
+/// An HTTP client for one repository of a registry. It reuses its most recent authentication token for later requests.
 pub struct Client {
     pub(crate) http: reqwest::Client,
     /// The registry's base URL, without a trailing slash.
@@ -57,7 +57,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client that uses the certificates in the endpoint's directory.
+    /// Creates a client for the repository of `reference`, with the TLS certificates from the registry's certificate
+    /// directory.
     pub async fn open(
         endpoint: &Endpoint,
         reference: &Reference,
@@ -72,7 +73,7 @@ impl Client {
         Ok(Self::connect(http, endpoint, reference, auth, access).await)
     }
 
-    /// Creates a client with the caller's TLS configuration. The endpoint's directory is not read.
+    /// Creates a client that uses the TLS configuration `tls` instead of reading the registry's certificate directory.
     pub async fn open_with_tls(
         endpoint: &Endpoint,
         tls: ClientConfig,
@@ -84,7 +85,8 @@ impl Client {
         Ok(Self::connect(http, endpoint, reference, auth, access).await)
     }
 
-    /// Chooses between HTTPS and HTTP, by probing the registry if it is insecure.
+    /// Creates the client. If the registry is configured as insecure, it is probed to choose between HTTPS and plain
+    /// HTTP.
     async fn connect(
         http: reqwest::Client,
         endpoint: &Endpoint,

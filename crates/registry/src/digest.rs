@@ -82,7 +82,8 @@ pub fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
 /// A reader or writer that hashes and counts the bytes passing through it.
 pub struct HashingStream<T> {
     inner: T,
-    /// Uses `ring`, whose assembly is twice as fast as `sha2` on CPUs without SHA extensions.
+    /// The SHA-256 state. It comes from `ring`, which is twice as fast as the `sha2` crate on CPUs without SHA
+    /// extensions.
     hasher: Context,
     bytes: u64,
 }
@@ -97,7 +98,8 @@ impl<T> HashingStream<T> {
         self.bytes
     }
 
-    /// Adds previously transferred bytes to the hash and the count.
+    /// Adds `data` to the hash and the byte count without passing it through the stream. This is for bytes that were
+    /// transferred earlier, as when a download is resumed.
     pub fn passed(&mut self, data: &[u8]) {
         self.record(data);
     }

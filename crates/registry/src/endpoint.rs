@@ -69,7 +69,8 @@ impl Registries {
         self.origin_at(reference, &addresses)
     }
 
-    /// Returns the endpoint of a reference's registry with the given TLS policy, whatever the insecure list says.
+    /// Returns the endpoint of the registry in `reference`, using the TLS policy `trust` whether or not the registry is
+    /// configured as insecure.
     pub fn origin_with_trust(&self, reference: &Reference, trust: Trust) -> Endpoint {
         let host = if reference.registry == DOCKER_HUB { DOCKER_HUB_HOST } else { &reference.registry };
         self.endpoint(host, trust, is_loopback(host))
@@ -110,7 +111,8 @@ impl Registries {
     }
 }
 
-/// Resolves a registry's name, for matching against insecure CIDRs. A lookup failure is reported later, on connecting.
+/// Resolves a registry's host name to IP addresses, to compare them with the CIDR ranges of insecure registries. A
+/// failed lookup is ignored here, because connecting to the registry reports it later.
 async fn resolve_addresses(registry: &str) -> Vec<IpAddr> {
     let host = host_of(registry);
     if let Ok(address) = host.parse() {

@@ -52,7 +52,8 @@ impl From<RegistryError> for Error {
 struct ErrorResponse {
     #[serde(default)]
     errors: Vec<RemoteError>,
-    /// The error field that token servers use.
+    /// The error message from an authentication token server, which uses this field instead of a registry's list of
+    /// errors.
     #[serde(default)]
     details: String,
 }

@@ -51,7 +51,8 @@ pub(crate) fn unreachable_error(url: &str, error: &reqwest::Error) -> RegistryEr
     RegistryError::Unreachable(format!("Get \"{url}\": {causes}"))
 }
 
-/// Returns the innermost causes of an error. The outer ones only say "error sending request".
+/// Formats the innermost causes of an HTTP error. The outer causes are left out, because they only say "error sending
+/// request".
 pub(crate) fn format_causes(error: &reqwest::Error) -> String {
     let mut texts: Vec<String> = Vec::new();
     let mut at = error.source();

@@ -27,7 +27,8 @@ pub async fn login(registries: &Registries, server: &str, auth: &RegistryAuth) -
     })
 }
 
-/// Returns a placeholder image reference in the registry `server`.
+/// Returns a dummy image reference in the registry `server`, because creating a client requires a reference even for a
+/// login.
 fn placeholder_reference(server: &str) -> Result<Reference> {
     let host = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
     let host = host.split('/').next().unwrap_or_default();

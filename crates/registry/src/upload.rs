@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to wait for the response after a blob is sent. A registry with external storage responds only once a large
-/// blob has arrived there.
+/// How long to wait for the registry's response after a blob has been sent. The timeout is long because a registry with
+/// external storage responds only after copying the whole blob there.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The registry's response to the start of an upload.
@@ -38,7 +38,8 @@ impl IdleDeadline {
         Self(Arc::new(Mutex::new(Instant::now() + IDLE_TIMEOUT)))
     }
 
-    /// Extends the deadline after progress. `is_end` selects the longer timeout for the response.
+    /// Extends the deadline because more of the upload was sent. If the upload is complete (`is_end`), the longer
+    /// timeout for the registry's response applies.
     pub fn record_progress(&self, is_end: bool) {
         let time_left = if is_end { RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + time_left;
@@ -91,8 +92,8 @@ impl Client {
         Ok(())
     }
 
-    /// Uploads a whole blob to a URL from [`Client::start_upload`]. The body can be sent only once, so this relies on
-    /// the authorization obtained by that call.
+    /// Uploads a whole blob to `location`, a URL from [`Client::start_upload`]. It reuses the authorization from that
+    /// call, because the body cannot be sent again after an authentication challenge.
     pub async fn finish_upload(
         &self,
         location: &str,

@@ -8,7 +8,8 @@
 
 use core::arch::{asm, global_asm};
 
-/// Descriptor on which the command's process sends its pid and then waits for the connection to close.
+/// The descriptor of a socket to the child process that will run the container's command. The child sends its PID on
+/// it, and waits until this program closes it.
 const CHILD: usize = 3;
 const NAME: &[u8] = b"docker-init\0";
 const SET_NAME: usize = 15;
@@ -61,7 +62,8 @@ extern "C" fn run() -> ! {
     }
 }
 
-/// Reaps all exited children, and exits if the command is among them.
+/// Reaps all exited children. If `child`, the process of the container's command, is among them, this program exits
+/// with its status.
 fn reap(child: i32) {
     loop {
         let mut status = 0_i32;

@@ -20,25 +20,28 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 const DEVICES: &str = "/dev";
-/// Subdirectory of the run directory in which the cgroup tree is built.
+/// The subdirectory of the shim's run directory in which the container's view of `/sys/fs/cgroup` is assembled on
+/// cgroup v1.
 const GROUPS: &str = "cgroup";
-/// Subdirectory of the run directory that holds the revised spec for libcontainer.
+/// The subdirectory of the shim's run directory that holds the modified OCI spec which the shim passes to libcontainer.
 const REVISED: &str = "bundle";
 
-/// An OCI bundle created by [`Bundle::prepare`].
+/// An OCI bundle whose spec and mounts [`Bundle::prepare`] has adapted for libcontainer.
 pub(crate) struct Bundle {
     /// The directory that contains the `config.json` for libcontainer.
     pub(crate) path: PathBuf,
-    /// The working directory to enter after [`uncover_devices`]. Set only if a temporary mount hides a user-supplied
-    /// `/dev`. The directory cannot be entered earlier, because it may be below `/dev`.
+    /// The process's working directory, if entering it must wait until [`uncover_devices`] has run. This is set when a
+    /// temporary tmpfs hides the user's own mount at `/dev`, because the directory may lie below `/dev`.
     pub(crate) covered: Option<PathBuf>,
     visit: TemporaryMembership,
     groups: Option<PathBuf>,
 }
 
 impl Bundle {
-    /// Creates the sources of the container's mounts. Also moves this process into the container's cgroups that
-    /// libcontainer does not support, until [`Bundle::leave`].
+    /// Adapts the OCI `spec` for libcontainer and creates the mount sources that the adapted spec needs.
+    ///
+    /// Also moves this process into the container's cgroups in the hierarchies that libcontainer ignores, so that the
+    /// container inherits them. [`Bundle::leave`] undoes that move.
     pub(crate) fn prepare(
         run_dir: &Path,
         spec: &Spec,
@@ -78,7 +81,8 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// Undoes the setup that only libcontainer needed: unmounts the cgroup tree and leaves the container's cgroups.
+    /// Cleans up after libcontainer has created the container: unmounts the shim's copy of the container's
+    /// `/sys/fs/cgroup`, and moves the shim back to its own cgroups.
     pub(crate) fn leave(self) -> Result<(), LaunchError> {
         if let Some(tree) = &self.groups {
             // The container has copies of these mounts.
@@ -132,8 +136,8 @@ fn fd_path(fd: RawFd) -> PathBuf {
     format!("/proc/self/fd/{fd}").into()
 }
 
-/// Writes the revised `config.json`. The root path is made absolute, because it would be resolved relative to the
-/// file's directory.
+/// Writes the modified OCI spec to `config.json` in `directory`. The rootfs path is made absolute first, because a
+/// relative path would be resolved against that new directory.
 fn write_revised_spec(run_dir: &Path, directory: &Path, mut revised: Spec) -> Result<(), LaunchError> {
     if let Some(root) = revised.root_mut() {
         let path = run_dir.join(root.path());
@@ -143,8 +147,8 @@ fn write_revised_spec(run_dir: &Path, directory: &Path, mut revised: Spec) -> Re
     write_json(directory, "config.json", &revised).map_err(LaunchError::runtime)
 }
 
-/// Mounts a tmpfs that contains the container's cgroup of each hierarchy, laid out like the hierarchies on a host.
-/// Co-mounted controllers get one symlink each.
+/// Builds a container's view of `/sys/fs/cgroup` on a tmpfs at `tree`. It has a directory for each hierarchy, showing
+/// only the container's cgroup `group`. Controllers that share a hierarchy each get a symlink to it, as on a host.
 fn mount_cgroup_tree(tree: &Path, hierarchies: &[Hierarchy], group: &Path, options: &[String]) -> std::io::Result<()> {
     std::fs::create_dir_all(tree)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -193,7 +197,8 @@ fn has_dev_bind_mount(spec: &Spec) -> bool {
     mounts.any(|mount| mount.destination() == Path::new(DEVICES) && mount.typ().as_deref() == Some("bind"))
 }
 
-/// Covers a user-supplied `/dev` with a tmpfs. Returns the process's original working directory.
+/// Adds a tmpfs over the user's own `/dev` mount to the spec, so that libcontainer does not create device nodes in the
+/// user's directory. Returns the process's original working directory, to enter once the tmpfs is unmounted.
 fn cover_devices(revised: &mut Spec) -> Result<PathBuf, LaunchError> {
     let cover = |place: &str, kind: &str, options: &[&str]| {
         let options: Vec<String> = options.iter().map(|&option| option.to_owned()).collect();

@@ -13,7 +13,8 @@ pub(crate) struct Confinement {
 }
 
 impl Confinement {
-    /// Loads the seccomp filter, compiling it if necessary. Called before the process exists.
+    /// Prepares the capabilities and seccomp filter for a process that has not been forked yet. The filter is compiled
+    /// unless it is already cached.
     pub(crate) fn prepare(config: &ShimConfig, no_new_privileges: bool) -> Result<Self, LaunchError> {
         // Unknown capability names are ignored: they could not be granted anyway.
         let capabilities = config.capabilities.iter().filter_map(|name| name.parse().ok()).collect();
@@ -21,9 +22,11 @@ impl Confinement {
         Ok(Self { capabilities, filter, no_new_privileges })
     }
 
-    /// Confines this process, which already runs as its user but still has all capabilities. Installing a seccomp
-    /// filter requires either `CAP_SYS_ADMIN` or `no_new_privs`, so without the latter the filter is installed before
-    /// capabilities are dropped.
+    /// Drops this process's capabilities and installs its seccomp filter. The process must have switched to its final
+    /// user while keeping all capabilities.
+    ///
+    /// Installing a filter requires either `no_new_privs` or `CAP_SYS_ADMIN`. If `no_new_privs` is not set, the filter
+    /// is therefore installed before the capabilities are dropped.
     pub(crate) fn apply(&self) -> Result<(), LaunchError> {
         if self.no_new_privileges {
             nix::sys::prctl::set_no_new_privs().map_err(step_error("set no_new_privs"))?;

@@ -6,7 +6,7 @@ use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType, Spec};
 use std::fs::File;
 use std::path::Path;
 
-/// The kernel's constants for access types and device types, used in requests and rules.
+/// The kernel's bit for mknod(2) access to a device (`BPF_DEVCG_ACC_MKNOD`).
 const ACCESS_MKNOD: i32 = 1;
 const ACCESS_READ: i32 = 2;
 const ACCESS_WRITE: i32 = 4;
@@ -14,7 +14,7 @@ const ACCESS_ALL: i32 = ACCESS_MKNOD | ACCESS_READ | ACCESS_WRITE;
 const KIND_BLOCK: i32 = 1;
 const KIND_CHARACTER: i32 = 2;
 
-/// BPF opcodes.
+/// The BPF opcode that loads a 32-bit word from memory into a register.
 const LOAD_WORD: u8 = 0x61;
 const MOVE_REGISTER: u8 = 0xbc;
 const MOVE: u8 = 0xb4;
@@ -23,7 +23,7 @@ const SHIFT_RIGHT: u8 = 0x74;
 const JUMP_IF_NOT_EQUAL: u8 = 0x55;
 const EXIT: u8 = 0x95;
 
-/// BPF registers for the return value, the request, and the request's fields.
+/// The BPF register that holds the program's return value.
 const RETURN_VALUE: u8 = 0;
 const REQUEST: u8 = 1;
 const KIND: u8 = 2;
@@ -127,7 +127,7 @@ enum Condition {
         register: u8,
         value: i32,
     },
-    /// The request includes none of the access types in this mask.
+    /// Matches a device access that involves none of the access types (read, write, mknod) in this mask.
     NoneOf(i32),
 }
 

@@ -1,7 +1,7 @@
 //! Runs an additional process inside a running container (`exec`).
 //!
-//! Libcontainer's tenant builder is not used, because it looks up every namespace through procfs and forks twice. Here
-//! a single fork joins the namespaces and cgroups of the container's init.
+//! A single forked child joins the namespaces and cgroups of the container's init. Libcontainer's own exec support (its
+//! tenant builder) is not used, because it looks up every namespace through procfs and forks twice.
 
 use crate::confine::Confinement;
 use crate::error::LaunchError;
@@ -26,7 +26,8 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// The namespaces to join, in order. The mount namespace is last, because the paths of the others are host paths.
+/// The namespaces that an exec joins, in order. The mount namespace is last, because the others are named by host
+/// paths, which are not visible from inside it.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     // The user namespace grants the privileges to join the others.
     ("user", CloneFlags::CLONE_NEWUSER),
@@ -40,7 +41,7 @@ const NAMESPACES: [(&str, CloneFlags); 6] = [
 /// Everything that an exec's child process needs to enter the container, opened before the fork.
 struct ExecPlan<'a> {
     namespaces: Vec<(File, CloneFlags)>,
-    /// The files that the child writes to in order to join the init's v1 cgroups.
+    /// The open cgroup v1 files that the exec's process writes to in order to join the container's cgroups.
     groups: Vec<File>,
     unified_cgroup: Option<UnifiedCgroup>,
     process: &'a Process,
@@ -55,13 +56,15 @@ struct ExecPlan<'a> {
 /// a slow kernel lock (see [`Entry`]).
 struct UnifiedCgroup {
     directory: File,
-    /// The file for joining the cgroup after the fork, on kernels before 5.7.
+    /// The file that the exec's process writes to in order to join the cgroup after the fork. It is needed on kernels
+    /// before 5.7, which lack `CLONE_INTO_CGROUP`.
     entry: File,
 }
 
 enum Streams {
     Pipes(ChildEnds),
-    /// The child opens a terminal inside the container and sends its master back.
+    /// The exec has a TTY. Its process opens a pseudoterminal inside the container, and sends the master to the shim
+    /// over this socket.
     Terminal(OwnedFd),
 }
 
@@ -162,7 +165,8 @@ fn foreign_namespaces(pid: u32) -> std::io::Result<Vec<(File, CloneFlags)>> {
     Ok(found)
 }
 
-/// Opens the cgroups to join. A cgroup that no longer exists is skipped: it has no process left to join.
+/// Opens a container's v1 and v2 cgroups for an exec to join. A cgroup that no longer exists is skipped, since none of
+/// the container's processes can be in it.
 fn open_cgroups(groups: &CgroupDirs) -> (Vec<File>, Option<UnifiedCgroup>) {
     let mut entries = Vec::new();
     let mut unified_cgroup = None;

@@ -1,6 +1,7 @@
 //! Seccomp filters, compiled once and shared by all containers with the same profile.
 //!
-//! libseccomp takes 10 ms to compile Docker's profile; the kernel takes 1 ms to verify it.
+//! Caching pays off because libseccomp takes 10 ms to compile Docker's profile, whereas the kernel takes only 1 ms to
+//! verify the result.
 
 use crate::sys;
 use libcontainer::oci_spec::runtime::{
@@ -14,7 +15,7 @@ use std::fs::File;
 use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
 
-/// Length of a compiled file's header, which holds the flags for loading the filter.
+/// The length of the header of a cached seccomp filter file. The header holds the flags to pass to seccomp(2).
 const FLAGS_LENGTH: usize = size_of::<u32>();
 /// The size in bytes of one BPF instruction (`struct sock_filter` of linux/filter.h): code, two jump offsets and
 /// operand.
@@ -25,7 +26,8 @@ const INSTRUCTIONS_MAX: usize = 4096;
 const OPTIMIZE_AS_TREE: u32 = 2;
 /// From this number on, new system calls have the same number on all architectures.
 const FIRST_COMMON_CALL: i32 = 424;
-/// End of the common system call numbers. Higher numbers are architecture-specific or belong to x32.
+/// The end of the range of system call numbers that are the same on all architectures. Higher numbers are
+/// architecture-specific or belong to the x32 ABI.
 const COMMON_CALLS_END: u32 = 0x1_0000;
 
 /// An error while loading or compiling a seccomp profile.
@@ -130,8 +132,9 @@ fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, FilterError> {
     Ok(bytes)
 }
 
-/// Returns instructions that fail system calls unknown to libseccomp with ENOSYS, since those cannot be allowed by
-/// name. C libraries fall back to an older call on ENOSYS, as on an older kernel, but treat any other error as final.
+/// Returns BPF instructions that make system calls unknown to libseccomp fail with `ENOSYS`, since a profile cannot
+/// allow those by name. `ENOSYS` is used because it makes C libraries fall back to an older call, whereas they treat
+/// any other error as final.
 fn enosys_for_unknown_syscalls() -> [libc::sock_filter; 4] {
     let is_known = |number: &i32| ScmpSyscall::from(*number).get_name().is_ok();
     let last = (FIRST_COMMON_CALL..).take_while(is_known).last().unwrap_or(FIRST_COMMON_CALL).unsigned_abs();

@@ -1,7 +1,7 @@
-//! Starts the PID 1 of `--init`: a small binary (`init/main.rs`) that has the command as its child.
+//! Starts the PID 1 of `--init`, a small binary (`init/main.rs`) whose child is the container's command.
 //!
-//! The command is forked here first, where a failure to start it can still be reported. The init binary is executed
-//! from memory, so it needs nothing from the image.
+//! The command is forked before that binary is executed, so that a failure to start the command can still be reported.
+//! The binary is executed from memory, so it needs nothing from the image.
 
 use crate::error::{EXIT_NOT_STARTED, LaunchError};
 use crate::status_pipe::write_status;
@@ -18,7 +18,8 @@ use std::os::unix::net::UnixStream;
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/docker-init"));
 /// The `argv[0]` of the init. Same as Docker's, because programs look for this name.
 const NAME: &str = "/sbin/docker-init";
-/// Descriptor from which the init reads its child's pid. Closing it lets the child continue.
+/// The descriptor from which the `--init` program reads the PID of the container's command. The command waits to start
+/// until the program closes this descriptor.
 const CHILD: RawFd = 3;
 
 /// Returns the init binary as a sealed in-memory file, which not even a container can modify.
@@ -27,8 +28,10 @@ pub(crate) fn open_init_binary() -> Result<OwnedFd, LaunchError> {
     made.map(OwnedFd::from).map_err(|error| LaunchError::runtime(format!("make the program of --init: {error}")))
 }
 
-/// Forks the command and executes the init binary `program` in this process. `execute` runs in the child and returns an
-/// exit status only on failure. A failure to execute the init is written to `status`.
+/// Forks a child for the container's command, then replaces this process with the `--init` binary, which is open as
+/// `program`. If that fails, the error is written to the pipe `status`.
+///
+/// The child calls `execute` to run the command. That callback returns an exit status only on failure.
 pub(crate) fn become_init(
     program: RawFd,
     status: RawFd,

@@ -23,7 +23,7 @@ use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The socket over which libcontainer's init sends its terminal.
+/// The name of the Unix socket over which libcontainer sends the master of the container's pseudoterminal to the shim.
 const CONSOLE_SOCKET: &str = "console.sock";
 
 /// A container init process that has been created and waits for [`CreatedContainer::start`].
@@ -149,8 +149,9 @@ fn build(builder: ContainerBuilder, bundle: &Bundle) -> Result<LibContainer, Lau
     builder.as_init(&bundle.path).with_systemd(false).build().map_err(|error| to_launch_error(&error))
 }
 
-/// Converts a libcontainer error to a [`LaunchError`]. Text between two `MARK` characters is a failure from
-/// [`ContainerProcess::validate`]. Otherwise the message lists libcontainer's causes from outermost to innermost.
+/// Converts a libcontainer error to a [`LaunchError`]. If its message embeds an error from
+/// [`ContainerProcess::validate`] between two `MARK` characters, that error is extracted. Otherwise the result lists
+/// libcontainer's causes from outermost to innermost.
 fn to_launch_error(error: &dyn std::error::Error) -> LaunchError {
     let mut texts = vec![error.to_string()];
     let mut cause = error.source();
@@ -175,12 +176,13 @@ const MARK: char = '\u{1}';
 /// The libcontainer executor that runs the container's process.
 #[derive(Clone)]
 struct ContainerProcess {
-    /// The status pipe. A successful exec closes it; otherwise the failure is written to it.
+    /// The pipe that tells the shim whether the command started. A successful `execve` closes it; otherwise the error
+    /// is written to it.
     status: RawFd,
-    /// Descriptor of the init binary, with `--init`.
+    /// The descriptor of the binary to run as PID 1; `None` unless the container uses `--init`.
     init: Option<RawFd>,
-    /// The seccomp filter and capabilities, applied here instead of by libcontainer. Libcontainer would recompile the
-    /// filter, and would drop the capabilities needed to install it.
+    /// The process's seccomp filter and capabilities. The shim applies them itself, because libcontainer would
+    /// recompile the filter and would drop the capabilities needed to install it.
     confinement: Arc<Confinement>,
     /// The working directory to enter after unmounting the tmpfs that hides a user-supplied `/dev`; see
     /// [`Bundle::covered`].

@@ -1,11 +1,11 @@
 //! The shim: the parent process of one container or one exec.
 //!
-//! Creates the container's mount and network namespaces and starts the process; [`skep_monitor`] does the rest. See
-//! [`skep_model::shim`] for the contract with the engine. The shim is single-threaded, because libcontainer forks
-//! without exec and changes process-wide state.
+//! It creates the container's mount and network namespaces and starts the process, which [`skep_monitor`] then
+//! supervises. See [`skep_model::shim`] for the contract with the engine. The shim is single-threaded, because
+//! libcontainer forks without exec and changes process-wide state.
 //!
-//! Never: configures networks beyond creating a namespace, reads the engine's records, or outlives its process by
-//! longer than it takes to deliver the last output.
+//! The shim never configures networks beyond creating a namespace, and never reads the engine's state files. It exits
+//! as soon as its process has ended and the last output is delivered.
 
 mod bundle;
 mod confine;
@@ -30,7 +30,8 @@ mod workdir;
 
 use std::path::Path;
 
-/// The monitor binary, which the engine passes to each shim.
+/// The executable of the monitor, a small program that replaces a shim once its container runs. The engine passes it to
+/// each shim.
 pub static MONITOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skep-monitor"));
 
 /// Runs `skep shim <run directory>` and returns [the shim's exit status](skep_monitor::exit_status).

@@ -11,9 +11,8 @@ use std::arch::asm;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 
 static IS_USED: AtomicBool = AtomicBool::new(false);
-/// The descriptor of the mount whose attributes are still to be applied. The statics that follow hold the attributes to
-/// set and to clear. Storing one mount is enough, because a single thread attaches each mount before it creates the
-/// next.
+/// The descriptor of the mount whose mount_setattr(2) call has been deferred until the mount is attached. Remembering
+/// one mount is enough, because libcontainer's single thread attaches each mount before it creates the next.
 static MOUNT: AtomicI64 = AtomicI64::new(-1);
 static SET: AtomicU64 = AtomicU64::new(0);
 static CLEAR: AtomicU64 = AtomicU64::new(0);
@@ -40,8 +39,8 @@ const STATVFS_FLAGS: [(c_ulong, c_ulong); 7] = [
     (libc::ST_RELATIME, libc::MS_RELATIME),
 ];
 
-/// Enables the mount_setattr(2) fallback for this process. The fallback need not support recursive attributes, because
-/// the engine does not request them on kernels that lack the call.
+/// Makes this process emulate mount_setattr(2) on kernels that lack it. Recursive attributes are not emulated, because
+/// the engine does not request them on such kernels.
 pub(crate) fn enable_mount_setattr_fallback() {
     IS_USED.store(true, Relaxed);
 }
@@ -105,8 +104,8 @@ unsafe fn defer_attributes(mount: c_long, flags: c_long, attributes: *const libc
     0
 }
 
-/// Applies the pending attributes to a mount that was just attached. The current flags are read first, because mount(2)
-/// replaces all of them.
+/// Applies the attributes of a deferred mount_setattr(2) call to a mount that was just attached, by remounting it. The
+/// current flags are read first, because mount(2) replaces all of them.
 fn apply_pending_attributes(mount: c_long) -> c_long {
     // SAFETY: all zeros are valid; the kernel fills it in.
     let mut present: libc::statvfs = unsafe { std::mem::zeroed() };

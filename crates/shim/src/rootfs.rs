@@ -19,8 +19,8 @@ const OPTION_LENGTH_MAX: usize = 255;
 /// redirected, so that `commit` can store it as a layer.
 const PLAIN_LAYER_OPTIONS: [(&str, &str); 2] = [("index", "off"), ("redirect_dir", "off")];
 
-/// Enters a new mount namespace with slave propagation. The host's mounts and unmounts still propagate in, so a shim
-/// never pins a disk; the shim's mounts never propagate out.
+/// Enters a new mount namespace with slave propagation, so that the shim's mounts never appear on the host. The host's
+/// mounts and unmounts still propagate in, so a shim never keeps an unmounted disk busy.
 pub(crate) fn enter_mount_namespace() -> Result<(), ShimError> {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).map_err(ShimError::at("unshare mount namespace"))?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
@@ -34,7 +34,8 @@ pub(crate) fn clone_shared_mounts(directories: &[PathBuf]) -> Result<Vec<(PathBu
     directories.iter().map(take).collect::<rustix::io::Result<_>>().map_err(ShimError::at("copy shared mount"))
 }
 
-/// Attaches the cloned shared mounts at their original paths, over the slave mounts.
+/// Attaches the mounts from [`clone_shared_mounts`] at their original paths. They cover the slave mounts of the shim's
+/// new namespace, so that propagation to the host works at these paths.
 pub(crate) fn attach_shared_mounts(shared: &[(PathBuf, OwnedFd)]) -> Result<(), ShimError> {
     let put =
         |(path, tree): &(PathBuf, OwnedFd)| move_mount(tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH);

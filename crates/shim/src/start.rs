@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 const START_COMMAND_LENGTH_MAX: usize = 4096;
 
-/// The process to start, read from the run directory.
+/// The description of the container or exec process that the shim must start, as read from its run directory.
 enum ProcessToStart {
     Init { spec: Box<Spec> },
     Exec { container_root: PathBuf, process: Box<Process> },
@@ -196,8 +196,8 @@ fn start(
     }
 }
 
-/// Sets the network sysctls. `/proc/sys/net` refers to the caller's network namespace, which is already the
-/// container's.
+/// Sets the container's network sysctls. The shim can write them to its own `/proc/sys/net`, because it is already in
+/// the container's network namespace.
 fn set_network_sysctls(config: &ShimConfig) -> Result<(), LaunchError> {
     for (name, value) in &config.network_sysctls {
         let path = Path::new("/proc/sys").join(name.replace('.', "/"));

@@ -13,14 +13,15 @@ pub(crate) struct ProcessFailure {
     pub(crate) text: String,
 }
 
-/// Writes a failure to the status pipe.
+/// Reports a failure to start the process by writing it to `status`, the pipe from the forked child to the shim.
 pub(crate) fn write_status(status: RawFd, failure: LaunchError) {
     let failure = ProcessFailure { exit_code: failure.exit_code, text: failure.text };
     let bytes = serde_json::to_vec(&failure).unwrap_or_default();
     sys::write_raw(status, &bytes);
 }
 
-/// Reads the status pipe to EOF. Returns `None` if the process was executed successfully.
+/// Reads the error that the forked child reported on the pipe `status`. Returns `None` if the pipe closes without data,
+/// which means that `execve` succeeded.
 pub(crate) fn read_status(status: OwnedFd) -> Result<Option<LaunchError>, LaunchError> {
     let mut bytes = Vec::new();
     std::fs::File::from(status)

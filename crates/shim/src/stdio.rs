@@ -54,7 +54,8 @@ impl ChildEnds {
     }
 }
 
-/// Returns the shim's stdin and stdout ends for a terminal master.
+/// Returns the descriptors through which the shim writes a process's input and reads its output, given the master of
+/// its pseudoterminal.
 pub(crate) fn terminal_ends(master: OwnedFd, open_stdin: bool) -> Result<ShimEnds, ShimError> {
     set_nonblocking(&master)?;
     let stdin = if open_stdin { Some(master.try_clone().map_err(ShimError::at("duplicate terminal"))?) } else { None };

@@ -14,7 +14,8 @@ pub(crate) fn close_inherited() {
     unsafe { libc::close_range(3, libc::c_uint::MAX, 0) };
 }
 
-/// Moves a standard descriptor passed by the engine to another number, and replaces it with `/dev/null`.
+/// Takes over a file that the engine passed as one of the shim's standard streams. Returns a duplicate of the
+/// descriptor, and redirects the standard stream to `/dev/null`.
 pub(crate) fn take_standard_fd(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
     let taken = rustix::io::fcntl_dupfd_cloexec(standard, 10)?;
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
@@ -63,7 +64,7 @@ pub(crate) fn close_others_on_exec() -> nix::Result<()> {
     nix::errno::Errno::result(result).map(drop)
 }
 
-/// Makes the terminal the controlling terminal of this new session.
+/// Makes the terminal `fd` the controlling terminal of this process, which must have started a new session.
 pub(crate) fn take_controlling_terminal(fd: RawFd) -> nix::Result<()> {
     // SAFETY: TIOCSCTTY takes an integer.
     nix::errno::Errno::result(unsafe { libc::ioctl(fd, libc::TIOCSCTTY, 0) }).map(drop)
@@ -114,12 +115,12 @@ pub(crate) fn reset_sigchld() -> nix::Result<()> {
     unsafe { sigaction(Signal::SIGCHLD, &default) }.map(drop)
 }
 
-/// Joins the session keyring `name`, creating it unless root can already find one with that name.
+/// Joins the session keyring `name`. The keyring is created if root has no searchable keyring of that name yet.
 pub(crate) fn join_session_keyring(name: &std::ffi::CStr) -> std::io::Result<()> {
     const JOIN_SESSION_KEYRING: libc::c_long = 1;
     const SET_PERMISSIONS: libc::c_long = 5;
-    /// Keyring permissions: all for possessors; view, read, search and link for the owner. Without "search", an `exec`
-    /// could not find the keyring by name.
+    /// The permissions of a container's keyring: everything for processes that possess it, and view, read, search and
+    /// link for its owner. The owner needs search so that an `exec` can find the keyring by name.
     const PERMISSIONS: libc::c_long = 0x3f1b_0000;
     // SAFETY: the name ends with a zero byte and lives to the end of the call.
     let keyring = unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, name.as_ptr()) };
@@ -131,8 +132,8 @@ pub(crate) fn join_session_keyring(name: &std::ffi::CStr) -> std::io::Result<()>
     if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// Sets user, groups and supplementary groups, keeping permitted capabilities for the
-/// steps that follow.
+/// Sets this process's UID, GID and supplementary groups. Its permitted capabilities are kept, because the remaining
+/// setup before `execve` needs them.
 pub(crate) fn become_user(uid: u32, gid: u32, groups: &[u32]) -> std::io::Result<()> {
     let check = |result: libc::c_int| if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(()) };
     // SAFETY: the slice lives to the end of the call, and its length is passed with it.
@@ -233,7 +234,8 @@ pub(crate) fn write_raw(fd: RawFd, mut bytes: &[u8]) {
     }
 }
 
-/// Borrows a descriptor by number for one call.
+/// Wraps a raw descriptor number as a `BorrowedFd`. The result should be used only for a single call, because its
+/// lifetime is not checked.
 pub(crate) fn borrow_fd<'a>(fd: RawFd) -> BorrowedFd<'a> {
     // SAFETY: called only with numbers of descriptors whose owner lives for as long as the result is used.
     unsafe { BorrowedFd::borrow_raw(fd) }

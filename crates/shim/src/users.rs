@@ -27,15 +27,15 @@ pub(crate) struct UserNamespace {
     settings: ShimUsers,
     /// The user namespace that the container's processes run in.
     pub(crate) namespace: OwnedFd,
-    /// The user namespace for ID-mapped mounts. It maps the container's users and also the host's root, whose
-    /// credentials overlayfs uses. No process ever runs in it.
+    /// A second user namespace that only defines the mapping of ID-mapped mounts; no process runs in it. Besides the
+    /// container's users it maps the host's root, because overlayfs accesses the layers with root's credentials.
     files: OwnedFd,
     /// Number of mount points created so far.
     mount_count: Cell<usize>,
     /// The mount points of image mounts.
     images: RefCell<Vec<PathBuf>>,
     subpaths: Vec<SubpathMount>,
-    /// Other containers' namespaces, held open.
+    /// Open descriptors of the other containers' namespaces that this container joins.
     held_namespaces: RefCell<Vec<File>>,
 }
 
@@ -136,7 +136,8 @@ impl UserNamespace {
         Ok(users)
     }
 
-    /// Returns the directory in which the container's mounts are staged, which its remapped users can access.
+    /// Returns the directory in which the shim mounts the container's root file system and mount sources, so that its
+    /// remapped users can access them.
     pub(crate) fn place(&self) -> &Path {
         &self.settings.place
     }
@@ -163,9 +164,9 @@ impl UserNamespace {
         Ok(ImageMount { lower, ..image.clone() })
     }
 
-    /// Exposes a bind mount's source at a path that the container's remapped users can reach, since they cannot enter
-    /// directories restricted to the host's root user. Returns that path. `run_dir` holds the files created for this
-    /// run.
+    /// Makes a bind mount's `source` available at a path that the container's remapped users can reach, and returns
+    /// that path. This is needed because they cannot enter directories restricted to the host's root. `run_dir` is the
+    /// directory of the files that the engine created for this run.
     pub(crate) fn source(&self, source: &Path, run_dir: &Path) -> Result<PathBuf, ShimError> {
         let is_image = self.images.borrow().iter().any(|image| source.starts_with(image));
         // A volume subpath is mounted in the run directory, but is treated like its volume.

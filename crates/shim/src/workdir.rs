@@ -9,8 +9,8 @@ use std::path::{Component, Path};
 
 const DIRECTORY: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
-/// Creates the spec's `cwd`: in the bind mount that contains it, if any, or else in the root filesystem with `owner` as
-/// its owner.
+/// Creates the process's working directory if it is missing. If the path lies within a bind mount, it is created in
+/// that mount's source. Otherwise it is created in `rootfs`, owned by the UID `owner`.
 pub(crate) fn ensure(rootfs: &Path, spec: &Spec, owner: u32) -> Result<(), LaunchError> {
     let Some(cwd) = spec.process().as_ref().map(|process| process.cwd().clone()) else { return Ok(()) };
     if cwd == Path::new("/") {
@@ -52,8 +52,8 @@ fn create_dirs_in_root(root: &Path, path: &Path, owner: u32) -> Result<(), Errno
     Ok(())
 }
 
-/// Maximum number of openat2(2) attempts. The kernel returns EAGAIN if anything on the host was renamed or mounted
-/// while it resolved a `..`.
+/// Maximum number of openat2(2) attempts. Retries are needed because the call fails with `EAGAIN` if anything on the
+/// host is renamed or mounted while it resolves a `..`.
 const ATTEMPTS_MAX: u32 = 64;
 
 fn open_in_root(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
@@ -79,8 +79,8 @@ pub(crate) fn enter_directory(cwd: &Path) -> Result<(), LaunchError> {
     check_cwd_inside_root()
 }
 
-/// Rejects a working directory outside the container's root. A path like `/proc/self/fd/7` can refer to a host
-/// directory that is open in this process.
+/// Rejects a working directory outside the container's root. That can happen because a path like `/proc/self/fd/7` may
+/// refer to a host directory that is open in this process.
 fn check_cwd_inside_root() -> Result<(), LaunchError> {
     // Use the raw system call, which prefixes a path outside the root with `(unreachable)`.
     let is_inside = rustix::process::getcwd(Vec::new()).is_ok_and(|cwd| cwd.to_bytes().starts_with(b"/"));

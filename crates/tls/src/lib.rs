@@ -55,7 +55,8 @@ pub enum Trust {
     AnyServer,
     /// Accepts a server whose certificate is one of these or is signed by one of them.
     These(Vec<CertificateDer<'static>>),
-    /// Accepts the given certificates, like `These`, and also the system's certificate authorities.
+    /// Accepts a server whose certificate is one of these, is signed by one of them, or is signed by one of the
+    /// system's certificate authorities.
     SystemAnd(Vec<CertificateDer<'static>>),
 }
 

@@ -23,9 +23,9 @@ impl Verifier {
     }
 }
 
-/// The trusted certificates. A server's certificate is accepted if one of them signed it, or if it is itself one of
-/// them. The second rule is needed because `openssl req -x509` marks a self-signed certificate as a CA, yet people use
-/// it as a server certificate.
+/// The certificates trusted for verifying servers. A server's certificate is accepted if it is signed by a trusted
+/// certificate, or is itself trusted. The second rule is needed because `openssl req -x509` marks a self-signed
+/// certificate as a CA, which normal verification rejects as a server certificate.
 #[derive(Debug)]
 pub(crate) struct TrustStore {
     signed: Arc<WebPkiServerVerifier>,

@@ -1,4 +1,4 @@
-//! Build progress events as JSON lines, which `skep build` requests.
+//! Encodes structured build progress events as JSON lines, the output format that `skep build` asks for.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

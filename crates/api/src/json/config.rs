@@ -15,7 +15,7 @@ use std::time::Duration;
 const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 
 wire!(
-    /// `Config` of create, inspect, commit and image inspect.
+    /// The Docker API's `Config` object, used to create, inspect and commit containers and to inspect images.
     pub(crate) Config {
         hostname: String,
         domainname: String,

@@ -118,7 +118,7 @@ fn add_links(mode: &str, links: Vec<String>, networks: &mut BTreeMap<String, End
     Ok(())
 }
 
-/// Body of `update`: limits and restart policy.
+/// The body of `POST /containers/ID/update`: resource limits and a restart policy.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct UpdateBody {

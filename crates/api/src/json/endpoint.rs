@@ -10,8 +10,8 @@ use std::net::IpAddr;
 impl IntoModel for EndpointSettings {
     type Model = EndpointConfig;
 
-    /// Converts to the requested endpoint config. Fields for assigned addresses are ignored, because clients send them
-    /// back.
+    /// Converts the settings to the endpoint configuration that the client requests. Fields for addresses that the
+    /// daemon assigns are ignored, because clients merely echo them from earlier responses.
     ///
     /// # Errors
     /// An address is malformed or a setting is unsupported.

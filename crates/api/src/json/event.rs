@@ -114,7 +114,8 @@ pub(crate) struct ObjectSnapshot {
     pub(crate) facts: BTreeMap<&'static str, String>,
 }
 
-/// Derives the event between two observations of an object, which may be missing from either.
+/// Derives a create, update or remove event by comparing two snapshots of a swarm object. A snapshot is `None` if the
+/// object did not exist at that time.
 pub(crate) fn event_between(
     kind: &'static str,
     id: &str,

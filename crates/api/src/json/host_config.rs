@@ -125,8 +125,8 @@ wire!(pub(crate) LogConfig { #[serde(rename = "Type")] kind: String, config: BTr
 wire!(pub(crate) RestartPolicy { name: String, maximum_retry_count: i64 });
 
 impl HostConfig {
-    /// Converts to the model type, and adds deliberately ignored fields to `warnings`. The caller must add `links` to
-    /// the endpoint of the primary network.
+    /// Converts to the model type, and appends a message to `warnings` for each field that is deliberately ignored.
+    /// `Links` is not converted, so the caller must add the links to the endpoint on the container's primary network.
     ///
     /// # Errors
     /// 400 for malformed or conflicting fields, 501 for features that skep does not support.
@@ -300,7 +300,8 @@ impl HostConfig {
     }
 }
 
-/// Returns the masked or read-only paths: `given` if set, otherwise the defaults, or none for a privileged container.
+/// Returns the value of `MaskedPaths` or `ReadonlyPaths`. This is `given` if the user set it. Otherwise it is the
+/// default list `usual`, or no paths for a privileged container.
 fn restricted_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> List {
     let usual = (!is_privileged).then(|| usual.iter().map(|path| (*path).to_owned()).collect());
     given.cloned().or(usual)

@@ -129,8 +129,8 @@ pub(crate) struct Inspect {
     docker_version: &'static str,
     author: String,
     config: Config,
-    /// Removed from the API in 1.45, but docker-compose 1.29 uses the daemon's API version and still needs this field
-    /// to recreate a container.
+    /// The legacy `ContainerConfig` field. API 1.45 removed it, but it is still sent because docker-compose 1.29 adopts
+    /// the daemon's API version and needs the field to recreate a container.
     container_config: Config,
     architecture: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -225,11 +225,13 @@ pub(crate) fn distribution_response(remote: &RemoteDescriptor) -> Value {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LayerUsage {
     pub(crate) total: u64,
-    /// Bytes that each image shares with other images, in input order.
+    /// For each image, in the order in which the images were given, the size of the layers that it shares with other
+    /// images.
     pub(crate) shared: Vec<u64>,
 }
 
-/// Computes layer disk usage. Each image comes with its layer sizes, bottom layer first like its diff IDs.
+/// Computes the total and shared disk usage of image layers. `images` pairs each image with the sizes of its layers,
+/// bottom layer first.
 pub(crate) fn layer_usage(images: &[(ImageInfo, Vec<u64>)]) -> LayerUsage {
     // A layer is identified by its whole chain of diff IDs, not by its own alone.
     let mut users: BTreeMap<&[String], (u64, usize)> = BTreeMap::new();

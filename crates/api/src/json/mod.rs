@@ -36,8 +36,8 @@ use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Builds a type of `skep_api_types` from its counterpart in the model. The conversions are traits because this crate
-/// defines neither side.
+/// Builds a JSON type of `skep_api_types` from its counterpart in `skep_model`. Both types belong to other crates, so
+/// the orphan rule requires a local trait instead of `From`.
 pub(crate) trait FromModel {
     type Model;
 
@@ -55,8 +55,8 @@ pub(crate) trait IntoModel {
     fn into_model(self) -> Result<Self::Model>;
 }
 
-/// Declares a transparent wrapper around a type of `skep_api_types`, so that it can have the methods that the routes
-/// call. The wrapper has the same JSON and dereferences to the shared type.
+/// Declares a newtype around a type of `skep_api_types`, so that this crate can add methods to it. The newtype
+/// serializes to the same JSON and dereferences to the wrapped type.
 macro_rules! wrapper {
     ($name:ident($shared:ty)) => {
         #[derive(Debug, Clone, PartialEq, Default, serde::Serialize, serde::Deserialize)]
@@ -132,7 +132,8 @@ pub(crate) fn unsupported_error(field: &str) -> Error {
     Error::not_implemented(format!("{field} is not supported"))
 }
 
-/// Takes (name, is set) pairs of unsupported fields and returns an error for the first that is set.
+/// Fails if the client set a field that skep does not support. `fields` pairs the name of each such field with whether
+/// it is set, and the error names the first one that is.
 pub(crate) fn reject_unsupported(fields: &[(&str, bool)]) -> Result<()> {
     match fields.iter().find(|(_, set)| *set) {
         Some((name, _)) => Err(unsupported_error(name)),

@@ -6,7 +6,8 @@ use skep_model::container::{BindRecursion, Mount as ModelMount, MountKind, Mount
 use skep_model::stored::Unknown;
 use skep_model::{Error, Result};
 
-/// Whether this is a bind mount that creates a missing source. In the model, only short-form `Binds` do that.
+/// Whether this is a bind mount that asks for its host path to be created if it is missing. The engine supports that
+/// only for the `source:target` strings in `Binds`.
 pub(crate) fn creates_source(mount: &Mount) -> bool {
     mount.kind == "bind" && mount.bind_options.as_ref().is_some_and(|options| options.create_mountpoint)
 }

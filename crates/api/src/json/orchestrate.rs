@@ -1,4 +1,5 @@
-//! API types for the task moves of a rebalance, and for explaining why a service's tasks are not running.
+//! API types for two skep extensions: the tasks that rebalancing a service moves to other nodes, and the reasons why a
+//! service's tasks are not running.
 
 use super::wrapper;
 use skep_api_types::orchestrate::{self as shared, Move, TaskReason};

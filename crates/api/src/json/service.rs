@@ -1,4 +1,5 @@
-//! The service types that the routes use. The conversions are in `service_to_model` and `service_from_model`.
+//! The JSON types for services in API requests and responses. Their conversions are in `service_to_model` and
+//! `service_from_model`.
 
 use super::{IntoModel, wrapper};
 use skep_api_types::service as shared;

@@ -1,4 +1,5 @@
-//! Converts a service from the model to the API type, so that it round-trips unchanged through a client.
+//! Converts a service from the model to the API type. The conversion loses nothing, so a client that sends the spec
+//! back does not change the service.
 
 use super::event::update_state_name;
 use super::privileges::from_security_options;

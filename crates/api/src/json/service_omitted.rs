@@ -1,11 +1,12 @@
-//! Tracks which parts of a service spec the client omitted, so that the spec is returned as it was sent. Tools compare
-//! their desired spec with the returned one.
+//! Tracks which fields of a service spec the client omitted, so that the spec is returned as it was sent. This matters
+//! because deployment tools compare the returned spec with their own to detect changes.
 
 use skep_api_types::service::{ServiceSpec, TaskSpec};
 use std::collections::BTreeSet;
 use std::mem::take;
 
-/// An optional part of a spec: its name, a function that tests whether it is omitted, and a function that removes it.
+/// An optional field of a service spec: its name, a function that tests whether a spec omits it, and a function that
+/// removes it from a spec.
 type OptionalPart = (&'static str, fn(&ServiceSpec) -> bool, fn(&mut ServiceSpec));
 
 const PARTS: [OptionalPart; 8] = [
@@ -40,17 +41,18 @@ const PARTS: [OptionalPart; 8] = [
     ),
 ];
 
-/// Returns the names of the spec parts that the client omitted.
+/// Returns the names of the optional fields that the client omitted from a service spec.
 pub(super) fn omitted_parts(spec: &ServiceSpec) -> BTreeSet<String> {
     PARTS.iter().filter(|(_, is_missing, _)| is_missing(spec)).map(|(name, ..)| (*name).to_owned()).collect()
 }
 
-/// Removes the named parts from the spec.
+/// Unsets the optional fields of a service spec whose names are in `parts`.
 pub(super) fn remove_parts(spec: &mut ServiceSpec, parts: &BTreeSet<String>) {
     PARTS.iter().filter(|(name, ..)| parts.contains(*name)).for_each(|(.., remove)| remove(spec));
 }
 
-/// Removes the parts of the task template that the client omitted.
+/// Unsets the task template's fields that are named in `left_out`, which are those that the client omitted from the
+/// service spec.
 pub(super) fn without_omitted_parts(task: TaskSpec, left_out: &BTreeSet<String>) -> TaskSpec {
     let mut service = ServiceSpec { task_template: task, ..ServiceSpec::default() };
     remove_parts(&mut service, left_out);

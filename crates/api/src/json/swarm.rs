@@ -33,7 +33,8 @@ impl FromModel for Meta {
 wrapper!(SwarmSpec(shared::SwarmSpec));
 
 impl SwarmSpec {
-    /// Merges these settings into `present`. Zero and absent fields keep their current values.
+    /// Returns the swarm's current spec, `present`, updated with these settings. Fields that are zero or absent here
+    /// keep their current values.
     ///
     /// # Errors
     /// A setting is malformed or unsupported.
@@ -272,8 +273,8 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
 wrapper!(ClusterInfo(shared::ClusterInfo));
 
 impl ClusterInfo {
-    /// Builds the response. `TLSInfo` comes from `trust`, the description of a node that has the swarm's desired trust
-    /// root and issuer.
+    /// Builds the API's description of the swarm. Its `TLSInfo` is copied from `trust`, which must describe a node that
+    /// already uses the swarm's desired root CA and certificate issuer.
     pub(crate) fn of(cluster: &Cluster, trust: &NodeDescription, with_tokens: bool) -> Self {
         let pools: Vec<String> = cluster.default_address_pools.iter().map(ToString::to_string).collect();
         Self(shared::ClusterInfo {

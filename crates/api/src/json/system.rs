@@ -137,7 +137,8 @@ pub(crate) struct InfoInputs<'a> {
     pub(crate) machine: &'a HostInfo,
     pub(crate) counts: ObjectCounts,
     pub(crate) swarm: SwarmSection,
-    /// The load balancer that netd uses, or the reason why it is unknown.
+    /// The name of the service load balancer in use (`ipvs` or `nftables`), or the reason why it could not be
+    /// determined.
     pub(crate) balancer: String,
     /// Whether containers get the default AppArmor profile.
     pub(crate) apparmor: bool,

@@ -23,8 +23,9 @@ pub(crate) const FILTERS: [&str; 8] =
 wrapper!(Task(shared::Task));
 
 impl Task {
-    /// Converts a task to the API type. If its `service` still exists, spec parts that the client omitted are hidden.
-    /// `node` is the task's node, and `networks` are the swarm's networks, used to describe the attachments.
+    /// Converts a task to the API type. If the task's `service` still exists, the fields that the client omitted from
+    /// its spec are omitted here too. The task's `node` and the swarm's `networks` are needed to describe its network
+    /// attachments.
     pub(crate) fn of(
         task: &Model,
         service: Option<&Service>,
@@ -61,8 +62,9 @@ impl Task {
     }
 }
 
-/// Returns the ingress attachment of a task that publishes ports, which is its node's address on the ingress network.
-/// Monitoring tools discover tasks by this entry.
+/// Returns the `NetworksAttachments` entry for the ingress network, if the task publishes ports through the routing
+/// mesh. The address shown is that of the task's node. The entry is provided because monitoring tools use it to
+/// discover tasks.
 fn ingress_attachment(task: &Model, node: Option<&Node>, networks: &[Arc<ClusterNetwork>]) -> Option<Value> {
     let is_served = |port: &Published| port.publish_mode == PublishMode::Ingress;
     let is_there = (TaskState::Starting..=TaskState::Running).contains(&task.status.state);

@@ -44,7 +44,8 @@ pub(crate) async fn get(control: &Control, node: &NodeId, path: &str) -> Result<
     send(control, node, request.map_err(|_| Error::invalid("malformed request path"))?).await
 }
 
-/// Copies bytes in both directions until the node's output ends. EOF from the client only closes the node's input.
+/// Relays bytes in both directions between the client (`here`) and another node (`there`) until the node stops sending.
+/// EOF from the client only half-closes the connection to the node.
 async fn splice(here: impl AsyncRead + AsyncWrite, there: impl AsyncRead + AsyncWrite) {
     let (mut from_client, mut to_client) = tokio::io::split(here);
     let (mut from_node, mut to_node) = tokio::io::split(there);

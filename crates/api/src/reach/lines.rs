@@ -1,5 +1,5 @@
-//! Streams timestamped log lines from another node. The lines are always framed, even for containers with a TTY, so
-//! that the logs of many tasks can be merged into one stream.
+//! Streams a container's timestamped log lines from another node. Each line is sent as a separate frame, even if the
+//! container has a TTY, so that the logs of many tasks can be merged into one stream.
 
 use super::forward::get;
 use crate::backend::Backend;
@@ -20,19 +20,19 @@ use skep_model::task::Task;
 use skep_model::{Error, Result, Timestamp};
 
 const HEADER_BYTES: usize = 8;
-/// Maximum size of a frame, which holds a timestamp and a full or partial line. Log writers split lines well below
-/// this.
+/// Maximum size of a log frame from another node, which holds a timestamp and one line. Valid frames are far smaller,
+/// because long lines are split when they are logged.
 const LINE_BYTES_MAX: usize = 1 << 20;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
-/// Serves a container's log lines. Runs on the container's node.
+/// Streams a local container's log lines to the manager that requested them.
 pub(crate) async fn serve(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let lines = backend.engine.logs(&name, log_options(&query)?).await?;
     let format = LogFormat { tty: false, timestamps: true, details: false };
     Ok(streaming_response(MULTIPLEXED_STREAM, log_body(lines, String::new(), format)))
 }
 
-/// Opens the log stream of a task's container on its node. Runs on a manager.
+/// Opens a stream of a task's log lines from the node that runs the task. Only a manager can call this.
 ///
 /// # Errors
 /// The node is unreachable or no longer has the container.

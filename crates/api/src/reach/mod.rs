@@ -34,9 +34,11 @@ use tower::{Service, ServiceExt};
 pub(crate) const TASK_LABEL: &str = "com.docker.swarm.task";
 pub(crate) const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 const TASK_NAME_LABEL: &str = "com.docker.swarm.task.name";
-/// Maximum number of remote execs whose node is remembered. The oldest are evicted first.
+/// Maximum number of entries in the table that maps exec IDs to the other nodes that run them. The oldest entries are
+/// evicted first.
 const EXECS_MAX: usize = 4096;
-/// Maximum size of a response that is parsed before it is relayed (exec create and container inspect).
+/// Maximum size of another node's response to exec create or container inspect. These responses are limited because
+/// they are parsed in memory before being passed to the client.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// Middleware that forwards calls for task containers on other nodes, and passes all other requests to the inner
@@ -50,11 +52,11 @@ pub(crate) struct TaskForwarder {
 
 /// Where an API call is handled.
 enum Destination {
-    /// The local router, with the request unchanged.
+    /// The request is handled on this node, unchanged.
     Here,
     /// A task's container on this node or another.
     Task(Box<ResolvedTask>),
-    /// The local container with this ID.
+    /// The request is handled on this node, after the name in its path is replaced by this container ID.
     HereAs(String),
     /// An exec on another node.
     Exec(NodeId),
@@ -64,7 +66,7 @@ struct ResolvedTask {
     control: Control,
     task: Arc<Task>,
     container: String,
-    /// Whether the user gave the task's ID rather than its slot or container name.
+    /// Whether the request named the task by its ID, rather than by a replica name such as `web.1` or a container name.
     by_task_id: bool,
 }
 
@@ -131,7 +133,8 @@ impl TaskForwarder {
         Ok(Destination::Task(Box::new(ResolvedTask { control, task, container, by_task_id })))
     }
 
-    /// Finds the local container of the task or slot `name`, preferring a running one.
+    /// Finds the local container for `name`, which names a task or a service replica such as `web.1`. A running
+    /// container is preferred.
     fn find_local_task_container(&self, name: &str) -> Option<String> {
         let matches_task_image = |info: &ContainerInfo| {
             let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
@@ -163,7 +166,8 @@ impl TaskForwarder {
         }
     }
 
-    /// Records the node of the exec whose ID is in `response`.
+    /// Reads the exec ID from another node's `response` to exec create, and remembers that node, so that later requests
+    /// for the exec can be forwarded to it.
     async fn record_exec_node(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
         let body = read_body(body).await?;
@@ -202,9 +206,10 @@ fn with_container_id(mut request: Request, container: &str, verb: &str) -> Resul
     Ok(request)
 }
 
-/// Adds the task's fields to a container inspect response. Clients always try a name as a container first, so a lookup
-/// by task ID must serve as both a container and a task. The task's `ID` is omitted, because clients would mistake it
-/// for the container's `Id`.
+/// Adds a task's fields to the inspect response of its container.
+///
+/// `docker inspect TASK_ID` tries the container endpoint first, and that lookup succeeds here, so the response must
+/// describe the task too. The task's `ID` is left out, because clients would mistake it for the container's `Id`.
 async fn add_task_fields(found: &ResolvedTask, response: Response) -> Result<Response, ApiError> {
     let mut shown: serde_json::Map<String, serde_json::Value> =
         serde_json::from_slice(&read_body(response.into_body()).await?).map_err(|_| malformed_response_error())?;

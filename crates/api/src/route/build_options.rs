@@ -5,7 +5,8 @@ use serde::de::DeserializeOwned;
 use skep_engine::build::{BuildOptions, BuilderRules, Style, check_platforms};
 use skep_model::{Error, Result};
 
-/// Query parameter that selects BuildKit's semantics (value `buildkit`) when the request does not otherwise imply them.
+/// The query parameter with which a classic build request can ask, with the value `buildkit`, for the Dockerfile to be
+/// interpreted as BuildKit would.
 const RULES_PARAMETER: &str = "rules";
 
 /// Parses the build options, and returns them with warnings for ignored parameters. Unsupported parameters are

@@ -30,7 +30,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 const HTTP2: &str = "h2c";
 const UPLOAD_PREFIX: &str = "upload-request:";
-/// The `remote` value for a build context that is a client directory, read through the session.
+/// The value of the `remote` query parameter which says that the build context is a directory on the client, to be read
+/// through its BuildKit session.
 const SESSION_REMOTE: &str = "client-session";
 const UPLOAD_REMOTE: &str = "upload-request";
 
@@ -81,8 +82,9 @@ fn wants_http2(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(HTTP2.as_bytes()))
 }
 
-/// `POST /build?version=2`: runs a BuildKit build that reads files through a session and reports progress as traces.
-/// Also receives the context upload for such a build.
+/// Handles `POST /build?version=2`. Runs a build that reads the client's files through its BuildKit session, and
+/// reports progress as BuildKit status messages. A client that uploads its context instead does so in a separate
+/// request to this same endpoint.
 pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query, body: Body) -> Reply {
     let name = query.get("buildid").to_owned();
     if let Some(name) = name.strip_prefix(UPLOAD_PREFIX) {

@@ -13,8 +13,8 @@ use std::time::Duration;
 /// Timeout for image lookups. It is short because a warning should not delay the response.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the data-loss warnings for a service spec whose image is already resolved. An update that only scales the
-/// service produces none.
+/// Returns warnings about data that a service would lose when its tasks are replaced. The image in `spec` must already
+/// be resolved. There are no warnings if only the replica count differs from the previous spec, `before`.
 pub(super) async fn data_warnings(
     backend: &Backend,
     control: &Control,
@@ -37,8 +37,8 @@ pub(super) async fn data_warnings(
     warnings
 }
 
-/// Returns warnings for the image's `VOLUME` paths that start empty in each new task. Empty if the image cannot be
-/// found.
+/// Returns a warning for each `VOLUME` path of a service's image whose data would be lost when a task is replaced.
+/// Returns no warnings if the image cannot be found.
 pub(super) async fn image_warnings(
     backend: &Backend,
     control: &Control,
@@ -49,7 +49,8 @@ pub(super) async fn image_warnings(
     unmounted_volume_warnings(spec, &volumes.unwrap_or_default())
 }
 
-/// Returns the `VOLUME` paths of a task's image, from this node, another one or the registry.
+/// Returns the `VOLUME` paths of a task's image. The image is looked up on this node, on other nodes and, if
+/// `may_ask_registry` is set, in its registry.
 async fn image_volumes(
     backend: &Backend,
     control: &Control,
@@ -84,8 +85,8 @@ async fn image_volumes(
     tokio::time::timeout(LOOKUP_TIMEOUT, asked).await.ok()?.inspect_err(unknown).ok()
 }
 
-/// Returns a warning for each of the image's `volumes` that is not a mount target. The engine creates a new anonymous
-/// volume there, even inside another mount.
+/// Returns a warning for each of the image's `VOLUME` paths (`volumes`) at which the service mounts nothing. Each task
+/// gets a new anonymous volume at such a path, even if a parent directory is mounted.
 fn unmounted_volume_warnings(spec: &ServiceSpec, volumes: &BTreeSet<String>) -> Vec<String> {
     let container = &spec.task.container;
     let image = container.image.split_once('@').map_or(container.image.as_str(), |(name, _)| name);
@@ -106,7 +107,8 @@ fn unmounted_volume_warnings(spec: &ServiceSpec, volumes: &BTreeSet<String>) -> 
     warnings
 }
 
-/// Whether a mount is a local volume with `o=bind`, by its own options or by those of this node's volume of that name.
+/// Whether a mount uses a `local` volume that binds a host directory (`o=bind`). Both the mount's own driver options
+/// and those of this node's existing volume of that name are checked.
 fn is_host_directory(backend: &Backend, mount: &Mount) -> bool {
     if mount.kind != MountKind::Volume || mount.source.is_empty() {
         return false;

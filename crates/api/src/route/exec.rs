@@ -67,8 +67,8 @@ pub(crate) async fn start(
     Ok(serve_attach_stream(Request::from_parts(parts, Body::empty()), conversation, process).await)
 }
 
-/// Returns a stream that only outputs `text`. Clients expect a stream even if the exec fails to start: they print it
-/// and read the exit code from `inspect`.
+/// Returns an output stream that contains only `text`, to report that an exec failed to start. Clients expect a stream
+/// even then: they print it and read the exit code from `inspect`.
 fn text_output_stream(tty: bool, text: &str) -> Attached {
     let (sender, output) = mpsc::channel(1);
     // The channel has capacity for this single chunk.

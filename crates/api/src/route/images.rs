@@ -33,7 +33,8 @@ const PRUNE_FILTERS: [&str; 4] = ["dangling", "label", "label!", "until"];
 /// Query parameter of `GET /images/get`: `files` exports the filesystem, and `platforms` exports several images as one
 /// multi-platform image.
 const FORM_PARAMETER: &str = "form";
-/// Parameter of a push: the comma-separated ids of the per-platform images behind the tag.
+/// The query parameter for pushing a multi-platform image. It lists the image ID for each platform, separated by
+/// commas.
 const IMAGES_PARAMETER: &str = "images";
 /// Query parameter that sets the image's name in the archive, regardless of its local name.
 const AS_PARAMETER: &str = "as";

@@ -17,12 +17,13 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 pub(crate) const LOAD_PATH: &str = "/skep/load";
-/// Minimum interval between lines of the change stream. `KEEPALIVE_INTERVAL` is the maximum.
+/// The minimum interval between two notifications on the stream that tells clients of state changes. The maximum
+/// interval is `KEEPALIVE_INTERVAL`.
 const CHANGES_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reports resource usage: on a manager for all nodes and their tasks, otherwise for this host and all its containers.
-/// CPU times and request counts are cumulative, so clients sample twice to get rates.
+/// Reports resource usage. A manager reports on all nodes and their tasks; any other host reports on itself and all its
+/// containers. CPU times and request counts are cumulative, so clients must sample twice to get rates.
 pub(crate) async fn load(State(backend): State<Backend>) -> Reply {
     if let Ok(control) = backend.swarm.control() {
         return ok(&json!({"Nodes": query_all_nodes(&control, LOAD_PATH).await}));
@@ -87,7 +88,8 @@ fn host_usage() -> Value {
     json!({"Ticks": ticks, "BusyTicks": busy_ticks, "Memory": used_bytes, "MemoryLimit": total_bytes})
 }
 
-/// Sums up CPU time in clock ticks. Waiting for I/O counts as idle, and guest time is already part of user time.
+/// Returns the total and the busy CPU time in clock ticks. Waiting for I/O counts as idle. Guest time is not added,
+/// because user time already includes it.
 fn total_and_busy_ticks(cpu: &CpuTime) -> (u64, u64) {
     let interrupts = cpu.irq.unwrap_or(0) + cpu.softirq.unwrap_or(0);
     let busy = cpu.user + cpu.nice + cpu.system + interrupts + cpu.steal.unwrap_or(0);

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 
 pub(crate) const PATH: &str = "/skep/networks/trace";
 
-/// Traces the service given by `?service=NAME`. With `&all=1`, every node is queried.
+/// Reports the network path that packets to the service `?service=NAME` take on this node, or on every node with
+/// `&all=1`.
 pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply {
     let named = service_parameter(&query)?;
     // A worker has no cluster store, so netd resolves the name among its own networks.
@@ -38,7 +39,8 @@ pub(crate) async fn trace(State(backend): State<Backend>, query: Query) -> Reply
     ok(&body)
 }
 
-/// Traces a service on this node only. An unknown service yields an empty trace.
+/// Reports the network path that a service's packets take on this node. The result is empty if the node does not know
+/// the service.
 pub(crate) async fn trace_local(State(backend): State<Backend>, query: Query) -> Reply {
     ok(&trace_json(&backend.network.trace(service_parameter(&query)?).await?))
 }

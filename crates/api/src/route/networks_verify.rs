@@ -23,7 +23,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENT_NODES_MAX: usize = 16;
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// Verifies this node's network state, or that of every node with `?all=1`.
+/// Reports where the kernel's network configuration differs from the desired state, on this node or, with `?all=1`, on
+/// every node.
 pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     if !query.flag("all") {
         return verify_local(state).await;
@@ -32,8 +33,8 @@ pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
     ok(&json!({ "Nodes": responses }))
 }
 
-/// Sends a GET request for `path` to every node. Returns the responses in store order, each with the node's ID and
-/// hostname.
+/// Sends a GET request for `path` to every node. Returns the responses, each with its node's ID and hostname, in the
+/// order in which the manager lists the nodes.
 pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value> {
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
@@ -50,7 +51,7 @@ pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value>
     futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect().await
 }
 
-/// Verifies the network state of this node only.
+/// Reports where this node's kernel network configuration differs from the desired state.
 pub(crate) async fn verify_local(State(backend): State<Backend>) -> Reply {
     let lines = backend.network.verify().await?;
     let status = backend.network.status().await?;

@@ -46,14 +46,16 @@ async fn check_directory(query: Query) -> Reply {
     no_content()
 }
 
-/// Responds with the backup series (one volume's successive backups) that rotation may delete from. Each starts no
-/// earlier than the volume's last restore; see [`since_last_restore`].
+/// Tells the leader which backups of each volume in the request it may delete as too old. Only those made since the
+/// volume's last restore qualify; see [`since_last_restore`].
 async fn current_series(State(backend): State<Backend>, body: Body) -> Reply {
     ok(&since_last_restore(&backend.engine, &read_request(body).await?))
 }
 
-/// Limits each volume's series of backups to those made since its last restore, so that rotation spares the earlier
-/// ones. The node does this itself, because the leader learns of a restore only from the node's next report, and a
+/// Returns, for each volume in `backup`, the range of its backups that may be deleted as too old. The range starts at
+/// the volume's last restore, so that earlier backups are kept.
+///
+/// The node works this out itself, because the leader learns of a restore only from the node's next report, and a
 /// backup may run before then.
 fn since_last_restore(engine: &Engine, backup: &NodeBackup) -> Vec<Series> {
     let adjust = |series: &Series| {
@@ -68,7 +70,7 @@ async fn store_backup(State(backend): State<Backend>, body: Body) -> Reply {
     ok(&dedicated_thread::run("backup", move || write_and_rotate(&backend.engine, &backup)).await?)
 }
 
-/// Backs up a single volume, for compatibility with leaders of version 0.3.
+/// Backs up a single volume. This endpoint exists only because a leader that runs skep 0.3 still calls it.
 async fn store_single_volume(State(backend): State<Backend>, Name(volume): Name, query: Query) -> Reply {
     let series = Series { volume, name: query.get("series").to_owned(), since: Timestamp::NEVER };
     let at = skep_os::now();

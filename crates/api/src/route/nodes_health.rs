@@ -41,7 +41,8 @@ fn node_health_json(node: &Node, ahead: Option<i64>) -> Value {
     })
 }
 
-/// Returns a lower bound on a node's clock offset in seconds: positive if it is ahead of this node, negative if behind.
+/// Measures by at least how many seconds the clock of `node` differs from the local clock. The result is positive if
+/// that node is ahead, negative if it is behind, and `None` if it does not respond.
 async fn clock_offset_seconds(control: &Control, node: &Node) -> Option<i64> {
     // Every response has a `Date` header, even a 404.
     let path = format!("/v{API_VERSION}{PATH}");

@@ -10,7 +10,8 @@ use skep_manager::{Control, Why as ModelWhy};
 use skep_model::node::Node;
 use std::sync::Arc;
 
-/// Wildcard for all services. It is not a valid service name.
+/// The name that selects all services in a request. It cannot be mistaken for a real service, because it is not a valid
+/// service name.
 const ALL: &str = "*";
 
 pub(crate) async fn rebalance(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
@@ -34,8 +35,8 @@ pub(crate) async fn explain_task(State(backend): State<Backend>, Name(name): Nam
     ok(&Why::of(&with_no_leader_cause(&control, control.why_task(&name)?)))
 }
 
-/// If the swarm has no leader, puts that first among the reasons why tasks are not running, since the other reasons may
-/// then be out of date.
+/// If the swarm has no leader, adds that fact at the top of `why`, the list of reasons why tasks are not running. It
+/// comes first because the other reasons may then be out of date.
 fn with_no_leader_cause(control: &Control, mut why: ModelWhy) -> ModelWhy {
     if control.check_leader().is_err() {
         why.causes.insert(0, no_leader_message(&control.nodes()));

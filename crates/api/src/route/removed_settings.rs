@@ -1,15 +1,16 @@
-//! Warns when a stack's service loses `skep.*` settings. A deploy replaces the whole spec, so it removes the backup plan
-//! or the HTTPS routes that were added with `service update`.
+//! Warns when redeploying a stack removes a service's `skep.*` labels. A deploy replaces the whole spec, so it drops
+//! any backup schedule or HTTPS routes that were added with `service update`.
 
 use skep_model::service::ServiceSpec;
 
 const STACK_LABEL: &str = "com.docker.stack.namespace";
 const SETTING_PREFIX: &str = "skep.";
-/// The label that `service stop` sets and `service start` removes. It holds state rather than a setting, so losing it
-/// causes no warning.
+/// The label in which `service stop` remembers the replica count until `service start`. It is not a user's setting, so
+/// an update that removes it causes no warning.
 const STOPPED_REPLICAS: &str = "stopped-replicas";
 
-/// Returns a warning that names the settings of `before` which `spec` lacks.
+/// Returns a warning that lists the `skep.*` labels which a service's previous spec (`before`) has and its new `spec`
+/// lacks.
 pub(super) fn removed_settings_warning(spec: &ServiceSpec, before: &ServiceSpec) -> Option<String> {
     if !spec.labels.contains_key(STACK_LABEL) {
         return None;

@@ -76,7 +76,8 @@ async fn remove(State(backend): State<Backend>, Extension(kind): Extension<Kind>
     no_content()
 }
 
-/// Updates the labels, and the data if new data is given. Changed data restarts the services that use the object.
+/// Updates the labels of a secret or config, and also its data if the request has any. Changing the data restarts the
+/// services that use it.
 async fn update(
     State(backend): State<Backend>,
     Extension(kind): Extension<Kind>,

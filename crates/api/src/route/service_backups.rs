@@ -1,4 +1,5 @@
-//! Validates a service's backup plan when it is set, and runs it on demand.
+//! Handlers for a service's scheduled volume backups: testing the destination when it is configured, and running a
+//! backup on demand.
 
 use crate::backend::Backend;
 use crate::error::{Reply, ok};
@@ -14,8 +15,8 @@ pub(crate) async fn run(State(backend): State<Backend>, Name(name): Name) -> Rep
     ok(&json!({"Written": report.written, "Warnings": report.warnings}))
 }
 
-/// Tests the backup destination of a just-stored service and returns a warning if it fails. Skipped if the destination
-/// is unchanged from `before`.
+/// Tests the backup destination of a service that was just created or updated, and returns a warning if it does not
+/// work. The test is skipped if the previous spec, `before`, had the same destination.
 pub(super) async fn destination_warning(backend: &Backend, name: &str, before: Option<&ServiceSpec>) -> Option<String> {
     // The service is already stored, so the request must not fail if the service or the manager is gone by now.
     let service = backend.swarm.control().ok()?.service(name).ok()?;

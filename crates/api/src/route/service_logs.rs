@@ -26,7 +26,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// Maximum number of lines queued for a slow client, across all tasks.
 const LINES_MAX: usize = 256;
-/// Maximum number of logs read concurrently when not following. Each needs a connection to a node.
+/// Maximum number of task logs read concurrently without `--follow`. The number is limited because each log needs its
+/// own connection to a node.
 const READERS_MAX: usize = 32;
 /// Minimum interval between checks for new tasks when following.
 const TASK_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -87,7 +88,8 @@ enum LogTarget {
 }
 
 impl LogTarget {
-    /// Returns the tasks that have a container, or `None` if there are none and no more can appear.
+    /// Returns the tasks of this log request that have a container. Returns `None` if there are no such tasks and none
+    /// can appear later.
     fn tasks(&self, control: &Control) -> Option<Vec<Arc<Task>>> {
         let (all, more) = match self {
             Self::Service(id) => {
@@ -176,8 +178,8 @@ struct TaskLogReader {
 }
 
 impl TaskLogReader {
-    /// Copies a task's log lines to the client. When following, a lost connection to the node emits a warning and is
-    /// retried from the last line received.
+    /// Sends a task's log lines to the client. With `--follow`, if the connection to the task's node is lost, this
+    /// warns the client, reconnects and resumes after the last line received.
     async fn read(self, task: Arc<Task>, tail: Option<u64>) -> Result<()> {
         let _slot = self.slots.acquire().await;
         let mut options = LogOptions { tail, ..self.options };
@@ -238,7 +240,8 @@ impl TaskLogReader {
         }
     }
 
-    /// Emits a warning as a log line of the task, because a followed stream has no end at which to report errors.
+    /// Sends `error` to the client as if it were a log line of the task. Errors are normally reported at the end of the
+    /// stream, but with `--follow` there is no end.
     async fn warn(&self, error: &Error, details: &str) {
         let data = format!("warning: this task's logs are interrupted and will resume when possible: {error}\n").into();
         let line = LogLine { stream: Stream::Stderr, at: skep_os::now(), data };

@@ -86,7 +86,8 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
     Ok(json_reply(StatusCode::CREATED, &response))
 }
 
-/// Pins the image of a new or updated spec, and returns the warnings for the response. `present` is the service being
+/// Records in a new or updated service `spec` the exact image to run, if that image was built on a node rather than
+/// pulled from a registry. Returns all warnings about the spec for the API response. `present` is the service being
 /// updated, if any.
 async fn pin_and_collect_warnings(
     backend: &Backend,
@@ -112,9 +113,9 @@ async fn pin_and_collect_warnings(
     Ok(all)
 }
 
-/// Looks up the image to pin if the image name changed, the update is forced, or the service is redeployed. Scaling and
-/// other edits of an existing spec never roll out a different image. `same` is the existing service if it uses the same
-/// image name.
+/// Looks among the images built on nodes for the one that a service should run. `same` is the existing service, if its
+/// image name is unchanged. In that case the lookup happens only for a forced update or a redeploy (`should_resolve`),
+/// so that scaling and other edits never roll out a different image.
 async fn look_up_image(
     backend: &Backend,
     control: &Control,
@@ -135,8 +136,8 @@ async fn look_up_image(
     }
 }
 
-/// Returns warnings for new image mounts whose image is only on a worker. Mounted images are not pinned, so other nodes
-/// cannot fetch them.
+/// Returns a warning for each newly added `type=image` mount whose image exists only on a worker. Other nodes cannot
+/// fetch that image, because the spec records an exact image ID only for the service's main image.
 async fn mount_warnings(
     backend: &Backend,
     control: &Control,
@@ -223,7 +224,8 @@ pub(crate) async fn update(
     ok(&json!({ "Warnings": list_or_null(warnings) }))
 }
 
-/// Returns the registry credentials from the service's current or previous spec, for updates that send none.
+/// Returns the registry credentials stored with a service, for an update request that includes none. `from` selects the
+/// current or the previous spec.
 fn stored_pull_auth(service: &Model, from: &str) -> Result<PullAuth> {
     let spec = match from {
         "" | "spec" => &service.spec,

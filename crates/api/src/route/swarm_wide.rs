@@ -1,4 +1,5 @@
-//! skep extensions on managers: the images of all nodes, and forwarding of requests to a given node.
+//! Manager endpoints that Docker does not have: listing the images on all nodes, and forwarding a request to a given
+//! node.
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
@@ -38,8 +39,8 @@ pub(crate) async fn images(State(backend): State<Backend>) -> Reply {
     ok(&copies)
 }
 
-/// Reports the image that a service using `image` would be pinned to, and the worker that built it. With `service`,
-/// evaluates it as an update of that service.
+/// Reports the ID of the node-built image that a service would run for the name in `?image=`, and the worker that built
+/// it. With `?service=`, the answer is for an update of that existing service.
 pub(crate) async fn pin(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
     let before = query.nonempty("service").and_then(|name| control.service(name).ok());
@@ -61,7 +62,8 @@ pub(crate) async fn run_job(State(backend): State<Backend>, Name(name): Name) ->
     no_content()
 }
 
-/// Forwards the rest of the path to a node. The node only serves the routes of `TaskService`.
+/// Forwards a request to the node named in its URL, using the remainder of the URL as the path. That node accepts only
+/// the restricted routes of `TaskService`.
 pub(crate) async fn forward_to_node(
     State(backend): State<Backend>,
     Path((node, _)): Path<(String, String)>,

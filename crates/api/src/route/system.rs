@@ -111,8 +111,8 @@ fn swarm_section(backend: &Backend) -> SwarmSection {
     section
 }
 
-/// Verifies registry credentials, and renews them in services that use the same login. The engine does not store them:
-/// clients send them with each pull.
+/// Verifies registry credentials for `docker login`. On a manager, also updates the stored credentials of services that
+/// use the same account. The engine itself does not store them, because clients send them with each pull.
 pub(crate) async fn auth(State(backend): State<Backend>, Json(body): Json<AuthBody>) -> Reply {
     let auth = RegistryAuth {
         username: body.username.unwrap_or_default(),

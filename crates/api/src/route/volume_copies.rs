@@ -1,4 +1,5 @@
-//! skep extensions to `/volumes`, served by the volume's node: backup, restore and the copy passes of a move.
+//! skep's additions to `/volumes` for backing up a volume, restoring it, and transferring its data when it moves to
+//! another node. They are served by the node that holds the volume.
 
 use crate::backend::Backend;
 use crate::error::{Reply, no_content, ok};
@@ -57,7 +58,8 @@ async fn volume_size(State(backend): State<Backend>, Name(name): Name) -> Reply 
     ok(&json!({"Bytes": backend.engine.volume_size_on_disk(&name).await?}))
 }
 
-/// Reports the disk space available for a volume to be moved here, together with the volumes in the `with` parameter.
+/// Reports the disk space available for moving a volume to this node. The query parameter `with` names further volumes
+/// that move together with it.
 async fn space(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let mut names = query.all("with");
     names.push(name);

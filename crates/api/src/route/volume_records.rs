@@ -1,5 +1,6 @@
-//! Manager endpoints for the swarm's named volumes: listing each node's copy of a volume, moving a volume to another
-//! node, and choosing which copy services use.
+//! Manager endpoints for named volumes across the swarm. Several nodes can have a volume of the same name, each of
+//! which is called a copy. The endpoints list the copies, move a volume to another node, and choose which copy services
+//! use.
 
 use super::swarm_wide::hostname;
 use crate::backend::Backend;
@@ -22,8 +23,8 @@ pub(crate) fn paths() -> Router<Backend> {
         .route("/skep/volumes/{name}/backed-up", post(record_backup))
 }
 
-/// Lists the named volumes on all nodes, including nodes that are down. With `all`, also lists volumes for which the
-/// copy that services should use is missing or not yet created.
+/// Lists the named volumes on all nodes, including nodes that are down. With `?all`, also lists volumes that services
+/// are meant to use but that are missing from their node or not yet created.
 async fn list(State(backend): State<Backend>, query: Query) -> Reply {
     let control = backend.swarm.control()?;
     let mut copies = control.volume_copies();
@@ -74,8 +75,8 @@ async fn abandon_volume(State(backend): State<Backend>, Name(name): Name, query:
     no_content()
 }
 
-/// Records that a client has stored a backup of the volume with record ID `id`. Only the client knows when that
-/// succeeded.
+/// Records that the swarm volume with the ID in `?id=` has just been backed up. The client that downloaded the backup
+/// calls this, because only it knows whether the backup was saved successfully.
 async fn record_backup(State(backend): State<Backend>, query: Query) -> Reply {
     backend.swarm.control()?.note_backup(&[query.get("id").into()], skep_os::now()).await?;
     no_content()

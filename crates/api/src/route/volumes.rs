@@ -50,8 +50,8 @@ pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, que
     no_content()
 }
 
-/// Marks this node's copy of a volume as stale, meaning that services use another node's copy, or clears that mark.
-/// Only the leader calls this.
+/// Sets or clears the flag that marks a volume on this node as outdated because services use the volume of the same
+/// name on another node. Only the leader calls this.
 pub(crate) async fn mark_stale(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
     let time = |key: &str| {
         query

@@ -61,8 +61,8 @@ impl BuildArgs {
         PREDEFINED.contains(&name)
     }
 
-    /// Returns the build arguments visible in the current stage, except those that an environment variable in `env`
-    /// overrides.
+    /// Returns the build arguments visible in the current stage. Arguments that share a name with one of the stage's
+    /// environment variables (`env`) are left out, because `ENV` overrides `ARG`.
     pub(crate) fn visible(&self, env: &[String]) -> BTreeMap<String, String> {
         let names = self.stage.keys().map(String::as_str).chain(PREDEFINED);
         names

@@ -26,7 +26,7 @@ pub struct Builds {
 /// Options for pruning the build cache.
 #[derive(Debug, Clone, Default)]
 pub struct PruneOptions {
-    /// Also clears the step cache and removes images that only it references.
+    /// Whether to also clear the cache of build step results, and remove the images that only that cache references.
     pub all: bool,
     /// How many bytes of the most recently used caches to keep.
     pub keep_bytes: u64,
@@ -84,7 +84,8 @@ impl Builds {
     }
 }
 
-/// Removes build caches that are not in use. The `needed` images are kept.
+/// Removes the build caches that `options` selects and no build is using. Images whose IDs are in `needed` are never
+/// removed.
 pub(crate) async fn prune(builds: Builds, options: PruneOptions, needed: BTreeSet<String>) -> Result<PruneReport> {
     tokio::task::spawn_blocking(move || {
         let mut pruned = prune_caches(&builds.caches, &options)?;

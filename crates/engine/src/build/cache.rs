@@ -1,7 +1,8 @@
-//! The step cache: maps each build step to the image it produced. Stored as one small file in the image store.
+//! The step cache, which maps each build step to the image it produced. It is stored as one small file in the image
+//! store.
 //!
-//! A key hashes the parent image, the instruction as recorded in the history (for a copy, including the content digest)
-//! and the resulting config. A lost or damaged file only costs time, never correctness.
+//! A cache key is a hash of the parent image, the instruction as recorded in the history (for a copy, including the
+//! content digest) and the resulting config. If the file is lost or damaged, builds are slower but still correct.
 
 use super::error::{BuildError, BuildResult};
 use crate::state_file::{self, Unreadable};
@@ -25,7 +26,8 @@ struct File {
     entries: Vec<(String, String)>,
 }
 
-/// One build's view of the step cache.
+/// The cache that maps build steps to the images they produced, as loaded by one build, plus the entries which that
+/// build has added.
 #[derive(Debug)]
 pub(crate) struct Cache {
     path: PathBuf,

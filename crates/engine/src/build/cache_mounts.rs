@@ -88,7 +88,7 @@ pub(crate) struct CacheMount {
     path: PathBuf,
 }
 
-/// Locks on caches, held by one step.
+/// The exclusive locks that one `RUN` step holds on its `sharing=locked` cache mounts. Dropping this releases them.
 #[derive(Debug, Default)]
 pub(crate) struct CacheLocks(#[expect(dead_code, reason = "held until dropped")] Vec<OwnedMutexGuard<()>>);
 
@@ -156,7 +156,8 @@ impl CacheMounts {
         preparing.await.map_err(|error| BuildError::io("prepare a cache")(std::io::Error::other(error)))?
     }
 
-    /// Registers a user of the cache and returns its ID and directory name. `sharing=private` picks an unused instance.
+    /// Marks the requested cache as in use, and returns its ID and directory name. With `sharing=private`, picks a
+    /// numbered instance of the cache that no other step is using.
     fn reserve(&self, spec: &CacheMountSpec) -> (String, String) {
         let mut state = self.state();
         let mut number = 1;
@@ -273,7 +274,8 @@ fn populate_cache(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()
     layer_paths::copy(&lower, data)
 }
 
-/// Reads a cache's usage record. Returns `None` if it is unreadable, since it holds only statistics.
+/// Reads the usage statistics stored in a cache mount's directory. An unreadable file yields `None` rather than an
+/// error, because builds do not depend on it.
 fn read(directory: &Path) -> Option<UsageRecord> {
     let found = state_file::read(&directory.join(RECORD_FILE));
     found.inspect_err(|error| tracing::warn!(%error, "the usage record of a cache mount is unavailable")).ok().flatten()

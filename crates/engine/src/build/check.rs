@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SCRATCH: &str = "scratch";
 const RESERVED_NAMES: [&str; 2] = ["context", SCRATCH];
-/// Words that mark a variable name as a secret, unless it also contains `PUBLIC_WORD`.
+/// Words that make the linter treat an `ARG` or `ENV` name as a secret, unless the name also contains `PUBLIC_WORD`.
 const SECRET_WORDS: [&str; 10] =
     ["apikey", "auth", "credential", "credentials", "key", "password", "pword", "passwd", "secret", "token"];
 const PUBLIC_WORD: &str = "public";
@@ -81,8 +81,8 @@ pub struct LintResult {
 /// The build argument that overrides the Dockerfile's `# check=` directive.
 const SETTINGS_ARGUMENT: &str = "BUILDKIT_DOCKERFILE_CHECK";
 
-/// Lints a Dockerfile. `variables` returns an image's environment as `NAME=value` entries, or `None` for an unknown
-/// image.
+/// Lints the Dockerfile `text`, given the `--build-arg` values in `arguments`. The callback `variables` takes a base
+/// image's name and returns its environment as `NAME=value` entries, or `None` if the image is unknown.
 #[must_use]
 pub fn check(
     text: &str,
@@ -172,7 +172,7 @@ impl LintWarnings {
         }
     }
 
-    /// Checks the base of each `FROM`.
+    /// Lints the base image reference of each `FROM` instruction.
     fn check_base_images(&mut self, dockerfile: &Dockerfile) {
         let mut args = BuildArgs::new(&std::collections::BTreeMap::new(), "");
         for step in &dockerfile.global_args {
@@ -396,7 +396,8 @@ fn words_with_variables(instruction: &Instruction) -> Vec<&str> {
     }
 }
 
-/// Returns the names used as `$NAME` or `${NAME}`. Skips `${NAME:-x}`, which may be undefined.
+/// Returns the variable names that `text` uses as `$NAME` or `${NAME}`. Uses such as `${NAME:-x}` are skipped, because
+/// they are valid even if the variable is undefined.
 fn plain_variables(text: &str, escape: char) -> Vec<String> {
     let mut names = Vec::new();
     let mut rest = text.chars().peekable();

@@ -37,7 +37,8 @@ fn unpack_all(stream: impl Read, target: &Path) -> BuildResult<()> {
     unpack::unpack(LimitedReader::new(plain, CONTEXT_BYTES_MAX), target).map(drop).map_err(|error| failed(error.into()))
 }
 
-/// Removes the files that `.dockerignore` excludes. Call this after reading the Dockerfile.
+/// Removes the files that `.dockerignore` excludes from the build context. Call this after reading the Dockerfile,
+/// because that file may be excluded too.
 pub(crate) fn apply_ignore(tree: &SourceTree, dockerfile: &str) -> BuildResult<()> {
     // A Dockerfile's own ignore file takes precedence over `.dockerignore`.
     let own = format!("{dockerfile}.dockerignore");

@@ -27,7 +27,7 @@ pub enum Context {
 /// or image with the same name.
 pub enum NamedContext {
     Image(String),
-    /// A subdirectory of the main build context. It is moved out of the main context to become the named context.
+    /// The path of a subdirectory of the main build context, which is moved out of there and used as the named context.
     Folder(String),
     Files(Context),
 }

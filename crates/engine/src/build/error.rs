@@ -25,7 +25,7 @@ pub(crate) enum BuildError {
     Unsupported(String),
     #[error("The command '{command}' returned a non-zero code: {code}")]
     Command { command: String, code: i32 },
-    /// The receiver of the build output was dropped.
+    /// The build was cancelled, for example because the client stopped receiving its output.
     #[error("Build cancelled")]
     Cancelled,
     #[error("No image was generated. Is your Dockerfile empty?")]

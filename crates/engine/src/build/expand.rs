@@ -59,7 +59,7 @@ pub(crate) fn text(text: &str, escape: char, lookup: Lookup<'_>) -> Result<Strin
     Ok(expander.out.text)
 }
 
-/// The expansion so far, both as one string and split into words.
+/// The output of a variable expansion in progress, both as one string and split into words.
 #[derive(Default)]
 struct Expansion {
     text: String,
@@ -124,7 +124,8 @@ impl<'a> Expander<'a> {
         }
     }
 
-    /// Expands up to `stop`, which is consumed, or to the end.
+    /// Expands variables in the input up to the character `stop`, which is consumed, or to the end of the input if
+    /// `stop` is `None`.
     fn expand_until(&mut self, stop: Option<char>) -> Result<(), ExpandError> {
         while let Some(c) = self.peek(0) {
             match c {

@@ -20,7 +20,7 @@ const FILE_MODE: u32 = 0o600;
 /// The temporary file name of a download until it is copied.
 pub(crate) const CONTENT: &str = "content";
 
-/// A downloaded file, stored as [`CONTENT`] in a source tree of its own.
+/// A file downloaded for `ADD`, stored under the name [`CONTENT`] in its own temporary directory.
 #[derive(Debug)]
 pub(crate) struct DownloadedFile {
     pub(crate) tree: SourceTree,

@@ -11,10 +11,10 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-/// The content at a path of stacked layers.
+/// What a path refers to in the merged view of an image's layers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LayeredPath {
-    /// The layers' directories that together form this directory, topmost first.
+    /// The path is a directory. Holds its host path in each layer that contributes to it, topmost first.
     Directories(Vec<PathBuf>),
     File(PathBuf),
 }
@@ -83,7 +83,8 @@ enum LayerLookup {
     /// The path is deleted or hidden in this layer, so lower layers are ignored.
     Hidden,
     File(PathBuf),
-    /// A directory. `is_bottom` means that it or a parent is opaque and hides lower layers.
+    /// The path is a directory in this layer. `is_bottom` is set if lower layers must be ignored, because overlayfs
+    /// marks the directory or one of its parents as opaque.
     Directory {
         path: PathBuf,
         is_bottom: bool,

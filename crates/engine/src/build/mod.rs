@@ -57,7 +57,8 @@ use tokio::io::AsyncRead;
 /// The inputs of a build: its contexts, its Dockerfile, and the client that supplies secrets and credentials.
 pub struct BuildInput {
     pub context: Context,
-    /// The Dockerfile's text, if it is not in the context. In that case the sender has already applied `.dockerignore`.
+    /// The Dockerfile's text, if the client sent it separately from the context. Such a client has already applied
+    /// `.dockerignore` to the context.
     pub dockerfile: Option<String>,
     /// Named contexts (`--build-context`).
     pub named: BTreeMap<String, NamedContext>,
@@ -77,8 +78,8 @@ impl BuildInput {
 pub enum BuilderRules {
     #[default]
     Classic,
-    /// BuildKit semantics: `RUN` sees a `VOLUME` as a plain directory, `WORKDIR` is owned by the current user, a user
-    /// name alone implies its primary group, and a pattern may match nothing.
+    /// Behaves like BuildKit: `RUN` treats a `VOLUME` as a plain directory, `WORKDIR` creates directories owned by the
+    /// current user, `--chown=NAME` uses that user's primary group, and a `COPY` glob may match no files.
     BuildKit,
 }
 
@@ -119,7 +120,8 @@ const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 /// The images that a build produced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Built {
-    /// ID of the tagged image: the one for the host's platform, or else the first.
+    /// The ID of the image that received the build's tags. In a multi-platform build, this is the image for the host's
+    /// platform, or the first image if there is none for the host.
     pub image: String,
     /// Image IDs for all platforms, in the requested order.
     pub images: Vec<String>,
@@ -271,7 +273,7 @@ async fn receive(
         .map_err(|error| BuildError::io("read the Dockerfile")(std::io::Error::other(error)))?
 }
 
-/// Parses a Dockerfile and rejects lint warnings if it contains `# check=error=true`.
+/// A Dockerfile parser that also fails on lint warnings if the Dockerfile has the directive `# check=error=true`.
 struct LintingParser {
     images: ImageStore,
     arguments: BTreeMap<String, Option<String>>,

@@ -61,8 +61,8 @@ impl MountNamespace {
         }
     }
 
-    /// Mounts the layers with writes going to `upper` and returns their root. Without layers, the root is `upper`
-    /// itself.
+    /// Mounts an overlayfs of `layers` on `at`, with the given `upper` and `work` directories, and returns the path of
+    /// its root. If there are no layers, returns `upper` itself.
     pub(crate) fn mount_writable(
         &mut self,
         layers: &[PathBuf],
@@ -88,7 +88,7 @@ impl MountNamespace {
         rustix::process::chdir("/").map_err(BuildError::io("enter the image's root directory"))
     }
 
-    /// Undoes [`MountNamespace::enter`].
+    /// Restores the root directory that this thread had before [`MountNamespace::enter`].
     pub(crate) fn leave(&mut self) -> BuildResult<()> {
         let Some(outside) = self.outside.take() else { return Ok(()) };
         let left = rustix::process::fchdir(&outside).and_then(|()| rustix::process::chroot("."));
@@ -124,7 +124,8 @@ impl MountNamespace {
             .map_err(BuildError::io("make the mount namespace private"))
     }
 
-    /// Leaves the chroot and unmounts. Anything that fails is cleaned up when the thread exits.
+    /// Leaves the chroot and removes this namespace's mounts. A failure is harmless, because the namespace disappears
+    /// when the thread exits.
     fn close(&mut self) {
         if let Err(error) = self.leave() {
             tracing::debug!(%error, "could not leave an image's tree");
@@ -137,7 +138,8 @@ impl MountNamespace {
     }
 }
 
-/// Copies the top layer's root owner and mode to `upper`, which provides the overlay's root attributes.
+/// Gives `upper` the owner and mode of the top layer's root directory, because overlayfs takes the attributes of `/`
+/// from the upper directory.
 fn inherit_root_attributes(upper: &Path, top_layer: Option<&Path>) -> BuildResult<()> {
     let doing = || format!("prepare {}", upper.display());
     let below = top_layer.map(std::fs::metadata).transpose().map_err(BuildError::io(doing()))?;

@@ -22,7 +22,8 @@ const STAGE_QUEUE_MAX: usize = 256;
 /// Maximum bytes of a stage's output buffered while earlier stages run. Further output is dropped, because a blocked
 /// stage could hold a cache lock that an earlier stage needs.
 const STAGE_BUFFER_BYTES_MAX: usize = 64 << 20;
-/// Base step number for warnings, far above the Dockerfile's step numbers.
+/// Warnings are reported as extra build steps, numbered upwards from this value. It is high so that they cannot collide
+/// with the numbers of the Dockerfile's steps.
 const FIRST_WARNING: u32 = 1 << 21;
 /// Capacity of the queue of pull progress reports waiting to become events.
 const PULL_REPORTS_MAX: usize = 16;
@@ -108,8 +109,8 @@ impl Printer {
         self.platform = format!("{platform} ");
     }
 
-    /// Creates outputs for `count` stages and the receivers to pass to [`Printer::relay`]. `stopped` cancels all of
-    /// them.
+    /// Creates an output handle for each of `count` build stages, and the matching receivers to pass to
+    /// [`Printer::relay`]. Cancelling the token `stopped` cancels all of these stages.
     pub(crate) fn stage_outputs(
         &self,
         count: usize,
@@ -162,7 +163,8 @@ impl Printer {
         }
     }
 
-    /// Prints text in the classic output format. Does nothing in event mode.
+    /// Prints text in the format of Docker's classic builder. Does nothing if the client asked for structured events
+    /// instead.
     pub(crate) async fn print(&mut self, text: impl Into<String>) -> BuildResult<()> {
         if self.style == Style::Events { Ok(()) } else { self.emit(Progress::Stream(text.into())).await }
     }
@@ -216,7 +218,8 @@ impl Printer {
 }
 
 impl Output {
-    /// Prints text in the classic output format. In event mode, only checks for cancellation.
+    /// Prints text in the format of Docker's classic builder. If the client asked for structured events instead, only
+    /// checks whether the build was cancelled.
     pub(crate) async fn print(&self, text: impl Into<String>) -> BuildResult<()> {
         if self.style == Style::Events { self.check() } else { self.send(Progress::Stream(text.into())).await }
     }
@@ -236,7 +239,8 @@ impl Output {
         if self.style == Style::Events { Ok(()) } else { self.send(Progress::ImageId(id.to_owned())).await }
     }
 
-    /// Emits the start event of a step named `[place] text`. Prints nothing in text mode.
+    /// Emits the event that a step has started, named like `[builder 2/5] RUN make`. `place` is the part in brackets
+    /// and `text` is the instruction. Nothing is sent if the client asked for plain text output.
     pub(crate) async fn begin(&mut self, place: &str, text: &str) -> BuildResult<()> {
         let name = format!("[{}{place}] {text}", self.platform);
         let step = self.steps.fetch_add(1, Ordering::Relaxed) + 1;

@@ -19,7 +19,8 @@ pub(crate) struct AgentSocket {
 }
 
 impl AgentSocket {
-    /// Starts listening on a socket in `directory`, which must not be shared.
+    /// Creates a Unix socket in `directory` and forwards its connections to the client's SSH agent `id`. Each socket
+    /// needs a directory of its own.
     pub(crate) fn listen(directory: &Path, client: Arc<dyn BuildClient>, id: String) -> BuildResult<Self> {
         let doing = || "make a socket for an SSH agent";
         // Bind through `/proc/self/fd`, because the directory's path may exceed the socket address limit.

@@ -3,8 +3,8 @@
 use super::error::{BuildError, BuildResult};
 use super::parse::{Instruction, Stage};
 
-/// Returns the indexes of the stages to build, in file order, ending with the target. `images` holds each stage's
-/// expanded base name.
+/// Returns the indexes of the `target` stage and the stages it depends on, in Dockerfile order. `images` holds the name
+/// in each stage's `FROM`, with variables expanded.
 pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str) -> BuildResult<Vec<usize>> {
     let target = if target.is_empty() {
         stages.len() - 1

@@ -8,7 +8,8 @@ use skep_model::container::ContainerSpec;
 use skep_model::id::ContainerId;
 use std::sync::Arc;
 
-/// The builder's access to containers. Each operation completes even if the build is cancelled.
+/// Creates, starts and removes the containers of `RUN` steps. Each of these operations runs to completion even if the
+/// build is cancelled.
 pub(crate) struct StepContainers {
     registry: Arc<Registry>,
     containers: Arc<Containers>,

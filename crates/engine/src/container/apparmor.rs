@@ -15,13 +15,15 @@ use std::sync::Mutex;
 
 /// The default profile. It has Docker's name, because users' files and tools refer to it.
 pub(super) const DEFAULT: &str = "docker-default";
-/// The default profile for containers with `CAP_SYS_ADMIN`. It allows the mounts for which that capability is granted.
+/// The default AppArmor profile for containers with `CAP_SYS_ADMIN`. It allows mounting, because that is what the
+/// capability is granted for.
 const DEFAULT_WITH_MOUNT: &str = "skep-mount";
 pub(super) const UNCONFINED: &str = "unconfined";
 
 const ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
-/// The policy ABI that pins the meaning of the rules on newer parsers.
+/// The AppArmor policy ABI that the default profiles declare, so that newer versions of `apparmor_parser` interpret
+/// their rules in the same way.
 const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 const PARSER: &str = "apparmor_parser";
 const RULES: &str = include_str!("apparmor.rules");
@@ -90,7 +92,8 @@ impl AppArmor {
         }
     }
 
-    /// Loads missing default profiles. A loaded one is kept, since it may be Docker's or the operator's version.
+    /// Loads the default AppArmor profiles that the kernel does not have yet. A profile that is already loaded is not
+    /// replaced, because Docker or the operator may have installed it.
     fn load_defaults(&self) {
         let mut missing = [DEFAULT, DEFAULT_WITH_MOUNT].into_iter().filter(|name| !is_loaded(name));
         let loaded = missing.try_for_each(|name| load_profile(&profile_text(name, Path::new(ABI_FILE).exists())));

@@ -118,7 +118,8 @@ impl Stdio {
     }
 }
 
-/// Connects the waiting clients to the shim, before the process starts.
+/// Connects the clients that attached before the container started to its shim. This is called before the container's
+/// process runs.
 pub(crate) async fn connect_pending(container: &Arc<Container>, run_dir: &Path) -> Result<()> {
     for pending in container.take_pending() {
         if pending.output.is_closed() {
@@ -164,8 +165,8 @@ async fn forward_output(mut output: mpsc::Receiver<Chunk>, to: &mpsc::Sender<Chu
     }
 }
 
-/// Runs [`bridge`] for a container's main process. Delays the end of the output until the exit is recorded, because
-/// clients then ask for the exit code immediately.
+/// Relays data between an attached client and a container's main process with [`bridge`]. The client's stream stays
+/// open until the engine has recorded the exit, because clients ask for the exit code as soon as it closes.
 async fn bridge_until_exit(container: &Container, stream: BufReader<UnixStream>, client: PendingAttach) {
     let mut snapshots = container.subscribe();
     let exits = snapshots.borrow().exits;

@@ -7,7 +7,8 @@ use tokio::sync::mpsc;
 /// Capacity of the channels between a shim and a client. A chunk is at most 32 KiB.
 const CHUNKS_MAX: usize = 16;
 
-/// The process's end of an attached client's channels. The process may not have started yet.
+/// The engine's end of an attached client's input and output channels, waiting to be connected to a process that may
+/// not have started yet.
 #[derive(Debug)]
 pub(crate) struct PendingAttach {
     pub(super) options: AttachOptions,

@@ -1,5 +1,5 @@
-//! Image mounts (`type=image`). The shim mounts the image's layers in the run directory, in its own mount namespace,
-//! and they are bind-mounted from there into the container.
+//! Mounts of an image into a container (`--mount type=image`). The container's shim first mounts the image's layers in
+//! its own mount namespace, below its run directory. That directory is then bind-mounted into the container.
 
 use crate::container::mounts::MountRequest;
 use crate::image::ImageStore;
@@ -30,7 +30,8 @@ pub(super) fn resolve_image_mount(store: &ImageStore, request: MountRequest) -> 
     })
 }
 
-/// Returns the images for the shim to mount, and creates their mount points.
+/// Creates a mount point in `run_dir` for each of a container's `type=image` mounts, and returns the list of images for
+/// the shim to mount there.
 pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) -> Result<Vec<ImageMount>> {
     let mut mounts = Vec::new();
     for (number, (point, image)) in image_mount_points(info).enumerate() {
@@ -45,7 +46,8 @@ pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) 
     Ok(mounts)
 }
 
-/// Returns `info` with image mounts replaced by bind mounts of the shim's directories, for building the OCI spec.
+/// Returns `info` with each `type=image` mount replaced by a bind mount of the directory where the shim mounts that
+/// image. The OCI spec is built from the result.
 pub(super) fn with_bind_mounts<'a>(info: &'a ContainerInfo, run_dir: &Path) -> Cow<'a, ContainerInfo> {
     if image_mount_points(info).next().is_none() {
         return Cow::Borrowed(info);

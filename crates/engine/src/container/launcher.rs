@@ -19,9 +19,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The file in the run directory that stores the network plan of the current run.
+/// The file in a container's run directory that stores the addresses and ports reserved for its current run.
 const PLAN: &str = "network.json";
-/// A directory in the exec root that is empty except inside a shim's mount namespace.
+/// The subdirectory of the exec root where a shim mounts a container's files under `userns-remap`, so that the remapped
+/// users can reach them. It looks empty outside that shim's mount namespace.
 const USERS_DIR: &str = "users";
 
 /// Launches the shims of containers and execs.
@@ -64,7 +65,8 @@ impl Launcher {
         shim::spawn(&self.program, run_dir, config).await
     }
 
-    /// Fills the run directory for one start, and returns the shim's configuration.
+    /// Writes the files needed to start a container, such as its OCI bundle, to the container's run directory. Returns
+    /// the configuration for its shim.
     pub(super) async fn prepare(
         &self,
         container: &Container,
@@ -79,7 +81,8 @@ impl Launcher {
         Ok(ShimConfig { subpaths: subpaths.prepare(&run_dir)?, joined, ..self.shim_config(info, plan).await? })
     }
 
-    /// Returns the main processes of the containers whose namespaces `info` joins.
+    /// Returns the main processes of the other containers whose namespaces this container joins, as with `--pid
+    /// container:NAME`.
     fn joined_processes(&self, info: &ContainerInfo) -> Result<Vec<Started>> {
         let mut joined = Vec::new();
         for name in joined_containers(info) {
@@ -215,7 +218,8 @@ impl Launcher {
         })
     }
 
-    /// Returns the `/dev/shm` directory that this container shares or joins, if any.
+    /// Returns the host directory to mount at `/dev/shm` if the container uses `--ipc shareable` or joins another
+    /// container's IPC namespace.
     fn shared_memory(&self, info: &ContainerInfo, run_dir: &Path) -> Result<Option<PathBuf>> {
         if let Some(other) = info.host.ipc_mode.strip_prefix("container:") {
             let shared = self.paths.run_dir(&self.registry.info(other)?.id).join(files::SHARED_MEMORY);

@@ -1,5 +1,6 @@
-//! Log drivers and their options. Every driver except `none` writes a file that `logs` reads. External log services
-//! also receive each line: from the shim if they accept datagrams, otherwise through `log_shipping`.
+//! Log drivers and their options. Every driver except `none` writes a local file, which `docker logs` reads. Drivers
+//! such as syslog also send each line to an external service. The container's shim does that if the service accepts
+//! datagrams; otherwise the `log_shipping` module does.
 
 use super::log_options::{
     option, parse_facility, parse_regex, render_tag, selected_attributes, short_id, split_address, syslog_format,
@@ -15,8 +16,8 @@ use std::path::{Path, PathBuf};
 /// Names of all log drivers.
 pub const LOG_DRIVERS: [&str; 7] = ["fluentd", "gelf", "journald", "json-file", "local", "none", "syslog"];
 const FILES_DEFAULT: u32 = 1;
-/// The default size at which a log file is rotated, for the `local` driver and for the local copy that drivers of
-/// external log services keep.
+/// The default size at which a log file is rotated. It applies to the `local` driver, and to the local log file that is
+/// kept with drivers such as syslog.
 const ROTATED_BYTES: u64 = 20 * 1024 * 1024;
 const ROTATED_FILES: u32 = 5;
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
@@ -73,8 +74,10 @@ pub(crate) fn rotation_limits(config: &LogConfig) -> Result<(u64, u32)> {
     Ok((size, files))
 }
 
-/// Returns the `--log-opt` keys that the driver of an external log service accepts. The retry options among them never
-/// block the container, because the service receives missed lines when it is reachable again.
+/// Returns the `--log-opt` keys specific to the syslog, gelf or fluentd driver.
+///
+/// The retry options among them never make the container block, because missed lines are sent once the log service is
+/// reachable again.
 fn service_options(driver: &str) -> &'static [&'static str] {
     match driver {
         "syslog" => &[

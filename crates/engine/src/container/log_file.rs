@@ -71,7 +71,8 @@ fn open_log(path: &Path) -> std::io::Result<File> {
     std::fs::OpenOptions::new().read(true).append(true).create(true).open(path)
 }
 
-/// A position in the log: a file index and a byte offset. The index after the last rotated file is the current file.
+/// A position in a log that spans rotated files, as (file index, byte offset). The rotated files are numbered first,
+/// and the current file last.
 type Offset = (usize, u64);
 
 /// Finds the first line at or after `since`, relying on timestamps being in order.
@@ -123,7 +124,8 @@ fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64
     Ok(low)
 }
 
-/// Finds the start of the last `count` matching lines, but not before `first`. The current file is read up to `end`.
+/// Finds where `--tail` output starts: the position of the last `count` log lines that match `options`, but no earlier
+/// than `first`. Searches the rotated `files` and the first `end` bytes of the `current` file.
 fn skip_for_tail(
     files: &[PathBuf],
     current: &mut File,
@@ -154,7 +156,8 @@ fn skip_for_tail(
     Ok(first)
 }
 
-/// Returns the offset of the last `count` matching lines in `part` of the file, and how many were found.
+/// Searches the byte range `part` of a log file for the last `count` lines that match `options`. Returns the offset of
+/// the first of them, and how many were found.
 fn tail_offset(file: &mut File, part: Range<u64>, count: u64, options: LogOptions) -> std::io::Result<(u64, u64)> {
     let Range { start: begin, mut end } = part;
     let mut carried: Vec<u8> = Vec::new();
@@ -243,7 +246,8 @@ enum SendOutcome {
     Enough,
 }
 
-/// Sends complete lines up to the end of the file. An incomplete last line stays in `rest`.
+/// Sends a log file's complete lines to the client, up to the end of the file. An incomplete last line is left in the
+/// buffer `rest` for the next call.
 fn send_lines(
     reader: &mut impl BufRead,
     rest: &mut Vec<u8>,
@@ -334,7 +338,8 @@ pub(super) async fn follow(
     }
 }
 
-/// Sends as many new lines as fit. Returns the new position and whether the end was reached.
+/// Sends the log lines after `position` until the client's channel is full. Returns the new position and whether the
+/// end of the log was reached, or `None` if the client needs no more lines.
 fn send_new_lines(
     path: &Path,
     mut position: LogPosition,

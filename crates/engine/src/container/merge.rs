@@ -3,8 +3,8 @@
 use skep_model::container::{ContainerConfig, HealthConfig};
 use skep_model::{Error, Result};
 
-/// Merges an image's config into the user's by Docker's rules: user values win, keyed lists are combined, and a user
-/// entrypoint discards the image's command.
+/// Merges an image's config into the user's by Docker's rules. The user's values take precedence, collections such as
+/// the environment are merged by key, and setting an entrypoint discards the image's command.
 pub(crate) fn with_image(mut user: ContainerConfig, image: &ContainerConfig) -> ContainerConfig {
     let or = |own: &mut String, theirs: &String| {
         if own.is_empty() {
@@ -61,8 +61,8 @@ fn key(entry: &str) -> &str {
     entry.split_once('=').map_or(entry, |(key, _)| key)
 }
 
-/// Returns the user's environment variables, followed by those of the image that the user did not set. An entry without
-/// a value is kept, because it must later unset any default variable of that name too.
+/// Returns the user's environment variables, followed by those of the image that the user did not set. A bare `NAME`
+/// without `=` stays in the list, because it later also unsets the engine's default variable of that name.
 fn merge_env(user: &[String], image: &[String]) -> Vec<String> {
     let inherited = image.iter().filter(|entry| !user.iter().any(|own| key(own) == key(entry)));
     user.iter().chain(inherited).cloned().collect()

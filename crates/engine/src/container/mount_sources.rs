@@ -32,7 +32,8 @@ pub(super) async fn prepare(mount_requests: &[MountRequest]) -> Result<()> {
     Ok(())
 }
 
-/// Checks that all mount sources still exist, so that the error can name a missing one.
+/// Checks that the sources of a container's mounts still exist. Doing this before they are mounted gives the user an
+/// error that names the missing path.
 pub(super) async fn check(points: &[MountPoint], subpaths: &Subpaths) -> Result<()> {
     for (index, point) in points.iter().enumerate() {
         if point.kind.has_path() && !subpaths.contains(index) && !exists(&point.source).await? {

@@ -1,4 +1,5 @@
-//! Rejects mount targets in `/proc` and `/sys` that would mislead programs or cannot be created.
+//! Rejects mount targets in `/proc` and `/sys` where a mount would give programs false kernel information, or where no
+//! mount point can be created.
 
 use skep_model::container::{ContainerInfo, MountKind};
 use skep_model::{Error, Result};

@@ -27,8 +27,8 @@ impl Overlays {
         Self { images, config: shared.config.clone(), paths: shared.paths.clone() }
     }
 
-    /// Returns the container's overlay directories. Layers come from the image store; the paths in the record are only
-    /// informational.
+    /// Returns the directories that make up a container's overlayfs. The lower layers are looked up in the image store,
+    /// because the paths in `info` are only for display.
     pub(super) fn overlay_of(&self, info: &ContainerInfo) -> Result<OverlayMount> {
         let mut lower = self.images.layer_dirs(&info.image_id)?;
         let overlay = self.paths.overlay_dir(&info.id);
@@ -91,8 +91,8 @@ impl Overlays {
     }
 }
 
-/// Returns the layer below every image, creating it if needed. It provides `/.dockerenv` and `/etc/mtab`, which
-/// programs expect in a container.
+/// Returns the directory that is used as the bottom overlayfs layer of every container, creating it if needed. It
+/// provides `/.dockerenv` and `/etc/mtab`, which programs expect in a container.
 fn base_layer(data_root: &Path) -> Result<PathBuf> {
     let layer = data_root.join("base-layer");
     let mark = layer.join(".dockerenv");

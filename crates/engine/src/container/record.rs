@@ -8,11 +8,13 @@ use std::fs::{self, File};
 use std::path::Path;
 
 pub(crate) const RECORD: &str = "container.json";
-/// A backup of the last durably written record.
+/// The name of the backup copy of a container's state file, which holds the last version that was synced to disk.
 pub(crate) const ACKNOWLEDGED: &str = "container.json.acknowledged";
 
-/// Writes the record atomically. Use `durable` when a container is created or changed. Starts and exits skip the fsync:
-/// the shim records them too, and if a power cut leaves the record empty, the last durable one is used.
+/// Writes a container's state file atomically, and syncs it to disk if `durable` is set.
+///
+/// Set `durable` when a container is created or changed. Starts and exits do not need it, because the shim records them
+/// too. If a power cut leaves an unsynced file empty, the last synced version is loaded instead.
 pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()> {
     let bytes = serde_json::to_vec(info).map_err(|e| Error::internal(e.to_string()))?;
     let path = dir.join(RECORD);
@@ -24,7 +26,8 @@ pub(crate) fn save(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()
     kept.map_err(|error| Error::from(error).context(path.display()))
 }
 
-/// Hard-links the record to its backup name, which non-durable saves do not replace.
+/// Hard-links a container's state file to a backup name, so that this version survives later saves that are not synced
+/// to disk.
 fn link_backup(dir: &Path) -> std::io::Result<()> {
     let temporary = dir.join(format!("{ACKNOWLEDGED}.tmp"));
     // The file is normally missing. After any other error, the link below fails.
@@ -33,8 +36,8 @@ fn link_backup(dir: &Path) -> std::io::Result<()> {
     fs::rename(temporary, dir.join(ACKNOWLEDGED))
 }
 
-/// Reads a container's record, falling back to the backup if a power cut lost it. Returns `None` if the directory has
-/// none.
+/// Reads a container's state file from `dir`. If a power cut lost its content, reads the backup copy instead. Returns
+/// `None` if there is no state file.
 pub(crate) fn load(dir: &Path) -> Result<Option<ContainerInfo>, Unreadable> {
     let found = state_file::read(&dir.join(RECORD));
     let is_lost = match &found {

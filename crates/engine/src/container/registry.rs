@@ -23,8 +23,8 @@ pub(crate) struct Snapshot {
     pub(crate) removed: bool,
 }
 
-/// A container in the registry. Operations are serialized by [`Container::lock`]; [`Container::info`] can be read at
-/// any time.
+/// The engine's in-memory handle to one container. Operations must hold [`Container::lock`], whereas
+/// [`Container::info`] reads its state at any time.
 #[derive(Debug)]
 pub(crate) struct Container {
     snapshot: watch::Sender<Snapshot>,
@@ -32,7 +32,7 @@ pub(crate) struct Container {
     /// Clients that attached before the process started.
     pub(crate) pending: Mutex<Vec<PendingAttach>>,
     files: Mutex<InjectedFiles>,
-    /// Cancelled and replaced to abort a pending automatic restart.
+    /// The token that aborts a scheduled automatic restart. After it is cancelled, a fresh token takes its place.
     restart: Mutex<CancellationToken>,
     /// Whether an `oom` event was emitted for the current run.
     oom_reported: AtomicBool,
@@ -40,7 +40,8 @@ pub(crate) struct Container {
     pub(crate) shipping: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Injected files such as secrets. They are never written to disk, so they are lost when the engine exits.
+/// The files, such as secrets, that are mounted into a container from memory. They are never written to disk, so they
+/// are lost when the engine exits.
 #[derive(Debug)]
 enum InjectedFiles {
     Here(Vec<InjectedFile>),
@@ -56,7 +57,8 @@ pub(crate) struct LockedState {
     /// Cancelled when the current run ends, which stops its health probes.
     pub(crate) run_ended: CancellationToken,
     pub(crate) backoff: Option<Backoff>,
-    /// PID and start time of the latest shim, which may still hold the root file system.
+    /// The PID and start time of the container's most recent shim process, which keeps the root file system mounted
+    /// until it exits.
     pub(crate) last_shim: Option<(u32, u64)>,
 }
 
@@ -120,7 +122,8 @@ impl Container {
         self.info()
     }
 
-    /// Modifies the container's state like [`Container::change`] and also counts a process exit.
+    /// Applies `edit` to the container's state like [`Container::change`], and also increments the number of times that
+    /// its process has exited.
     pub(crate) fn change_at_exit(&self, edit: impl FnOnce(&mut ContainerInfo)) -> Arc<ContainerInfo> {
         let mut edit = Some(edit);
         self.snapshot.send_modify(|snapshot| {
@@ -132,12 +135,14 @@ impl Container {
         self.info()
     }
 
-    /// Lets the next run emit its own `oom` event.
+    /// Clears the flag that an `oom` event was emitted, so that an OOM kill after the container's next start is
+    /// reported again.
     pub(crate) fn reset_oom_reported(&self) {
         self.oom_reported.store(false, Ordering::Relaxed);
     }
 
-    /// Marks this run's `oom` event as emitted. Returns whether it already was.
+    /// Records that an `oom` event was emitted since the container last started. Returns `true` if that had been
+    /// recorded already.
     pub(crate) fn mark_oom_reported(&self) -> bool {
         self.oom_reported.swap(true, Ordering::Relaxed)
     }
@@ -235,7 +240,7 @@ impl Registry {
         all
     }
 
-    /// Returns the current state of the container that [`Registry::find`] finds.
+    /// Finds a container by ID, name or ID prefix like [`Registry::find`], and returns its current state.
     pub(crate) fn info(&self, name: &str) -> Result<Arc<ContainerInfo>> {
         Ok(self.find(name)?.info())
     }
@@ -285,7 +290,7 @@ impl Registry {
 }
 
 impl NameReservation<'_> {
-    /// Makes the reservation permanent.
+    /// Keeps the container name reserved, instead of releasing it when this guard is dropped.
     pub(crate) fn keep(mut self) {
         self.kept = true;
     }

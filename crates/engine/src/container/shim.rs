@@ -20,7 +20,8 @@ const STARTED_RECORD: &str = "started.json";
 const STDERR_FILE: &str = "shim.err";
 /// Maximum length of one message from a shim.
 const LINE_LENGTH_MAX: u64 = 256 * 1024;
-/// The exit code (SIGKILL) reported when a shim dies without an exit record, since its container is then killed.
+/// The exit code reported for a container whose shim died without recording one. It is 128 + SIGKILL, because the
+/// engine then kills the container.
 const EXIT_CODE_LOST: i32 = 137;
 
 /// A shim that is ready but has not been told to start its process. Dropping this makes the shim exit.
@@ -35,7 +36,8 @@ pub(crate) enum StartOutcome {
     Failed(ExitRecord),
 }
 
-/// Warms up the kernel's cgroup migration lock for a shim that is about to start a container.
+/// Takes the kernel's cgroup migration lock once in the background. The first acquisition after an idle period is slow,
+/// so this saves time for the shim that is about to move a container into its cgroup.
 pub(crate) fn warm_up_cgroup_lock() {
     tokio::task::spawn_blocking(skep_cgroup::warm_up_migration_lock);
 }
@@ -138,8 +140,8 @@ pub(crate) async fn attach(
     }
 }
 
-/// Waits for the process to exit. If its shim was killed, the exit status is unobtainable, so this kills the process
-/// and returns `None`.
+/// Waits for a container or exec process to exit, and returns the exit status that its shim recorded. If the shim was
+/// killed, no status can be obtained, so this kills the process too and returns `None`.
 pub(crate) async fn wait_exit(run_dir: &Path, started: &Started) -> Option<ExitRecord> {
     if let Ok(ShimReply::Exited(record)) = request(run_dir, &ShimRequest::Wait).await {
         return Some(record);
@@ -182,8 +184,8 @@ pub(crate) async fn wait_for_pid_exit(pid: u32, ticks: u64) {
     }
 }
 
-/// Returns the shim's start record for a container's main process. The record identifies the process reliably, whereas
-/// its PID alone may have been reused.
+/// Returns the PID and start time of a container's main process, as its shim recorded them. Together they identify the
+/// process reliably, whereas the PID alone may have been reused.
 ///
 /// # Errors
 /// The container's process has exited.
@@ -208,7 +210,7 @@ pub(crate) fn read_exit(run_dir: &Path) -> Option<ExitRecord> {
     serde_json::from_slice(&std::fs::read(run_dir.join(EXIT_RECORD)).ok()?).ok()
 }
 
-/// Reads a shim's start record, or returns `None` if there is none.
+/// Reads the file in which a shim recorded that it started its process. Returns `None` if there is no such file.
 ///
 /// # Errors
 /// The record exists but cannot be read, so it is unknown whether the process is running.

@@ -1,6 +1,8 @@
-//! Mounts of a subdirectory of a volume (`volume-subpath`). Any container with that volume can replace the subpath with
-//! a symlink to host files, so the recorded path is never opened: each use resolves the subpath inside the volume and
-//! works on the descriptor.
+//! Mounts of a subdirectory of a volume (`volume-subpath`).
+//!
+//! Any container that uses the volume could replace the subdirectory with a symlink to host files. Its stored host path
+//! is therefore never opened. Instead, each use resolves the subpath without leaving the volume, and works on the
+//! resulting file descriptor.
 
 use crate::dedicated_thread;
 use crate::volume::Volumes;
@@ -95,7 +97,8 @@ impl Subpaths {
         Ok(Self(mounts))
     }
 
-    /// Returns `info` with each subpath's source replaced by the shim's mount point, for building the OCI spec.
+    /// Returns `info` with the source of each `volume-subpath` mount replaced by the path where the shim mounts that
+    /// subdirectory. The OCI spec is built from the result.
     pub(super) fn apply<'a>(&self, mut info: Cow<'a, ContainerInfo>) -> Cow<'a, ContainerInfo> {
         for (index, mount) in &self.0 {
             info.to_mut().mounts[*index].source = mount.target.to_string_lossy().into_owned();
@@ -103,7 +106,8 @@ impl Subpaths {
         info
     }
 
-    /// Creates the directory for the mount points, and returns the mounts for the shim.
+    /// Creates the directory in `run_dir` where the shim mounts the container's volume subpaths, and returns the mounts
+    /// that the shim must make.
     pub(super) fn prepare(&self, run_dir: &Path) -> Result<Vec<SubpathMount>> {
         if !self.0.is_empty() {
             std::fs::create_dir_all(run_dir.join(DIRECTORY))?;

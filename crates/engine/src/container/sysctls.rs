@@ -4,7 +4,7 @@ use skep_model::container::{ContainerInfo, HostConfig};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
-/// The sysctls of an IPC namespace, besides `fs.mqueue.`.
+/// The sysctls that belong to an IPC namespace, in addition to those that start with `fs.mqueue.`.
 const IPC_SYSCTLS: [&str; 8] = [
     "kernel.msgmax",
     "kernel.msgmnb",
@@ -35,7 +35,8 @@ pub(super) fn check(host: &HostConfig) -> Result<()> {
     Ok(())
 }
 
-/// Returns the sysctls that the shim sets in the network namespace it creates.
+/// Returns the sysctls to set in a container's network namespace: the defaults plus the user's `net.*` values. The
+/// result is empty unless the container gets a new namespace (`is_new`).
 pub(super) fn for_new_network_namespace(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let mut out = default_sysctls(info, is_new);
     let own = info.host.sysctls.iter().filter(|(name, _)| is_new && name.starts_with("net."));

@@ -67,8 +67,8 @@ pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group
     Ok(resolved)
 }
 
-/// Rejects the ID that setresuid(2) and chown(2) treat as "leave unchanged", which would leave the process or file
-/// owned by root.
+/// Rejects a UID or GID of -1. setresuid(2) and chown(2) treat it as "leave unchanged", so the process or file would
+/// stay owned by root.
 pub(crate) fn check_ids(ids: impl IntoIterator<Item = u32>) -> Result<()> {
     if ids.into_iter().any(|id| id == u32::MAX) {
         let reserved = u32::MAX;

@@ -5,8 +5,8 @@ use crate::container::{Registry, WaitCondition, WaitResult};
 use skep_model::Result;
 use tokio::sync::watch;
 
-/// Returns a future that resolves when `condition` is met. Subscribes immediately, so that nothing before the first
-/// poll is missed.
+/// Returns a future that resolves when the container meets `condition`, such as having exited. Watching starts with
+/// this call, so a change before the future's first poll is not missed.
 pub(crate) fn wait(
     registry: &Registry,
     name: &str,

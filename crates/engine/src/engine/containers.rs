@@ -120,7 +120,8 @@ impl Engine {
         self.containers.size(name).await
     }
 
-    /// Returns a future that resolves when `condition` is met. Subscribes immediately, so that no event is missed.
+    /// Returns a future that resolves when the container meets `condition`, such as having exited. Watching starts with
+    /// this call, so a change before the future's first poll is not missed.
     pub fn wait(
         &self,
         name: &str,

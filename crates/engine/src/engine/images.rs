@@ -12,14 +12,14 @@ use skep_model::image::ImageInfo;
 use std::collections::BTreeSet;
 use std::sync::Weak;
 
-/// Protects images from pruning when they are needed although no container on this host uses them.
+/// Keeps a prune from removing images that the swarm still needs, even though no container on this host uses them.
 #[async_trait]
 pub trait ImageGuard: Send + Sync {
     /// Returns the IDs of the `images` that a prune must keep.
     async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String>;
 
-    /// Whether another node is known to keep this image with its tags. After returning `true`, the guard no longer
-    /// counts this node as a holder of the image.
+    /// Whether another node is known to keep this image with its tags. If so, the caller is expected to remove the
+    /// local copy, and the swarm stops counting this node as having the image.
     async fn is_kept_elsewhere(&self, id: &str) -> bool;
 }
 
@@ -35,7 +35,7 @@ impl Engine {
         self.image_change(move |images, in_use| images.remove_keep_parents(&name, force, in_use)).await
     }
 
-    /// Removes many images in one transaction, skipping those that are in use or needed.
+    /// Removes the named images in one transaction, skipping those that a container uses or the swarm still needs.
     pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<Removed>> {
         let needed = self.images_needed(&self.with_untagged_parents(&names)).await;
         names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
@@ -52,8 +52,8 @@ impl Engine {
         build::prune(self.builds().clone(), options, self.images_needed(&unnamed).await).await
     }
 
-    /// Returns the IDs of the `images` that a prune must keep. The [`ImageGuard`] assumes that the caller then removes
-    /// the others.
+    /// Asks the registered [`ImageGuard`] which of `images` a prune must keep, and returns their IDs. The guard assumes
+    /// that the caller goes on to remove the remaining images.
     async fn images_needed(&self, images: &[ImageInfo]) -> BTreeSet<String> {
         let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
@@ -71,7 +71,8 @@ impl Engine {
         }
     }
 
-    /// Makes every prune consult `guard` until the guard is dropped.
+    /// Registers `guard`, which every image prune then asks for the images to keep. The registration ends when the
+    /// guard is dropped.
     pub fn set_image_guard(&self, guard: Weak<dyn ImageGuard>) {
         *lock(&self.guard) = Some(guard);
     }

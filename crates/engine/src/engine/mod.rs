@@ -67,7 +67,8 @@ impl Engine {
         })
     }
 
-    /// Opens the engine only to stop its containers: as [`Engine::open`], but nothing is started.
+    /// Opens the engine in order to stop its containers when the host shuts down. Unlike [`Engine::open`], this starts
+    /// no containers.
     pub fn open_for_host_shutdown(config: EngineConfig, netd: Arc<dyn Netd>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let engine = Self::assemble(config, netd).await?;

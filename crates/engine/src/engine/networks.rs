@@ -42,8 +42,8 @@ impl Engine {
         self.shared.tasks.run(async move { containers.network_disconnect(&network, &container, force).await }).await
     }
 
-    /// Registers a swarm network, so that containers can join it with swarm-assigned addresses. The agent, not the
-    /// engine, configures it in netd.
+    /// Registers a swarm network, so that containers can join it with addresses that the managers assigned. This does
+    /// not create the network in the kernel, because the swarm agent has netd do that.
     pub fn network_adopt(&self, info: NetworkInfo) {
         self.networks.adopt(info);
     }

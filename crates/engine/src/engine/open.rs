@@ -18,7 +18,8 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 impl Engine {
-    /// Creates the components bottom-up. Each holds only earlier ones, so there are no reference cycles.
+    /// Creates the engine's components in dependency order. Each refers only to those created before it, so there are
+    /// no reference cycles.
     pub(super) async fn assemble(config: EngineConfig, netd: Arc<dyn Netd>) -> Result<Self> {
         root_dirs::prepare(&config.data_root, &config.exec_root)?;
         network::repair(&config.data_root)?;

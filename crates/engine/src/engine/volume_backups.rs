@@ -27,27 +27,31 @@ use tokio_util::sync::CancellationToken;
 /// backups.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const COMMAND_OUTPUT_MAX: usize = 1024;
-/// A backup is spooled to the local disk if the free space is this many times the size of its volumes.
+/// A backup is buffered in a local temporary file before it is sent, provided that the free disk space is at least this
+/// many times the size of its volumes.
 const SPOOL_ROOM_FACTOR: u64 = 2;
 
-/// The volumes to back up and how to make them consistent.
+/// Specifies which volumes to back up, and how to keep their data consistent while they are read.
 #[derive(Debug, Clone, Default)]
 pub struct BackupRequest {
     pub volumes: Vec<String>,
-    /// A command, such as a database dump, that makes the volumes consistent. It runs with `sh -c` before the backup,
-    /// in one container that uses the volumes, and no container is paused. If the command is empty or no such container
+    /// A shell command, such as a database dump, to run with `sh -c` before the backup in one container that uses the
+    /// volumes.
+    ///
+    /// The command is trusted to leave consistent data, so no container is paused. If it is empty or no such container
     /// is running, writes to the volumes are blocked during the backup instead.
     pub command: String,
-    /// The name prefix that a container must have to run the command.
+    /// The pre-backup `command` runs only in a container whose name starts with this prefix.
     pub container_prefix: String,
 }
 
 /// A backup in progress. Dropping it resumes its containers and unlocks its volumes.
 struct Backup {
     sources: Vec<BackupSource>,
-    /// Notifies the supervising task of each write.
+    /// Signalled on each write to the archive, so that the task that watches the backup can detect a stall.
     progress: watch::Sender<()>,
-    /// Tokens that are cancelled when the volumes may have changed, each with a description of the cause.
+    /// Signals that invalidate the backup. Each token is cancelled if the volumes may have changed, and is paired with
+    /// a message that gives the cause.
     hazards: Vec<(CancellationToken, String)>,
 }
 
@@ -59,8 +63,9 @@ struct BackupSource {
 }
 
 impl Engine {
-    /// Streams a volume as a tar compressed by zstd. See [`BackupRequest::command`]. Containers stay paused until the
-    /// stream ends, or its reader stalls for a minute.
+    /// Streams a backup of a volume as a zstd-compressed tar. `command` is an optional pre-backup command; see
+    /// [`BackupRequest::command`]. Containers paused for the backup resume when the stream ends, or when it is not read
+    /// for a minute.
     pub async fn volume_backup(&self, name: &str, command: &str) -> Result<ArchiveStream> {
         let request =
             BackupRequest { volumes: vec![name.to_owned()], command: command.to_owned(), ..BackupRequest::default() };
@@ -128,8 +133,8 @@ impl Engine {
         paused.map(|()| backup)
     }
 
-    /// Runs the request's pre-backup command, such as a database dump. Returns `None` if the request has no command or
-    /// no container can run it.
+    /// Runs the request's pre-backup command, such as a database dump, and returns the lock that it took on the volumes
+    /// `names`. Returns `None` if there is no command, or no container can run it.
     async fn run_dump_command(&self, request: &BackupRequest, names: &BTreeSet<String>) -> Result<Option<VolumeLock>> {
         if request.command.is_empty() {
             return Ok(None);
@@ -147,7 +152,8 @@ impl Engine {
         Ok(None)
     }
 
-    /// Waits while another backup has the container paused. Returns whether it is running afterwards.
+    /// Waits until the container `user` is no longer paused by another backup. Returns whether the container is running
+    /// afterwards.
     async fn runs_after_other_backups(&self, user: &ContainerInfo) -> bool {
         let Ok(container) = self.registry.find(user.id.as_str()) else { return false };
         let mut changes = container.subscribe();
@@ -194,7 +200,8 @@ impl Engine {
         Ok(sources)
     }
 
-    /// Pauses the containers that use the volumes. Fills `pauses` even on failure, so that the caller can end them.
+    /// Pauses the containers that use the volumes `names`. Each pause is appended to `pauses`, so that the caller can
+    /// resume the containers even if this fails partway.
     async fn pause_containers_using(
         &self,
         names: &BTreeSet<String>,
@@ -215,8 +222,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Resumes the paused containers and unlocks the volumes once the backup is dropped, or once it stalls while
-    /// blocking others.
+    /// Waits for a backup to end, then resumes the paused containers and unlocks the volumes. If the backup stops
+    /// writing while containers are paused or others wait for its lock, it is aborted by cancelling `stalled`.
     async fn supervise_backup(
         self,
         lock: VolumeLock,
@@ -309,8 +316,8 @@ impl Backup {
     }
 }
 
-/// A writer that reports progress and fails once the volume may have changed. An archive's last write follows its last
-/// read, so a complete archive is consistent.
+/// A writer for a volume's backup archive that reports progress, and fails as soon as the volume may have changed. The
+/// archive's last write comes after the last read of the volume, so an archive that completes is consistent.
 struct ConsistencyWriter<'a, W> {
     out: W,
     backup: &'a Backup,
@@ -346,7 +353,7 @@ impl<W: Write> Write for ConsistencyWriter<'_, W> {
     }
 }
 
-/// A file writer that fails instead of using up the disk's reserved free space.
+/// A file writer that fails before the disk's free space falls below a safety margin.
 struct GuardedFile<'a> {
     file: &'a File,
     reserve: Option<FreeSpaceGuard>,

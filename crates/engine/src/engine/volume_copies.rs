@@ -18,12 +18,14 @@ use std::path::{Path, PathBuf};
 use tokio::io::AsyncRead;
 use tokio::runtime::Handle;
 
-/// The volume label that holds the ID of the move that created it, so that the move can be retried.
+/// The label on a volume that was moved here from another node. It holds the ID of that move, so that a retry of the
+/// same move may overwrite the volume.
 const MOVE_LABEL: &str = "skep.moved-by";
-/// The label on a volume that preserves another volume's previous content. Its value is that volume's name.
+/// The label on a volume that was created to keep the data which a restore replaced. Its value is the name of the
+/// restored volume.
 const REPLACED_LABEL: &str = "skep.replaced";
 
-/// The kind of existing volume that new content may replace.
+/// Decides whether a restore, or a move from another node, may overwrite an existing volume of the same name.
 #[derive(Clone, Copy)]
 enum ReplacePolicy<'a> {
     EmptyVolume,
@@ -79,8 +81,8 @@ impl Engine {
         restored.inspect_err(|_| copies.discard(name))
     }
 
-    /// Swaps the unpacked content into `data`. Returns the name of the volume that preserves the previous content, if
-    /// there was any.
+    /// Replaces the volume's directory `data` with the content unpacked for a restore. If the volume was not empty, its
+    /// old content is kept in a new volume, whose name is returned.
     fn swap_and_keep(&self, name: &str, data: &Path) -> Result<Option<String>> {
         let copies = &self.volumes.copies;
         if is_empty(data) {
@@ -118,15 +120,17 @@ impl Engine {
         dedicated_thread::run("volume", move || Ok(size_on_disk(&directory)?)).await
     }
 
-    /// Returns the disk space available for moving these volumes here. Leftovers of an earlier attempt count as free.
+    /// Returns the disk space available for moving the volumes `names` to this node. Data left by an earlier attempt to
+    /// move them counts as free space.
     pub async fn space_for_volumes(&self, names: Vec<String>) -> Result<DiskSpace> {
         names.iter().try_for_each(|name| check_volume_name(name))?;
         let volumes = self.volumes.clone();
         dedicated_thread::run("volume", move || Ok(volumes.copies.space_for(&names)?)).await
     }
 
-    /// Streams one copy pass of a volume that is moving to another node. The last pass requires that no running
-    /// container uses the volume.
+    /// Streams the content of a volume that is moving to another node. A move has two passes: the first sends
+    /// everything, and the last sends what has changed since. The last pass fails if a running container uses the
+    /// volume.
     pub async fn volume_send(&self, name: &str, pass: MovePass) -> Result<ArchiveStream> {
         let VolumeInfo { name, mountpoint, labels, .. } = self.require_local_volume(name).await?;
         if pass.is_last {
@@ -138,7 +142,8 @@ impl Engine {
         })
     }
 
-    /// Receives one pass from [`Engine::volume_send`]. The last pass creates the volume on this node.
+    /// Receives the stream from [`Engine::volume_send`] for a volume that is moving to this node. A move copies the
+    /// data in two passes, and the volume is created after the last one.
     pub async fn volume_receive(
         &self,
         name: &str,
@@ -170,7 +175,8 @@ impl Engine {
         received.inspect_err(|_| copies.discard(name))
     }
 
-    /// Removes everything that the failed move `id` transferred for this volume.
+    /// Removes the data that this node received for the volume `name` during a failed move from another node. `id`
+    /// identifies that move.
     pub async fn volume_abort_move(&self, name: &str, id: &str) -> Result<()> {
         check_volume_name(name)?;
         let volumes = self.volumes.clone();
@@ -190,8 +196,8 @@ impl Engine {
         }
     }
 
-    /// Returns the data directory of the destination volume. An existing volume keeps its record and creation time;
-    /// otherwise one is created with `labels`.
+    /// Returns the data directory of the volume that a restore or move writes to. If the volume does not exist, it is
+    /// created with `labels`; otherwise its metadata and creation time are kept.
     fn destination_data_dir(
         &self,
         name: &str,
@@ -236,7 +242,7 @@ fn is_empty(directory: &Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_none())
 }
 
-/// Waits for a future on a thread of [`dedicated_thread::run`].
+/// Blocks until `future` completes. It must be called from a thread started by [`dedicated_thread::run`].
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     Handle::current().block_on(future)
 }

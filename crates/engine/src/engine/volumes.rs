@@ -8,8 +8,8 @@ use skep_model::{Result, Timestamp};
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
-/// A listener for changes to named volumes. It is notified before the client gets its response, so that the swarm knows
-/// of the change by the time the client next asks a manager.
+/// A listener for changes to named volumes. It is called before the API responds to the request that made the change,
+/// so that the swarm's managers already know of it if the client queries them next.
 #[async_trait]
 pub trait VolumeWatcher: Send + Sync {
     async fn volumes_changed(&self);
@@ -81,16 +81,17 @@ impl Engine {
         self.volumes.find_created(name)
     }
 
-    /// Records in [`VolumeInfo::stale_since`] that services now use another node's copy of this volume. Applies only if
-    /// the volume's creation time still equals `created`.
+    /// Marks the local volume as outdated by setting [`VolumeInfo::stale_since`], because services now use the volume
+    /// of that name on another node. The volume's creation time must equal `created`, so that a recreated volume is not
+    /// marked by mistake.
     pub async fn volume_mark_stale(&self, name: &str, created: Timestamp, since: Timestamp) -> Result<()> {
         let volume = self.volumes.edit(name, created, |volume| volume.stale_since = since)?;
         self.announce_volume(&volume).await;
         Ok(())
     }
 
-    /// Records in [`VolumeInfo::used_by`] which service slot uses a volume. Volumes stored outside the data root are
-    /// left unchanged.
+    /// Records in [`VolumeInfo::used_by`] which service replica (`slot`) uses a volume. Does nothing for a volume whose
+    /// data is stored outside the data root.
     pub fn volume_set_used_by(&self, name: &str, slot: &str) -> Result<()> {
         if let Some(volume) = self.volume_find(name).filter(VolumeInfo::is_on_this_disk) {
             self.volumes.edit(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;

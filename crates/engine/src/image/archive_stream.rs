@@ -14,7 +14,8 @@ use tokio::net::unix::pipe;
 /// A tar archive that is streamed while it is being packed.
 pub type ArchiveStream = Box<dyn AsyncRead + Send + Unpin>;
 
-/// The archive's writer. It buffers a full pipe's worth of data, so that the reader wakes rarely.
+/// The write end of the pipe through which a tar archive is streamed. Its buffer is as large as the pipe, so that the
+/// reader is woken less often.
 type ArchiveWriter = BufWriter<File>;
 
 const CHUNK_BYTES: usize = 64 * 1024;

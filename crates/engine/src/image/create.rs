@@ -59,7 +59,8 @@ pub(crate) fn import(
     store.add_image(&image.to_blob()?, None, name.into_iter().collect(), now).map(|id| id.to_string())
 }
 
-/// Creates an image from a parent and one change, and returns its ID.
+/// Creates an image by adding the config and optional layer in `change` on top of its parent image. Returns the new
+/// image's ID.
 pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<String> {
     let index = store.index();
     let parent = change.parent.as_deref().map(|id| index.find(id)).transpose()?;
@@ -96,8 +97,8 @@ pub(crate) fn reuse_layer(store: &Arc<Store>, parent: Option<&str>, diff_id: &st
     }
 }
 
-/// Atomically creates a chain of images from config-only changes, each based on the previous one and the first on its
-/// own parent. Returns their IDs.
+/// Atomically creates one image for each of `changes`, which alter only the config, and returns their IDs. The first
+/// image is based on the parent that it names, and each later image on the one before it.
 pub(crate) fn commit_chain(store: &Arc<Store>, changes: &[NewImage]) -> ImageResult<Vec<String>> {
     let index = store.index();
     let parent = changes.first().and_then(|change| change.parent.as_deref());
@@ -129,7 +130,8 @@ fn base_config(parent: Option<&Arc<Image>>, platform: &str) -> ImageResult<Image
     })
 }
 
-/// Applies a change's config and history entry, but not its layer.
+/// Copies the container config and history entry from `change` into `image`. Any layer in `change` must be added
+/// separately.
 fn apply_change(image: &mut ImageConfig, change: &NewImage) {
     let created = Some(change.created.to_rfc3339());
     image.config = RunConfig::from_model(&change.config);
@@ -145,7 +147,8 @@ fn apply_change(image: &mut ImageConfig, change: &NewImage) {
     });
 }
 
-/// Adds a previously created, still pinned layer to the config and returns its chain ID.
+/// Appends `layer` to an image's config and returns its chain ID. `below` is the chain ID of the layer underneath. The
+/// layer must already be in the store, still protected from garbage collection.
 fn add_pinned_layer(image: &mut ImageConfig, below: Option<&Digest>, layer: &NewLayer) -> ImageResult<Digest> {
     let diff_id = Digest::parse(&layer.diff_id)?;
     let chain_id = Digest::chain(below, &diff_id);

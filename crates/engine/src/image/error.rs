@@ -44,7 +44,8 @@ impl ImageError {
         move |source| Self::File { what, path: path.to_owned(), source }
     }
 
-    /// Returns a `map_err` closure that adds an operation to an I/O error without a path.
+    /// Returns a `map_err` closure that wraps an I/O error with `what`, a description of the failed operation. Use it
+    /// when there is no path to report.
     pub(crate) fn io<E: Into<std::io::Error>>(what: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::Io { what, source: source.into() }
     }

@@ -17,7 +17,8 @@ pub struct ImageFiles(Vec<MountedImage>);
 
 #[derive(Debug)]
 struct MountedImage {
-    /// The subdirectory for this platform, such as `linux_arm64`; empty if there is only one image.
+    /// The subdirectory in which this image's files appear in a multi-platform export, such as `linux_arm64`; empty if
+    /// there is only one image.
     directory: String,
     _tree: Tree,
     root: OwnedFd,
@@ -43,8 +44,8 @@ impl ImageStore {
 }
 
 impl ImageFiles {
-    /// Returns each image's subdirectory name and root path. The paths are valid in this process until `self` is
-    /// dropped.
+    /// Returns, for each image, its platform's directory name (such as `linux_arm64`) and the path where it is mounted.
+    /// The paths are valid in this process until `self` is dropped.
     pub fn roots(&self) -> impl Iterator<Item = (&str, PathBuf)> {
         self.0.iter().map(|part| (part.directory.as_str(), format!("/proc/self/fd/{}/.", part.root.as_raw_fd()).into()))
     }

@@ -1,5 +1,5 @@
-//! The image store's in-memory index of images, names and layers. Pure; the store swaps in a modified copy after
-//! writing it to disk.
+//! The image store's in-memory index of images, names and layers. This module does no I/O: the store modifies a copy of
+//! the index, writes that to disk, and then makes it current.
 
 use super::config::{self, ImageConfig};
 use super::error::{ImageError, ImageResult};
@@ -22,9 +22,11 @@ pub(crate) struct LayerRecord {
     pub(crate) size: u64,
     /// Size of the uncompressed tar, in bytes.
     pub(crate) tar_size: u64,
-    /// The compressed tar; `None` if it can be rebuilt from the directory.
+    /// The blob that holds the layer's compressed tar; `None` if the tar can be rebuilt from the unpacked files
+    /// instead.
     pub(crate) blob: Option<BlobRecord>,
-    /// Whether a tar-split file beside the directory allows rebuilding the tar.
+    /// Whether the layer has a tar-split file, which holds the headers needed to rebuild its original tar from the
+    /// unpacked files.
     #[serde(default)]
     pub(crate) tar_split: bool,
 }
@@ -44,13 +46,14 @@ pub(crate) struct ImageRecord {
     /// The image a build step or commit started from.
     pub(crate) parent: Option<Digest>,
     pub(crate) last_tag_time: Timestamp,
-    /// When each of the image's tags was added, keyed by its short form such as `nginx:latest`. Holds only the tags
-    /// added before `last_tag_time`.
+    /// The times at which the image's older tags were added, by short name such as `nginx:latest`. A tag that is not
+    /// listed here was added at `last_tag_time`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tagged_at: BTreeMap<String, Timestamp>,
     /// When the image was last pulled, loaded, imported or committed, with or without a tag.
     pub(crate) added_at: Timestamp,
-    /// Digests of the manifest blobs that prove to another node that a registry digest refers to this image.
+    /// The digests of the manifests that the image was pulled with. They are kept so that a node which copies the image
+    /// from here can verify it against its registry digest.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) manifests: BTreeSet<Digest>,
 }
@@ -91,7 +94,8 @@ impl IndexFile {
         &self.images
     }
 
-    /// Rebuilds a damaged index file from rediscovered images, recovering names from the lines that are still intact.
+    /// Builds a replacement for a damaged index file. `images` are the images found on disk, and their names are
+    /// recovered from the intact lines of `damaged`, the old file's content.
     pub(crate) fn from_recovered_images(images: Vec<(Digest, ImageRecord)>, damaged: &[u8]) -> Self {
         let images: BTreeMap<Digest, ImageRecord> = images.into_iter().collect();
         let mut references = BTreeMap::new();
@@ -160,8 +164,8 @@ impl Index {
         self.layers.insert(layer.chain_id.clone(), Arc::new(layer));
     }
 
-    /// Removes and returns the layers that no image uses and `keep` does not retain. Removes nothing while an image's
-    /// config is unreadable, since it may use any layer.
+    /// Removes and returns the layers that no image uses, except those for which `keep` returns `true`. Removes nothing
+    /// while any image's config is unreadable, because that image could use any layer.
     pub(crate) fn take_unused_layers(&mut self, keep: impl Fn(&Digest) -> bool) -> Vec<Arc<LayerRecord>> {
         if self.has_unreadable() {
             return Vec::new();
@@ -204,7 +208,8 @@ impl Index {
         }
     }
 
-    /// Returns a layer's diff id, according to an image that uses it.
+    /// Returns the diff ID of the layer with this chain ID, by looking it up in the config of an image that uses the
+    /// layer.
     pub(crate) fn diff_id_of(&self, chain_id: &Digest) -> Option<Digest> {
         self.images.values().find_map(|image| {
             let at = image.chain.iter().position(|layer| layer == chain_id)?;
@@ -225,7 +230,7 @@ impl Index {
         self.images.values()
     }
 
-    /// Adds an image. If it already exists, sets its parent from `record` unless it has one.
+    /// Adds an image to the index. If the image is already there but has no parent, it gets the parent from `record`.
     pub(crate) fn add_image(&mut self, id: &Digest, config: Arc<ImageConfig>, record: ImageRecord) {
         let chain = Arc::new(chain_ids(&config.rootfs.diff_ids));
         if let Some(known) = self.images.get_mut(id) {
@@ -378,7 +383,8 @@ impl Index {
     }
 }
 
-/// Normalizes a reference for storage: a digest drops the tag, and a bare name gets `latest`.
+/// Normalizes an image reference for storage. If it has a digest, its tag is dropped; if it has neither a digest nor a
+/// tag, it gets the tag `latest`.
 pub(crate) fn normalize_reference(reference: Reference) -> Reference {
     let mut reference = reference.with_default_tag();
     if reference.digest.is_some() {

@@ -26,7 +26,8 @@ pub(crate) enum TarRetention {
     /// Compress and store the tar while reading it, because a tar that another tool wrote cannot be rebuilt from the
     /// directory alone.
     Compress,
-    /// Store tar-split data, which rebuilds the tar from the directory.
+    /// Store only the tar's headers and padding (tar-split data), from which the tar can be rebuilt together with the
+    /// unpacked files.
     Split,
 }
 
@@ -45,7 +46,7 @@ enum RetainedTar {
     Split,
     /// A blob in the store.
     Blob(BlobRecord),
-    /// A compressed copy that is still in the layer's own directory.
+    /// A compressed copy of the whole tar, which has not yet been moved from the layer's directory to the blob store.
     Whole(BlobRecord),
 }
 
@@ -62,7 +63,8 @@ impl Store {
         self.add_unpacked_layer(self.unpack_tar(tar, keep)?, parent, expected)
     }
 
-    /// Unpacks an uncompressed tar for [`Store::add_unpacked_layer`]. Blocking.
+    /// Unpacks an uncompressed layer tar into a temporary directory. Pass the result to [`Store::add_unpacked_layer`]
+    /// to store it. Blocking.
     pub(crate) fn unpack_tar(&self, tar: impl Read, keep: TarRetention) -> ImageResult<UnpackedLayer> {
         let directory = self.temporary();
         let diff = directory.path().join("diff");
@@ -172,7 +174,7 @@ impl Store {
         })
     }
 
-    /// Copies an existing layer onto another parent. Blocking.
+    /// Creates a layer with the same content as `layer`, but on top of the layer `parent`. Blocking.
     pub(crate) fn copy_layer(
         self: &Arc<Self>,
         layer: &LayerRecord,
@@ -210,7 +212,7 @@ impl Store {
         check_unchanged(layer, diff_id)
     }
 
-    /// Writes a layer's uncompressed tar for a reader that verifies the digest itself. Blocking.
+    /// Writes a layer's uncompressed tar to `out` without checking its digest, so the recipient must do that. Blocking.
     pub(crate) fn write_unchecked_tar<W: Write>(&self, layer: &LayerRecord, mut out: W) -> ImageResult<W> {
         match &layer.blob {
             _ if layer.tar_split => {

@@ -27,7 +27,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
 
-/// Maximum number of entries in an archive, which needs a few per layer and image.
+/// Maximum number of entries in an image archive. This is ample, because each layer and image needs only a few.
 const ENTRIES_MAX: usize = 100_000;
 /// Maximum length of a chain of links in an archive.
 const LINKS_MAX: usize = 16;
@@ -84,12 +84,13 @@ enum Content {
         path: PathBuf,
         digest: Digest,
     },
-    /// An unpacked layer that no image has claimed yet.
+    /// A layer that has been unpacked but not yet assigned to an image.
     Layer {
         diff_id: Digest,
         unpacked: Cell<Option<UnpackedLayer>>,
     },
-    /// A layer whose content is already in the store, on any parent.
+    /// A layer that was not unpacked, because the store already has one with the same diff ID, possibly on top of a
+    /// different parent.
     Known {
         diff_id: Digest,
         _pins: Vec<Pin>,
@@ -255,9 +256,10 @@ fn normalize_entry_name(name: &Path) -> ImageResult<PathBuf> {
     Ok(clean)
 }
 
-/// Finds a stored layer whose diff ID is the entry's name, so that the entry need not be unpacked.
+/// Returns the stored layer whose diff ID matches the archive entry's name (`blobs/sha256/<hex>`), so that the entry
+/// need not be unpacked.
 ///
-/// The entry's content is ignored: an archive with a wrong name gets the layer that it names.
+/// The entry's content is not checked. If it does not match the name, the stored layer is used all the same.
 fn stored_layer(store: &Arc<Store>, name: &Path) -> Option<Content> {
     let hex = name.strip_prefix(BLOBS).ok()?.to_str()?;
     let diff_id = Digest::parse(&format!("sha256:{hex}")).ok()?;
@@ -357,7 +359,8 @@ impl Loader<'_> {
         self.try_report(diff_id, layer.tar_size, layer.tar_size)
     }
 
-    /// Adds a layer from a temporary file: a compressed tar, or a tar format that was not recognised.
+    /// Adds a layer from an archive entry that was saved to the temporary file `path`, because it is compressed or was
+    /// not recognised as a tar.
     fn file(
         &mut self,
         path: &Path,
@@ -378,7 +381,7 @@ impl Loader<'_> {
         self.store.add_blob_layer(open()?, digest, total, parent, diff_id)
     }
 
-    /// Copies a layer that the store already has on a different parent.
+    /// Adds a layer on top of `parent` by copying a stored layer that has the same content but a different parent.
     fn copy(&self, actual: &Digest, expected: &Digest, parent: Option<&Digest>) -> ImageResult<PinnedLayer> {
         if actual != expected {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: actual.to_string() });
@@ -412,7 +415,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Reports progress without blocking, so that a slow client does not delay others waiting for this layer.
+    /// Reports a layer's load progress without blocking, so that a slow client does not delay other operations that
+    /// wait for the same layer.
     fn try_report(&self, diff_id: &Digest, current: u64, total: u64) -> ImageResult<()> {
         let id = Some(diff_id.short().to_owned());
         let status = Progress::Status { id, status: "Loading layer".into(), current, total };

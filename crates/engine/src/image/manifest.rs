@@ -106,7 +106,8 @@ pub(crate) fn parse(body: &[u8]) -> ImageResult<ManifestDocument> {
 }
 
 impl ImageList {
-    /// Returns the manifest that best matches a platform: the highest variant that runs on it.
+    /// Returns the manifest that best matches the platform `wanted`. Among compatible CPU variants, the highest is
+    /// chosen, such as `arm/v7` over `arm/v6`.
     pub(crate) fn choose(&self, wanted: &Platform) -> Option<&Descriptor> {
         let runs = wanted.compatible_variants();
         let rank = |descriptor: &Descriptor| {
@@ -141,7 +142,8 @@ impl Platform {
         Self { architecture, os, variant: config.variant.clone() }
     }
 
-    /// Normalizes the platform for comparison: the baseline 64-bit variant is omitted, and plain `arm` means v7.
+    /// Normalizes the platform for comparison. The default variant of a 64-bit architecture is dropped, and `arm`
+    /// without a variant becomes `arm/v7`.
     fn normalize(mut self) -> Self {
         self.architecture.make_ascii_lowercase();
         self.variant.make_ascii_lowercase();

@@ -1,6 +1,8 @@
-//! Wraps a tar reader's input to limit and record each entry's metadata. The `tar` crate buffers metadata without a
-//! limit, and splits pax headers at newlines, which breaks binary values. Also accepts an archive that ends right after
-//! its last file's content, as Docker's client sends it.
+//! Wraps the input of the `tar` crate to work around three problems.
+//!
+//! The crate buffers an entry's metadata without a limit, so the wrapper limits its size. The crate splits pax headers
+//! at newlines, which breaks binary values, so the wrapper records them for separate parsing. Finally, Docker's client
+//! sends archives that end right after the last file's content, so the wrapper accepts those.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
@@ -11,7 +13,8 @@ use tar::{EntryType, Header};
 const ENTRY_METADATA_BYTES_MAX: usize = 1024 * 1024;
 const BLOCK: usize = 512;
 
-/// Controls a [`MetadataLimitedReader`] stream and holds its recorded metadata.
+/// The handle that tells a [`MetadataLimitedReader`] whether tar headers or file content come next. It also holds the
+/// header bytes that the reader has captured.
 #[derive(Default)]
 pub(crate) struct MetadataLimiter {
     /// Bytes read so far.
@@ -23,7 +26,8 @@ pub(crate) struct MetadataLimiter {
 }
 
 impl MetadataLimiter {
-    /// Marks the start of an entry's headers, which are then limited and recorded.
+    /// Signals that a tar entry's headers come next, so that the reader captures the following bytes and limits their
+    /// size.
     pub(crate) fn expect_metadata(&self) {
         self.start.set(self.position.get());
         self.metadata.replace(Some(Vec::new()));
@@ -38,7 +42,8 @@ impl MetadataLimiter {
     }
 }
 
-/// The input stream for a tar reader, limited and recorded by a [`MetadataLimiter`].
+/// A tar input stream that captures each entry's headers and limits their size. It is controlled through a
+/// [`MetadataLimiter`].
 pub(crate) struct MetadataLimitedReader<R> {
     inner: R,
     meter: Rc<MetadataLimiter>,

@@ -196,7 +196,8 @@ impl ImageStore {
     /// Pulls and returns an image. A reference without a tag or digest means `latest`.
     ///
     /// # Errors
-    /// `manifest for x not found: ...` and `pull access denied for x, ...` are not-found errors.
+    /// `NotFound` if the registry lacks the image (`manifest for x not found: ...`) or denies access to it (`pull
+    /// access denied for x, ...`).
     pub async fn pull(
         &self,
         reference: &str,
@@ -219,8 +220,9 @@ impl ImageStore {
         self.pull_with_options(reference, None, true, nearer, auth, progress).await
     }
 
-    /// Pulls an image; the other pull methods are shorthands for this one. If `is_named` is false, `reference` is not
-    /// moved to the pulled image and keeps pointing to its current local image.
+    /// Pulls an image; the other pull methods are shorthands for this one. If `is_named` is false, the pulled image is
+    /// not tagged as `reference`, so any local image with that tag keeps it. `nearer` is a source of layers to try
+    /// before the registry.
     pub(crate) async fn pull_with_options(
         &self,
         reference: &str,
@@ -245,7 +247,8 @@ impl ImageStore {
         self.resolve(&id.to_string())
     }
 
-    /// Pushes a tagged image. Locally created layers are compressed first, and only once.
+    /// Pushes a tagged image. Locally created layers are compressed on their first push, and the result is kept for
+    /// later pushes.
     pub async fn push(&self, reference: &str, auth: Option<RegistryAuth>, progress: ProgressSender) -> Result<()> {
         self.push_images(reference, &[], auth, progress).await
     }
@@ -277,7 +280,8 @@ impl ImageStore {
         registry::plugin::pull(&self.store, &self.registries(), reference, auth, progress, now()).await
     }
 
-    /// Pushes a plugin. `plugin` is its image and its `config.json`.
+    /// Pushes a managed plugin to a registry. `plugin` holds the ID of the image with its root file system, and the
+    /// content of its `config.json`.
     pub(crate) async fn push_plugin(
         &self,
         reference: &Reference,
@@ -345,8 +349,8 @@ impl ImageStore {
         Ok(save::stream(Arc::clone(&self.store), plan))
     }
 
-    /// Saves an image under the given `names` instead of its local ones. Several images are saved as one multi-platform
-    /// image.
+    /// Streams an image archive in which the image has the given `names` instead of its local tags. If `images` lists
+    /// several, they are combined into one multi-platform image.
     pub async fn save_as(&self, images: &[String], names: &[String]) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
         let names = names.iter().map(|name| create::parse_tag(name)).collect::<Result<_>>()?;
         let plan = save::plan(&self.store, images)?;
@@ -418,27 +422,28 @@ impl ImageStore {
         .await
     }
 
-    /// Returns an already stored layer for use in [`ImageStore::commit_image`]. It must have this `diff_id` and sit on
-    /// the same layers as those of `parent_image`.
+    /// Finds the stored layer with this `diff_id` that lies directly on top of the layers of `parent_image`. The result
+    /// can be passed to [`ImageStore::commit_image`].
     pub(crate) fn reuse_layer(&self, parent_image: Option<&str>, diff_id: &str) -> Result<NewLayer> {
         create::reuse_layer(&self.store, parent_image, diff_id)
     }
 
-    /// Creates an image from a parent and a change. Returns its ID (`sha256:...`).
+    /// Creates an image by adding a config and an optional layer on top of a parent image. Returns its ID
+    /// (`sha256:...`).
     pub async fn commit_image(&self, image: NewImage) -> Result<String> {
         let store = Arc::clone(&self.store);
         blocking(move || create::commit(&store, &image)).await
     }
 
-    /// Atomically creates a chain of images from config-only changes, each based on the previous one and the first on
-    /// its own parent. Returns their IDs in order.
+    /// Atomically creates several images that alter only the config, and returns their IDs in order. The first image is
+    /// based on the parent that it names, and each later image on the one before it.
     pub async fn commit_chain(&self, images: Vec<NewImage>) -> Result<Vec<String>> {
         let store = Arc::clone(&self.store);
         blocking(move || create::commit_chain(&store, &images)).await
     }
 }
 
-/// Runs store work that reads from a client on a dedicated thread.
+/// Runs `work` on a dedicated thread. This is for work that reads from an API client and so may block for a long time.
 async fn on_client_thread<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
     match dedicated_thread::start("image", work)?.await {
         Ok(outcome) => outcome.map_err(Error::from),

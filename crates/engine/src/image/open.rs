@@ -45,8 +45,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Loads the layer records. Returns the directories with an unreadable record, and whether the listing was
-    /// complete.
+    /// Loads each layer's `layer.json` into `index`. Returns the directories of the layers for which that failed, and
+    /// whether all layer directories could be listed.
     fn load_layers(&self, index: &mut Index) -> (Vec<PathBuf>, bool) {
         let (directories, complete) = list_directory(&self.root().join("layers"));
         let mut unreadable = Vec::new();
@@ -62,7 +62,8 @@ impl Store {
         (unreadable, complete)
     }
 
-    /// Loads the image index. Returns `false` if it had to be rebuilt, now or at an earlier start.
+    /// Loads the images from the index file into `index`. Returns `false` if that file was damaged and had to be
+    /// rebuilt, either now or at an earlier daemon start.
     fn load_images(&self, index: &mut Index) -> ImageResult<bool> {
         let path = self.index_path();
         let parse = |bytes: Vec<u8>| match IndexFile::parse(&bytes) {
@@ -148,8 +149,9 @@ impl Store {
         images.map(|id| (id.clone(), take(&mut known, &id.to_string()))).collect()
     }
 
-    /// Rebuilds the damaged records of layers that images use. A layer with a damaged record that no image uses is
-    /// removed instead, because it was never finished.
+    /// Rebuilds the unreadable `layer.json` in each of the layer `directories` that an image uses. The other layers
+    /// were never finished, so they are removed, provided that the list of images is known to be complete
+    /// (`is_certain`).
     fn repair_layers(&self, index: &mut Index, directories: Vec<PathBuf>, is_certain: bool) {
         for path in directories {
             let used = digest_of(&path).and_then(|chain_id| Some((index.diff_id_of(&chain_id)?, chain_id)));
@@ -210,7 +212,8 @@ impl Store {
         })
     }
 
-    /// Removes unused content; failures are retried at the next start.
+    /// Removes the layers and blobs that no image uses. Any that cannot be removed are tried again at the next daemon
+    /// start.
     fn drop_unused(&self, index: &mut Index) {
         for layer in index.take_unused_layers(|_| false) {
             if let Err(error) = tree::remove_path(&self.layer_path(&layer.chain_id)) {
@@ -225,7 +228,8 @@ impl Store {
         }
     }
 
-    /// Pins apparently unused content, so that the next image removal does not garbage-collect it.
+    /// Protects the layers and blobs that no known image uses from the garbage collection that follows an image
+    /// removal. This is for a damaged store, where they may only appear to be unused.
     fn pin_unused(&self, index: &Index) {
         index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.hold(&layer.chain_id));
         let used = index.used_blobs();

@@ -51,7 +51,8 @@ type SkipFilter = Box<dyn FnMut(&Path, &Stat) -> bool>;
 
 /// How a volume is packed.
 pub(crate) struct VolumeOptions {
-    /// Called for each regular file with a single link before it is read. Returning `true` skips the file.
+    /// A callback that returns `true` to leave a file out of the archive. It is called before reading each regular file
+    /// that has no other hard links.
     pub(crate) skip: SkipFilter,
     /// The limit on the total size of the files written as sparse tar entries. Once it is reached, the holes of further
     /// files are written as zeros.
@@ -235,8 +236,8 @@ impl<W: Write> Packer<W> {
         }
     }
 
-    /// Returns the pax `mtime` record for a node, if any (see [`pre_epoch_mtime_record`]). Layers get none, because
-    /// their bytes must stay the same across versions.
+    /// Returns a pax `mtime` record if the file's time is before 1970 (see [`pre_epoch_mtime_record`]). Files of image
+    /// layers never get one, because a layer's tar must stay identical across skep versions.
     fn mtime_records(&self, node: &Node<'_>) -> Vec<(String, Vec<u8>)> {
         match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
             (Content::Layer { .. }, ..) => Vec::new(),
@@ -348,11 +349,11 @@ impl<W: Write> Packer<W> {
         matches!(self.content, Content::Container(_))
     }
 
-    /// Opens a directory entry for reading. Returns `None` if it has disappeared, or if it is in a container and
-    /// unreadable (a user's file system may refuse even root).
+    /// Opens a directory entry for reading. Returns `None` if it has disappeared, or if it is a container's file that
+    /// cannot be read, since a file system such as FUSE may refuse even root.
     ///
-    /// With `OFlags::PATH`, the entry is reopened for reading only if it is still a regular file, because a device or
-    /// pipe may have replaced it.
+    /// With `OFlags::PATH`, the entry is first checked to still be a regular file and only then reopened for reading,
+    /// because a device or pipe may have replaced it.
     fn open(&self, node: &Node<'_>, flags: OFlags) -> ImageResult<Option<OwnedFd>> {
         let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let opened = rustix::fs::openat(node.parent, node.name, flags, Mode::empty());
@@ -469,8 +470,8 @@ fn pack_error(node: &Node<'_>, why: impl ToString) -> ImageError {
     ImageError::Pack { name: node.path.display().to_string(), why: why.to_string() }
 }
 
-/// Whether a directory belongs to the kernel or the runtime rather than to the container's files. `/dev` is still
-/// packed when requested directly.
+/// Whether a container's directory is provided by the kernel or the runtime, like `/proc` and `/dev`, so that its
+/// content is left out of an archive. `/dev` is still packed if it is itself the requested path.
 fn is_kernel_directory(place: &Path, directory: BorrowedFd<'_>) -> bool {
     if place == Path::new("/dev") {
         return is_mount(directory, Path::new("")).unwrap_or(false);
@@ -489,7 +490,8 @@ pub(crate) fn is_opaque(directory: BorrowedFd<'_>) -> bool {
     rustix::fs::fgetxattr(directory, whiteout::OPAQUE_XATTR, &mut value[..]).is_ok_and(|n| value[..n] == *b"y")
 }
 
-/// Whether an overlayfs xattr (`redirect` or `metacopy`) says that the content is in a lower layer.
+/// Whether `name` is the overlayfs xattr `redirect` or `metacopy`, both of which mean that a file's content is in a
+/// lower layer.
 fn is_redirect_or_metacopy(name: &[u8]) -> bool {
     let rest = name.strip_prefix(whiteout::OVERLAY_XATTR_PREFIX);
     rest.is_some_and(|rest| matches!(rest, b"redirect" | b"metacopy"))

@@ -12,9 +12,11 @@ use std::path::Path;
 
 /// The name in a sparse entry's header, shown by tar programs that do not support the format.
 pub(super) const PLACEHOLDER_NAME: &str = "GNUSparseFile.0/sparse";
-/// Minimum total size of holes for a sparse entry. Other files are written with zeros, which every tar can read.
+/// A file is written as a sparse tar entry only if its holes total at least this many bytes. Smaller holes are written
+/// as zeros, which every tar program can read.
 const HOLE_BYTES_MIN: u64 = 1 << 20;
-/// Maximum number of data ranges in one file's sparse map. The last range covers the rest of the file, including holes.
+/// Maximum number of data ranges in one file's sparse map. If a file has more, the last range is extended to the end of
+/// the file, holes included.
 const RANGES_MAX: usize = 1 << 20;
 const BLOCK_BYTES: usize = 512;
 
@@ -76,7 +78,8 @@ impl SparseContent {
         Self { file, size, map: Cursor::new(map), pieces: pieces.into() }
     }
 
-    /// Returns the size of the entry in the archive. Call it before reading.
+    /// Returns the number of bytes that this content takes in the archive. The result is valid only before any of the
+    /// content has been read.
     pub(super) fn stored_bytes(&self) -> u64 {
         self.map.get_ref().len() as u64 + self.pieces.iter().map(|piece| piece.end - piece.start).sum::<u64>()
     }

@@ -21,7 +21,8 @@ pub(crate) fn path(root: &Path, digest: &Digest) -> PathBuf {
     root.join(DIRECTORY).join(digest.hex())
 }
 
-/// Moves a complete but unreferenced blob to the partial downloads, so that an interrupted pull can reuse it.
+/// Moves a fully downloaded blob that no image uses into the directory of partial downloads, so that retrying the
+/// interrupted pull does not download it again.
 pub(crate) fn keep_for_resume(root: &Path, blob: &Path) -> ImageResult<()> {
     let directory = root.join(DIRECTORY);
     std::fs::create_dir_all(&directory).map_err(ImageError::file("making", &directory))?;

@@ -1,11 +1,12 @@
 //! Transfers images between nodes.
 //!
 //! The sender starts with the image's config and the manifests it was pulled with. The receiver then requests each
-//! missing layer by index and gets it compressed. The receiver verifies everything: the config against the image ID,
-//! each layer against the config, and the manifests as a path from a registry digest to that ID.
+//! missing layer by index and gets it compressed. The receiver verifies that the config matches the image ID, that each
+//! layer matches the config, and that the manifests link a registry digest to that ID.
 //!
 //! A node that is pulling an image can also fetch layers that another node has as part of a different image. In that
-//! case the receiver sends the config and manifests first, to prove that the layers belong to an image it may have.
+//! case the receiver sends the config and manifests first, to prove that the layers belong to an image that it is
+//! allowed to fetch.
 
 use super::config::ImageConfig;
 use super::error::{ImageError, ImageResult};
@@ -26,13 +27,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The zstd level for transfers: faster than most networks between nodes, and it halves a typical layer.
+/// The zstd level for layers sent between nodes. It compresses faster than most networks can transmit, and still halves
+/// a typical layer.
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 256 * 1024;
 /// Maximum number of manifests sent with one image. This is ample, because each name that an image was pulled by adds
 /// only a manifest list and a manifest.
 const MANIFESTS_MAX: usize = 16;
-/// The receiver's idle timeout. A sender only reads its own disk, so it has no reason to pause longer.
+/// How long a node that receives an image waits for more data. The timeout is short because the sending node only has
+/// to read its own disk.
 const SENDER_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A connection to another node.
@@ -44,8 +47,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 #[derive(Debug, Clone)]
 pub struct OfferedImage {
     pub id: String,
-    /// The name under which the image is requested. If the name has a digest, the sender's manifests must link that
-    /// digest to the image, unless `is_trusted` is set.
+    /// The image reference that this node asked for. If it contains a digest, the manifests from the sending node must
+    /// prove that the digest refers to the received image, unless `is_trusted` is set.
     pub name: String,
     pub is_trusted: bool,
 }
@@ -70,12 +73,13 @@ pub struct ImageDescription {
 /// A source of layers that is closer than the registry, such as another node.
 #[async_trait]
 pub trait LayerSource: Send + Sync {
-    /// Fetches as many layers as it can through [`ImageStore::receive_layers`]. The pull downloads the rest.
+    /// Fetches as many of the image's layers as this source can provide, and stores them with
+    /// [`ImageStore::receive_layers`]. The caller downloads the rest from the registry.
     async fn fetch_layers(&self, image: &ImageDescription);
 }
 
 impl ImageStore {
-    /// Lists all layers, including those of pulls in progress.
+    /// Lists the abbreviated chain IDs of all stored layers, including those of pulls in progress.
     pub fn layer_keys(&self) -> Vec<LayerKey> {
         self.store.index().chain_ids().map(layer_key).collect()
     }
@@ -98,7 +102,8 @@ impl ImageStore {
         self.store.index().find_any(id).map_or(Timestamp::NEVER, |image| image.record.added_at)
     }
 
-    /// Returns the [inventory](Self::inventory) entry of the image named `name`, if any.
+    /// Describes the image `name` in the form reported to the swarm's leader, like [`Self::inventory`]. The result is
+    /// empty if there is no such image.
     pub fn inventory_of(&self, name: &str) -> Vec<InventoryImage> {
         let index = self.store.index();
         inventory_entries(&index, index.find_reference(name).into_iter())
@@ -121,8 +126,8 @@ impl ImageStore {
         .await
     }
 
-    /// Receives an image from [`ImageStore::send`]. If the transfer fails, complete layers are kept for the next sender
-    /// until [`ImageStore::collect`] runs.
+    /// Receives an image from another node, which runs [`ImageStore::send`]. If the transfer fails, the complete layers
+    /// are kept until [`ImageStore::collect`] runs, so that a retry from a different node can skip them.
     pub async fn receive(&self, offered: OfferedImage, stream: Box<dyn Duplex>) -> Result<()> {
         let store = Arc::clone(&self.store);
         let mut stream = TimeoutStream::new(stream);
@@ -131,7 +136,8 @@ impl ImageStore {
         on_client_thread(move || receive(&store, &offered, stream)).await
     }
 
-    /// Receives the layers of an image up to `top` from [`ImageStore::send`].
+    /// Receives an image's layers, from the bottom layer up to the layer `top`, from another node that runs
+    /// [`ImageStore::send`].
     pub async fn receive_layers(&self, image: &ImageDescription, top: LayerKey, stream: Box<dyn Duplex>) -> Result<()> {
         let store = Arc::clone(&self.store);
         let image = image.clone();
@@ -180,7 +186,7 @@ fn write_description(stream: &mut impl Write, config: &[u8], manifests: &[Vec<u8
     written.and_then(|()| frames::write(stream, &[])).and_then(|()| stream.flush()).map_err(transfer_error)
 }
 
-/// Reads a config and the manifests that resolve to it. Other manifests are dropped.
+/// Reads an image's config and manifests from another node. Manifests that do not lead to that config are dropped.
 fn read_description(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Vec<Vec<u8>>)> {
     let config = frames::read(stream, JSON_BYTES_MAX).map_err(transfer_error)?;
     let documents = std::iter::repeat_with(|| frames::read(stream, JSON_BYTES_MAX).map_err(transfer_error));
@@ -189,7 +195,8 @@ fn read_description(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Vec<Vec<u8>
     Ok((config, all.iter().filter(|body| resolves_to(&all, &Digest::of(body), &id)).cloned().collect()))
 }
 
-/// Checks that `digest` matches one of the manifests returned by [`read_description`].
+/// Checks that `digest` is the digest of one of `manifests`. They must come from [`read_description`], which keeps only
+/// those that lead to the image's `config`.
 fn verify_manifest_digest(digest: &Digest, config: &[u8], manifests: &[Vec<u8>]) -> ImageResult<()> {
     if manifests.iter().any(|body| Digest::of(body) == *digest) {
         return Ok(());
@@ -259,8 +266,8 @@ fn receive(store: &Arc<Store>, offered: &OfferedImage, mut stream: impl Read + W
     store.store_manifests(&id, &manifests, |index| tag_copied_image(index, &id, name))
 }
 
-/// Receives an image's missing layers, from the bottom up to the layer `top`. The calling pull already protects them
-/// from garbage collection.
+/// Receives an image's missing layers from another node, from the bottom layer up to the layer `top`. They are not
+/// protected from garbage collection here, because the pull that calls this already does so.
 fn receive_layers(
     store: &Arc<Store>,
     image: &ImageDescription,
@@ -273,7 +280,7 @@ fn receive_layers(
     fetch_missing_layers(store, &image.diff_ids[..=end], &mut stream)
 }
 
-/// Requests and stores each of these layers that is missing.
+/// Requests each layer in `diff_ids` that the store lacks from the node at the other end of `stream`, and stores it.
 fn fetch_missing_layers(store: &Arc<Store>, diff_ids: &[Digest], stream: &mut (impl Read + Write)) -> ImageResult<()> {
     let chain = chain_ids(diff_ids);
     for (number, (chain_id, diff_id)) in chain.iter().zip(diff_ids).enumerate() {
@@ -291,7 +298,8 @@ fn fetch_missing_layers(store: &Arc<Store>, diff_ids: &[Digest], stream: &mut (i
     Ok(())
 }
 
-/// Whether the manifest or list `top` resolves to the image `id` on the host's platform.
+/// Whether the manifest or manifest list with the digest `top` leads to the image `id` on the host's platform.
+/// `manifests` holds the raw documents to follow.
 fn resolves_to(manifests: &[Vec<u8>], top: &Digest, id: &Digest) -> bool {
     let find = |digest: &Digest| {
         manifests.iter().find(|body| Digest::of(body) == *digest).and_then(|body| manifest::parse(body).ok())
@@ -305,8 +313,9 @@ fn resolves_to(manifests: &[Vec<u8>], top: &Digest, id: &Digest) -> bool {
     matches!(document, Some(ManifestDocument::Image(manifest)) if manifest.config.digest == *id)
 }
 
-/// Tags an image copied from another node, unless the tag belongs to an image that was built, loaded or pulled here. No
-/// tag time is recorded, because the swarm recognizes a copy by its lack of one.
+/// Gives the tag `name` to an image copied from another node, unless an image that was built, loaded or pulled here
+/// already has that tag. The time of tagging is not recorded, because a missing time is how the swarm tells a copied
+/// image from an original.
 fn tag_copied_image(index: &mut Index, id: &Digest, name: Reference) {
     let name = normalize_reference(name);
     let holder = index.reference(&name).and_then(|holder| index.image(holder));

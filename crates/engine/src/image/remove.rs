@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// A callback that takes an image ID and returns the containers that use it, each as (container ID, is running).
 pub type ImageUsersLookup<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 
-/// A removal, planned on a copy of the index and applied as one change.
+/// An image removal in progress. It edits a copy of the image index, which then replaces the original in one step.
 struct ImageRemoval<'a> {
     index: &'a mut Index,
     in_use: ImageUsersLookup<'a>,
@@ -26,7 +26,7 @@ struct ImageRemoval<'a> {
     with_parents: bool,
 }
 
-/// Which conflicts block a removal: remaining names, stopped containers, or both.
+/// Selects which conditions prevent an image's removal: that it still has names, or that stopped containers use it.
 #[derive(Clone, Copy)]
 struct ConflictChecks {
     names: bool,
@@ -140,8 +140,8 @@ impl ImageRemoval<'_> {
         self.done.push(Removed::Untagged(reference.familiar()));
     }
 
-    /// Deletes an image and its unused parents. With `quiet` (a name was already removed), an image still in use is
-    /// kept without an error.
+    /// Deletes an image and its unused parents. If `quiet` is set, an image that is still in use is kept without an
+    /// error; callers set it when they have already removed one of the image's names.
     fn delete(&mut self, image: &Arc<Image>, force: bool, quiet: bool) -> Result<()> {
         let Some(current) = self.index.image(&image.id).cloned() else { return Ok(()) };
         if let Err(conflict) = self.check(&current, ConflictChecks { names: !force, stopped: !force }) {
@@ -202,7 +202,7 @@ impl From<Conflict> for Error {
     }
 }
 
-/// Whether the names are at most one tag plus digests of the same repository.
+/// Whether all `names` belong to the same repository, and at most one of them is a tag rather than a digest.
 fn is_one_repository(names: &[Reference]) -> bool {
     let tags = names.iter().filter(|name| name.digest.is_none()).count();
     let repositories: BTreeSet<_> = names.iter().map(|name| (&name.registry, &name.repository)).collect();

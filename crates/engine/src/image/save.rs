@@ -74,8 +74,8 @@ impl SavePlan {
         self
     }
 
-    /// Combines the images into one multi-platform image. The host's image goes first, for `docker load`, which does
-    /// not read lists.
+    /// Makes the archive hold the images as one multi-platform image with the given `names`. The image for the host's
+    /// platform is put first, because `docker load` does not read manifest lists.
     pub(crate) fn into_manifest_list(mut self, names: BTreeSet<Reference>) -> Result<Self> {
         let here = Platform::parse("")?;
         if let Some(number) = self.images.iter().position(|(image, _)| Platform::of(&image.config) == here) {

@@ -29,14 +29,17 @@ pub(super) const LAYER_FILE: &str = "layer.json";
 pub(crate) struct Store {
     root: PathBuf,
     index: RwLock<Arc<Index>>,
-    /// Held while a changed index is written and swapped in; taken before `pins`.
+    /// Serializes updates of the image index, from writing it to disk until it is made current. Code that also locks
+    /// `pins` must take this lock first.
     changing: Mutex<()>,
-    /// Pin counts of the layers (by chain ID) and blobs that must not be garbage-collected.
+    /// Reference counts of the layers (by chain ID) and blobs that work in progress is protecting from garbage
+    /// collection.
     pins: Mutex<HashMap<Digest, usize>>,
-    /// Per-digest locks that prevent duplicate concurrent work.
+    /// A lock for each digest, so that the same layer or blob is not downloaded or unpacked twice at the same time.
     work_lock: Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     temporary: AtomicU64,
-    /// Number of layers and large blobs written so far. `synced` is how many of them the last sync covered.
+    /// The number of layers and large blobs written so far. While it exceeds the counter `synced`, some of them have
+    /// not been flushed to disk.
     written: AtomicU64,
     synced: Mutex<u64>,
 }
@@ -145,7 +148,8 @@ impl Store {
         Ok(outcome)
     }
 
-    /// Adds an unpacked layer to the in-memory index. On disk it is recorded only in its `layer.json`.
+    /// Adds an unpacked layer to the in-memory index. The index file is not rewritten, because each layer is recorded
+    /// on disk in its own `layer.json`.
     pub(crate) fn add_layer(&self, layer: LayerRecord) {
         let _changing = lock(&self.changing);
         let mut next = (*self.index()).clone();
@@ -157,9 +161,9 @@ impl Store {
         *self.index.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
     }
 
-    /// Adds an image with its config blob and gives it names. Blocking.
+    /// Adds the image whose config is `blob`, tags it with `names`, and returns its ID. Blocking.
     ///
-    /// The caller pins the image's layers until this returns.
+    /// The caller must protect the image's layers from garbage collection until this returns.
     pub(crate) fn add_image(
         self: &Arc<Self>,
         blob: &[u8],
@@ -327,7 +331,8 @@ impl Store {
         }
     }
 
-    /// Returns the lock for work on one digest, which prevents duplicate concurrent work.
+    /// Returns the lock to hold while downloading or unpacking the content with this digest, so that the same work is
+    /// not done twice concurrently.
     pub(crate) fn work_lock(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
         let mut work_lock = lock(&self.work_lock);
         work_lock.retain(|_, held| held.strong_count() > 0);
@@ -388,7 +393,8 @@ impl Store {
     }
 }
 
-/// Checks that an image's layers still exist; they may have been removed with another image since the lookup.
+/// Checks that an image's layers are still in the index, because removing another image may have deleted them since the
+/// caller looked them up.
 fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> {
     let chain = config.map(|config| chain_ids(&config.rootfs.diff_ids)).unwrap_or_default();
     match chain.iter().find(|layer| index.layer(layer).is_none()) {
@@ -397,7 +403,8 @@ fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> 
     }
 }
 
-/// Replaces `layer.json` atomically. It is synced later, with the next image that uses the layer.
+/// Replaces a layer's `layer.json` atomically. The file is not synced to disk until an image that uses the layer is
+/// added.
 pub(super) fn write_layer_file(directory: &Path, layer: &LayerRecord) -> ImageResult<()> {
     let bytes = serde_json::to_vec(layer).map_err(|e| ImageError::Archive(e.to_string()))?;
     let path = directory.join(LAYER_FILE);

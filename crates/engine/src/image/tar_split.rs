@@ -1,8 +1,9 @@
-//! Records a foreign tar while it is unpacked, so that it can be reproduced byte for byte.
+//! Records the structure of a layer tar that another tool wrote, so that the tar can be reproduced byte for byte after
+//! unpacking.
 //!
-//! A layer is identified by its tar's digest, but tar writers differ in order, headers and padding. Like Docker's
-//! tar-split library, this stores everything except file contents in `tar-split.zst` next to the unpacked layer, which
-//! provides those contents. That is much cheaper than compressing the tar and stores nothing twice.
+//! This is needed because a layer is identified by its tar's digest, and tar writers differ in order, headers and
+//! padding. Like Docker's tar-split library, this module stores everything except file contents in `tar-split.zst`, and
+//! reads the contents from the unpacked layer. That is much cheaper than compressing the tar and stores nothing twice.
 
 use super::error::{ImageError, ImageResult};
 use super::gzip::{self, Gzip};
@@ -20,13 +21,14 @@ const FILE_NAME: &str = "tar-split.zst";
 /// The file name of the compressed tar, which stays in the layer's directory until it is moved to the blob store.
 pub(crate) const WHOLE_FILE_NAME: &str = "tar.gz";
 const ZSTD_LEVEL: i32 = 1;
-/// Maximum length of a recorded name, equal to the limit on one entry's metadata.
+/// Maximum length of a file name in tar-split data. It equals the size limit of a tar entry's metadata.
 const NAME_BYTES_MAX: u32 = 1024 * 1024;
 
-/// Records a tar while it is unpacked into a layer's `diff/` directory.
+/// Saves a tar's headers and padding while it is unpacked as a layer, so that the exact tar can be rebuilt from the
+/// unpacked files.
 ///
-/// If the tar removes one of its own earlier entries, the whole tar is compressed instead, because the removed content
-/// could not be read back.
+/// If an entry overwrites an earlier one, the earlier content would be lost, so a compressed copy of the whole tar is
+/// saved instead.
 pub(crate) struct TarRecorder {
     directory: PathBuf,
     split: RefCell<Option<Split>>,
@@ -37,7 +39,8 @@ pub(crate) struct TarRecorder {
 /// follows as raw tar bytes. Otherwise the data is the content of the unpacked file with that name.
 struct Split {
     out: zstd::stream::write::Encoder<'static, BufWriter<File>>,
-    /// Remaining bytes of the current file's content, which are not recorded.
+    /// How many more bytes of the tar stream are the current file's content. They are skipped, because the unpacked
+    /// file holds them.
     content_left: u64,
 }
 
@@ -75,8 +78,8 @@ impl TarRecorder {
         }
     }
 
-    /// Switches to compressing the whole tar before an unpacked file is removed, while all earlier content can still be
-    /// read.
+    /// Switches from saving only the tar's headers to saving a compressed copy of the whole tar. Call this before an
+    /// unpacked file is removed, because the part of the tar read so far is rebuilt from those files.
     pub(crate) fn expect_removal(&self) -> io::Result<()> {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;

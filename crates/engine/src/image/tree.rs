@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 /// Maximum number of entries in one tree. More is an attack or a mistake.
 pub(crate) const TREE_ENTRIES_MAX: u64 = 20_000_000;
 
-/// Errors from FUSE or network file systems that deny even root or are disconnected.
+/// The errors that a FUSE or network file system returns when it denies access even to root, or has lost its
+/// connection.
 pub(crate) const UNREACHABLE: [Errno; 3] = [Errno::ACCESS, Errno::NOTCONN, Errno::STALE];
 
 /// One entry of a directory being walked.
@@ -149,7 +150,8 @@ pub(crate) fn remove_tree(parent: BorrowedFd<'_>, name: &OsStr) -> rustix::io::R
     Ok(())
 }
 
-/// Renames `child` of `from` to a free name in `to`.
+/// Moves the entry `child` from the directory `from` into the directory `to` under an unused name, and returns that
+/// name.
 fn move_aside(from: &OwnedFd, child: &OsStr, to: BorrowedFd<'_>, moved: &mut u64) -> rustix::io::Result<OsString> {
     loop {
         *moved += 1;

@@ -59,8 +59,8 @@ pub(crate) fn unpack_recorded(
     unpack_with(Unpacker::new(root, recorder)?, stream)
 }
 
-/// Unpacks a volume archive. Unlike a layer, it has no whiteouts, no size limit except the disk, and must have its end
-/// marker.
+/// Unpacks a volume's tar archive below `root`. Unlike for a layer, whiteouts get no special treatment, only disk space
+/// limits the size, and the tar's end marker is required.
 pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
     unpack_with(Unpacker { is_volume: true, ..Unpacker::new(root, None)? }, stream)
 }
@@ -100,8 +100,8 @@ struct Unpacker<'a> {
     recorder: Option<&'a TarRecorder>,
     /// The previous entry's open parent directory, cached because most entries share it.
     parent: Option<(PathBuf, OwnedFd)>,
-    /// Directory times and default ACLs, applied last: writing into a directory changes its time, and a default ACL
-    /// would affect the files created in it.
+    /// The modification time and default ACL of each directory. They are applied after everything is unpacked, because
+    /// writing into a directory changes its time, and new files would inherit its default ACL.
     directories: Vec<(PathBuf, Timespec, Option<Vec<u8>>)>,
     done: UnpackSummary,
     bytes: u64,
@@ -221,7 +221,8 @@ impl<'a> Unpacker<'a> {
         set_opaque(self.parent()?)
     }
 
-    /// Hides the name `hidden` in lower layers. This layer's own entry of that name is kept.
+    /// Creates an overlayfs whiteout that hides the file `hidden` of lower layers. If this layer already has an entry
+    /// with that name, the entry is kept instead, and made opaque if it is a directory.
     fn create_whiteout(&self, hidden: &OsStr) -> io::Result<()> {
         let parent = self.parent()?;
         match stat_if_exists(parent, hidden)? {
@@ -277,7 +278,8 @@ impl<'a> Unpacker<'a> {
         self.apply_to_name(base, attributes, true)
     }
 
-    /// Removes any existing entry at `base`, except a directory if `keep_directory` is set.
+    /// Removes any existing entry named `base` from the directory being unpacked into. A subdirectory is kept if
+    /// `keep_directory` is set.
     fn remove_existing(&self, base: &OsStr, keep_directory: bool) -> io::Result<PreviousEntry> {
         let parent = self.parent()?;
         let Some(stat) = stat_if_exists(parent, base)? else { return Ok(PreviousEntry::Free) };

@@ -8,9 +8,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 const TAR_BLOCK_BYTES: usize = 512;
-/// The smallest hole on common file systems.
+/// The block size of common file systems, and therefore the smallest hole that a sparse file can have.
 pub(super) const DISK_BLOCK_BYTES: usize = 4096;
-/// While a file is written, its writeback to disk is started after every this many bytes.
+/// The number of bytes to write to a file between requests to the kernel to start flushing it to disk.
 pub(super) const WRITEBACK_BYTES: u64 = 8 * 1024 * 1024;
 /// Maximum number of bytes after a tar's end marker.
 pub(super) const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -80,7 +80,8 @@ impl VolumeFile<'_> {
 }
 
 impl Write for VolumeFile<'_> {
-    /// Writes one run of blocks that are either all zero or all data.
+    /// Writes the leading blocks of `data` that are either all zeros, which become a hole, or all non-zero. Returns the
+    /// number of bytes consumed.
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let is_hole = data.chunks(DISK_BLOCK_BYTES).next().is_some_and(is_zero);
         let run = data.chunks(DISK_BLOCK_BYTES).take_while(|block| is_zero(block) == is_hole);

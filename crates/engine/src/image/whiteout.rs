@@ -1,5 +1,5 @@
-//! Whiteouts, which mark files of lower layers as deleted: `.wh.` names in a tar; character devices 0/0 and a directory
-//! attribute in overlayfs.
+//! Whiteouts, which mark files of lower layers as deleted. A layer's tar represents them as names that start with
+//! `.wh.`. Overlayfs represents them as character devices 0/0 and as an xattr on opaque directories.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -47,8 +47,8 @@ pub(crate) fn whiteout_name(hidden: &OsStr) -> OsString {
     OsString::from_vec([PREFIX, hidden.as_bytes()].concat())
 }
 
-/// Whether an xattr should be copied with a file. Overlayfs's own would change what other layers show, and security
-/// labels are host-specific.
+/// Whether an xattr should be copied with a file. Overlayfs's own xattrs are excluded because they would change how
+/// layers are merged, and security labels because they are specific to a host.
 pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
     let starts = |prefix: &[u8]| name.starts_with(prefix);
     let known =
@@ -56,7 +56,8 @@ pub(crate) fn is_portable_xattr(name: &[u8]) -> bool {
     known && !starts(OVERLAY_XATTR_PREFIX) && !name.contains(&0)
 }
 
-/// Whether an xattr belongs to overlayfs. In a volume, such as that of a nested engine, these are user data.
+/// Whether an xattr is one of overlayfs's own. In a volume such xattrs count as user data, for example when it holds
+/// the layers of Docker-in-Docker.
 pub(crate) fn is_overlay_xattr(name: &[u8]) -> bool {
     name.starts_with(OVERLAY_XATTR_PREFIX) && !name.contains(&0)
 }

@@ -1,4 +1,4 @@
-//! Creates and removes networks, including the automatically created gateway bridge.
+//! Creates and removes networks, including `docker_gwbridge`, which is created automatically.
 
 use crate::config::{AddressPool, Defaults};
 use crate::id::new_id;
@@ -195,8 +195,8 @@ fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
     Ok(spec)
 }
 
-/// Whether the gateway mode `option` of one address family is `isolated`, so that the host has no address in the
-/// network.
+/// Whether the driver option named `option`, which sets the IPv4 or IPv6 gateway mode, has the value `isolated`. The
+/// host then has no address of that family in the network.
 fn is_isolated(spec: &NetworkSpec, option: &str) -> bool {
     spec.driver == "bridge" && spec.options.get(option).is_some_and(|mode| mode == "isolated")
 }

@@ -13,8 +13,8 @@ use std::net::IpAddr;
 
 const OPTION_INTERFACE: &str = "com.docker.network.endpoint.ifname";
 
-/// Returns a new container's requested endpoints by network name. `mac_address` is the container-level setting of older
-/// clients and applies to the first endpoint.
+/// Returns the endpoints that a new container requests, by network name. `mac_address` is applied to the first
+/// endpoint, because older clients set it for the whole container rather than per network.
 ///
 /// # Errors
 /// A network does not exist, an address is invalid for its network, or two networks have the same name.
@@ -93,7 +93,8 @@ pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> R
     Ok(())
 }
 
-/// Resets a stopped container's endpoint to the user's configuration.
+/// Clears the values assigned to an endpoint while its container ran, such as addresses, leaving only what the user
+/// configured.
 pub(crate) fn reset_endpoint(endpoint: &mut EndpointInfo) {
     *endpoint = EndpointInfo {
         network_id: endpoint.network_id.clone(),

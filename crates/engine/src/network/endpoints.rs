@@ -1,5 +1,5 @@
-//! A container's network endpoints: planned before its shim starts, connected before its process runs, and released
-//! when it exits.
+//! Manages a container's network endpoints. Their addresses are reserved before the container's shim starts, connected
+//! before its process runs, and released when it exits.
 
 use crate::network::endpoint_config::{has_endpoints, interface_of};
 use crate::network::etc_files::{self, DnsSettings, QueryOrigin};
@@ -18,7 +18,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Once;
 
-/// The reserved addresses and ports, and the network files, for one run of a container.
+/// The network setup for one run of a container: its reserved addresses and host ports, and the contents of its `hosts`
+/// and `resolv.conf`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct NetworkPlan {
     pub(crate) new_namespace: bool,
@@ -146,7 +147,8 @@ impl Networks {
         etc_files::render_hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
     }
 
-    /// Connects the planned endpoints to the shim's network namespace.
+    /// Creates the endpoints reserved in `plan` inside the container's network namespace, which is that of the shim
+    /// process `shim_pid`.
     pub(crate) async fn connect(&self, info: &ContainerInfo, plan: &NetworkPlan, shim_pid: u32) -> Result<()> {
         if plan.endpoints.is_empty() {
             return Ok(());
@@ -175,7 +177,8 @@ impl Networks {
         self.events.emit_object("network", action, &attachment.network_id.0, &attributes);
     }
 
-    /// Builds the netd request for a container's endpoints, in interface order.
+    /// Builds the request that asks the network daemon to create a container's endpoints in the namespace `netns`. They
+    /// are listed in the order of their interfaces, `eth0` first.
     pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectRequest {
         let order = interface_order(info, &info.endpoints);
         let main = primary_endpoint(&self.lock(), info, &info.endpoints).map(|(name, _)| name.to_owned());
@@ -206,7 +209,8 @@ impl Networks {
         ConnectRequest { endpoints, resolver }
     }
 
-    /// Disconnects and releases a plan's endpoints after a failed start.
+    /// After a container has failed to start, disconnects the endpoints in `plan` and releases what was reserved for
+    /// them.
     pub(crate) async fn roll_back_plan(&self, info: &ContainerInfo, plan: &NetworkPlan) {
         if !plan.endpoints.is_empty()
             && let Err(error) = self.netd.disconnect(&info.id).await
@@ -240,7 +244,7 @@ impl Networks {
         state.ports.release(&info.id);
     }
 
-    /// Reserves the addresses and ports of a container that was found running.
+    /// Reserves again the addresses and host ports of a container that is still running when the daemon starts.
     pub(crate) fn adopt_endpoints(&self, info: &ContainerInfo) {
         let mut state = self.lock();
         for attachment in info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()) {
@@ -250,7 +254,7 @@ impl Networks {
     }
 }
 
-/// Reserves all host ports that a container publishes, or none.
+/// Reserves all host ports that a container publishes. If any of them is unavailable, none is reserved.
 pub(super) fn reserve_ports(
     state: &mut State,
     info: &ContainerInfo,
@@ -275,7 +279,8 @@ fn publish_error(
     ))
 }
 
-/// Returns the primary network's default host address for published ports; `None` means all addresses.
+/// Returns the host address for published ports that specify none, as configured on the network that carries the
+/// container's ports. `None` means all addresses.
 fn publish_address(state: &State, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
     let network = primary_endpoint(state, info, endpoints)
         .and_then(|(_, attachment)| state.find(&attachment.network_id.0).ok())?;
@@ -290,7 +295,7 @@ fn query_origin(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> Query
     }
 }
 
-/// Returns the path of a container's network namespace, which its shim shares.
+/// Returns the path of a container's network namespace, given the PID of its shim, which runs in the same namespace.
 pub(crate) fn namespace_of(shim_pid: u32) -> String {
     format!("/proc/{shim_pid}/ns/net")
 }

@@ -80,8 +80,8 @@ pub(crate) fn resolv_conf_of_host(host_file: &ResolvConf, settings: &DnsSettings
     render_resolv_conf(&servers, &search_domains(host_file, settings), options)
 }
 
-/// Whether all queries, including those for internal names, go to public DNS servers because the container can reach
-/// none of the host's.
+/// Whether a container falls back to public DNS servers because it can reach none of the host's. All its queries then
+/// go there, including those for internal names.
 pub(crate) fn uses_public_dns(host_file: &ResolvConf, settings: &DnsSettings, from: QueryOrigin) -> bool {
     // On the host's network, a file without servers works the same as it does for the host.
     from != QueryOrigin::Host

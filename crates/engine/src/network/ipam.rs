@@ -12,7 +12,7 @@ const SCAN_MAX: u128 = 1 << 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pool {
     net: IpNet,
-    /// The allocation range, within `net`.
+    /// The part of the subnet `net` from which addresses are allocated.
     range: IpNet,
     used: BTreeSet<IpAddr>,
     /// The last allocated address. The next search starts after it, so that an address is not reused while neighbours

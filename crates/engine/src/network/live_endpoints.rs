@@ -11,8 +11,9 @@ use skep_model::netstate::EndpointNames;
 use std::path::Path;
 
 impl Networks {
-    /// Adds an endpoint to a running container. Returns it and the container's published ports, which become active
-    /// with its first externally connected network.
+    /// Connects a running container to the network `name`. Returns the new endpoint and the container's published
+    /// ports. These ports can change, because they are bound only once the container has a network with external
+    /// connectivity.
     pub(crate) async fn connect_running(
         &self,
         info: &ContainerInfo,
@@ -61,8 +62,9 @@ impl Networks {
         Ok((attachment, ports))
     }
 
-    /// Moves a running container's default route and published ports to its primary endpoint after its endpoints
-    /// changed. Returns the ports, which are empty without external connectivity.
+    /// Chooses again which endpoint carries a running container's default route and published ports, and moves them
+    /// there. Call this after its endpoints have changed. Returns the published ports, which are empty if the container
+    /// has no external connectivity.
     pub(crate) async fn update_primary_endpoint(&self, info: &ContainerInfo) -> Result<PortBindings> {
         let mut settled = info.clone();
         {

@@ -140,8 +140,8 @@ impl Networks {
         state.records.keys().filter_map(|id| state.info(id)).collect()
     }
 
-    /// Waits until this node knows the swarm networks that a container is connected to. This is needed after startup,
-    /// because the managers have to send them again.
+    /// Waits until the engine knows the swarm networks that a container is connected to. They are not stored locally,
+    /// so after a daemon restart they are unknown until the managers send them again.
     pub(crate) async fn wait_for_swarm_networks(&self, info: &ContainerInfo) {
         let endpoints = || info.endpoints.values().filter(|endpoint| !endpoint.config.attachment.is_empty());
         let mut adopted = self.adopted.subscribe();
@@ -213,7 +213,8 @@ impl State {
         Some(info)
     }
 
-    /// Returns the locally created networks, whose names are independent of the swarm's.
+    /// Returns the networks that were created on this host rather than by the swarm. A local network may have the same
+    /// name as a swarm network.
     fn local_records(&self) -> impl Iterator<Item = &NetworkInfo> {
         self.records.values().filter(|record| record.scope == NetworkScope::Local)
     }
@@ -264,7 +265,8 @@ fn predefined_network(name: &str) -> NetworkInfo {
     NetworkInfo { id: NetworkId(new_id()), created: now(), spec, ..NetworkInfo::default() }
 }
 
-/// Returns a network's desired state for netd; `None` if there is nothing to create here.
+/// Converts a network to the description from which the network daemon sets it up. Returns `None` if the engine has
+/// nothing to set up for this network.
 pub(crate) fn desired_network(info: &NetworkInfo) -> Option<DesiredNetwork> {
     let option = |key: &str| info.spec.options.get(key).map(String::as_str);
     let enabled = |key: &str| !matches!(option(key), Some("false" | "0"));
@@ -295,8 +297,8 @@ pub(crate) fn desired_network(info: &NetworkInfo) -> Option<DesiredNetwork> {
     })
 }
 
-/// Whether containers on this network can resolve each other by name. Predefined networks and the gateway bridge have
-/// no DNS.
+/// Whether containers on this network can resolve each other by name. That is not the case on the predefined networks
+/// or on `docker_gwbridge`.
 pub(crate) fn has_dns(info: &NetworkInfo) -> bool {
     !PREDEFINED.contains(&info.spec.name.as_str()) && info.spec.name != GATEWAY_NETWORK
 }

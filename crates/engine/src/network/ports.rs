@@ -34,8 +34,8 @@ pub(crate) struct PortTable {
 pub(crate) struct PortInUseError(pub(crate) String);
 
 impl PortTable {
-    /// Reserves all of a container's host ports, or none. `usual` is the host address for bindings that specify none.
-    /// `is_free` checks that no other host process uses a port.
+    /// Reserves all host ports that a container publishes; if any is taken, none is reserved. `usual` is the default
+    /// host address for bindings without one. The callback `is_free` checks that no other host process uses a port.
     pub(crate) fn reserve(
         &mut self,
         info: &ContainerInfo,
@@ -63,7 +63,7 @@ impl PortTable {
         Ok(bound)
     }
 
-    /// Reserves the ports of a container that was found running.
+    /// Reserves again the host ports of a container that is still running when the daemon starts.
     pub(crate) fn adopt(&mut self, container: &ContainerId, bound: &PortBindings) {
         for (key, bindings) in bound {
             for binding in bindings {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 type EndpointMap = BTreeMap<String, EndpointInfo>;
 
-/// Returns the primary endpoint: the gateway bridge, or else the externally connected endpoint with the highest
-/// priority.
+/// Returns the endpoint that carries a container's default route and published ports. This is its endpoint on
+/// `docker_gwbridge`, if any, or else the externally connected endpoint with the highest gateway priority.
 pub(super) fn primary_endpoint<'a>(
     state: &State,
     info: &ContainerInfo,
@@ -24,8 +24,8 @@ pub(super) fn primary_endpoint<'a>(
     })
 }
 
-/// Whether a container has external connectivity. The gateway bridge does not count if all its other networks are
-/// internal, because netd then lets only replies through.
+/// Whether a container with these endpoints can reach external networks. An endpoint on `docker_gwbridge` does not
+/// count if all the container's other networks are internal, because the firewall then lets only replies out.
 pub(super) fn has_external_connectivity(state: &State, endpoints: &EndpointMap) -> bool {
     let network = |endpoint: &EndpointInfo| state.records.get(&endpoint.network_id);
     let mut others =
@@ -36,21 +36,22 @@ pub(super) fn has_external_connectivity(state: &State, endpoints: &EndpointMap) 
     others.flatten().any(is_externally_connected)
 }
 
-/// Whether a container's ports are published. On a macvlan or ipvlan network they are not, because all ports are
-/// directly reachable.
+/// Whether a container's ports can be published on the host. They are not published for a macvlan or ipvlan network,
+/// because there the container's ports are directly reachable.
 pub(super) fn can_publish_ports(state: &State, info: &ContainerInfo, endpoints: &EndpointMap) -> bool {
     let network =
         primary_endpoint(state, info, endpoints).and_then(|(_, endpoint)| state.records.get(&endpoint.network_id));
     has_external_connectivity(state, endpoints) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
 }
 
-/// Whether a network has external connectivity. An overlay has it only through the gateway bridge.
+/// Whether a network itself gives its containers external connectivity. An overlay network does not, because its
+/// containers reach the outside through `docker_gwbridge`.
 fn is_externally_connected(network: &NetworkInfo) -> bool {
     network.scope == NetworkScope::Local && !network.spec.internal && network.spec.driver != "null"
 }
 
-/// Returns the endpoints in interface order: the one named by the network mode, the others by name, and the gateway
-/// bridge last.
+/// Returns a container's network names in the order of its interfaces. The network that its network mode names comes
+/// first, then the others sorted by name, and `docker_gwbridge` last.
 pub(super) fn interface_order<'a>(info: &ContainerInfo, endpoints: &'a EndpointMap) -> Vec<&'a str> {
     let mut names: Vec<&str> = endpoints.keys().map(String::as_str).collect();
     let mode = info.host.network_mode.as_str();

@@ -6,7 +6,8 @@ use skep_model::{Error, Result};
 use skep_os::Durability;
 use std::path::Path;
 
-/// Renames a damaged network list aside and replaces it with its intact entries.
+/// If `networks.json` is damaged, keeps it under another name and writes a new file with the entries that are still
+/// intact.
 pub(crate) fn repair(data_root: &Path) -> Result<()> {
     let path = &data_root.join(super::RECORDS);
     let Err(error) = state_file::read::<Vec<NetworkInfo>>(path) else { return Ok(()) };

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Maximum size of a plugin's response. Volume lists are the largest.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for the `Plugin.Activate` handshake, which requires no real work.
+/// The timeout for the `Plugin.Activate` handshake. It is short because the plugin has no real work to do.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT: &str = "application/vnd.docker.plugins.v1.2+json";
 

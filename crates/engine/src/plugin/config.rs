@@ -200,15 +200,16 @@ impl PluginConfig {
         }
     }
 
-    /// Returns the settings for an upgraded plugin: this version's defaults, plus the environment variables from
-    /// `other`, the previous version's settings, that are still settable.
+    /// Returns the settings for a plugin that is upgraded to this config. They are this config's defaults, except that
+    /// environment variables which are still settable keep their values from `other`, the previous settings.
     pub(crate) fn settings_migrated_from(&self, other: &Settings) -> Settings {
         let known =
             |settings: Settings, line: &String| self.set(&settings, std::slice::from_ref(line)).unwrap_or(settings);
         other.env.iter().fold(self.settings(), known)
     }
 
-    /// Returns the privileges that the user must grant. The texts match Docker's, because clients send them back.
+    /// Returns the privileges that the user must grant to the plugin. Their wording matches Docker's, because clients
+    /// grant them by sending the same texts back.
     #[must_use]
     pub fn privileges(&self) -> Vec<Privilege> {
         let mut out = Vec::new();

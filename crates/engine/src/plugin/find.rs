@@ -76,7 +76,7 @@ impl SearchPath {
         self.candidate_names().iter().filter_map(find).collect()
     }
 
-    /// Returns the names of all plugins, unreadable ones too.
+    /// Returns the names of all discovered plugins, including those whose spec file cannot be read.
     pub(crate) fn names(&self) -> Vec<String> {
         self.candidate_names().into_iter().filter(|name| !matches!(self.find(name), Ok(None))).collect()
     }

@@ -41,7 +41,7 @@ pub struct PluginInfo {
 pub(crate) struct InstalledPlugins {
     root: PathBuf,
     table: Mutex<BTreeMap<String, PluginInfo>>,
-    /// IDs of plugins with an unreadable record, whose data is preserved.
+    /// The IDs of the plugins whose `plugin.json` cannot be read. Their data is never cleaned up automatically.
     unreadable: Mutex<BTreeSet<String>>,
     paths: Arc<Paths>,
 }
@@ -87,7 +87,8 @@ impl InstalledPlugins {
         lock(&self.unreadable).iter().any(|known| known.is_empty() || known.starts_with(id))
     }
 
-    /// Returns the IDs of plugin directories without a record: the install was interrupted or the record was lost.
+    /// Returns the IDs of the plugins whose directory has no `plugin.json`, because the installation was interrupted or
+    /// the file was lost.
     pub(crate) fn ids_without_record(&self) -> Vec<String> {
         let unreadable = lock(&self.unreadable);
         unreadable.iter().filter(|id| !id.is_empty() && !self.plugin_dir(id).join(RECORD).exists()).cloned().collect()

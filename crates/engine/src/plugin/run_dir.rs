@@ -8,7 +8,8 @@ use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result};
 use std::path::PathBuf;
 
-/// Creates the directories shared with a plugin's container. Mounts in `m` propagate in both directions.
+/// Creates the host directories that a plugin's container shares: one for its socket, and one in which mounts propagate
+/// between the plugin and the host.
 ///
 /// # Errors
 /// The directories or the shared mount cannot be created.

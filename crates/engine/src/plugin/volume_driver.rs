@@ -72,7 +72,8 @@ pub(crate) async fn remove(plugin: &Plugin, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Mounts a volume on behalf of `id`, which must unmount it later. Returns the host path of its content.
+/// Asks a plugin to mount a volume, and returns the host path of its content. `id` identifies this mount to the plugin,
+/// and must be passed again to unmount it.
 pub(crate) async fn mount(plugin: &Plugin, name: &str, id: &str) -> Result<PathBuf> {
     let reply: Mountpoint = call_driver(plugin, "Mount", &json!({"Name": name, "ID": id}), WORK_TIMEOUT).await?;
     match reply.mountpoint.filter(|path| path.starts_with('/')) {
@@ -100,8 +101,8 @@ pub(crate) async fn list(plugin: &Plugin) -> Result<Vec<PluginVolume>> {
     Ok(reply.volumes.unwrap_or_default())
 }
 
-/// Whether the plugin's volumes have global scope, meaning the same on every host. Old plugins lack this call and count
-/// as local.
+/// Whether the plugin's volumes have global scope, meaning that they are the same on every host. Old plugins that do
+/// not implement the `Capabilities` call count as local.
 pub(crate) async fn is_global(plugin: &Plugin) -> bool {
     let reply = call_driver::<Capabilities>(plugin, "Capabilities", &json!({}), QUERY_TIMEOUT).await;
     reply.is_ok_and(|reply| reply.capabilities.scope == "global")

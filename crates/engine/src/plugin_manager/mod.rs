@@ -1,7 +1,7 @@
-//! Managed plugins: pulled from a registry and run by this engine, each in a container that `ps` does not show.
+//! Managed plugins, which are pulled from a registry and each run in a container that `ps` does not show.
 //!
-//! A plugin's record is written last and removed first. Containers and images without a record are swept at the next
-//! startup.
+//! A plugin's state file is written last on installation and deleted first on removal. An interrupted operation
+//! therefore leaves only a container or image without a state file, which the next startup removes.
 
 mod run;
 
@@ -242,7 +242,7 @@ impl PluginManager {
         Ok(plugin)
     }
 
-    /// Removes a plugin's container and image. Leftovers are swept at the next startup.
+    /// Removes a plugin's container and image. If that fails, they are removed at the next daemon startup.
     async fn discard_plugin(self: &Arc<Self>, container: &ContainerId, image: &str) {
         if !container.is_empty() {
             let options = RemoveOptions { force: true, volumes: true };

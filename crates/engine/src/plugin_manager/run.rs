@@ -216,8 +216,8 @@ impl PluginManager {
         }
     }
 
-    /// Starts the enabled plugins, ahead of containers that need their volumes. `ready` is cancelled once all have
-    /// responded or timed out.
+    /// Starts the enabled plugins at engine startup. Cancels the token `ready` once all have responded or timed out, as
+    /// the signal to start the containers that may need their volumes.
     pub(crate) fn start_enabled(self: &Arc<Self>, ready: CancellationToken) {
         let enabled: Vec<PluginInfo> = self.installed.list().into_iter().filter(|plugin| plugin.enabled).collect();
         if enabled.is_empty() {

@@ -74,7 +74,8 @@ struct LowerLayers {
 /// The result of looking up a path in one layer.
 #[derive(Debug, PartialEq, Eq)]
 enum LayerLookup {
-    /// The layer has the path. `merges` means that it is a directory merged with lower layers.
+    /// The path exists in this layer. `merges` is set if it is a directory whose content is merged with that of lower
+    /// layers.
     Here { merges: bool },
     /// The layer does not have the path, so check the next one.
     No,

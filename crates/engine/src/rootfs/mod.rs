@@ -28,7 +28,8 @@ pub struct Rootfs {
     pub upper: PathBuf,
     /// The overlayfs work directory.
     pub work: PathBuf,
-    /// The temporary mount point for the engine's own mounts; otherwise empty.
+    /// The directory on which the engine briefly mounts the overlay to access its files. It is empty at all other
+    /// times.
     pub merged: PathBuf,
 }
 

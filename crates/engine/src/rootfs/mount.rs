@@ -1,4 +1,4 @@
-//! The engine's own short-lived overlay mounts.
+//! Short-lived overlayfs mounts through which the engine itself accesses the files of an image or container.
 
 use super::{path_error, refuse_overlay};
 use rustix::fd::{AsRawFd, OwnedFd};
@@ -87,8 +87,8 @@ fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<
     mounted
 }
 
-/// Formats the overlay options. `redirect_dir=off` makes directory renames copy, so that the upper directory is a
-/// complete layer.
+/// Formats the overlayfs mount options. They include `redirect_dir=off`, so that a renamed directory is copied and the
+/// upper directory can be stored as a self-contained layer.
 fn format_options(lower: Vec<String>, more: &str) -> String {
     format!("lowerdir={}{more},redirect_dir=off,metacopy=off,index=off", lower.join(":"))
 }

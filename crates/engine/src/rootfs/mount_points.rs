@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 /// Mount points that every container has, children before their parents.
 const STANDARD_MOUNT_POINTS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc"];
 
-/// Returns the empty mount points that were created in `upper`, relative to it. `layers` are the image's, topmost
-/// first; `mounts` are additional absolute mount points.
+/// Finds the empty files and directories that the runtime created as mount points in the writable layer `upper`, and
+/// returns their relative paths. `layers` are the image's layers, topmost first. `mounts` are the absolute mount
+/// targets to check besides standard ones such as `/proc`.
 pub(crate) fn find_created(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
     let mut made = BTreeSet::new();
     for path in with_parents(mounts).iter().map(String::as_str).chain(STANDARD_MOUNT_POINTS) {

@@ -5,17 +5,18 @@ use skep_units::size::format_binary;
 use std::io;
 use std::os::fd::AsFd;
 
-/// The reserve as a percentage of the file system's size, capped at [`RESERVE_BYTES_MAX`].
+/// The percentage of a file system that volume backups, restores and moves must leave free. The resulting size is
+/// capped at [`RESERVE_BYTES_MAX`].
 const RESERVE_PERCENT: u64 = 5;
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// Number of bytes written between two checks of the free space.
 const CHECK_BYTES: u64 = 1 << 20;
 
-/// The free and reserved space of one file system.
+/// A file system's free space, and how much of it volume backups, restores and moves must leave free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
     pub free_bytes: u64,
-    /// The part of the free space that volume copies may not use.
+    /// How many bytes volume backups, restores and moves must leave free.
     pub reserve_bytes: u64,
 }
 
@@ -30,24 +31,25 @@ impl DiskSpace {
         Self { free_bytes, reserve_bytes: (total_bytes / 100 * RESERVE_PERCENT).min(RESERVE_BYTES_MAX) }
     }
 
-    /// Whether `bytes` more can be written without using the reserve.
+    /// Whether `bytes` more can be written while still leaving `reserve_bytes` free.
     #[must_use]
     pub fn has_room_for(self, bytes: u64) -> bool {
         self.free_bytes >= bytes.saturating_add(self.reserve_bytes)
     }
 }
 
-/// Stops a copy before it uses the disk's reserved space.
+/// Checks the free disk space while a volume is copied, so that the copy fails before it fills the disk.
 #[derive(Debug, Default)]
 pub(crate) struct FreeSpaceGuard {
     unchecked_bytes: u64,
 }
 
 impl FreeSpaceGuard {
-    /// Accounts for `bytes` that are about to be written to the file system of `file`.
+    /// Counts `bytes` that are about to be written to `file`, and periodically checks the free space of its file
+    /// system.
     ///
     /// # Errors
-    /// [`io::ErrorKind::StorageFull`] when only the reserve is left.
+    /// [`io::ErrorKind::StorageFull`] if the free space has fallen to the safety margin.
     pub(crate) fn check_write(&mut self, file: impl AsFd, bytes: usize) -> io::Result<()> {
         self.unchecked_bytes += bytes as u64;
         if self.unchecked_bytes < CHECK_BYTES {

@@ -25,15 +25,17 @@ pub struct Kernel {
     /// The available cgroup controllers, such as `memory`, `cpu` and `pids`.
     pub controllers: BTreeSet<String>,
     pub swap_limit: bool,
-    /// The CPUs available to containers; `cpus` is their count.
+    /// The set of CPUs available to containers.
     pub processors: ProcessorSet,
     pub cpus: usize,
     pub memory_bytes: u64,
-    /// The sysfs directories of CPU thermal throttling counters, which are a side channel on other workloads.
+    /// The sysfs directories of the CPUs' thermal throttling counters. A container could use them as a side channel to
+    /// observe other workloads.
     pub thermal_counters: Vec<String>,
 }
 
-/// Checks that the kernel has openat2(2), which is needed to resolve paths in images. Nothing newer is required.
+/// Checks that the kernel has openat2(2), which is needed to resolve paths in images and is the newest kernel feature
+/// that skep requires.
 ///
 /// # Errors
 /// The kernel is too old. The message names its release and the required one.
@@ -112,8 +114,8 @@ impl Kernel {
     }
 }
 
-/// Whether cgroup v2 supports swap limits. Only child cgroups show this; if none has the memory controller, support is
-/// assumed, as it is standard since Linux 6.1.
+/// Whether cgroup v2 supports swap limits. The root cgroup does not reveal this, so its children are checked. If no
+/// child has the memory controller, support is assumed, because it is standard since Linux 6.1.
 fn has_swap_limit(root: &Path) -> bool {
     let groups = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut limited = groups.filter(|group| group.join("memory.max").exists()).peekable();

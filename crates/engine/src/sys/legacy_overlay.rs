@@ -1,6 +1,6 @@
-//! Overlay mounts on kernels before 6.5, which take all options in one page and need a mount point. A temporary thread
-//! makes the mount in a private mount namespace and returns a descriptor, which stays valid after the thread and its
-//! namespace are gone.
+//! Overlayfs mounts for kernels before 6.5, on which all mount options must fit into one page and a mount point is
+//! required. A temporary thread mounts the overlay in a private mount namespace and returns a descriptor of it, which
+//! stays valid after the thread and its namespace are gone.
 
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount_change};
@@ -30,7 +30,8 @@ pub(super) fn mount(lower: &[PathBuf], writable: Option<(&Path, &Path)>) -> io::
     })
 }
 
-/// Gives the calling thread a private mount namespace, root and working directory. Only for dedicated threads.
+/// Gives the calling thread a private mount namespace, root and working directory. The change is permanent, so the
+/// thread must not be reused for other work.
 pub(super) fn enter_own_namespace() -> io::Result<()> {
     // SAFETY: the descriptor table is not unshared, so all descriptors stay valid.
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::FS | UnshareFlags::NEWNS)? };

@@ -13,11 +13,12 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 const OPTION_LENGTH_MAX: usize = 255;
-/// The size limit of passwd and group files: a directory service with 100,000 users exports some 10 MB.
+/// Maximum size of a container's passwd or group file. This is ample, because a file with 100,000 users takes about 10
+/// MB.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
-/// An open root directory: image layers, optionally with a container's changes on top, or the root of a running
-/// process.
+/// An open handle to a root file system. This is either an overlay of image layers, optionally with a container's
+/// writable layer, or the root directory of a running process.
 #[derive(Debug)]
 pub(crate) struct Tree {
     root: OwnedFd,
@@ -38,7 +39,7 @@ impl Tree {
         mount_overlay(lower, Some((upper, work)))
     }
 
-    /// Opens an existing directory, such as `/proc/<pid>/root`, as a tree.
+    /// Opens an existing directory, such as `/proc/<pid>/root`, for use as a root file system.
     pub(crate) fn of_directory(path: &Path) -> std::io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         Ok(Self { root: rustix::fs::open(path, flags, Mode::empty())? })
@@ -86,8 +87,10 @@ impl Tree {
     }
 }
 
-/// Reopens an `O_PATH` descriptor for reading. Returns `None` unless it is a regular file: a container can create any
-/// device node, the daemon is not bound by its device rules, and merely opening a watchdog would restart the host.
+/// Reopens an `O_PATH` descriptor for reading, or returns `None` if it is not a regular file.
+///
+/// The check is needed because a container can create any device node, and the daemon is not bound by the container's
+/// device rules. Merely opening a watchdog device would restart the host.
 pub(crate) fn open_regular(found: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
     if !FileType::from_raw_mode(rustix::fs::fstat(found)?.st_mode).is_file() {
         return Ok(None);

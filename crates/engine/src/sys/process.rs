@@ -18,12 +18,14 @@ pub(crate) struct ShimBinary {
     path: PathBuf,
     readonly: Option<OwnedFd>,
     monitor_bytes: &'static [u8],
-    /// The monitor's memfd, created on first use and shared by all shims so that they share its pages.
+    /// A memfd with the monitor executable, which each shim executes once its container runs. It is created on first
+    /// use and shared, so that all shims use the same memory pages.
     monitor: OnceLock<Option<fs::File>>,
 }
 
 impl ShimBinary {
-    /// Opens the binary at `path`. Falls back to the plain file if mounting is not permitted.
+    /// Opens the shim executable at `path` through a read-only mount, or directly if mounting is not permitted.
+    /// `monitor_bytes` is the small program that a shim executes once its container runs.
     pub(crate) fn open(path: &Path, monitor_bytes: &'static [u8]) -> Self {
         let readonly = detach_readonly(path)
             .inspect_err(|error| tracing::warn!(%error, "cannot protect the shim's binary from containers"))
@@ -31,8 +33,8 @@ impl ShimBinary {
         Self { path: path.to_owned(), readonly, monitor_bytes, monitor: OnceLock::new() }
     }
 
-    /// Returns the monitor executable, to be passed as a shim's stdout. If it is unavailable, returns null and the shim
-    /// runs without it.
+    /// Returns a memfd with the monitor program, which is handed to a new shim as its stdout. If the memfd cannot be
+    /// created, returns `/dev/null`, and the shim then supervises its container without switching to the monitor.
     pub(crate) fn monitor(&self) -> std::io::Result<Stdio> {
         let file = self.monitor.get_or_init(|| {
             skep_os::memory_program(c"skep-monitor", self.monitor_bytes)
@@ -44,7 +46,7 @@ impl ShimBinary {
         file.as_ref().map_or_else(|| Ok(Stdio::null()), |file| file.try_clone().map(Stdio::from))
     }
 
-    /// Returns the path to execute.
+    /// Returns the path to execute in order to start a shim.
     pub(crate) fn executable(&self) -> PathBuf {
         match &self.readonly {
             Some(fd) => PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd())),

@@ -5,7 +5,8 @@ use rustix::io::Errno;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-/// Maximum attempts, so that a host that renames constantly cannot block us forever.
+/// Maximum number of openat2(2) attempts. Any concurrent rename on the host can cause `EAGAIN`, so without a limit the
+/// retries might never end.
 const ATTEMPTS_MAX: u32 = 64;
 
 /// Opens `path` below `root` with the given `resolve` restrictions.

@@ -36,7 +36,8 @@ impl Bind {
     }
 }
 
-/// Mounts a container's overlay and its binds, creating missing mount points as a start would. Blocking.
+/// Mounts a stopped container's overlayfs and its bind mounts. Missing mount points are created, just as when the
+/// container starts. Blocking.
 ///
 /// # Errors
 /// A mount fails. The message names the mount point.

@@ -1,7 +1,8 @@
-//! Volume archives (zstd-compressed tars) for backups and two-pass moves.
+//! Volume archives (zstd-compressed tars), used for backups and for moving a volume to another node.
 //!
-//! A move pass starts with a [`MovePassHeader`] and the paths of files that the receiver should keep from the previous
-//! pass; the tar holds everything else. Content is unpacked next to the volume and swapped in with one rename.
+//! A move copies the volume in two passes. Each pass sends a [`MovePassHeader`], then the paths of the files that are
+//! unchanged since the previous pass, then a tar of everything else. The receiver unpacks the content next to the
+//! volume and swaps it in with one rename.
 
 use super::disk_usage::size_on_disk;
 pub(crate) use crate::image::pack::VolumeOptions as Options;
@@ -22,14 +23,15 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// The name of the staging directory, which lies next to the volumes. It cannot collide with a volume, because no
-/// volume name starts with a dot.
+/// The directory, next to the volumes, into which restored or moved content is unpacked first. Its name cannot collide
+/// with a volume's, because no volume name starts with a dot.
 const INCOMING: &str = ".incoming";
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 128 * 1024;
-/// Maximum size of a preamble or path frame.
+/// Maximum size of the header, and of each file path, sent before the tar when a volume moves to another node.
 const FRAME_BYTES_MAX: u64 = 1 << 20;
-/// The timestamp granularity to allow for. Some file systems store whole seconds.
+/// The margin in seconds when using ctime to detect changed files. It is needed because some file systems store only
+/// whole seconds.
 const CLOCK_TICK_S: i64 = 1;
 /// The largest total size of sparse files that skep 0.3 accepts in an archive.
 const OLD_RECEIVER_SPARSE_BYTES_MAX: u64 = 64 << 30;
@@ -58,8 +60,8 @@ pub(crate) struct MovePassHeader {
 /// The state of volume restores and moves in progress.
 pub(crate) struct VolumeTransfers {
     incoming: PathBuf,
-    /// For each volume being moved, the move's ID and the inode and ctime of each file sent in the first pass. Without
-    /// this record, the second pass sends everything again.
+    /// What the first copy pass sent of each volume that is moving away: the move's ID, and each file's inode and
+    /// ctime. The second pass uses this to skip unchanged files, and sends everything again if the entry is missing.
     sent: Mutex<BTreeMap<String, (String, FileVersions)>>,
     /// Volumes whose content is being received.
     receiving: Mutex<BTreeSet<String>>,
@@ -134,7 +136,8 @@ impl VolumeTransfers {
         Ok(out)
     }
 
-    /// Unpacks a move pass into the staging directory, on top of the files kept from the previous pass.
+    /// Receives one copy pass of a volume that is moving to this node. The data is unpacked into a staging directory,
+    /// which keeps the unchanged files of the previous pass.
     pub(crate) fn receive(&self, volume: &str, stream: impl Read) -> ImageResult<MovePassHeader> {
         let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
         let preamble = serde_json::from_slice(&frames::read(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)?);
@@ -149,7 +152,8 @@ impl VolumeTransfers {
         preamble.map_err(io::Error::other).map_err(archive_error)
     }
 
-    /// Unpacks an optionally compressed tar into the volume's staging directory, which is removed on failure.
+    /// Unpacks an optionally compressed tar into the volume's staging directory, after deleting everything there except
+    /// the files in `kept`. The directory is removed on failure.
     pub(crate) fn unpack(
         &self,
         volume: &str,
@@ -174,12 +178,14 @@ impl VolumeTransfers {
         unpacked().map_err(explain_full_disk).inspect_err(|_| self.discard(volume))
     }
 
-    /// Gives the root of the unpacked content the owner, mode and extended attributes of the volume's directory.
+    /// Copies the owner, mode and extended attributes of the volume's directory `data` to the staging directory that
+    /// will replace it.
     pub(crate) fn copy_root_attributes(&self, volume: &str, data: &Path) -> ImageResult<()> {
         copy_attributes(data, &self.incoming.join(volume)).map_err(ImageError::file("copying the attributes of", data))
     }
 
-    /// Durably replaces `data` with the staged content and removes the previous content.
+    /// Durably replaces the volume's directory `data` with the content unpacked for a restore or move, and deletes the
+    /// previous content.
     pub(crate) fn swap_in(&self, volume: &str, data: &Path) -> ImageResult<()> {
         self.exchange(&self.incoming.join(volume), data)?;
         self.discard(volume);
@@ -195,7 +201,8 @@ impl VolumeTransfers {
         swapped.map_err(|errno| ImageError::file("replacing", data)(errno.into()))
     }
 
-    /// Measures the free space on the volumes' disk. Content already staged for `names` counts as free.
+    /// Measures the free space on the disk that holds volumes. Data already received for the volumes `names` by an
+    /// unfinished transfer counts as free.
     pub(crate) fn space_for(&self, names: &[String]) -> ImageResult<DiskSpace> {
         let volumes = tree::open_root(self.incoming.parent().unwrap_or(&self.incoming))?;
         let mut space = DiskSpace::of(volumes).map_err(ImageError::io("measuring the disk"))?;
@@ -205,7 +212,8 @@ impl VolumeTransfers {
         Ok(space)
     }
 
-    /// Removes a volume's staged content, or that of all volumes if the name is empty.
+    /// Removes the data that an unfinished restore or move has unpacked for `volume`, or for all volumes if the name is
+    /// empty.
     pub(crate) fn discard(&self, volume: &str) {
         let place = if volume.is_empty() { self.incoming.clone() } else { self.incoming.join(volume) };
         if place.exists()
@@ -215,7 +223,8 @@ impl VolumeTransfers {
         }
     }
 
-    /// Runs `work` exclusively for this volume. Fails if it is already being restored or moved here.
+    /// Runs `work`, which restores a volume or receives it from another node. Fails if another such transfer of the
+    /// same volume is in progress.
     pub(crate) fn run_exclusively<T>(
         &self,
         volume: &str,

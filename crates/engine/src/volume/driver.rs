@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// The driver that provides a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Driver {
-    /// A directory, or a file system that the kernel mounts.
+    /// The `local` driver, whose volumes are host directories or file systems that the kernel mounts, such as NFS.
     Local,
     Sshfs,
     Plugin(Plugin),
@@ -24,7 +24,8 @@ pub(crate) enum Driver {
 pub(crate) struct VolumeRequest {
     /// The volume's name; empty to generate one.
     pub(crate) name: String,
-    /// The driver; empty for the existing volume's driver, or else `local`.
+    /// The name of the volume driver. If it is empty, an existing volume may have any driver, and a new volume uses
+    /// `local`.
     pub(crate) driver: String,
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) labels: BTreeMap<String, String>,
@@ -188,8 +189,8 @@ impl Volumes {
         self.destroy_volume(&volume, force).await
     }
 
-    /// Removes an unused volume. The plugin is called first, so that our record still exists if the daemon is killed in
-    /// between.
+    /// Removes an unused volume. A plugin's volume is removed from the plugin before its local metadata is deleted, so
+    /// that the engine does not lose track of it if the daemon is killed in between.
     async fn destroy_volume(&self, volume: &VolumeInfo, force: bool) -> Result<()> {
         if Records::needs_mount(volume) {
             self.clear_mount(&volume.name).await?;

@@ -11,9 +11,10 @@ use tokio::sync::watch;
 pub(crate) enum LockPurpose {
     /// A container that mounts the volumes is starting.
     Start,
-    /// The volumes are read while nothing writes to them.
+    /// A backup reads the volumes, and nothing may write to them meanwhile.
     Snapshot,
-    /// A command writes a dump into the volumes, which are then read while their containers run.
+    /// A backup runs a dump command that writes to the volumes, and then reads them while their containers keep
+    /// running.
     Dump,
     /// The volumes' content is replaced.
     Replace,

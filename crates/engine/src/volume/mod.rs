@@ -32,7 +32,8 @@ const DIRECTORY: &str = "volumes";
 
 /// Looks up the containers that prevent a volume from being removed.
 pub(crate) trait VolumeUsers {
-    /// Returns the ids of the containers that mount a volume, or may do so.
+    /// Returns the IDs of the containers that mount the volume `name`, including any for which that cannot be ruled
+    /// out.
     fn volume_users(&self, name: &str) -> Vec<String>;
 }
 
@@ -109,7 +110,8 @@ impl Volumes {
         }
     }
 
-    /// Returns the new path of a mount's `source` if it points into this volume under a previous data root.
+    /// Translates a mount's `source` path after the data root has moved from `old_root`. Returns `None` if the path was
+    /// not inside the volume `name`.
     pub(crate) fn moved_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
         let data = self.records.data_dir(name);
         // A subpath's source is stored with symlinks resolved, so it may not start with the configured root.

@@ -76,13 +76,15 @@ impl MountDirs {
         Ok(())
     }
 
-    /// Records that the container `user` no longer uses a volume. Returns `true` if it was the last one.
+    /// Records that the container `user` no longer uses the volume `name`. Returns `true` if no other container uses
+    /// that volume.
     pub(super) fn remove_user(&self, name: &str, user: &str) -> bool {
         let was_one = std::fs::remove_file(self.root.join(name).join("users").join(user)).is_ok();
         was_one && self.is_unused(name)
     }
 
-    /// Removes a volume's mount directories if they are empty, so that a stuck mount stays visible.
+    /// Removes a volume's mount point and bookkeeping directories. Any that are not empty are left in place, so that a
+    /// mount which could not be unmounted can still be found.
     pub(super) fn forget(&self, name: &str) {
         let directory = self.root.join(name);
         for path in [directory.join("fs"), directory.join("users"), directory] {

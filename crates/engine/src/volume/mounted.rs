@@ -1,8 +1,9 @@
-//! Volumes that must be mounted. Each is mounted once, for as long as containers use it.
+//! Mounts and unmounts the volumes that are not plain directories. Each is mounted once, for as long as any container
+//! uses it.
 //!
-//! `<exec root>/volumes/<name>` holds the mount point `fs` and a `users` directory with an empty file per container.
-//! The file is created before mounting, so a crash in between leaves only a stale user. The next startup removes stale
-//! users and unmounts volumes that have none left.
+//! `<exec root>/volumes/<name>` holds the mount point `fs`, and a directory `users` with an empty marker file for each
+//! container that uses the volume. The marker is created before mounting, so a crash in between leaves only an outdated
+//! marker. The next startup removes such markers and unmounts the volumes that have none left.
 
 use super::Volumes;
 use super::driver::Driver;
@@ -35,7 +36,7 @@ enum MountState {
 }
 
 impl Volumes {
-    /// Mounts all of a container's volumes that need it.
+    /// Mounts those of a container's volumes that are not plain host directories, such as NFS or plugin volumes.
     ///
     /// # Errors
     /// A volume cannot be mounted. The container's other volumes are then released.
@@ -54,7 +55,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Releases all volumes of a container that is no longer running.
+    /// Records that a stopped container no longer uses its volumes, and unmounts those that no other container uses.
     pub(crate) async fn release_all(&self, info: &ContainerInfo) {
         for name in volume_names(info) {
             self.release(name, &info.id.0).await;
@@ -99,8 +100,8 @@ impl Volumes {
         }
     }
 
-    /// Unmounts a volume and only logs failures: the container has ended anyway, and the next use or start
-    /// tries again.
+    /// Unmounts a volume; `turn` is the volume's lock. A failure is only logged, because the container has already
+    /// exited, and the unmount is retried at the volume's next use or the next daemon start.
     async fn unmount_volume(&self, name: &str, turn: OwnedMutexGuard<()>) {
         if let Err(error) = unmount_all(&self.records.mount_dirs.of(name)).await {
             tracing::warn!(volume = name, %error, "a volume stays mounted");
@@ -154,7 +155,8 @@ impl Volumes {
     }
 }
 
-/// Returns the ID by which a plugin identifies our mount. It is stable across crashes, so mounting twice counts once.
+/// Returns the mount ID to send in a volume plugin's `Mount` and `Unmount` calls. It stays the same across daemon
+/// restarts, so the plugin does not count a mount twice if it is repeated after a crash.
 fn mount_id(volume: &VolumeInfo) -> String {
     use sha2::{Digest, Sha256};
     hex::encode(Sha256::digest(format!("{}/{}", volume.name, volume.created.0)))

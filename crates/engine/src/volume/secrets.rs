@@ -103,7 +103,7 @@ impl SealingKey {
     }
 }
 
-/// Creates the key file atomically, keeping one that was created concurrently.
+/// Creates the encryption key's file atomically. If another caller has created it meanwhile, that file is kept.
 fn make_key(path: &Path) -> std::io::Result<()> {
     let temporary = path.with_extension(format!("{}.tmp", rand::random::<u32>()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;

@@ -72,11 +72,11 @@ fn arguments(options: &Options, at: &Path, directory: &Path) -> Vec<String> {
     out
 }
 
-/// Mounts the volume and returns once it is ready. `sshfs` keeps running in the background, even without the daemon,
-/// until it is unmounted.
+/// Mounts the volume and returns once it is ready. `sshfs` keeps running in the background until the volume is
+/// unmounted, even if the daemon exits.
 ///
 /// # Errors
-/// `sshfs` is not installed, or fails with the given message.
+/// `sshfs` is not installed, or it fails, in which case the error includes its output.
 pub(crate) async fn mount(options: &Options, at: &Path, directory: &Path) -> Result<()> {
     check(options)?;
     // Use a file, because the background process would keep a pipe open.

@@ -11,7 +11,7 @@ use skep_model::service::Service;
 use skep_model::{Result, Timestamp};
 use std::path::PathBuf;
 
-/// Operations that users can request on a service's backup plan.
+/// The operations that users can request for a service's scheduled volume backups.
 #[async_trait]
 pub trait BackupPlans: Send + Sync {
     /// Tests that the service's backup destination and its credentials work. Takes at most a few seconds.
@@ -28,7 +28,7 @@ pub struct BackupReport {
     pub warnings: Vec<String>,
 }
 
-/// A request for a node to back up all volumes of one slot at the same point in time.
+/// A request for a node to back up all volumes of one service replica at the same point in time.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeBackup {

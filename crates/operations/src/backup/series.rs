@@ -8,15 +8,16 @@ const EXTENSION: &str = ".tar.zst";
 /// The timestamp format in backup names, where `0` matches any digit. These timestamps sort lexicographically.
 const TIME_PATTERN: &str = "00000000T000000Z";
 
-/// The series of backups of one volume in one service slot.
+/// The successive backups of one volume of one service replica.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Series {
     pub volume: String,
-    /// The series name, such as `db.1.data`.
+    /// The name that the backup files start with, made of the service, replica number and volume, such as `db.1.data`.
     pub name: String,
-    /// Backups up to this time belong to a different volume, so rotation neither removes nor counts them. That includes
-    /// a backup of the same second, because file names have no finer resolution.
+    /// The time at which this series begins. Earlier backups with the same name hold a previous volume's data, so they
+    /// are neither deleted nor counted towards the number to keep. A backup from the same second counts as earlier,
+    /// because file names record only whole seconds.
     pub since: Timestamp,
 }
 

@@ -8,8 +8,8 @@ use skep_model::service::Service;
 use skep_model::task::Task;
 use std::sync::Arc;
 
-/// Whether `found` was tagged as `image` earlier than the build that `service` runs under that tag. `tagged` lists the
-/// images that currently have the tag.
+/// Whether switching `service` to the image `found` would be a downgrade, because `found` received the tag `image`
+/// before the service's current image did. `tagged` lists the images that now have this tag on each node.
 pub(super) async fn is_downgrade(
     control: &Control,
     service: &Service,
@@ -42,14 +42,15 @@ pub(super) async fn is_downgrade(
     }
 }
 
-/// Returns the image that `service` is pinned to, if it has the same tag as `found` but is a different build.
+/// Returns the exact image that `service` currently runs, provided that the service uses the tag `image` and its build
+/// differs from the newly `found` one.
 fn find_differing_pin<'a>(service: &'a Service, image: &str, found: &ImagePin) -> Option<&'a ImagePin> {
     let container = &service.spec.task.container;
     let is_same_tag = inventory_name(&container.image) == inventory_name(image);
     container.image_pin.as_ref().filter(|running| is_same_tag && running.content != found.content)
 }
 
-/// Returns the earliest time at which the service is known to have been pinned to the image `running`.
+/// Returns the earliest time at which `service` is known to have used `running`, its current image.
 fn earliest_pin_time(service: &Service, running: &ImagePin, tasks: &[Arc<Task>]) -> Timestamp {
     let with_pin = tasks.iter().filter(|task| task.spec.container.image_pin.as_ref() == Some(running));
     let updated = service.update_status.as_ref().map(|status| status.started_at);

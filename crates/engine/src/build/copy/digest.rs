@@ -8,8 +8,8 @@ use std::collections::HashMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Hashes the items' names, types, permissions, owners and contents. Timestamps are ignored, so equal content reuses a
-/// layer.
+/// Hashes the names, types, permissions, owners and contents of the files to copy. Timestamps are ignored, so that
+/// files which were merely touched still hit the build cache.
 pub(crate) fn digest(tree: &SourceTree, items: &[Item]) -> BuildResult<String> {
     let mut hasher = Hasher { sum: Sha256::new(), seen: HashMap::new() };
     for item in items {

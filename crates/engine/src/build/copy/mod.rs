@@ -44,7 +44,7 @@ impl StepDirs {
     }
 }
 
-/// The file tree that source paths refer to.
+/// The file system that a `COPY` or `ADD` reads its sources from.
 #[derive(Debug, Clone)]
 pub(crate) enum Origin {
     /// The build context.
@@ -56,13 +56,14 @@ pub(crate) enum Origin {
 /// One source of a `COPY` or `ADD`, after variable expansion.
 #[derive(Debug, Clone)]
 pub(crate) enum SourceSpec {
-    /// A path or glob in the build context or image that is copied from.
+    /// A path or glob to copy, within the build context or the `--from` image.
     Path(String),
     /// A here-document in the Dockerfile.
     Inline { name: String, content: String },
-    /// A file in a separate tree (such as a download), copied as `name`.
+    /// A file from outside the build context, such as a download. It is read from `path` in the directory `tree`, and
+    /// copied under the file name `name`.
     Other { tree: SourceTree, path: PathBuf, name: String },
-    /// The whole content of a separate tree (such as a Git clone).
+    /// The whole content of a directory outside the build context, such as a Git clone.
     Tree { tree: SourceTree },
 }
 
@@ -93,11 +94,13 @@ pub(crate) struct Request {
 pub(crate) enum Outcome<T> {
     /// A cache hit; nothing was copied.
     Cached(T),
-    /// The files were copied to the upper directory. `digest` identifies the sources (`file:…`, `dir:…`, `multi:…`).
+    /// The files were copied to the new layer's overlayfs upper directory. `digest` is the content hash of the sources,
+    /// as `file:…`, `dir:…` or `multi:…`.
     Copied { digest: String },
 }
 
-/// Hashes the sources, looks up the digest with `known`, and copies the files on a cache miss.
+/// Executes a `COPY` or `ADD` unless its result is cached. The callback `known` looks up the sources' content digest in
+/// the build cache, and `make_dirs` creates the step's working directories if they are needed.
 pub(crate) fn run<T>(
     space: &mut MountNamespace,
     request: &Request,
@@ -157,8 +160,8 @@ pub(crate) fn digest_of(tree: &SourceTree, path: &str) -> BuildResult<(String, P
     Ok((digest::digest(tree, &[item])?, real))
 }
 
-/// Creates the directory `path` in the image, owned by `user` if given. The upper directory stays empty if `path`
-/// already exists.
+/// Creates the directory `path` on top of the image `layers`, owned by `user` if given. The change is written to the
+/// overlayfs upper directory in `dirs`, which stays empty if `path` already exists.
 pub(crate) fn make_directory(
     space: &mut MountNamespace,
     layers: &[PathBuf],

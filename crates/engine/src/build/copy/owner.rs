@@ -13,13 +13,15 @@ pub(crate) struct Owner {
 
 pub(crate) const ROOT: Owner = Owner { uid: 0, gid: 0 };
 
-/// The index of the UID among the fields that follow the name in an `/etc/passwd` line. An `/etc/group` line has its
-/// GID at the same index.
+/// The index of the UID field in an `/etc/passwd` line, counted from 0 after the name field. The same index gives the
+/// GID in an `/etc/group` line.
 const USER_ID: usize = 1;
 const GROUP_ID: usize = 2;
 
-/// Resolves `user[:group]` to numeric IDs. Without a group, `user` also names the group, except that BuildKit rules use
-/// a named user's primary group. Must be called with the image as the root directory.
+/// Resolves a `--chown` value, `user[:group]`, to numeric IDs. If the group is omitted, `user` is also taken as the
+/// group, except that BuildKit semantics give a user name its primary group.
+///
+/// The calling thread must be chrooted into the image, because this reads `/etc/passwd` and `/etc/group`.
 pub(crate) fn resolve(chown: &str, rules: BuilderRules) -> BuildResult<Owner> {
     parse_chown(chown, rules, || read_account_file("/etc/passwd"), || read_account_file("/etc/group"))
         .map_err(BuildError::Instruction)
@@ -59,7 +61,8 @@ fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
-/// Returns a numeric field of the passwd or group line for `name`.
+/// Finds the line for `name` in `text`, the content of a passwd or group file, and returns the UID or GID at the index
+/// `field`.
 fn find_id_by_name(text: &str, name: &str, field: usize) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');

@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex};
 
 /// Size of the read buffer for hashing files.
 const HASH_BUFFER_BYTES: usize = 128 * 1024;
-/// The size of a tar header and the position of its checksum field.
+/// The size of a tar header, in bytes.
 const HEADER_BYTES: u64 = 512;
 const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
@@ -48,8 +48,8 @@ struct OpenTree {
 pub(crate) struct Entry {
     /// Path relative to the source tree's root, with no symlinks among its parents.
     pub(crate) source: PathBuf,
-    /// The path to write, relative to the destination of the copied file or directory; empty for that file or directory
-    /// itself.
+    /// Where to write this entry, relative to the copy's destination. It is empty for the top-level file or directory
+    /// being copied.
     pub(crate) target: PathBuf,
     pub(crate) kind: Kind,
     /// Permission bits.
@@ -71,12 +71,13 @@ pub(crate) enum Kind {
     Device(bool, u64),
 }
 
-/// The resolved content of one source path.
+/// The file, directory or archive that one source of a `COPY` or `ADD` resolves to.
 #[derive(Debug, Clone)]
 pub(crate) enum Item {
     /// A directory whose content is copied to the destination. The first entry is the directory itself.
     Directory(Vec<Entry>),
-    /// A file, copied as `name` if the destination is a directory and otherwise to the destination itself.
+    /// A single file. If the destination is a directory, the file is copied into it as `name`; otherwise the
+    /// destination is the file's new path.
     File {
         name: OsString,
         entry: Entry,
@@ -90,18 +91,18 @@ pub(crate) enum Item {
         name: String,
         content: String,
     },
-    /// A file from a source tree of its own, such as a download.
+    /// A file from outside the build context, such as a download.
     Other {
         tree: SourceTree,
         name: OsString,
         entry: Entry,
     },
-    /// An archive from a source tree of its own, such as a download.
+    /// An archive from outside the build context, such as a download.
     OtherArchive {
         tree: SourceTree,
         entry: Entry,
     },
-    /// A directory from a source tree of its own, such as a Git clone.
+    /// A directory from outside the build context, such as a Git clone.
     OtherDirectory {
         tree: SourceTree,
         entries: Vec<Entry>,
@@ -201,7 +202,7 @@ impl SourceTree {
         })
     }
 
-    /// The SHA-256 of a file's content; every file is read once per build.
+    /// Returns the SHA-256 of a file's content. The result is cached, so each file is hashed only once per build.
     pub(super) fn hash(&self, path: &Path) -> BuildResult<Hash> {
         let hashes = || self.0.hashes.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if let Some(hash) = hashes().get(path) {
@@ -264,7 +265,8 @@ pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item
     apply_excludes(items, &request.excludes)
 }
 
-/// Applies `--exclude`: by path to directory contents, and by name to files listed directly.
+/// Drops the sources that match the `--exclude` patterns. Files inside a source directory are matched by their relative
+/// path, and a source that is itself a file by its name.
 fn apply_excludes(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
     if patterns.is_empty() {
         return Ok(items);
@@ -277,7 +279,7 @@ fn apply_excludes(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item
     Ok(items.into_iter().filter(is_kept).map(|item| item.without(&excludes)).collect())
 }
 
-/// Resolves one literal (non-glob) path to an item.
+/// Resolves a source path without wildcards to the file or directory to copy.
 pub(crate) fn resolve_literal(tree: &SourceTree, path: &str) -> BuildResult<Item> {
     let cleaned = clean(path);
     let below = cleaned.trim_start_matches("../").trim_start_matches("..");
@@ -316,8 +318,9 @@ fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Implements `--parents`: returns the matches of a path or glob together with their parent directories, relative to
-/// the tree's root or to the part before `/./`. `**` spans directories.
+/// Resolves a source of `COPY --parents`: returns the files that the path or glob `text` matches, together with their
+/// parent directories. The parents start at the root of `tree`, or after `/./` if `text` contains that. `**` matches
+/// any number of directories.
 fn with_parents(tree: &SourceTree, text: &str) -> BuildResult<Option<Item>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
     let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean(base)) };
@@ -394,7 +397,8 @@ fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Makes root the owner of a context entry and rejects devices. FIFOs are dropped later under BuildKit rules.
+/// Applies the rules for files from the build context: the owner becomes root, and device nodes are rejected. FIFOs are
+/// accepted here, and dropped later if the build uses BuildKit semantics.
 fn normalize_context_entry(tree: &SourceTree, entry: Entry) -> BuildResult<Entry> {
     if !tree.0.is_context {
         return Ok(entry);

@@ -13,8 +13,10 @@ pub(super) struct Candidate {
 }
 
 impl StageBuilder<'_> {
-    /// Continues from a cached image and returns `true` on a cache hit. Pass `created_by` if the history entry fully
-    /// determines the step, which allows matches in `--cache-from` images.
+    /// Looks up a step's cache `key`. On a hit, makes the cached image the stage's current image and returns `true`.
+    ///
+    /// `created_by` is the step's history entry, by which `--cache-from` images are searched too. Pass it only if that
+    /// text fully determines the step's result.
     pub(super) async fn use_cached(
         &mut self,
         state: &mut State,
@@ -40,7 +42,7 @@ impl StageBuilder<'_> {
         Ok(())
     }
 
-    /// Commits a `--cache-from` step as a local image and continues from it.
+    /// Stores a matching step of a `--cache-from` image as a local image, and makes that the stage's current image.
     pub(super) async fn commit_candidate(
         &mut self,
         state: &mut State,
@@ -57,7 +59,8 @@ impl StageBuilder<'_> {
         self.continue_from_cached(state, image).await
     }
 
-    /// Returns the next steps of the `--cache-from` images whose history matches `state`.
+    /// Finds the `--cache-from` images whose history starts with the steps that this stage has built so far, and
+    /// returns the step that comes next in each.
     pub(super) fn cache_candidates(&self, state: &State) -> BuildResult<Vec<Candidate>> {
         let sources = &self.build.sources;
         if sources.is_empty() {
@@ -96,8 +99,9 @@ struct HistoryStep {
     is_empty: bool,
 }
 
-/// Returns the next step of the `--cache-from` image with the history `source`, if that image starts with the history
-/// (`so_far`) and the `layers` that the stage has built. Pure.
+/// Returns the next step of a `--cache-from` image, provided that the image begins with the steps that the stage has
+/// already built. `so_far` and `layers` are the stage's history and layers; `source` and `source_layers` are the
+/// image's. Pure.
 fn next_step(
     so_far: &[HistoryStep],
     layers: &[String],

@@ -3,8 +3,8 @@
 use crate::build::args::BuildArgs;
 use std::collections::BTreeMap;
 
-/// Formats a history entry such as `/bin/sh -c #(nop) WORKDIR /x`. Config-only steps pass an extra leading space in
-/// `comment`.
+/// Formats the history entry of a step that runs no command, such as `/bin/sh -c #(nop) WORKDIR /x`. `comment` is the
+/// text after `#(nop)`. To match Docker, callers start it with an extra space if the step changes only the config.
 pub(super) fn nop_history_entry(shell: &[String], comment: &str) -> String {
     format!("{} #(nop) {comment}", shell.join(" "))
 }

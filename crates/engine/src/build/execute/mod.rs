@@ -86,7 +86,7 @@ enum Outcome {
 struct State {
     /// The current image's ID; `None` for `scratch`.
     image: Option<String>,
-    /// The platform of a `scratch` base; empty for the host's platform.
+    /// The platform of a stage that is based on `scratch`; empty for the host's platform.
     platform: String,
     config: ContainerConfig,
     author: String,
@@ -104,7 +104,8 @@ impl State {
         self.image.as_deref().unwrap_or_default()
     }
 
-    /// Returns the parent for the next step's cache key: the image ID, or the platform for `scratch`.
+    /// Returns the value that identifies the parent image in the next step's cache key. This is the current image's ID,
+    /// or the platform if the stage is still at `scratch`.
     fn base(&self) -> &str {
         self.image.as_deref().unwrap_or(&self.platform)
     }
@@ -114,7 +115,7 @@ impl State {
     }
 }
 
-/// A step's addition to the history and the file system.
+/// The history entry and file system changes that one build step adds to the image.
 struct Change {
     created_by: String,
     layer: Option<NewLayer>,
@@ -335,7 +336,7 @@ fn expand_error(text: &str) -> impl FnOnce(ExpandError) -> BuildError {
     move |source| BuildError::Expand { word, source }
 }
 
-/// Quotes `text` so that expansion returns it unchanged.
+/// Quotes `text` so that Dockerfile variable expansion leaves it unchanged.
 fn quote_literal(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\"'\"'"))
 }
@@ -344,7 +345,8 @@ fn container_id() -> String {
     hex::encode(rand::random::<[u8; 6]>())
 }
 
-/// Removes a step's directory on a blocking thread. Leftovers are removed when the build ends.
+/// Removes a build step's temporary directory on a blocking thread. If that fails, the directory is removed when the
+/// build ends.
 async fn remove_directory(path: PathBuf) {
     let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(path)).await;
     if !matches!(removed, Ok(Ok(()))) {

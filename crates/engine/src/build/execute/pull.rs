@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 /// The key under which clients store Docker Hub credentials.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
-/// Capacity of the progress channel of a silent pull.
+/// Capacity of the progress channel for image pulls whose progress is not shown to the user.
 const SILENT_PROGRESS_MAX: usize = 16;
 
 impl StageBuilder<'_> {

@@ -34,12 +34,13 @@ pub(super) struct ResolvedMount {
     mount: RunMount,
     /// The absolute, normalized target path.
     target: String,
-    /// The source of a bind, or a cache's initial content.
+    /// The files to mount for `type=bind`, or the files that a new cache starts with for `type=cache`.
     source: Option<MountSource>,
 }
 
 impl ResolvedMount {
-    /// Returns the cache's ID. Caches with different initial content get different IDs.
+    /// Returns the ID of a `type=cache` mount: its `id` option, or else its target path. Any `from` and `source` are
+    /// appended, so that caches with different initial content are not shared.
     fn cache_id(&self) -> String {
         let Self { mount, target, .. } = self;
         let id = if mount.id.is_empty() { target.clone() } else { clean(&mount.id) };
@@ -54,7 +55,8 @@ enum MountSource {
     Layers(Vec<PathBuf>),
 }
 
-/// The mounts of a step's container. Dropping it releases caches and sockets.
+/// The prepared mounts for the container of one `RUN` step. Dropping this releases its cache mounts and closes its SSH
+/// agent sockets.
 #[derive(Default)]
 pub(super) struct StepMounts {
     /// Mounts with their index in the instruction. Order matters, because a mount may be nested in an earlier one.
@@ -170,7 +172,8 @@ impl StageBuilder<'_> {
         }
     }
 
-    /// Prepares all mounts for the command. `directory` is the step's own existing directory.
+    /// Prepares the `--mount` options of a `RUN` step for its container. `directory` is the step's temporary directory,
+    /// which must already exist.
     pub(super) async fn prepare_mounts(
         &mut self,
         mounts: Vec<ResolvedMount>,
@@ -363,7 +366,8 @@ async fn mount_bind(step_mounts: &mut StepMounts, resolved: ResolvedMount, own: 
     Ok(())
 }
 
-/// Whether the runtime can mount these layers as an overlay. If not, they are copied.
+/// Whether the kernel version and the path lengths allow the container runtime to mount the layers `lower` as an
+/// overlay, with its upper directory in `own`. If not, the caller copies the layers instead.
 fn can_mount_overlay(lower: &[PathBuf], own: &Path) -> bool {
     let release = rustix::system::uname();
     let is_short = |path: &Path| path.as_os_str().len() <= OPTION_LENGTH_MAX;

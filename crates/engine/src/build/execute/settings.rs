@@ -17,7 +17,8 @@ use std::str::FromStr;
 const PORT_RANGE_MAX: u32 = 65_536;
 const SIGNAL_NUMBER_MAX: i32 = 64;
 
-/// Applies config-only instructions, using the stage's build arguments and escape character.
+/// Applies the Dockerfile instructions that change only the image's config, such as `ENV` and `CMD`. Holds the build
+/// arguments and escape character needed to expand their variables.
 pub(super) struct Settings<'a> {
     pub(super) args: &'a mut BuildArgs,
     pub(super) escape: char,

@@ -274,7 +274,7 @@ impl StageBuilder<'_> {
     }
 }
 
-/// The parts of a copy's history entry other than the digest.
+/// The image history text of a `COPY` or `ADD`, except for the content digest of its sources, which is filled in later.
 #[derive(Debug, Clone)]
 struct CopyHistoryEntry {
     /// The keyword and flags, such as `COPY --chown=x `.

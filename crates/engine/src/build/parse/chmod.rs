@@ -27,7 +27,7 @@ impl Chmod {
     /// Parses an octal or symbolic mode.
     ///
     /// # Errors
-    /// The text is neither.
+    /// The text is not a valid mode in either notation.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         if let Some(bits) = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= PERMISSIONS_MAX) {
             return Ok(Self::Bits(bits));
@@ -59,7 +59,7 @@ impl fmt::Display for Chmod {
     }
 }
 
-/// Parses one clause into its changes; `u+r-w` yields two.
+/// Parses one comma-separated clause of a symbolic mode. For example, `u+r-w` yields the two changes `u+r` and `u-w`.
 fn changes(clause: &str) -> Option<Vec<ModeChange>> {
     let is_operator = |c: char| "+-=".contains(c);
     let start = clause.find(is_operator)?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Minimum duration in `HEALTHCHECK` options, as in Docker.
 const HEALTH_DURATION_MIN: Duration = Duration::from_millis(1);
 
-/// Instructions that accept flags. Each validates its own.
+/// The Dockerfile instructions that accept `--` flags. The parser of each instruction validates the flags themselves.
 const WITH_FLAGS: [&str; 5] = ["FROM", "RUN", "COPY", "ADD", "HEALTHCHECK"];
 /// Instructions that may be given a JSON array.
 const JSON_FORM_INSTRUCTIONS: [&str; 7] = ["RUN", "CMD", "ENTRYPOINT", "SHELL", "VOLUME", "COPY", "ADD"];
@@ -75,7 +75,8 @@ fn parse_instruction(line: &Line, escape: char) -> Result<Instruction, ParseErro
     }
 }
 
-/// Wraps the line as a standalone Dockerfile. Here-documents are reduced to their terminators.
+/// Turns one instruction into a complete Dockerfile, so that the `parse-dockerfile` crate can parse it. The bodies of
+/// here-documents are left out, and only their terminators are kept.
 fn wrap_as_dockerfile(line: &Line, is_from: bool) -> String {
     let mut text = if is_from { String::new() } else { "FROM scratch\n".to_owned() };
     text.push_str(&line.text);
@@ -367,8 +368,8 @@ fn parse_health_duration(name: &str, value: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Returns the shell command of a `RUN` with here-documents. A lone here-document is the script itself; otherwise the
-/// bodies are appended for the shell to read.
+/// Returns the shell command of a `RUN` with here-documents. If the command is nothing but `<<NAME`, that
+/// here-document's body is the command. Otherwise the bodies are appended to the command for the shell to read.
 pub(crate) fn command_with_heredocs(command: &str, heredocs: &[Heredoc]) -> String {
     let alone = !command.contains(char::is_whitespace) && command.starts_with("<<");
     match heredocs {

@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Step {
     pub(crate) line: usize,
-    /// The joined source line, as the build prints it.
+    /// The instruction's source text with continuation lines joined, as shown in the build output.
     pub(crate) text: String,
     pub(crate) instruction: Instruction,
 }
@@ -129,7 +129,7 @@ impl Transfer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CopySource {
     Path(String),
-    /// A here-document, copied as a file of the same name.
+    /// A here-document (`<<NAME`), whose body is copied as a file called `NAME`.
     Inline(Heredoc),
 }
 

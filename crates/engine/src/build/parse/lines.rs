@@ -116,7 +116,8 @@ fn read_body<'a>(heredoc: &mut Heredoc, source: &mut impl Iterator<Item = (usize
     None
 }
 
-/// Finds the `<<NAME` here-documents of a `RUN`, `COPY` or `ADD`, also inside `ONBUILD`. Their bodies are still empty.
+/// Finds the `<<NAME` markers in a `RUN`, `COPY` or `ADD` line, also inside `ONBUILD`. Returns a here-document for
+/// each, with an empty body for the caller to fill in.
 fn find_heredocs(text: &str) -> Vec<Heredoc> {
     let mut words = text.split_whitespace();
     let mut keyword = words.next().unwrap_or_default();

@@ -107,7 +107,7 @@ pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
     Ok(dockerfile)
 }
 
-/// Parses instructions that belong to no stage. Also returns the escape character.
+/// Parses a list of Dockerfile instructions that need no preceding `FROM`. Also returns the escape character.
 pub(crate) fn steps(text: &str) -> Result<(Vec<Step>, char), ParseError> {
     let (lines, escape) = lines::split(text)?;
     let steps = lines.iter().map(|line| convert::parse_step(line, escape)).collect::<Result<_, _>>()?;

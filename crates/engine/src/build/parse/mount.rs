@@ -14,10 +14,11 @@ pub(crate) struct RunMount {
     pub(crate) from: Option<String>,
     /// The ID of the cache, secret or SSH agent. Empty uses the mount type's default.
     pub(crate) id: String,
-    /// The environment variable that receives a secret. If set, a file is mounted only with an explicit target.
+    /// The name of the environment variable that receives the secret. If this is set, the secret is also mounted as a
+    /// file only when `target` is given.
     pub(crate) env: String,
     pub(crate) read_only: bool,
-    /// The step fails if the client has no such secret or agent.
+    /// Whether the step fails if the client does not provide the requested secret or SSH agent.
     pub(crate) required: bool,
     /// Size of a tmpfs in bytes; 0 means half of the memory.
     pub(crate) size: u64,

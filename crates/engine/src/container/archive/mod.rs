@@ -191,9 +191,11 @@ fn no_such_path_error(info: &ContainerInfo, path: &str, error: &std::io::Error) 
 struct RequestedPath {
     /// The normalized absolute path.
     place: String,
-    /// The top-level name in the archive, which the client strips again.
+    /// The name of the top-level entry in the tar archive of this path. The `cp` client strips this name when it
+    /// unpacks the archive.
     name: String,
-    /// Whether the path must be a directory. `path/` and `path/.` follow a final symlink.
+    /// Whether the path ended in `/` or `/.`. It must then be a directory, and a symlink in its last component is
+    /// followed.
     needs_directory: bool,
 }
 
@@ -240,7 +242,7 @@ fn modified_time(stat: &Stat) -> Timestamp {
     Timestamp(stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(nanoseconds))
 }
 
-/// Compares an upper directory with the image below it.
+/// Compares `dir`, a directory of the container's writable layer, with the image, and appends the differences to `out`.
 fn collect_changes(dir: &OwnedFd, prefix: &Path, image: &Tree, out: &mut Vec<Change>) -> Result<()> {
     for name in tree::names(dir).map_err(std::io::Error::from)? {
         let path = prefix.join(&name);

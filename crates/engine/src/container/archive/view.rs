@@ -14,7 +14,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// How long to wait for the previous run's shim to release the root file system.
+/// How long to wait for a stopped container's shim process to exit, because it keeps the root file system mounted until
+/// then.
 const PREVIOUS_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for mounting, since a source may be on an unresponsive remote host.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,8 +31,9 @@ pub(crate) struct FilesystemView {
 }
 
 impl Archives {
-    /// Opens a container's file system. With `to_write`, a missing mount source is an error, because written files
-    /// would later be hidden by the mount. Otherwise that mount is skipped.
+    /// Opens a container's file system, including its mounts. A mount whose source is missing is skipped, unless the
+    /// caller intends to write (`to_write`). In that case it is an error, because the mount would later hide the
+    /// written files.
     pub(super) async fn view(&self, container: &Container, to_write: bool) -> Result<FilesystemView> {
         let users = self.config.defaults.user_range(&container.info().host);
         if let Some(tree) = self.overlays.running_tree(&container.info())? {
@@ -71,7 +73,8 @@ impl Archives {
     }
 }
 
-/// Returns the mounts that a start would create, except image mounts and tmpfs (which starts empty).
+/// Returns the mounts that the container would get if it were started. Image mounts are left out, and so are tmpfs
+/// mounts, which start empty.
 fn bind_mounts(volumes: &Volumes, info: &ContainerInfo) -> Result<Vec<Bind>> {
     let mut binds = Vec::new();
     for point in info.mounts.iter().filter(|point| point.kind.has_path()) {

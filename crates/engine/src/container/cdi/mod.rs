@@ -25,7 +25,7 @@ struct CdiSpec {
     /// The kind's name, as `vendor.com/class`.
     kind: String,
     devices: Vec<Device>,
-    /// Edits required for any device of this kind.
+    /// The changes to a container's OCI spec that apply whenever it uses any device from this CDI file.
     container_edits: ContainerEdits,
 }
 
@@ -36,7 +36,7 @@ struct Device {
     container_edits: ContainerEdits,
 }
 
-/// CDI's changes to a container's specification.
+/// The environment variables, device nodes, mounts and hooks that CDI adds to a container's OCI spec.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct ContainerEdits {
@@ -84,8 +84,8 @@ pub(crate) fn is_device_name(text: &str) -> bool {
     !text.starts_with('/') && !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !name.is_empty()
 }
 
-/// Collects the edits of all requested devices from the specifications in `search_paths`, or in the default
-/// directories.
+/// Collects the OCI spec changes for all CDI devices that a container requests. The CDI files are read from
+/// `search_paths`, or from the default directories if that is empty.
 ///
 /// # Errors
 /// No specification describes a requested device.
@@ -107,7 +107,8 @@ pub fn directories(configured: &[PathBuf]) -> Vec<PathBuf> {
     if configured.is_empty() { DEFAULT_SPEC_DIRS.map(PathBuf::from).into() } else { configured.to_vec() }
 }
 
-/// Returns the qualified names of all CDI devices in `directories`, and one name for each GPU.
+/// Reads the CDI files in `directories` and returns two lists of qualified device names: all devices, and just the
+/// GPUs, with each GPU listed once.
 pub fn devices(directories: &[PathBuf]) -> (Vec<String>, Vec<String>) {
     let kinds = load_specs(directories);
     let all = kinds.iter().flat_map(|kind| kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)));
@@ -246,8 +247,8 @@ impl ContainerEdits {
     }
 }
 
-/// Appends each value to the array at the path `at` of the OCI spec, after removing the entries for which `key` returns
-/// the same result.
+/// Appends `values` to the JSON array at the path `at` in the OCI spec. Each value replaces any existing entries with
+/// the same key, as computed by `key`.
 fn upsert_entries(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>, key: impl Fn(&Value) -> Value) {
     let Some(list) = spec.pointer_mut(at).and_then(Value::as_array_mut) else { return };
     for value in values {

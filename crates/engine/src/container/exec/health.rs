@@ -55,7 +55,8 @@ pub(crate) fn probe_of(config: &ContainerConfig) -> Option<Probe> {
     })
 }
 
-/// Returns the health status and failing streak after a probe.
+/// Returns a container's new health status and its number of consecutive failures (`streak`) after a probe. `ok` is
+/// whether the probe succeeded, and `starting` whether it ran within the start period.
 pub(crate) fn next_health_status(
     before: HealthStatus,
     streak: u32,

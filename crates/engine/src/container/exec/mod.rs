@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 /// Maximum number of finished execs kept for inspection.
 const FINISHED_EXECS_MAX: usize = 512;
-/// How long a resize waits for its exec to start, as in Docker.
+/// How long a request to resize an exec's terminal waits for that exec to start, as in Docker.
 const RESIZE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The in-memory table of the execs created since the engine started.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long engine startup waits for the removal of `--rm` containers that exited meanwhile.
+/// How long engine startup waits for the removal of `--rm` containers that exited while the daemon was down.
 const REMOVALS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Containers {
@@ -121,8 +121,8 @@ impl Containers {
         self.watch_memory(container, &owned.run_ended);
     }
 
-    /// Removes exited `--rm` containers, and applies restart policies once the plugins have started, which the caller
-    /// signals by cancelling `plugins_ready`.
+    /// At engine startup, removes exited `--rm` containers and starts those whose restart policy requires it. The
+    /// starts wait for volume plugins, whose readiness the caller signals by cancelling `plugins_ready`.
     pub(crate) async fn apply_policies(self: &Arc<Self>, plugins_ready: CancellationToken) {
         let mut removals = Vec::new();
         let mut starts = Vec::new();

@@ -17,7 +17,8 @@ use tokio_util::sync::CancellationToken;
 /// next one uses the markers to resume them.
 const MARKER_DIR: &str = "paused-for-backup";
 
-/// The containers that backups need paused. An entry changes only under the lock of its container.
+/// The containers that are paused for volume backups, each with the number of backups that need the pause. A
+/// container's entry may be changed only while holding that container's lock.
 pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseCount>>;
 
 pub(super) struct PauseCount {
@@ -27,7 +28,8 @@ pub(super) struct PauseCount {
     interrupted: CancellationToken,
 }
 
-/// One backup's hold on a paused container. Must be passed to [`Containers::end_backup_pause`].
+/// A handle that keeps a container paused during one volume backup. It must be released with
+/// [`Containers::end_backup_pause`].
 pub(crate) struct BackupPause {
     container: Arc<Container>,
     /// Cancelled if the container is about to resume before its backups have finished.
@@ -35,15 +37,16 @@ pub(crate) struct BackupPause {
 }
 
 impl Containers {
-    /// Waits until no backup or restore holds the container's volumes. Call this before taking the container's lock,
-    /// which a backup takes while holding the volumes.
+    /// Locks a container's volumes for its start, waiting for any backup or restore of them to finish. Call this before
+    /// locking the container, because a backup takes the two locks in that order and the reverse could deadlock.
     pub(super) async fn lock_volumes_for_start(&self, info: &ContainerInfo) -> VolumeLock {
         let names = info.mounts.iter().map(|mount| mount.name.clone());
         let names: BTreeSet<String> = names.filter(|name| !name.is_empty()).collect();
         self.volumes.locks.acquire(LockPurpose::Start, names).await
     }
 
-    /// Pauses a container unless it is paused already. Returns `None` if it has no processes.
+    /// Pauses a container for a volume backup, unless it is paused already. Returns a handle for ending the pause, or
+    /// `None` if the container has no processes.
     pub(crate) async fn begin_backup_pause(&self, container: Arc<Container>) -> Result<Option<BackupPause>> {
         let _owned = container.lock().await;
         let info = container.info();
@@ -82,7 +85,8 @@ impl Containers {
         }
     }
 
-    /// Releases one backup's hold. Returns `true` if the container should be resumed.
+    /// Decrements the number of backups that need a container paused. Returns `true` if the container should now be
+    /// resumed.
     fn release_pause(&self, id: &ContainerId) -> bool {
         let mut pauses = lock(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id) else { return false };
@@ -106,7 +110,8 @@ impl Containers {
         lock(&self.backup_pauses).get(id).is_some_and(|count| !count.is_paused_by_user)
     }
 
-    /// Converts a backup's pause into a user's pause. Returns `false` unless the container is paused only for a backup.
+    /// Records that the user paused a container which a backup had already paused, so that it stays paused after the
+    /// backup. Returns `false` if no backup has paused it, or the user already has.
     pub(super) fn take_over_backup_pause(&self, id: &ContainerId) -> bool {
         let mut pauses = lock(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id).filter(|count| !count.is_paused_by_user) else { return false };

@@ -108,7 +108,8 @@ impl Containers {
         Ok(warnings)
     }
 
-    /// Replaces a container's arguments, environment, mounts and devices from the next start on; its files stay.
+    /// Replaces a container's arguments, environment, mounts and devices with those of the spec that `spec_of` returns.
+    /// The changes take effect at its next start, and its file system is kept.
     pub(crate) async fn reconfigure(
         self: &Arc<Self>,
         id: &ContainerId,
@@ -231,7 +232,8 @@ fn merge_resources(before: &Resources, wanted: &Resources) -> Resources {
 
 type CgroupWrites = Vec<(&'static str, String)>;
 
-/// Returns the cgroup file writes for each controller, in an order that the kernel accepts.
+/// Returns the cgroup files and values to write to change a container's limits from `before` to `after`. They are
+/// grouped by controller, in an order that the kernel accepts.
 fn limit_files(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static str, CgroupWrites)> {
     let mut out = Vec::new();
     if (after.memory_bytes, after.memory_swap_bytes) != (before.memory_bytes, before.memory_swap_bytes) {

@@ -119,7 +119,8 @@ impl Containers {
     }
 }
 
-/// Records the endpoints, ports and sandbox of an applied network plan in the container's state.
+/// Stores a container's endpoints, published ports and network namespace path in its state, after its networks have
+/// been connected.
 pub(super) fn record_network_plan(container: &Container, plan: &NetworkPlan, shim_pid: u32) {
     container.change(|info| {
         for (name, endpoint) in &plan.endpoints {

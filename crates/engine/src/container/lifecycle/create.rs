@@ -30,7 +30,8 @@ use std::sync::Arc;
 /// Maximum attempts to generate an unused container name.
 const NAME_ATTEMPTS_MAX: u32 = 20;
 
-/// Adds the default tag to a "No such image" error, because clients that pull missing images look for it.
+/// Adds `:latest` to an untagged image name in a "No such image" error, because clients look for the tagged name to
+/// decide whether to pull the image.
 fn with_tag(error: Error, name: &str) -> Error {
     match Reference::parse(name) {
         Ok(reference) if error.kind == ErrorKind::NotFound => {

@@ -1,4 +1,5 @@
-//! The container state machine: the operations that change a container's record.
+//! The container lifecycle: the operations that change a container's stored state, such as create, start, stop and
+//! remove.
 
 mod adopt;
 mod backup_pause;
@@ -31,7 +32,7 @@ use backup_pause::BackupPauses;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The components that run a container's processes and ship their logs.
+/// The engine components that the container lifecycle uses to launch shims, run execs and send logs to log services.
 pub(crate) struct Processes {
     pub(crate) launcher: Arc<Launcher>,
     pub(crate) execs: Arc<Execs>,

@@ -10,7 +10,8 @@ use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Maximum attempts of a forced removal, which can race with restarts.
+/// Maximum attempts of `rm --force`. More than one may be needed, because the container can restart between being
+/// killed and being removed.
 const FORCE_TRIES: usize = 5;
 
 impl Containers {
@@ -47,7 +48,8 @@ impl Containers {
         }
     }
 
-    /// Removes an exited `--rm` container and its anonymous volumes. Losing the race to a user's `rm` is harmless.
+    /// Removes an exited `--rm` container and its anonymous volumes. It is not an error if a user has removed the
+    /// container first.
     pub(super) async fn remove_after_exit(self: &Arc<Self>, container: &Arc<Container>) {
         if let Err(error) = self.remove_stopped(container, true, false).await {
             tracing::debug!(id = %container.info().id, %error, "not removed after exit");
@@ -100,8 +102,9 @@ impl Containers {
         Ok(())
     }
 
-    /// Marks a removed container's anonymous volumes as kept, so that cleanup after a crash does not delete them. Does
-    /// nothing if `remove` (`rm -v`) is set.
+    /// Marks the anonymous volumes of a container that is being removed as still wanted, so that crash recovery does
+    /// not delete them as orphans. Does nothing if `remove` is set, which means that the user asked to delete them (`rm
+    /// -v`).
     fn keep_volumes(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
         let mut volumes = info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !remove);
         volumes.try_for_each(|point| self.volumes.keep(&point.name))

@@ -1,12 +1,12 @@
-//! The absolute paths in a container's record. They are recomputed on load so that the data root can move, but are
-//! still stored because older versions read them.
+//! Maintains the absolute host paths in a container's state file. They are recomputed on load, so that the data root
+//! can be moved. They are stored nonetheless, because older versions of skep read them.
 
 use super::Containers;
 use skep_model::container::{ContainerInfo, MountKind};
 use std::path::{Path, PathBuf};
 
 impl Containers {
-    /// Sets the paths of a container's own files, and of its image's `layers`.
+    /// Stores in `info` the host paths of the container's own files and of its image's layer directories (`layers`).
     pub(super) fn set_paths(&self, info: &mut ContainerInfo, layers: &[PathBuf]) {
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let dir = self.paths.container_dir(&info.id);

@@ -13,11 +13,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The timeout for remounting, since another bind mount's source may be on an unresponsive remote host.
+/// The timeout for remounting the API socket in a container. It is needed because the container's other bind mount
+/// sources are inspected too, and one may be on an unresponsive remote host.
 const REMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Containers {
-    /// Remounts the daemon's API `sockets` in each running container that bind-mounts one of them, by whatever path.
+    /// Remounts the daemon's API `sockets` in each running container that bind-mounts one of them, even if the mount
+    /// names the socket by a different path.
     pub(crate) async fn remount_sockets(&self, sockets: &[PathBuf]) {
         let has_binds = |info: &ContainerInfo| info.mounts.iter().any(|point| point.kind == MountKind::Bind);
         let running = self.registry.infos().into_iter().filter(|info| info.state.pid != 0 && has_binds(info));

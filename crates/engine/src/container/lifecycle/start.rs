@@ -21,7 +21,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long to wait for the previous run's shim to release the root file system.
+/// How long a start waits for the shim process of the container's previous run to exit, because it keeps the root file
+/// system mounted until then.
 const PREVIOUS_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_CODE_NOT_STARTED: i32 = 128;
 

@@ -125,7 +125,8 @@ impl Containers {
         }
     }
 
-    /// Cancels a pending restart. Returns `true` if the container has no running process.
+    /// Cancels a container's scheduled automatic restart by changing its status from restarting to exited. Returns
+    /// `false`, and changes nothing, if the container is running.
     pub(super) async fn cancel_pending_restart(&self, container: &Container) -> bool {
         let owned = container.lock().await;
         if owned.running.is_some() {

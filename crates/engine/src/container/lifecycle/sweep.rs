@@ -48,8 +48,8 @@ impl Containers {
         }
     }
 
-    /// Removes the empty cgroups of this daemon's stopped or removed containers. Others are left alone, because another
-    /// daemon may share the parent cgroup.
+    /// Removes the empty cgroups of the stopped or removed containers whose IDs are in `over`. Other cgroups are left
+    /// alone, because another daemon may share the parent cgroup.
     fn sweep_cgroups(&self, over: &BTreeSet<String>) {
         let parent = self.config.cgroup_parent.trim_matches('/');
         if parent.is_empty() {
@@ -65,7 +65,7 @@ impl Containers {
     }
 }
 
-/// Removes the directories of unknown containers and returns their IDs.
+/// Removes each container directory in `root` whose ID is not in `known`, and returns the removed IDs.
 fn sweep_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     let mut swept = Vec::new();
     for name in list_subdirs(root) {
@@ -81,9 +81,11 @@ fn sweep_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     swept
 }
 
-/// Renames an orphaned run directory, so that its shim cannot start a container unnoticed. A shim that has not yet
-/// written its start record now fails to do so and kills its container. If the record is already written, the container
-/// can be found through it.
+/// Renames a run directory that belongs to no known container, and returns its new path.
+///
+/// This keeps a leftover shim from starting a container unnoticed. A shim records each start in that directory, so it
+/// now fails to do so and kills its container. If it has already recorded the start, the caller can find the container
+/// through that record.
 fn rename_run_dir(run_dir: &Path) -> PathBuf {
     let aside = run_dir.with_extension("aside");
     match std::fs::rename(run_dir, &aside) {
@@ -92,13 +94,14 @@ fn rename_run_dir(run_dir: &Path) -> PathBuf {
     }
 }
 
-/// Kills the container of an orphaned shim, which makes the shim exit.
+/// Kills the container that was started from `run_dir` but that the engine no longer knows. Its shim then exits too.
 fn kill_orphaned_container(run_dir: &Path) {
     let Ok(Some(started)) = shim::read_started(run_dir) else { return };
     process::kill(started.pid, started.pid_start_ticks);
 }
 
-/// Lists the subdirectories to check for leftovers. Any that cannot be listed now are handled at a later startup.
+/// Lists the names of the subdirectories of `dir`. An I/O error only shortens the list, because the next startup's
+/// cleanup covers the missed ones.
 fn list_subdirs(dir: &Path) -> Vec<String> {
     let (names, complete) = subdirectories(dir);
     if let Err(error) = complete {

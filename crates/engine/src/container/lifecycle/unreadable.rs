@@ -22,8 +22,8 @@ use std::time::Duration;
 /// How long to wait for the shim of a force-removed container to exit.
 const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether a directory without a record was left by an interrupted `create`: neither a start nor the container has
-/// written anything.
+/// Whether a container directory that has no state file was left by an interrupted `create`. That is the case if it
+/// holds at most a half-written state file, and the writable layer in `overlay` is empty.
 pub(super) fn is_interrupted_create(directory: &Path, overlay: &Path) -> bool {
     let names = |directory: &Path| match std::fs::read_dir(directory) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
@@ -35,8 +35,8 @@ pub(super) fn is_interrupted_create(directory: &Path, overlay: &Path) -> bool {
         && names(&overlay.join("diff")).is_some_and(|names| names.is_empty())
 }
 
-/// Recovers the intact fields of a damaged record. Labels and similar fields are omitted, because tools use them to
-/// find containers to replace or remove automatically.
+/// Rebuilds a container's state from the intact fields of its damaged state file. Labels and similar fields are left
+/// out, so that tools which select containers by them do not replace or remove this one automatically.
 fn recover_damaged_record(id: &ContainerId, error: &Unreadable) -> ContainerInfo {
     let mut fields = state_file::recover_fields(&error.bytes);
     let mut config: Map<String, Value> = take(&mut fields, "config");
@@ -109,7 +109,8 @@ impl Containers {
         );
     }
 
-    /// Restores the container's endpoints, from the run's network plan if the damaged record lacks them.
+    /// Restores the network endpoints of a running container whose state file is damaged. If that file lacks them, they
+    /// are read from the network setup saved in the container's run directory.
     fn restore_endpoints(&self, container: &Container, started: &Started) {
         if container.info().endpoints.is_empty() || container.info().sandbox_key.is_empty() {
             match read_plan(&self.paths.run_dir(&container.info().id)) {

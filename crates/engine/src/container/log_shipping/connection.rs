@@ -64,7 +64,8 @@ impl Connection {
         with_timeout(connecting).await
     }
 
-    /// Whether the peer still has the connection open. Checked before sending, so that lines are not lost.
+    /// Whether the log server still has the connection open. This is checked before sending, because lines written to a
+    /// closed connection would be lost.
     pub(super) fn is_open(&self) -> bool {
         let Self::Stream(_, socket) = self else { return true };
         let looked = recv(socket.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT);

@@ -51,7 +51,8 @@ pub(super) enum Format {
     },
 }
 
-/// An encoded batch for a stream connection, with the acknowledgement ID to expect.
+/// A batch of log lines encoded for a stream socket, with the ID that the server's acknowledgement must contain, if one
+/// was requested.
 pub(super) struct Message {
     pub(super) bytes: Vec<u8>,
     pub(super) receipt: Option<String>,

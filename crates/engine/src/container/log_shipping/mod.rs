@@ -30,10 +30,11 @@ const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::fr
 const REMOVED_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a container's removal waits for its last lines to be shipped.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// The file in a container's directory that stores the shipping position.
+/// The file in a container's directory that records the last log line sent to the external log service.
 const POSITION_FILE: &str = "shipped.json";
 
-/// Identifies the last shipped line by its timestamp and a count, since lines can share a timestamp.
+/// Identifies the last log line that was sent to the external log service. Several lines can share a timestamp, so this
+/// holds both the timestamp and how many lines with it were sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct ShippedPosition {
     at: Timestamp,
@@ -68,8 +69,8 @@ impl LogShipper {
         Self { registry, logs, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
     }
 
-    /// Spawns a task that ships a container's log until it exits. Does nothing if the shim sends the lines or there is
-    /// no log service.
+    /// Spawns a task that sends a container's log to its external log service until the container exits. Does nothing
+    /// if there is no such service, or if the container's shim sends the lines itself.
     pub(crate) fn ship_log(&self, container: &Arc<Container>) {
         let info = container.info();
         let service = match LogService::of(&info) {
@@ -99,8 +100,8 @@ impl LogShipper {
         });
     }
 
-    /// Waits briefly for a container's log to be shipped before it is deleted. After the timeout, shipping continues
-    /// from the open file.
+    /// Waits briefly for a container's last log lines to reach its log service before the container is removed. Lines
+    /// still unsent after the timeout are not lost, because the sending task keeps the deleted log file open.
     pub(crate) async fn ship_last_lines(&self, container: &Container) {
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, container.shipping.lock()).await;
     }
@@ -162,7 +163,8 @@ impl LogShippingTask {
         }
     }
 
-    /// Retries until the batch is delivered. Returns `false` on giving up for a removed container.
+    /// Sends a batch of log lines, retrying until it succeeds. Returns `false` if it gives up, which happens only after
+    /// the container has been removed.
     async fn deliver(&mut self, batch: &[LogLine]) -> bool {
         let mut backoff = RECONNECT;
         let troubles = LogLimiter::default();

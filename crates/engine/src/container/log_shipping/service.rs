@@ -41,7 +41,8 @@ impl fmt::Display for Address {
 }
 
 impl LogService {
-    /// Returns the container's log service, or `None` if its driver has none or the shim sends the datagrams itself.
+    /// Returns the external log server to which the engine must send a container's log. Returns `None` if the log
+    /// driver uses no server, or if the container's shim sends the lines itself as datagrams.
     ///
     /// # Errors
     /// An option is invalid, or a certificate cannot be read.

@@ -19,7 +19,7 @@ pub(crate) struct Confinement {
     pub(crate) seccomp: Option<Value>,
 }
 
-/// Returns the confinement of a container's main process.
+/// Returns the capabilities and seccomp profile of a container's main process.
 ///
 /// # Errors
 /// An option is invalid, or the seccomp profile cannot be parsed.
@@ -36,10 +36,11 @@ pub(crate) fn of_container(host: &HostConfig, kernel: &Kernel) -> Result<Confine
     Ok(Confinement { capabilities, seccomp })
 }
 
-/// Returns the confinement of an exec, which keeps its container's seccomp profile even when privileged.
+/// Returns the capabilities and seccomp profile of an exec. Even a privileged exec keeps its container's seccomp
+/// profile.
 ///
 /// # Errors
-/// As [`of_container`].
+/// A security option is invalid, or the seccomp profile cannot be parsed.
 pub(crate) fn of_exec(host: &HostConfig, privileged: bool, kernel: &Kernel) -> Result<Confinement> {
     let of_container = of_container(host, kernel)?;
     let capabilities = if privileged { kernel.capabilities.clone() } else { of_container.capabilities };
@@ -79,10 +80,10 @@ pub(crate) struct SecurityOptions {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Parses security options.
+/// Parses `--security-opt` values.
 ///
 /// # Errors
-/// An option is one that Docker would also reject.
+/// An option is invalid by Docker's rules.
 pub(crate) fn security_options(options: &[String]) -> Result<SecurityOptions> {
     let mut out = SecurityOptions::default();
     for option in options {

@@ -41,7 +41,8 @@ pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/p
 pub(crate) enum Namespace {
     /// A new namespace.
     Own,
-    /// The shim's namespace: the host's, except for a network namespace that the shim created.
+    /// The container inherits the namespace of its shim process. That is the host's namespace, unless the shim created
+    /// a network namespace for the container.
     Inherited,
     /// Another container's namespace, given by its path.
     Of(String),
@@ -73,9 +74,9 @@ pub(crate) struct SpecInput<'a> {
     pub(crate) namespaces: &'a Namespaces,
     /// Files to mount, such as `/etc/hosts`, secrets and configs.
     pub(crate) files: &'a [BindFile],
-    /// Extra `NAME=value` variables, such as secrets, that are not stored in the record.
+    /// Extra environment variables as `NAME=value`, such as secrets, that are not stored in the container's state file.
     pub(crate) variables: &'a [String],
-    /// Modes of the image directories that are covered by a tmpfs.
+    /// For each tmpfs mount target, the permission bits of the image's directory at that path.
     pub(crate) covered_modes: &'a BTreeMap<String, u32>,
     /// The `/dev/shm` directory shared with other containers; `None` gives the container its own.
     pub(crate) shared_memory: Option<&'a Path>,
@@ -200,16 +201,16 @@ pub(crate) fn exec_process(
     Ok(process)
 }
 
-/// Returns the OCI user. The primary group is also a supplementary one, so that dropping it cannot bypass permissions
-/// that deny that group.
+/// Returns the `user` object of an OCI process. The primary group is also listed as a supplementary group, so that the
+/// process cannot shed it to get around file permissions that deny access to that group.
 fn oci_user(user: &User) -> Value {
     let mut groups = vec![user.gid];
     groups.extend(user.groups.iter().filter(|&&gid| gid != user.gid));
     json!({"uid": user.uid, "gid": user.gid, "additionalGids": groups})
 }
 
-/// Builds a process's environment from the defaults, then `base`, then `own`. A later entry replaces an earlier one
-/// with the same name in place.
+/// Builds a process's environment from defaults such as `PATH`, then the `NAME=value` entries in `base`, then those in
+/// `own`. A later entry overrides an earlier one with the same name and takes its position in the list.
 fn environment(hostname: &str, tty: bool, base: &[String], own: &[String], home: &str) -> Vec<String> {
     let mut out = vec![DEFAULT_PATH.to_owned(), format!("HOSTNAME={hostname}")];
     if tty {

@@ -139,8 +139,8 @@ fn memory_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
     (!out.is_empty()).then_some(Value::Object(out))
 }
 
-/// Returns raw values for the cgroup v2 files that libcontainer gets wrong: it skips a zero swap limit, and its I/O
-/// weight conversion overflows.
+/// Returns values to write directly to cgroup v2 files, for two limits that libcontainer gets wrong: it ignores a swap
+/// limit of zero, and it overflows when converting the I/O weight.
 fn cgroup_v2_overrides(resources: &Resources, weights: &[(&str, String)], kernel: &Kernel) -> Option<Value> {
     let mut files: Map<String, Value> =
         weights.iter().map(|(file, text)| ((*file).into(), text.clone().into())).collect();

@@ -5,20 +5,22 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 const EPERM: u32 = 1;
-/// The error for new or unknown system calls, which makes C libraries use their fallback.
+/// The errno returned for new or unknown system calls, because it makes C libraries fall back to an older call.
 const ENOSYS: u32 = 38;
 
 /// The `clone` flags that create namespaces.
 const CLONE_NAMESPACES: u64 = 0x7E02_0000;
-/// Containers may use socket address families below this number and those in `FAMILIES`. That excludes
-/// [`ABSENT_FAMILIES`] and vsock, which reaches a VM's host. This must be an allowlist, because seccomp compares all 64
-/// bits of an argument while the kernel uses only 32.
+/// Containers may use the socket address families numbered below this value, plus those in `FAMILIES`. That excludes
+/// [`ABSENT_FAMILIES`] and vsock, which reaches a VM's host.
+///
+/// A denylist could be bypassed by setting high bits, because seccomp compares all 64 bits of an argument while the
+/// kernel uses only 32.
 const FAMILIES_BELOW: u64 = 12;
 const FAMILIES: [u64; 25] =
     [13, 14, 15, 16, 17, 18, 21, 22, 24, 26, 27, 28, 29, 30, 31, 32, 33, 35, 36, 39, 41, 42, 43, 44, 45];
-/// Address families that fail with `EAFNOSUPPORT`, so that programs do without them: obsolete, unmaintained ones
-/// (DECnet, Econet, ATM, IrDA, WANPIPE, ISDN, CAIF), and the kernel crypto API (ALG), through which a container could
-/// modify files of shared images.
+/// Socket address families that fail with `EAFNOSUPPORT` in a container, so that programs carry on without them. Most
+/// are obsolete and unmaintained (DECnet, Econet, ATM, IrDA, WANPIPE, ISDN, CAIF). The last is the kernel crypto API
+/// (ALG), through which a container could modify files of shared images.
 const ABSENT_FAMILIES: [u64; 8] = [12, 19, 20, 23, 25, 34, 37, 38];
 const EAFNOSUPPORT: u32 = 97;
 /// Allowed `personality` arguments: Linux, 32-bit Linux, no address randomisation, and query.
@@ -179,8 +181,8 @@ fn is_kernel_at_least(wanted: &str) -> bool {
     numbers(&rustix::system::uname().release().to_string_lossy()) >= numbers(wanted)
 }
 
-/// Converts a Docker seccomp rule to OCI form, which has no conditions. Returns `None` if its `includes` or `excludes`
-/// rule it out.
+/// Converts a rule of a Docker seccomp profile to OCI form. OCI has no `includes` or `excludes` conditions, so they are
+/// evaluated here, and `None` is returned if the rule does not apply to this container.
 fn convert_rule(rule: &Value, capabilities: &BTreeSet<String>) -> Option<Value> {
     let lists = |condition: &str, field: &str| -> Vec<String> {
         let list = rule[condition][field].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -226,7 +228,8 @@ fn allow_rule(names: &[&str]) -> Value {
     json!({"names": names, "action": "SCMP_ACT_ALLOW"})
 }
 
-/// Returns a rule that allows `name` when every (index, value, second value, operator) condition holds.
+/// Returns a seccomp rule that allows the system call `name` if all conditions in `arguments` hold. Each condition is
+/// (argument index, value, second value, operator), as in the OCI spec.
 fn conditional_allow_rule(name: &str, arguments: &[(u32, u64, u64, &str)]) -> Value {
     let args: Vec<Value> = arguments
         .iter()

@@ -33,7 +33,8 @@ pub(crate) fn backoff(attempt: u32) -> Duration {
 /// A message to the thread that writes a downloading blob to disk.
 enum WriterMessage {
     Data(Bytes),
-    /// The registry restarted the blob from the beginning.
+    /// The registry is sending the blob from the beginning instead of resuming, so the data written so far must be
+    /// discarded.
     Restart,
 }
 
@@ -89,8 +90,8 @@ impl DownloadedBlob {
     }
 }
 
-/// Downloads the rest of a blob into its partial file. On failure the file is kept for the next attempt, unless its
-/// content cannot be the blob.
+/// Downloads the rest of a blob into the partial file at `path`. On failure the file is kept for the next attempt to
+/// resume, unless its content is known to be wrong.
 async fn receive(
     client: &Client,
     layer: &Descriptor,

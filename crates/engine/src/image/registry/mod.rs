@@ -48,8 +48,8 @@ pub(crate) fn remote_digest<'a>(
     Box::pin(query_with_mirrors(registries, reference, auth, |client, wanted| Box::pin(descriptor_of(client, wanted))))
 }
 
-/// Runs a manifest query against the mirrors and then the registry, in the same order as a pull so that both see the
-/// same image.
+/// Runs the manifest query `ask` against the mirrors and then the registry itself. A pull uses the same order, so the
+/// query describes the image that a pull would get.
 async fn query_with_mirrors<T>(
     registries: &Registries,
     reference: &Reference,
@@ -144,7 +144,8 @@ async fn report(
     progress.send(status).await.map_err(|_| RegistryError::Cancelled)
 }
 
-/// Sends a progress report unless the channel is full, so that a slow client does not delay work that others wait for.
+/// Sends a progress report unless the channel is full, so that a slow client does not delay a transfer that other
+/// clients also wait for.
 fn try_report(progress: &ProgressSender, id: &str, status: &str, current: u64, total: u64) -> RegistryResult<()> {
     let status = Progress::Status { id: Some(id.to_owned()), status: status.to_owned(), current, total };
     match progress.try_send(status) {
@@ -153,7 +154,7 @@ fn try_report(progress: &ProgressSender, id: &str, status: &str, current: u64, t
     }
 }
 
-/// Runs blocking store work.
+/// Runs a blocking operation of the image store on Tokio's blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
 ) -> RegistryResult<T> {
@@ -163,7 +164,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-/// Runs store work that reads from a registry on a dedicated thread.
+/// Runs `work` on a dedicated thread. This is for work that reads from a registry and so may block for a long time.
 async fn on_registry_thread<T: Send + 'static>(
     work: impl FnOnce() -> super::ImageResult<T> + Send + 'static,
 ) -> RegistryResult<T> {

@@ -28,7 +28,7 @@ pub(crate) struct Pull<'a> {
     pub(crate) store: &'a Arc<Store>,
     pub(crate) reference: &'a Reference,
     pub(crate) platform: Option<Platform>,
-    /// Whether the pulled image takes over the reference from any local image.
+    /// Whether to tag the pulled image with the requested reference, moving that tag from any local image that has it.
     pub(crate) is_named: bool,
     pub(crate) nearer: Option<&'a dyn LayerSource>,
     pub(crate) progress: &'a ProgressSender,
@@ -104,8 +104,8 @@ impl Pull<'_> {
         }
     }
 
-    /// Resolves a manifest or list to the image manifest for our platform. A manifest fetched from a list is appended
-    /// to `bodies`.
+    /// Returns the image manifest for the platform being pulled. If `found` is a manifest list, the matching manifest
+    /// is fetched, and its raw bytes are appended to `bodies`.
     async fn image_manifest(
         &self,
         client: &Client,

@@ -9,7 +9,8 @@ use skep_os::Durability;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The placeholder driver of a volume whose content location is unknown. No plugin can have this name.
+/// The driver name shown for a volume whose metadata is too damaged to tell where its content is. No plugin can have
+/// this name.
 pub(crate) const UNKNOWN_DRIVER: &str = "(unknown)";
 
 /// Reads all records below `root`.
@@ -50,8 +51,8 @@ fn load_one(directory: &Path, name: &str) -> Option<Record> {
     Some(rebuild(directory, name, &error))
 }
 
-/// Updates a record's mount point after the data root has moved, and saves it for older versions, which trust that
-/// path.
+/// Corrects the mount point in a volume's metadata after the data root has moved. The correction is also saved to disk,
+/// because older versions of skep use the stored path as it is.
 fn relocate(directory: &Path, mut record: Record) -> Record {
     let stored = Path::new(&record.info.mountpoint);
     let data = directory.join(DATA);
@@ -64,7 +65,8 @@ fn relocate(directory: &Path, mut record: Record) -> Record {
     record
 }
 
-/// Removes the empty data directory and partial record of an interrupted create. Anything with other content is kept.
+/// Removes what an interrupted `volume create` left behind: an empty data directory and a half-written metadata file.
+/// If `directory` holds anything else, it is kept.
 fn remove_interrupted_create(directory: &Path) {
     for name in state_file::temporary_names(RECORD) {
         // ENOENT is expected: at most one of the names was in use.
@@ -75,8 +77,8 @@ fn remove_interrupted_create(directory: &Path) {
     let _ = std::fs::remove_dir(directory);
 }
 
-/// Rebuilds the damaged record of a local volume. If the content may be remote or in a plugin, the volume is only
-/// listed and its file is left untouched.
+/// Rebuilds a local volume's damaged metadata file. If the volume's content may be on a remote server or in a plugin,
+/// the file is left untouched, and the result serves only to list the volume.
 fn rebuild(directory: &Path, name: &str, error: &Unreadable) -> Record {
     let data = directory.join(DATA);
     let mut fields = state_file::recover_fields(&error.bytes);

@@ -27,7 +27,8 @@ pub(crate) enum Ownership<'a> {
     Named,
     /// A volume that a user created without a name.
     Anonymous,
-    /// A container's own volume. After a crash it is removed if that container has no record.
+    /// An anonymous volume created for this container. Crash recovery removes the volume if the container does not
+    /// exist.
     Container(&'a ContainerId),
 }
 
@@ -46,7 +47,8 @@ struct Record {
     /// The volume's metadata, with passwords masked.
     #[serde(flatten)]
     info: VolumeInfo,
-    /// The complete options, encrypted, if any are masked in `info`.
+    /// An encrypted copy of the volume's driver options, including passwords. It is set only if `info` has masked
+    /// options.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     sealed_options: String,
 }
@@ -158,7 +160,8 @@ impl Records {
         Ok(())
     }
 
-    /// Durably edits a volume's record, provided that its creation time equals `created`.
+    /// Applies `edit` to a volume's metadata and syncs it to disk. The volume's creation time must equal `created`, so
+    /// that a recreated volume of the same name is not changed by mistake.
     pub(crate) fn edit(
         &self,
         name: &str,
@@ -216,8 +219,8 @@ impl Records {
         dedicated_thread::run("volume", move || delete_tree(&dying)).await
     }
 
-    /// Unregisters a volume and renames its directory for removal. Returns the new path; the next startup removes any
-    /// leftovers.
+    /// Unregisters a volume and renames its directory to mark it as being removed. Returns the new path for the caller
+    /// to delete. If that deletion does not finish, the next startup completes it.
     fn forget(&self, name: &str) -> Result<PathBuf> {
         let mut table = lock(&self.table);
         if !table.contains_key(name) {

@@ -28,10 +28,10 @@ pub(super) struct StageBuilder<'b> {
     pub(super) was_cached: bool,
     /// The final `LABEL` step generated from `--label`.
     labels: Option<Step>,
-    /// The current step number and the total, for the `Step N/M` text output.
+    /// The number of the current step, which is the `N` in the `Step N/M` output.
     number: usize,
     count: usize,
-    /// Number of steps reported as events so far.
+    /// How many of this stage's steps have been reported as started, which is the `2` in `[builder 2/5]`.
     shown: usize,
 }
 
@@ -131,7 +131,8 @@ impl<'b> StageBuilder<'b> {
         result
     }
 
-    /// Resolves `FROM`: an earlier stage (`parent`), `scratch`, or an image.
+    /// Returns the stage's initial state, from the base that its `FROM` names: `scratch`, an image, or an earlier
+    /// stage, whose final state is then passed as `parent`.
     async fn base(&mut self, name: &str, parent: Option<State>) -> BuildResult<State> {
         let build = self.build;
         let stage = &build.stages[self.index];

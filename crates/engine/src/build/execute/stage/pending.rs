@@ -1,5 +1,5 @@
-//! Batches consecutive config-only steps into one write to disk. Their output is buffered until their image IDs are
-//! known.
+//! Defers storing the images of consecutive steps that change only the config, so that they can be written to disk
+//! together. The steps' output is buffered meanwhile, because it includes image IDs that are not known yet.
 
 use super::StageBuilder;
 use crate::build::cache;
@@ -8,7 +8,8 @@ use crate::build::execute::State;
 use crate::build::output::short_id;
 use crate::image::NewImage;
 
-/// A stage's images that are not stored yet, each based on the previous one, with their buffered output.
+/// A chain of intermediate images that a stage has not yet written to the image store, and the build output that is
+/// held back until their IDs are known.
 #[derive(Debug, Default)]
 pub(in crate::build::execute) struct Pending {
     images: Vec<NewImage>,
@@ -18,7 +19,7 @@ pub(in crate::build::execute) struct Pending {
 #[derive(Debug)]
 enum BufferedOutput {
     Text(String),
-    /// The output line with the ID of the pending image at this index.
+    /// A placeholder for the line that prints an image's ID. Holds the image's index among those waiting to be stored.
     Image(usize),
 }
 
@@ -33,7 +34,8 @@ impl Pending {
 }
 
 impl StageBuilder<'_> {
-    /// Prints build output, or buffers it while images are pending to preserve the order.
+    /// Prints build output. If earlier output is still waiting for the IDs of images that are not stored yet, queues
+    /// the text behind it to preserve the order.
     pub(in crate::build::execute) async fn print_ordered(&mut self, text: String) -> BuildResult<()> {
         if self.pending.is_empty() {
             return self.output.print(text).await;
@@ -42,7 +44,8 @@ impl StageBuilder<'_> {
         Ok(())
     }
 
-    /// Prints the current image's ID, or buffers the line if that image is pending.
+    /// Prints the ID of the stage's current image. If that image is not stored yet, the line is queued until its ID is
+    /// known.
     pub(in crate::build::execute) async fn print_image_id(&mut self, state: &State) -> BuildResult<()> {
         match self.pending.images.len().checked_sub(1) {
             Some(last) => {
@@ -53,7 +56,8 @@ impl StageBuilder<'_> {
         }
     }
 
-    /// Stores the pending images and makes the last one the state's current image.
+    /// Writes the queued images of config-only steps to the image store, and makes the last one the stage's current
+    /// image.
     pub(in crate::build::execute) async fn flush(&mut self, state: &mut State) -> BuildResult<()> {
         if let Some(image) = self.store_pending().await? {
             state.image = Some(image);
@@ -61,7 +65,8 @@ impl StageBuilder<'_> {
         Ok(())
     }
 
-    /// Stores the pending images, prints their buffered output, and returns the last image's ID.
+    /// Writes the queued images of config-only steps to the image store, and prints the output that was held back for
+    /// them. Returns the last image's ID.
     pub(in crate::build::execute) async fn store_pending(&mut self) -> BuildResult<Option<String>> {
         let pending = std::mem::take(&mut self.pending);
         if pending.is_empty() {
