@@ -13,7 +13,8 @@ use skep_proto::dispatcher::{AssignmentChange, AssignmentsMessage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Why an assignments message was rejected. The session then reconnects to get a complete set.
+/// Why an assignments message from the leader was rejected. After a rejection, the agent reconnects so that the leader
+/// sends all assignments again.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AssignmentError {
     #[error("assignments apply to generation {applies_to}, but this node is at {generation}")]

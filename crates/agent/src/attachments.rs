@@ -127,7 +127,8 @@ impl AttachmentChanges {
     }
 }
 
-/// Waits until a container is created, removed, started, renamed, connected or disconnected, or exits.
+/// Waits for the next container event of one of these kinds: create, remove, start, exit, rename, network connect or
+/// network disconnect.
 async fn wait_for_container_change(events: &mut Option<broadcast::Receiver<Event>>) {
     use broadcast::error::RecvError;
     let Some(events) = events else { return std::future::pending().await };

@@ -52,8 +52,8 @@ impl ContentObject {
 #[derive(Debug, Default)]
 struct ContentCache {
     named: ContentVersions,
-    /// The fetched secrets and configs. Their version may be newer than the assignments say, because the assignment of
-    /// the new version is then on its way.
+    /// The fetched secrets and configs. A fetched version may be newer than the one that the node's assignments name.
+    /// It is accepted, because assignments that name it are then already on their way.
     objects: BTreeMap<Key, ContentObject>,
     /// Secrets and configs that the managers no longer had when this node asked for them. They need no retry, because
     /// the next assignments will not reference them.
@@ -91,7 +91,8 @@ pub(crate) enum FetchError {
 #[derive(Clone)]
 pub(crate) struct Contents {
     known: watch::Sender<ContentCache>,
-    /// When the last chunk arrived. Shows that the connection is alive even if other responses are slow.
+    /// When the last chunk of a secret or config arrived. A recent chunk proves that the connection to the manager is
+    /// alive, even if other responses are slow.
     arrival: watch::Sender<Instant>,
 }
 
@@ -115,7 +116,8 @@ impl Contents {
         });
     }
 
-    /// Adds the fetched objects to the dependencies that arrived inline with the assignments.
+    /// Adds the separately fetched secrets and configs to `dependencies`, which holds those that the assignments
+    /// messages carried in full.
     pub(crate) fn add_to(&self, dependencies: &mut Dependencies) {
         let known = self.known.borrow();
         for (key, version) in &known.named {

@@ -15,7 +15,7 @@ pub(crate) trait Dial: Send + Sync + 'static {
     /// Adds the node's trust roots and certificate issuer to its description.
     fn describe(&self, _description: &mut NodeDescription) {}
 
-    /// Returns a channel that is notified when the result of `describe` changes.
+    /// Returns a channel that is notified when the node's trusted root CAs or its certificate's issuer change.
     fn changed(&self) -> Option<watch::Receiver<u64>> {
         None
     }

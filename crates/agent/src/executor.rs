@@ -78,7 +78,8 @@ pub trait Executor: Send + Sync + 'static {
     /// Removes all swarm network state from this node.
     async fn clear_network(&self) -> Result<()>;
 
-    /// Records whether the managers have been unreachable for a while, in which case new DNS names may be unknown here.
+    /// Records whether the managers have been unreachable for a while. If they have, this node's DNS servers may not
+    /// know the names of new services and containers.
     async fn set_managers_unreachable(&self, _managers_are_silent: bool) -> Result<()> {
         Ok(())
     }
@@ -113,7 +114,8 @@ pub struct EngineExecutor {
     engine: Engine,
     netd: NetdClient,
     node: NodeFacts,
-    /// Containers created by this process, whose secrets are therefore in the engine's memory.
+    /// The containers that this daemon process created. Only their secrets are still available, because the engine
+    /// keeps secrets in memory.
     created: Mutex<BTreeSet<ContainerId>>,
     images: Images,
     proxy: ProxySupervisor,
@@ -127,8 +129,9 @@ impl EngineExecutor {
         Self { engine, netd, node, created: Mutex::default(), images, proxy, description: None }
     }
 
-    /// Configures the executor for a swarm member. It shares images with other nodes, listening on `address` while
-    /// sending one, and gives tasks the host access that `description` grants.
+    /// Configures the executor for a node that is in a swarm. The executor then shares images with other nodes,
+    /// listening on `address` while it sends an image. It also gives tasks the host access, such as devices, that the
+    /// node's `description` allows.
     #[must_use]
     pub fn in_swarm(
         mut self,
@@ -445,7 +448,8 @@ async fn wait_for_health_change(
     }
 }
 
-/// Maps errors of the kinds in `fine`, which mean that the desired state already holds, to `Ok`.
+/// Turns an error into `Ok` if its kind is listed in `fine`. Callers list the kinds that mean there was nothing left to
+/// do.
 fn ignore_error_kinds(result: Result<()>, fine: &[ErrorKind]) -> Result<()> {
     match result {
         Err(error) if fine.contains(&error.kind) => Ok(()),

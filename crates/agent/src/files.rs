@@ -18,7 +18,8 @@ const FILE_MODE: u32 = 0o444;
 pub(crate) struct Dependencies {
     pub(crate) secrets: BTreeMap<String, Arc<Secret>>,
     pub(crate) configs: BTreeMap<String, Arc<Config>>,
-    /// Registry credentials by task. Kept separately because tasks are written to disk.
+    /// Registry credentials by task id. They are kept apart from the tasks because tasks are written to disk, and
+    /// credentials must not be.
     pub(crate) pull_auth: BTreeMap<TaskId, PullAuth>,
 }
 

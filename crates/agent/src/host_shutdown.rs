@@ -1,4 +1,5 @@
-//! Coordinates the task loops when the host goes down: each takes its task out of the balancers, then stops it.
+//! Coordinates stopping this node's tasks when the host shuts down. Each task is first removed from the load balancers
+//! and then stopped.
 
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

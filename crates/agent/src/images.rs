@@ -43,8 +43,8 @@ impl Images {
         images.resolve(&pin.id).ok().map(|image| image.id).or_else(equal)
     }
 
-    /// Like [`Images::ensure`], for the task's own image. A pinned image is never substituted by another image of the
-    /// same name.
+    /// Makes the task's own image available locally, like [`Images::ensure`]. If the task is pinned to an exact image
+    /// build, another image of the same name is never used instead.
     pub(crate) async fn ensure_task_image(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
         let container = &task.spec.container;
         let (Some(pin), Some(sharing)) = (&container.image_pin, &self.sharing) else {
@@ -63,11 +63,13 @@ impl Images {
         }
     }
 
-    /// Makes `image` available locally. A reference by digest is satisfied by any local copy. For a tag the registry is
-    /// asked, since the tag may have moved, but an unreachable registry does not block the task if a manager has an
+    /// Makes `image` available locally.
+    ///
+    /// If `image` has a digest, any local copy is enough. If it is a tag, the registry is asked, because the tag may
+    /// point to a new image. The task can still start with the registry unreachable, provided that a manager has an
     /// image of that name. Locally built images are used as they are.
     ///
-    /// Returns the pull error, if any, to be reported if the image turns out to be missing.
+    /// Returns the pull error, if any, so that the caller can report it if the image turns out to be missing.
     pub(crate) async fn ensure(&self, task: &Task, image: &str, cancel: &CancellationToken) -> Result<Option<Error>> {
         let reference = Reference::parse(image)?.with_default_tag();
         let brought = cancel.run_until_cancelled(Box::pin(self.fetch_or_pull(task, image, reference))).await;
@@ -84,9 +86,10 @@ impl Images {
         Ok(failed)
     }
 
-    /// Verifies that the local image tagged `image` is also what a manager has under that tag. The check is needed
-    /// because the local image may be a worker's build that was fetched for another service, and the user accepted that
-    /// build only for that service.
+    /// Verifies that the tag `image` means the same image on this node as on a manager.
+    ///
+    /// The local image may have been built on a worker and fetched for another service. The user trusted that build
+    /// only for the other service, so this task must not run it unchecked.
     async fn verify_local_image(&self, task: &Task, image: &str) -> Result<()> {
         let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
         let is_unproven = local.is_some_and(|local| {

@@ -12,8 +12,8 @@ use std::path::Path;
 /// Size of sled's cache. Task records are few and small, and sled would otherwise use a gigabyte.
 const CACHE_BYTES: u64 = 1024 * 1024;
 const SEGMENT_BYTES: usize = 512 * 1024;
-/// Number of changes after which the database is flushed. It is 1 because task records are scattered across sled's
-/// tree, so each change may take a quarter of a sled segment.
+/// Number of changes after which the sled database is flushed. A flush must write less than one segment of sled's file,
+/// or sled can deadlock. Task records are scattered, so a single change may already write a quarter of a segment.
 const CHANGES_A_FLUSH: usize = 1;
 const TASKS: usize = 0;
 const META: usize = 1;
@@ -28,8 +28,8 @@ pub(crate) struct LocalDb {
 }
 
 impl LocalDb {
-    /// Opens or creates the database in `directory`. A corrupt database is moved aside: the managers also know the
-    /// tasks, and containers are found by their labels.
+    /// Opens or creates the database in `directory`. A corrupt database is moved aside. That is safe because the
+    /// managers also know the tasks, and containers are found by their labels.
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let settings = Settings {
             tables: &["tasks", "meta"],
@@ -54,8 +54,8 @@ impl LocalDb {
         Ok(Self { records: records.map_err(|error| Error::internal(error.to_string()))? })
     }
 
-    /// Returns all readable task records. An unreadable record is left in place, since a newer version may have written
-    /// it; the manager also knows the task, and its container is found by label.
+    /// Returns all readable task records. An unreadable record is skipped but not deleted, because a newer version may
+    /// have written it. Skipping it is safe, since the manager also knows the task and its container is found by label.
     pub(crate) fn tasks(&self) -> Result<Vec<Task>> {
         let all = |view: &View<'_>| view.range(TASKS, &[], END)?.collect::<io::Result<Vec<_>>>();
         let mut tasks = Vec::new();

@@ -6,8 +6,8 @@ use rand::seq::IteratorRandom;
 use skep_proto::dispatcher::Manager;
 use std::collections::BTreeMap;
 
-/// The known manager addresses, each with a sequence number that orders its last connection failure, if any. Once
-/// filled, the list never becomes empty.
+/// The known manager addresses. Each address that has failed carries a sequence number, so that the one that failed
+/// longest ago can be found. Once filled, the list never becomes empty.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ManagerAddresses(BTreeMap<String, Option<u64>>);
 

@@ -1,5 +1,5 @@
-//! Listens for a manager's new address while this worker has no session. If the only manager moves, there is no known
-//! address left to ask.
+//! Listens for a manager to announce its new address while this worker is disconnected. Without this, a worker could
+//! not find the swarm again after its only manager has changed address.
 
 use crate::swarm_view::SwarmView;
 use skep_identity::net::TcpListener;

@@ -33,13 +33,13 @@ struct AppliedNetworkState {
 #[derive(Debug)]
 pub(crate) struct NetworkReconciler {
     wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
-    /// This node's tasks that have ended, while the managers still list them as backends.
+    /// This node's tasks that have terminated but that the managers still list as load balancer backends.
     ended: Mutex<BTreeSet<TaskId>>,
     applied: watch::Sender<AppliedNetworkState>,
     /// The generation (sequence number) of the newest assignments that this node has received.
     assigned: watch::Sender<u64>,
-    /// The highest network state generation for which a stopping task is waiting. The wait ends when all nodes have
-    /// applied it.
+    /// The highest generation (sequence number) of the network state that a stopping task needs all nodes to apply, so
+    /// that they no longer send it connections.
     awaited: watch::Sender<u64>,
     /// The network state generation that all nodes have applied, according to a manager.
     everywhere: watch::Sender<u64>,
@@ -59,7 +59,8 @@ impl NetworkReconciler {
         }
     }
 
-    /// Records the generation of newly applied assignments. Stopping tasks wait for other nodes to reach it.
+    /// Records the generation (sequence number) of the assignments that this node has just applied. A stopping task
+    /// waits until the other nodes have applied that generation too, so that they no longer send it connections.
     pub(crate) fn record_assigned_generation(&self, generation: u64) {
         self.assigned.send_replace(generation);
     }
@@ -133,8 +134,8 @@ impl NetworkReconciler {
         });
     }
 
-    /// Removes a terminated task from this node's load balancers and DNS. The managers do this for all nodes, but only
-    /// while they have a quorum.
+    /// Removes a terminated task from this node's load balancers and DNS. This is done locally because the managers,
+    /// which do the same for all nodes, cannot act without a quorum.
     pub(crate) fn remove_ended_task(&self, task: &TaskId) {
         let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         self.wanted.send_if_modified(|wanted| {
@@ -150,8 +151,8 @@ impl NetworkReconciler {
         self.resync.notify_one();
     }
 
-    /// Notifies the DNS servers while there has been no manager session for longer than `max`. Returns when the session
-    /// loop stops.
+    /// Tells this node's DNS servers whenever the node has been disconnected from the managers for longer than `max`,
+    /// since they may then lack new names. Returns when the session loop stops.
     pub(crate) async fn watch_manager_outage(
         &self,
         executor: &dyn Executor,
@@ -255,8 +256,8 @@ impl NetworkReconciler {
     }
 }
 
-/// Whether this node's load balancers send new connections to a local task. False for a draining task, which needs no
-/// change.
+/// Whether this node's load balancers send new connections to the local task `task`. False if the task is already
+/// draining.
 fn is_backend(state: &ClusterNetState, task: &TaskId) -> bool {
     let mut behind_names = state.services.iter().flat_map(|service| &service.backends);
     let mut behind_ports = state.ingress.iter().flat_map(|port| &port.backends);

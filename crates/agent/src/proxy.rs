@@ -30,8 +30,8 @@ use tokio::time::timeout;
 const START_MAX: Duration = Duration::from_secs(30);
 /// Timeout for sending a table to the proxy, after which the proxy is considered hung.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for a manager's first routing table, which is needed to replace a proxy of an older version. After
-/// that time, it is also the interval between checks of that proxy.
+/// How long to wait for a manager to send the first routing table, without which an HTTPS proxy of an older version
+/// cannot be replaced. If no table comes, the old proxy is checked for dead backends at this interval.
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -164,9 +164,9 @@ impl ProxySupervisor {
         }
     }
 
-    /// Waits until a proxy of version 0.3 still routes to the address of a terminated task. This must be detected
-    /// because another container may get the address, and that version can be updated only with a full table from a
-    /// manager.
+    /// Polls an HTTPS proxy left running by skep 0.3, and returns once it is found to route requests to a terminated
+    /// task. The caller must then stop the proxy, because another container may get the task's address, and that
+    /// version can be corrected only with a full routing table from a manager. Never returns for a newer proxy.
     async fn wait_until_stale(&self) {
         loop {
             tokio::time::sleep(FIRST_TABLE_MAX).await;
@@ -230,7 +230,8 @@ impl ProxySupervisor {
     }
 }
 
-/// Returns when a container of the table may have lost or changed its address.
+/// Waits for an event after which a container listed in the proxy's routing `table` may have lost or changed its IP
+/// address.
 async fn wait_for_address_change(events: &mut broadcast::Receiver<Event>, table: Option<&ProxyTable>) {
     let is_listed = |id: &String| {
         let mut tasks = table.iter().flat_map(|table| &table.sites).flat_map(|site| &site.tasks);

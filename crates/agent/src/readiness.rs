@@ -19,7 +19,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 /// Time after which a task counts as running even if it does not listen on its published ports. Some tasks never
 /// listen, because they only forward packets or the port is wrong.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
-/// Polling back-off. The kernel has no notification for new listeners, and most appear within milliseconds.
+/// Back-off for polling whether a task listens on its ports. Polling is needed because the kernel sends no notification
+/// for new listeners. It starts fast because most listeners appear within milliseconds.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 /// A short wait that is enough for most processes to start listening.
 const QUICK_READY_WAIT: Duration = Duration::from_millis(50);

@@ -34,7 +34,8 @@ use tracing::Instrument;
 /// Timeout for a single call to a manager.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const HEARTBEAT_PERIOD_DEFAULT: Duration = Duration::from_secs(5);
-/// Range of the heartbeat interval as a fraction of the period. Sending early keeps heartbeats from being late.
+/// Range of the time between two heartbeats, as a fraction of the heartbeat period that the manager requires. It is
+/// below 1 so that heartbeats do not arrive late.
 const HEARTBEAT_SHARE: (f64, f64) = (0.8, 0.95);
 /// Maximum number of consecutive leader redirects before backing off.
 const REDIRECTS_MAX: usize = 4;
@@ -254,7 +255,8 @@ impl SessionLoop {
     }
 }
 
-/// Waits until a value that was sent at the start of the session changes.
+/// Waits until the watched value `last_sent` changes, which makes the copy sent to the manager at the start of the
+/// session outdated. Never returns if there is no receiver or its sender is gone.
 async fn wait_for_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
     let changed = match last_sent {
         Some(last_sent) => last_sent.changed().await.is_ok(),
@@ -377,7 +379,8 @@ async fn send_network_reports(
     }
 }
 
-/// Asks the manager whether all other nodes have applied a generation that stopping tasks are waiting for.
+/// Asks the manager whether all other nodes have applied a given generation of the network state. Stopping tasks wait
+/// for this confirmation, because only then do they get no new connections.
 async fn await_network_generations(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
@@ -425,7 +428,8 @@ async fn sync_attachments(
     }
 }
 
-/// Whether the manager rejected the statuses permanently, so that retrying would only block others.
+/// Whether a gRPC error means that the manager will never accept a batch of task statuses. Retrying such a batch would
+/// only block later statuses.
 fn is_permanent_rejection(status: &Status) -> bool {
     matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument)
 }

@@ -22,8 +22,9 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task";
 /// The label that holds the id of the task that a container belongs to.
 pub const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 
-/// Whether the task needs the gateway bridge, either for outbound traffic from an overlay or for incoming published
-/// ports and HTTPS routes. If all of the task's networks are internal, netd lets only replies out through it.
+/// Whether the task must be connected to `docker_gwbridge`. That bridge carries the outbound traffic of tasks on
+/// overlays, and incoming traffic for published ports and HTTPS routes. If all of the task's networks are internal,
+/// netd lets only replies out through the bridge.
 pub(crate) fn needs_gateway(task: &Task) -> bool {
     if local_network(task).is_some() {
         return false;

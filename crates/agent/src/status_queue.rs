@@ -28,8 +28,8 @@ pub(crate) struct Reporter {
     emptied: Notify,
 }
 
-/// Task statuses that are being sent to the manager, each with a sequence number that shows whether it has been
-/// replaced since.
+/// Task statuses that are being sent to the manager. Each has a sequence number, which shows after delivery whether a
+/// newer status of that task was queued meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StatusBatch(BTreeMap<TaskId, (u64, TaskStatus)>);
 

@@ -1,8 +1,8 @@
-//! The task state machine: a pure function from the current situation to the next action.
+//! The task state machine: a pure function from a task's current status to its next action.
 //!
 //! A task advances through `ASSIGNED, ACCEPTED, PREPARING, READY, STARTING, RUNNING` and ends in one of `COMPLETE,
-//! SHUTDOWN, FAILED, REJECTED`. It never goes back. It waits in `READY` until the desired state is higher, and in
-//! `STARTING` until it is healthy.
+//! SHUTDOWN, FAILED, REJECTED`. It never goes back. It waits in `READY` until the managers set a later desired state,
+//! and in `STARTING` until it is healthy.
 
 use skep_model::Timestamp;
 use skep_model::service::PortConfig;
@@ -182,7 +182,8 @@ fn status_after_failure(situation: &StepInput<'_>, message: &str, passing: bool)
     Err(Step { status, action: Action::HoldUntil(until) })
 }
 
-/// Chooses the action for `status`; `Again` only advances to the next state.
+/// Chooses the next action for a task with this `status`. Returns `Again` if the task can move to its next state
+/// without any work on its container.
 fn next_action(situation: &StepInput<'_>, status: &TaskStatus) -> Action {
     if situation.desired >= TaskState::Shutdown {
         return match (status.state.is_terminal(), situation.desired, situation.removed) {

@@ -1,7 +1,7 @@
-//! Keeps a task from starting while one that is being stopped still writes to its volume.
+//! Keeps a task from starting while another task, which is being stopped, still writes to the same volume.
 //!
-//! The leader does the same for the tasks that it knows. A node can also have tasks that the leader has forgotten,
-//! after a long absence or a restore of the swarm.
+//! The leader enforces this too, but only for the tasks that it knows. The node checks again because it can have tasks
+//! that the leader has forgotten, after a long absence or a restore of the swarm.
 
 use skep_model::task::{Task, TaskStatus};
 use skep_model::volume_mounts::SlotMounts;

@@ -33,7 +33,8 @@ pub(crate) struct TaskLoopContext {
     /// Whether assignments have been received since startup. Until then no task is prepared or started, since it may
     /// have been moved elsewhere.
     pub(crate) has_assignments: watch::Sender<bool>,
-    /// Rate-limits the logging of database errors. Shared because a full disk fails every state change of every task.
+    /// Rate-limits the logging of task database errors. All tasks share one limiter, because with a full disk every
+    /// state change of every task would log an error.
     pub(crate) troubles: LogLimiter,
     pub(crate) host_shutdown: HostShutdown,
     pub(crate) stopping: StoppingTasks,
@@ -138,8 +139,9 @@ impl TaskLoop {
         }
     }
 
-    /// Drains and stops a task that runs, and reports it as SHUTDOWN: the managers replace it like a task whose node
-    /// is down, whatever its exit code. A task that has not started stays as it is, for the next boot.
+    /// Drains and stops a running task because the host is shutting down. The task is reported as SHUTDOWN whatever its
+    /// exit code, so that the managers replace it as if its node were down. A task that has not started is left
+    /// unchanged for the next boot.
     async fn stop_for_host_shutdown(mut self, ShutdownPhaseTokens { draining, stopping }: ShutdownPhaseTokens) {
         if matches!(self.task.status.state, TaskState::Starting | TaskState::Running) {
             let outcome = self.drain_and_stop(draining).await;
@@ -323,8 +325,8 @@ impl TaskLoop {
         }))
     }
 
-    /// Waits until the managers have seen that the task is draining and the load balancers have dropped it. As with any
-    /// stop, the wait is limited in case the managers are unreachable.
+    /// Waits until the managers have seen that the task is draining and the load balancers no longer send it new
+    /// connections. The wait has a timeout, in case the managers are unreachable.
     async fn drain_from_balancers(&mut self) -> Option<()> {
         let has_routes = self.task.service_labels.contains_key(skep_model::https::ROUTES_LABEL);
         if self.task.status.state < TaskState::Running || !(takes_connections(&self.task) || has_routes) {

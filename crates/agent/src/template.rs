@@ -39,7 +39,8 @@ pub struct NodeFacts {
     pub platform: Platform,
 }
 
-/// Values of the functions `env`, `secret` and `config`, by name. No `Debug`: it holds secrets.
+/// The values that the template functions `env`, `secret` and `config` can look up by name. Does not implement `Debug`,
+/// because it holds secrets.
 #[derive(Clone, Default)]
 pub(crate) struct TemplateValues {
     pub(crate) env: BTreeMap<String, String>,
@@ -48,7 +49,8 @@ pub(crate) struct TemplateValues {
     pub(crate) configs: BTreeMap<String, Vec<u8>>,
 }
 
-/// Where a template comes from, which decides what its errors may quote. Errors end up in the task's status.
+/// Where a template comes from. This decides what its error messages may quote, because they end up in the task's
+/// status and must not reveal secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TemplateSource {
     /// The task's spec, which has no access to secrets.
@@ -133,7 +135,8 @@ fn template_context(task: &Task, node: &NodeFacts) -> Value {
     map([("Service", service_fields), ("Node", node_fields), ("Task", task_fields)])
 }
 
-/// Builds a map in which `index` yields an empty string for a missing key.
+/// Builds a map value for Go templates, in which the template function `index` yields an empty string for a missing
+/// key.
 fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     let entries = entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
     Value::Map(Arc::new(Map { entries, is_nil: false, zero: Value::text("") }))

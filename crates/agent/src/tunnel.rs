@@ -19,7 +19,8 @@ use tokio_util::task::TaskTracker;
 
 /// Maximum number of open tunnels; further requests are rejected.
 const TUNNELS_MAX: usize = 256;
-/// Timeout for connecting and opening a tunnel. The manager has given up by then.
+/// Timeout for connecting to a manager and opening the tunnel that it requested. Waiting longer is useless, because the
+/// manager has given up by then.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The API that this node serves to managers inside a tunnel.

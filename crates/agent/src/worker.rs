@@ -138,7 +138,7 @@ impl Worker {
         self.running.insert(id, Running { wanted, status, handle, written });
     }
 
-    /// Reports again the states that the manager has not heard of, because a report was lost with its session.
+    /// Resends the task statuses that the manager has not received, because they were lost when a session ended.
     fn resend_lost_statuses(&self) {
         for (id, running) in &self.running {
             let status = running.status.borrow().clone();

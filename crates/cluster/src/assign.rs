@@ -40,7 +40,8 @@ pub struct Assignments {
     /// The secrets used by the node's tasks that are meant to run.
     pub secrets: BTreeMap<String, Arc<Secret>>,
     pub configs: BTreeMap<String, Arc<Config>>,
-    /// The node's network state. The dispatcher sets its `generation`.
+    /// The node's desired network state. Its `generation` (sequence number) is filled in later, by the dispatcher that
+    /// sends it to the node.
     pub network: ClusterNetState,
     pub proxy: ProxyTable,
 }
@@ -182,8 +183,10 @@ fn data_path_address(node: &Node) -> Option<IpAddr> {
     node.data_path_address.parse().ok()
 }
 
-/// Lists the load balancers and tasks of other nodes on each network. On the ingress network, a node that serves a
-/// published port gets all nodes; any other node gets only the serving nodes.
+/// Lists, for each of `networks`, the load balancer and task endpoints on nodes other than `own`.
+///
+/// `serving` are the nodes that run a task behind an ingress port. On the ingress network, such a node needs the
+/// endpoints of all nodes, while any other node needs only those of the `serving` nodes.
 fn remotes(
     store: &Store,
     own: &Node,
@@ -399,8 +402,8 @@ fn service_backends(store: &Store, service: &Service, network: &NetworkId) -> Ve
     backends
 }
 
-/// Returns the DNS aliases of a task's container. The host name is reported by the node, so it is accepted only if it
-/// is a single label: a longer name could be another container's.
+/// Returns the DNS aliases of a task's container. The container's host name is included only if it is a single DNS
+/// label, because the node reports it, and a name with dots could impersonate another container.
 pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
     let Some(container) = &task.status.container else { return Vec::new() };
     let is_label = |name: &str| !name.is_empty() && name.len() <= LABEL_LENGTH_MAX && !name.contains('.');

@@ -20,11 +20,11 @@ pub struct AffectedNodes {
     pub everyone: bool,
     /// Nodes whose assignments may have changed.
     pub nodes: BTreeSet<NodeId>,
-    /// Networks that changed. Affects the assignments of nodes for which they are, or were, in
-    /// [`crate::assign::networks_of_interest`].
+    /// The networks that changed. A node's assignments are affected if one of these is, or was, among the networks that
+    /// it depends on; see [`crate::assign::networks_of_interest`].
     pub networks: BTreeSet<NetworkId>,
-    /// Whether the sessions of all nodes need an update, because the cluster object changed, or a node that is a
-    /// manager or is being promoted did.
+    /// Whether every node needs a new session message. This is the case after a change to the cluster object, or to a
+    /// node that is a manager or is being promoted.
     pub all_sessions: bool,
     /// Nodes whose sessions are affected because their own node object changed.
     pub sessions: BTreeSet<NodeId>,

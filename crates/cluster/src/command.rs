@@ -29,12 +29,12 @@ pub enum Write {
 /// The payload of one Raft entry, timestamped by the leader.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Command {
-    /// Unique id for deduplication: a command that was already applied is not applied again.
+    /// A unique id, by which the store recognises a retried command and does not apply it twice.
     pub id: String,
     pub at: Timestamp,
     pub writes: Vec<Write>,
-    /// If set, a failed version check drops only that write (used by planners) instead of the whole command (used for
-    /// user requests).
+    /// Whether each write succeeds or fails on its own. If set, as for the planners' commands, a version conflict drops
+    /// only that write. Otherwise, as for user requests, it rejects the whole command.
     pub independent: bool,
     pub unknown: Unknown,
 }

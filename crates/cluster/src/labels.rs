@@ -41,8 +41,8 @@ const BACKUP_SECRET: &str = "skep.backup-secret";
 /// Prefix of swarm-cronjob's labels.
 pub(crate) const CRONJOB: &str = "swarm.cronjob.";
 
-/// The labels that need skep 0.3 or later on all nodes. Each is listed with its option labels, which have no effect
-/// without it.
+/// The service labels that need skep 0.3 or later on all nodes. Each entry pairs a main label with the labels that set
+/// its options and have no effect without it.
 const GROUPS: [(&str, &[&str]); 11] = [
     (SCHEDULE, &[MISSED, OVERLAP]),
     (ROUTES_LABEL, &[SECRET_LABEL, BODY_MAX, TIMEOUT]),
@@ -96,7 +96,7 @@ pub(crate) fn first_extension_label(labels: &Labels) -> Option<&'static str> {
     GROUPS.into_iter().map(|(key, _)| key).find(|key| get(labels, key).is_some())
 }
 
-/// Validates the labels from which no spec field is derived.
+/// Validates those `skep.*` service labels that are not converted into fields of the service spec.
 ///
 /// # Errors
 /// A label is malformed.
@@ -178,8 +178,8 @@ pub(crate) fn parse_schedule(labels: &Labels) -> Result<Option<Schedule>, String
     }))
 }
 
-/// Returns the schedule and the replica count per run from swarm-cronjob's labels. The pattern is empty unless the
-/// labels enable it.
+/// Parses the labels of the swarm-cronjob tool into a schedule and the number of replicas per run. The schedule's cron
+/// pattern is empty unless `swarm.cronjob.enable` is true.
 pub(crate) fn cronjob(labels: &Labels) -> (Schedule, u64) {
     let value = |key: &str| get(labels, &format!("{CRONJOB}{key}"));
     // Go's spellings of `true`.
@@ -212,8 +212,9 @@ pub fn follow_period(labels: &Labels) -> Result<Option<Duration>, String> {
     parse_label(labels, FOLLOW_TAG, "a time such as 5m", span)
 }
 
-/// Resolves the node names in the labels to node ids, for [`ServiceSpec::followed_nodes`]. A name that the previous
-/// spec, `before`, already resolved keeps its node.
+/// Resolves the names of the nodes whose image builds a service deploys automatically, as given in its labels, to node
+/// ids; see [`ServiceSpec::followed_nodes`]. A name that the previous spec, `before`, already resolved keeps its node
+/// id.
 ///
 /// # Errors
 /// A new name is not the id or host name of exactly one node.
@@ -240,7 +241,8 @@ pub fn followed_nodes(
 /// A service's volume policy, from its `skep.volumes` label.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct VolumePolicy {
-    /// Disables volume affinity: tasks neither follow their volumes nor wait for them.
+    /// Whether tasks may run on any node, instead of being scheduled on the node that has their volumes and waiting for
+    /// it.
     pub(crate) runs_anywhere: bool,
     /// Whether a new task may write to a volume while the old one still does; `None` if the label does not say.
     pub(crate) is_shared: Option<bool>,
@@ -308,7 +310,7 @@ pub fn backup(labels: &Labels) -> Result<Option<BackupPlan>, String> {
     Ok(Some(BackupPlan { schedule: pattern.to_owned(), timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
 }
 
-/// Lists the secret names that appear in the labels, unresolved.
+/// Lists the names of the secrets that a service's labels refer to, as written there and without looking them up.
 pub(crate) fn secret_names(labels: &Labels) -> impl Iterator<Item = &str> {
     let used = [(ROUTES_LABEL, SECRET_LABEL), (BACKUP, BACKUP_SECRET)].into_iter();
     used.filter_map(|(feature, key)| get(labels, feature).and_then(|_| get(labels, key)))

@@ -15,7 +15,8 @@ use std::sync::Arc;
 /// Maximum number of nodes listed in one message.
 const NODES_NAMED_MAX: usize = 10;
 
-/// Returns the newest setting of a service that older versions cannot read or would ignore, with its level.
+/// Finds the most recently introduced setting that a service uses and that older versions of skep cannot read or would
+/// ignore. Returns it with the feature level (`major.minor` version) that it needs.
 fn newest_feature(service: &Service) -> Option<(String, Level)> {
     let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
     let mut patterns = schedule.into_iter().chain(labels::get(&service.spec.labels, labels::BACKUP));
@@ -73,7 +74,8 @@ fn format_nodes_below(store: &Store, level: Level) -> Option<String> {
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-/// Explains why a node of this `level` is incompatible with the swarm, or returns `None` if it is compatible.
+/// Explains why a node with the feature level (`major.minor` version) `level` cannot be in this swarm, or returns
+/// `None` if it can. `oldest_peer` is the oldest level that the node can work with.
 pub fn incompatibility(store: &Store, level: Level, oldest_peer: Level) -> Option<String> {
     let needed = in_use(store).max(Level::OLDEST_PEER);
     if level < needed {
@@ -83,7 +85,8 @@ pub fn incompatibility(store: &Store, level: Level, oldest_peer: Level) -> Optio
     Some(format!("skep {level} is too new for this swarm: first upgrade {old} to {oldest_peer}"))
 }
 
-/// Like [`incompatibility`], for the level that a node has reported.
+/// Explains why the skep version that `node` has reported is incompatible with the swarm, or returns `None` if it is
+/// compatible; see [`incompatibility`].
 pub(crate) fn node_incompatibility(store: &Store, node: &Node) -> Option<String> {
     incompatibility(store, node.level()?, node.description.oldest_peer)
 }

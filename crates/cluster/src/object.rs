@@ -7,8 +7,9 @@ use skep_model::cluster::Meta;
 use skep_model::stored::{Stored, Unknown};
 use std::sync::Arc;
 
-/// Calls a macro with each kind as `Variant(Type) name table`. A table's name must be the kind's name plus `s`, which
-/// is how an older manager finds a new kind in a snapshot.
+/// Invokes the given macro with the list of all stored object kinds, each written as `Variant(Type) name table`. The
+/// table's name must be the kind's name plus `s`, because an older manager derives the name of a kind it does not know
+/// from the table's name in a snapshot.
 macro_rules! with_kinds {
     ($make:ident) => {
         $make! {

@@ -144,9 +144,12 @@ pub(crate) fn is_needed_for_rollback(store: &Store, file: FileKind, id: &str) ->
     services.into_iter().any(|service| refers(&service.spec) || service.previous_spec.as_deref().is_some_and(refers))
 }
 
-/// Returns the spec to store as the rollback target of a service update. Normally that is `before`, the spec being
-/// replaced. If an update for new secret or config content is still in progress, it is the spec from before that
-/// update, because a stack deploy changes the content and then the service, and a rollback should undo both.
+/// Returns the spec that a rollback of a service update should restore. Normally that is `before`, the spec being
+/// replaced.
+///
+/// If the service is still rolling out new secret or config content, the spec from before that rollout is returned
+/// instead. The reason is that `stack deploy` changes first the content and then the service, and a rollback should
+/// undo both.
 pub(crate) fn previous_spec(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
     let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
     match service.previous_spec.as_deref() {
@@ -171,8 +174,9 @@ fn differs_in_content_only(store: &Store, previous: &ServiceSpec, present: &Serv
     FILES.into_iter().any(has_previous_version) && with_originals(previous) == with_originals(present)
 }
 
-/// Whether a task already runs with the old secret and config contents that the container spec `wanted` refers to. This
-/// is the case if it started before they were updated, and then a rollback need not replace it.
+/// Whether a task already runs with the old secret and config contents that a rollback to the container spec `wanted`
+/// would restore. This is so if the task started before the contents were updated. The rollback then need not replace
+/// the task.
 pub(crate) fn has_content(store: &Store, wanted: &TaskContainer, task: &Task) -> bool {
     let mut own = task.spec.container.clone();
     for file in FILES {

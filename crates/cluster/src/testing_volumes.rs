@@ -47,7 +47,7 @@ pub(crate) fn cluster_with_database() -> (TestCluster, ServiceId) {
 }
 
 impl TestCluster {
-    /// Lets a node report its last inventory with a change.
+    /// Simulates a report from `node` whose content is the node's last inventory, modified by the closure `change`.
     pub(crate) fn change_disk(&mut self, node: &str, change: impl FnOnce(&mut Inventory)) {
         let known = self.store.node(node).unwrap();
         let mut report = Inventory {
@@ -111,7 +111,7 @@ impl TestCluster {
         self.places(id)
     }
 
-    /// Returns the reason of the service's waiting task, and checks that none runs.
+    /// Returns the reason why the service's task is waiting, and asserts that none of its tasks is running.
     pub(crate) fn waiting_reason(&mut self, id: &ServiceId) -> String {
         assert_eq!(self.places(id), [""; 0]);
         self.tasks(id).iter().find(|task| task.is_wanted()).unwrap().status.err.clone()
@@ -122,7 +122,7 @@ impl TestCluster {
         [why.causes, why.waiting].concat().join("\n")
     }
 
-    /// Takes the newest move from a node to its next phase.
+    /// Advances the newest volume move away from `node` to the phase `next`.
     pub(crate) fn advance(&mut self, node: &str, next: MovePhase) -> VolumeMove {
         let seen = self.store.node(node).unwrap().moves[0].clone();
         let writes = edit::advance_move(&self.store, &node.into(), &seen, (Some(next), "no space left"), self.now);

@@ -91,7 +91,8 @@ impl CertificateAuthority {
         &self.key_pem
     }
 
-    /// Returns the root's digest, which join tokens pin.
+    /// Returns the digest of the root CA certificate. Join tokens contain it, so that a joining node can recognise the
+    /// swarm.
     ///
     /// # Errors
     /// When the root's PEM is malformed.
@@ -158,8 +159,8 @@ impl CertificateAuthority {
         crate::tls::check_trusted(&format!("{leaf}{cross_signed_pem}"), old_root_pem)
     }
 
-    /// Signs a certificate request, overriding its subject, names and key usages. Returns the PEM chain, which is just
-    /// the leaf since the root is the issuer.
+    /// Signs a certificate signing request (CSR), replacing the subject, host names and key usages that it asks for.
+    /// Returns the PEM chain, which holds only the new certificate because the root CA signs it directly.
     ///
     /// # Errors
     /// The request is malformed or not signed by its own key.

@@ -12,7 +12,8 @@ pub const CA_RESPONSE_BYTES_MAX: usize = 256 * 1024;
 
 /// The CFSSL profile that may sign other CAs. Docker Swarm uses the same name.
 const CROSS_SIGN_PROFILE: &str = "CA";
-/// The basic constraints extension with CA:TRUE. CFSSL takes it from the API request, not from the CSR.
+/// The X.509 basic constraints extension with CA:TRUE. It is sent in the API request, because CFSSL does not take it
+/// from the CSR.
 const IS_CA: Extension = Extension { id: "2.5.29.19", critical: true, value: "30030101ff" };
 
 #[derive(Serialize)]

@@ -13,10 +13,11 @@ pub struct Issuer {
 }
 
 impl Issuer {
-    /// Finds the issuer of the first certificate of a chain: the next one, or one of the roots.
+    /// Finds the issuer of a chain's first certificate. The issuer is either the next certificate in the chain or one
+    /// of the root CAs in `root_pem`.
     ///
     /// # Errors
-    /// When a part is malformed or the signer is not among them.
+    /// The chain or the roots are malformed, or neither contains the issuer.
     pub fn of_chain(chain_pem: &str, root_pem: &str) -> Result<Self> {
         let chain = crate::pem::parse_certificates(chain_pem)?;
         let Some((leaf, rest)) = chain.split_first() else { return Err(IdentityError::Key) };

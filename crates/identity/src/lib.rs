@@ -1,8 +1,8 @@
 //! Identity and trust: the swarm's certificate authority, node certificates and their renewal, join tokens, the files
-//! that hold them, and the TLS both sides speak.
+//! that hold them, and the TLS configuration of clients and servers.
 //!
-//! Owns no task and no channel but the change signal of [`Identity`]. Knows nothing of
-//! Raft, gRPC services or the store. Never logs a key or a token.
+//! This crate spawns no tasks, and its only channel is the one that signals changes of an [`Identity`]. It knows
+//! nothing of Raft, gRPC services or the store, and never logs a key or a token.
 
 mod authority;
 mod csr;

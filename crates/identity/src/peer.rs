@@ -9,7 +9,7 @@ use skep_model::node::Role;
 use x509_parser::prelude::{GeneralName, X509Certificate};
 use x509_parser::x509::AttributeTypeAndValue;
 
-/// ASN.1 tags of the string types used in distinguished names.
+/// The ASN.1 tag of `UTF8String`, one of the string types used in distinguished names.
 const TAG_UTF8: u32 = 12;
 const TAG_PRINTABLE: u32 = 19;
 const TAG_IA5: u32 = 22;

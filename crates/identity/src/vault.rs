@@ -18,8 +18,9 @@ use zeroize::Zeroizing;
 
 const NONCE_BYTES: usize = 24;
 const KEY_MODE: u32 = 0o600;
-/// Magic bytes of a key file whose data key is encrypted with the unlock key. The digit is the format version, and the
-/// version of the swarm's autolock setting follows as 8 big-endian bytes.
+/// Magic bytes that start the data key file while autolock is on, when the key in it is encrypted with the unlock key.
+/// The digit is the file format version. The next 8 bytes are a big-endian count of the changes to the swarm's unlock
+/// key.
 ///
 /// After autolock is turned off, the file starts with `PLAIN` instead. If autolock was never on, the file holds only
 /// the key.
@@ -42,7 +43,8 @@ pub struct Vault {
 
 struct Shared {
     path: PathBuf,
-    /// The unlock key, if the data key on disk is encrypted and this process has been given the key to it.
+    /// The swarm's unlock key, which decrypts the data key on disk. `None` if autolock is off or this process has not
+    /// been given the key.
     unlock_key: Mutex<Option<UnlockKey>>,
     /// Mutex held while files that depend on the vault are changed.
     changing: Mutex<()>,
@@ -55,7 +57,8 @@ impl Vault {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Whether the data key is wrapped on disk, regardless of whether the unlock key is known.
+    /// Whether the data key on disk is encrypted with an unlock key, regardless of whether this process knows the
+    /// unlock key.
     ///
     /// # Errors
     /// The file cannot be read or is corrupt.
@@ -87,10 +90,10 @@ impl Vault {
         Ok(())
     }
 
-    /// The data key; `None` if there is none yet.
+    /// Returns the key that encrypts this manager's files, or `None` if there is none yet.
     ///
     /// # Errors
-    /// [`IdentityError::Locked`] when it is wrapped and the vault was not unlocked.
+    /// [`IdentityError::Locked`] if the key is itself encrypted and the unlock key has not been supplied.
     pub fn data_key(&self) -> Result<Option<Key>> {
         self.read()?.map(|file| self.extract_data_key(file)).transpose()
     }

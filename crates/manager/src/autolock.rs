@@ -102,7 +102,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Rewraps the data key, then rewrites the private key to match, which also repairs an interrupted change.
+/// Rewrites this manager's key files to match the swarm's autolock setting: first the data key, then the node's private
+/// key. This also completes an earlier rewrite that was interrupted.
 fn apply(vault: &Vault, certificates: &CertStore, cluster: &Cluster) -> Result<()> {
     let key = unlock_key_of(cluster)?;
     if vault.relock(key.as_ref(), cluster.unlock_key_version)? {

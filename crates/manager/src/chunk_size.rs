@@ -1,5 +1,6 @@
-//! Adaptive chunk size for large transfers. Other traffic on the connection, especially heartbeats, waits behind at
-//! most one chunk, so chunks are sized to take only a moment.
+//! Adaptive chunk size for large transfers. Other messages on the same connection, especially heartbeats, may have to
+//! wait for one chunk to be sent. The size is therefore adjusted so that sending a chunk takes only a fraction of a
+//! second.
 
 use std::time::Duration;
 

@@ -29,8 +29,8 @@ impl ManagerConfig {
         self.state_dir.join("certificates")
     }
 
-    /// Creates the vault for a state directory. A process should create only one, since the vault remembers its unlock
-    /// key.
+    /// Creates the vault, which holds the key that encrypts the files in `state_dir`. A process should create only one
+    /// vault, because each instance has to be given the unlock key separately.
     pub fn vault_of(state_dir: &Path) -> Vault {
         Vault::new(raft_dir(state_dir).join(DATA_KEY_FILE))
     }

@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the managers' reachability is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a manager must be unreachable, or the swarm leaderless, before it is logged. A daemon restart takes about
-/// this long.
+/// How long a manager must be unreachable, or the swarm without a leader, before that is logged. A daemon restart takes
+/// about this long, and should not be logged as an outage.
 const LOG_DELAY: Duration = Duration::from_secs(2);
 
 /// Logs events until `stop` is cancelled.
@@ -90,7 +90,8 @@ impl LeaderLog {
 /// A change of a manager's reachability.
 #[derive(Debug, PartialEq, Eq)]
 enum ReachabilityChange {
-    /// The manager is unreachable. Holds the number of checks suppressed since the last log line.
+    /// The manager is unreachable. Holds the number of failed reachability checks that were not logged since the last
+    /// log line.
     Lost(u64),
     Back,
 }
@@ -163,7 +164,8 @@ struct LastSeenStates {
 }
 
 impl LastSeenStates {
-    /// Logs store changes, and returns when a node has changed, since it may have become a manager.
+    /// Logs the events in each store change, until a node changes. It returns then because the node may have become a
+    /// manager, which the caller needs to know.
     ///
     /// # Errors
     /// The store is gone.

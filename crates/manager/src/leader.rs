@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// Maximum time to batch changes before planning. Changes are batched for as long as the last plan took, so that a slow
-/// plan is not repeated for each one.
+/// Maximum time to collect store changes before planning. Up to this limit, the leader collects changes for as long as
+/// its last plan took, so that a slow plan is not repeated for every single change.
 const GATHER_MAX: Duration = Duration::from_millis(5);
 /// Changes are not batched if the last plan took less than this.
 const GATHER_MIN: Duration = Duration::from_millis(1);
@@ -102,7 +102,8 @@ impl Leader {
         }
     }
 
-    /// Handles a leadership change. A new leader, which has applied all committed entries, plans everything.
+    /// Records whether this manager is now the leader. On becoming the leader, it plans all objects; it has applied all
+    /// committed entries by then.
     fn set_leadership(&mut self, leads: bool) {
         self.wake_at = None;
         tracing::debug!(leads, "leadership changed");
@@ -192,7 +193,7 @@ impl DirtyKeys {
         matches!(self, Self::Keys(keys) if keys.is_empty())
     }
 
-    /// Returns the dirty keys for `plan`, where an empty set means all, and resets them.
+    /// Removes and returns the keys of the objects to plan again. An empty set means that all objects must be planned.
     fn take(&mut self) -> BTreeSet<Key> {
         match std::mem::replace(self, Self::Keys(BTreeSet::new())) {
             Self::Keys(keys) => keys,

@@ -27,8 +27,8 @@ pub(crate) struct NewSwarm {
 }
 
 impl NewSwarm {
-    /// Creates the swarm's keys, using a new root or the one in the settings, which comes with its key or an external
-    /// CA. Removes the key from the settings.
+    /// Creates a new swarm's keys and certificates. The root CA is generated, unless `init` supplies one together with
+    /// its private key or an external CA. A supplied private key is removed from `init`.
     pub(crate) async fn create(init: &mut SwarmInit) -> Result<Self> {
         check_spec(&init.spec)?;
         let root = load_or_create_root(&mut init.spec)?;

@@ -28,8 +28,8 @@ struct Inner {
     current: RwLock<Arc<Store>>,
     version: watch::Sender<u64>,
     changes: broadcast::Sender<Changes>,
-    /// The store as of the last empty command, which is where managers compare their stores. `None` once the comparison
-    /// has taken it.
+    /// A snapshot of the store for comparing it with the other managers' stores. All managers take it at the same empty
+    /// command in the Raft log. `None` once the comparison has consumed it.
     checkpoint: watch::Sender<Option<Arc<Store>>>,
 }
 
@@ -55,13 +55,14 @@ impl StoreHandle {
         self.inner.changes.subscribe()
     }
 
-    /// Subscribes to checkpoints: the empty commands at which all managers compare their stores.
+    /// Subscribes to checkpoints. A checkpoint is a snapshot of the store that every manager takes at the same empty
+    /// command, so that their stores can be compared.
     pub(crate) fn checkpoints(&self) -> watch::Receiver<Option<Arc<Store>>> {
         self.inner.checkpoint.subscribe()
     }
 
-    /// Removes and returns the store as of the last checkpoint, where managers compare their stores. The handle does
-    /// not keep it, because holding a snapshot makes later changes more expensive.
+    /// Removes and returns the snapshot that was last taken for comparing the managers' stores. It is removed because
+    /// holding a snapshot makes later changes to the store more expensive.
     pub(crate) fn take_checkpoint(&self) -> Option<Arc<Store>> {
         let mut taken = None;
         self.inner.checkpoint.send_if_modified(|store| {
@@ -77,7 +78,8 @@ impl StoreHandle {
         let _ = self.version().wait_for(|version| *version >= index).await;
     }
 
-    /// Applies a command and notifies subscribers. Parts shared with a snapshot are copied on write.
+    /// Applies a committed command to the store and notifies subscribers. Existing snapshots are unaffected, because
+    /// shared data is copied on write.
     pub(crate) fn apply(&self, index: u64, command: &Command) -> Result<Applied, Rejection> {
         let (result, audience) = {
             let mut current = self.inner.current.write().unwrap_or_else(PoisonError::into_inner);
@@ -103,7 +105,7 @@ impl StoreHandle {
         let _ = self.inner.changes.send(Changes::All);
     }
 
-    /// Advances the version for an entry without a command.
+    /// Advances the store's applied index to `index`, for a Raft entry that contains no command.
     pub(crate) fn advance(&self, index: u64) {
         self.inner.version.send_replace(index);
     }

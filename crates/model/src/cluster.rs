@@ -40,7 +40,7 @@ pub struct ClusterSpec {
     pub ca_force_rotate: u64,
     /// External CAs that sign certificates instead of the managers, in the order they are tried.
     pub external_cas: Vec<ExternalCa>,
-    /// Root certificate that the user gave; its key, if any, is in [`RootCa`] only.
+    /// The root CA certificate that the user supplied. Its private key, if any, is stored only in [`RootCa`].
     pub signing_ca_cert: String,
     /// PEM key for `signing_ca_cert`. Present only in requests; never stored in the spec.
     #[stored(skip)]
@@ -147,7 +147,7 @@ pub struct RootRotation {
     pub cert_pem: String,
     pub key_pem: String,
     pub digest: String,
-    /// The new root's name and key, certified by the present root.
+    /// A certificate for the new root CA's name and public key, signed by the current root CA.
     pub cross_signed_pem: String,
     pub unknown: Unknown,
 }
@@ -197,7 +197,8 @@ pub struct Cluster {
     pub unlock_key_version: u64,
     /// Overlay key seeds, oldest first. Empty while no overlay is encrypted.
     pub overlay_keys: Vec<OverlayKey>,
-    /// Removed nodes, kept until all their certificates have expired.
+    /// The nodes that were removed from the swarm and must be refused. Each stays listed until all its certificates
+    /// have expired.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
     /// The highest feature level (`major.minor` version) ever used in this swarm. Managers must be at least this new,
     /// or they could not read the Raft log.

@@ -23,7 +23,7 @@ pub use unreadable::Unreadable;
 pub struct ContainerConfig {
     pub hostname: String,
     pub domainname: String,
-    /// `user[:group]`, names or numbers; empty means root.
+    /// The user to run as, in the form `user[:group]` with names or numeric ids. Empty means root.
     pub user: String,
     pub attach_stdin: bool,
     pub attach_stdout: bool,
@@ -33,7 +33,7 @@ pub struct ContainerConfig {
     pub open_stdin: bool,
     /// Close stdin when the first attached client goes away.
     pub stdin_once: bool,
-    /// `KEY=value`; a bare `KEY` removes the image's value.
+    /// Environment variables as `KEY=value`. A bare `KEY` unsets the variable that the image defines.
     pub env: Vec<String>,
     pub cmd: Option<Vec<String>>,
     pub entrypoint: Option<Vec<String>>,
@@ -55,10 +55,11 @@ pub struct ContainerConfig {
     pub unknown: Unknown,
 }
 
-/// A health probe. Zero durations and retries mean "inherit, else the default".
+/// A container's health check. A duration or retry count of zero means the image's value, or else the default.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct HealthConfig {
-    /// `[]` inherits, `["NONE"]` disables, `["CMD", ...]` or `["CMD-SHELL", line]` probes.
+    /// The health check command, as `["CMD", ...]` or `["CMD-SHELL", line]`. An empty list uses the image's check, and
+    /// `["NONE"]` disables it.
     pub test: Vec<String>,
     pub interval: Duration,
     pub timeout: Duration,
@@ -71,7 +72,7 @@ pub struct HealthConfig {
 /// The host-dependent part of a container's configuration.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct HostConfig {
-    /// `source:target[:options]`, source a path or a volume name.
+    /// Mounts in `-v` syntax, `source:target[:options]`, where the source is a host path or a volume name.
     pub binds: Vec<String>,
     pub mounts: Vec<Mount>,
     /// Overlayfs mounts built from host directories.
@@ -93,7 +94,8 @@ pub struct HostConfig {
     pub dns: Vec<IpAddr>,
     pub dns_search: Vec<String>,
     pub dns_options: Vec<String>,
-    /// `name:ip`; `host-gateway` stands for the bridge's address.
+    /// Extra `/etc/hosts` entries as `name:ip`. The value `host-gateway` in place of the IP stands for the bridge's
+    /// address.
     pub extra_hosts: Vec<String>,
     pub security_opt: Vec<String>,
     /// Size of /dev/shm in bytes; 0 means 64 MiB.
@@ -211,8 +213,8 @@ pub struct EndpointConfig {
     /// `gw-priority`: the network with the highest priority provides the default route.
     #[stored(sparse)]
     pub gateway_priority: i64,
-    /// The container's attachment to a swarm network, for which the managers allocated the addresses. Empty for local
-    /// networks and for tasks.
+    /// The id under which the managers allocated this standalone container's addresses on a swarm network. Empty for
+    /// local networks and for task containers.
     pub attachment: AttachmentId,
     pub unknown: Unknown,
 }
@@ -373,7 +375,7 @@ pub struct ContainerInfo {
     #[stored(sparse)]
     pub apparmor_profile: String,
     pub exec_ids: Vec<String>,
-    /// overlayfs directories: lower (joined with `:`), merged, upper, work.
+    /// The overlayfs lower directories of the container's root file system, joined with `:`.
     pub lower_dir: String,
     pub merged_dir: String,
     pub upper_dir: String,

@@ -16,7 +16,7 @@ pub enum ErrorKind {
     Conflict,
     /// Nothing to do: the object is already in the wanted state (304).
     NotModified,
-    /// Valid, but not for this caller (403).
+    /// The request is valid, but this caller is not allowed to make it (403).
     Forbidden,
     /// Missing or wrong credentials (401).
     Unauthenticated,

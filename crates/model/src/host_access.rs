@@ -28,7 +28,8 @@ pub struct HostAccess {
 }
 
 impl HostAccess {
-    /// Lists the grants that a node's operator must have allowed: entries of [`GRANT_KEYWORDS`] and device names.
+    /// Lists the kinds of host access that a node's operator must allow before a task with these settings can run
+    /// there. Each is an entry of [`GRANT_KEYWORDS`] or a device name.
     pub fn grants(&self) -> BTreeSet<String> {
         let loosens = self.security_opt.iter().any(|option| option != "no-new-privileges");
         let used = [self.privileged, self.ipc_mode == "host", self.pid_mode == "host", loosens, self.gpus != 0];

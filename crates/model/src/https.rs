@@ -158,7 +158,8 @@ pub struct SiteTask {
     pub task: TaskId,
     /// The task's container, if it runs on this node.
     pub container: Option<ContainerId>,
-    /// Address of the local container (filled in by the agent), or else of the task's node.
+    /// The address to which the proxy forwards requests. For a task on this node, the agent fills in its container's
+    /// address. For any other task, it is the address of the task's node.
     pub address: Option<IpAddr>,
     /// PID of the local container's main process, filled in by the agent. `address` is valid only while this process
     /// lives.
@@ -171,10 +172,11 @@ pub struct SiteTask {
 pub struct ProxyStatus {
     /// Tasks on this node that receive new requests or still have requests in flight.
     pub in_use: BTreeSet<TaskId>,
-    /// Per-service counts of requests that clients sent to this node. A change in these alone does not trigger a
-    /// report.
+    /// Counts of the requests that clients sent to this node, by service. The proxy does not send a new status report
+    /// just because these counts changed.
     pub requests: BTreeMap<String, RequestCounts>,
-    /// Whether the proxy checks [`SiteTask::pid`] before using an address. The 0.3 proxy does not.
+    /// Whether the proxy checks that a task's process ([`SiteTask::pid`]) is still alive before forwarding to its
+    /// address. The proxy of skep 0.3 does not.
     pub watches_tasks: bool,
 }
 

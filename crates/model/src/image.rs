@@ -15,9 +15,9 @@ pub struct HistoryEntry {
     pub empty_layer: bool,
     /// Bytes of the layer, 0 for an empty one.
     pub size: u64,
-    /// Names of the image that ends at this entry, if any.
+    /// The tags of the image whose newest history entry is this one, if there is such an image.
     pub tags: Vec<String>,
-    /// Id of the image that ends at this entry, or `<missing>`.
+    /// The id of the image whose newest history entry is this one, or `<missing>` if there is none.
     pub id: String,
 }
 
@@ -27,7 +27,7 @@ pub struct HistoryEntry {
 pub struct ImageInfo {
     /// `sha256:` and the digest of the config blob.
     pub id: String,
-    /// `name:tag`, familiar form (`busybox:latest`).
+    /// The image's tags as `name:tag` in Docker's short form, such as `busybox:latest`.
     pub repo_tags: Vec<String>,
     /// `name@sha256:...`, known after a pull or push.
     pub repo_digests: Vec<String>,
@@ -51,7 +51,7 @@ pub struct ImageInfo {
 pub struct Reference {
     /// Registry host; `docker.io` if none was given.
     pub registry: String,
-    /// `library/` is prepended on docker.io for single names.
+    /// The repository path. On docker.io, a name without a slash gets the prefix `library/`.
     pub repository: String,
     pub tag: Option<String>,
     /// Digest in the form `sha256:...`.

@@ -52,7 +52,8 @@ pub struct InventoryImage {
 /// The image inventory of each node.
 pub type ImagesByNode = BTreeMap<NodeId, Vec<InventoryImage>>;
 
-/// The local image that a service's tag was resolved to when no registry had the tag.
+/// Identifies the exact image that a service's tasks must run, when the service's tag is in no registry and was
+/// resolved to an image on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ImagePin {
     pub id: String,
@@ -66,7 +67,8 @@ pub struct ImagePin {
 }
 
 impl InventoryImage {
-    /// Whether this is the image a task needs: the pinned image if there is a pin, otherwise any image named `image`.
+    /// Whether this is the image that a task needs. If the task is pinned to an exact build (`pin`), only that build
+    /// matches. Otherwise any image named `image` does.
     pub fn matches_task_image(&self, image: &str, pin: Option<&ImagePin>) -> bool {
         match pin {
             Some(pin) => self.id == pin.id || self.content == pin.content,
@@ -106,8 +108,8 @@ pub fn has_registry_host(image: &str) -> bool {
     reference.registry != hostless.registry || first.contains('.')
 }
 
-/// Finds the image that was most recently given the tag `image`, preferring nodes with the highest `rank`. Ignores
-/// images that a node merely received from another node.
+/// Finds the image that was most recently given the tag `image` on any node. Nodes for which the closure `rank` returns
+/// the highest value take precedence. Ignores images that a node merely received from another node.
 pub fn most_recently_tagged<'a, R: Ord>(
     images_by_node: &'a ImagesByNode,
     image: &str,
@@ -142,8 +144,8 @@ pub struct ImageSource {
     pub node: NodeId,
     pub address: String,
     pub image_id: String,
-    /// Whether a manager has this image under the requested name. Such an image needs no digest verification, and is
-    /// the only valid source for a tag without digest.
+    /// Whether a manager has this image under the requested name. A manager's image is trusted without checking a
+    /// digest, so it is the only kind that may be used for a reference that has just a tag.
     pub is_manager: bool,
     /// The topmost requested layer that the source node has.
     pub layer: LayerKey,

@@ -50,8 +50,9 @@ pub struct BackendTrace {
     /// Whether the backend is draining and accepts no new connections.
     pub draining: bool,
     pub way: Way,
-    /// Connections balanced by this node that are still in conntrack: open, or closed less than two minutes ago. For a
-    /// published port, connections to tasks on the same node cannot be told apart.
+    /// Number of connections that this node balanced to the task and that conntrack still lists: open, or closed less
+    /// than two minutes ago. For a published port, connections to different tasks on the same node cannot be counted
+    /// separately.
     pub connections: u64,
 }
 
@@ -59,11 +60,11 @@ pub struct BackendTrace {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Way {
-    /// Through a port of the local bridge.
+    /// The task is on this node, behind the bridge port `link`.
     Here { link: String, counters: LinkCounters },
-    /// Through the tunnel to another node.
+    /// The task is on another node, reached through the VXLAN tunnel to the address `node`.
     Tunnel { node: IpAddr },
-    /// This node does not know where the address is.
+    /// This node has no route to the task's address.
     Nowhere,
 }
 

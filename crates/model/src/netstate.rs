@@ -107,7 +107,7 @@ pub struct DesiredNetwork {
     pub internal: bool,
     /// MTU; 0 means the default (1500, or 1450 for overlays).
     pub mtu: u32,
-    /// Name resolution by container and service name (off on the default bridge only).
+    /// Whether container and service names can be resolved on this network. False only for the default bridge.
     pub dns: bool,
     /// Whether all of the network's traffic between nodes is encrypted.
     #[serde(default)]
@@ -161,8 +161,8 @@ pub type EndpointNames = BTreeMap<EndpointId, Vec<String>>;
 pub struct ResolverConfig {
     /// Upstream servers for external names. Empty means the host's servers.
     pub upstream: Vec<IpAddr>,
-    /// Whether the namespace is owned by a container's user namespace, where the kernel forbids rules that write into
-    /// packets.
+    /// Whether the network namespace belongs to a container's user namespace. The kernel forbids nftables rules that
+    /// rewrite packet contents there, so DNS traffic must be redirected with DNAT instead.
     pub is_foreign: bool,
     /// Maps each `--link` alias to the linked container's name.
     pub links: BTreeMap<String, String>,
@@ -189,7 +189,7 @@ pub struct DesiredService {
     pub name: String,
     pub aliases: Vec<String>,
     pub network: NetworkId,
-    /// `None` in `dnsrr` mode: the name resolves to the backends themselves.
+    /// The service's virtual IP. `None` in `dnsrr` mode, where the service's name resolves to the backends' addresses.
     pub vip: Option<IpAddr>,
     /// The IPv6 virtual IP, on networks with IPv6.
     #[serde(default)]
@@ -239,7 +239,7 @@ pub enum IngressBackend {
 pub struct DesiredIngress {
     pub service: ServiceId,
     pub published_port: u16,
-    /// Default for backends without a port of their own.
+    /// The container port to forward to, for backends that do not specify their own.
     pub target_port: u16,
     pub protocol: Protocol,
     /// Whether all connections from one client go to the same backend while that backend exists.
@@ -277,8 +277,8 @@ pub struct ClusterNetState {
     pub load_balancer_addresses: BTreeMap<NetworkId, IpNet>,
     /// This node's IPv6 load balancer address on each overlay that has IPv6.
     pub load_balancer_addresses_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Addresses of the other nodes in the routing mesh. They are listed because a connection that such a node opens
-    /// itself may be load-balanced back to it.
+    /// Addresses of the other nodes in the routing mesh. They identify connections that such a node opened itself.
+    /// Those need masquerading, because they may be load-balanced back to the node they came from.
     pub node_addresses: BTreeSet<IpAddr>,
     pub services: Vec<DesiredService>,
     #[serde(deserialize_with = "known_items")]
@@ -296,11 +296,12 @@ pub struct LocalNetState {
     pub endpoints: Vec<DesiredEndpoint>,
     /// Resolver settings by network namespace path.
     pub resolvers: BTreeMap<PathBuf, ResolverConfig>,
-    /// Leaves the host's IP forwarding setting to the administrator, except where the swarm needs it.
+    /// Whether netd leaves the host's IP forwarding sysctls unchanged, except where the swarm needs forwarding.
     pub leaves_forwarding: bool,
-    /// Leaves the host's other packet filters to the administrator, except where the swarm needs changes.
+    /// Whether netd leaves the host's own firewall tables unchanged, except where the swarm needs rules in them.
     pub leaves_filters: bool,
-    /// Allows the host to route between its own interfaces even if skep was what enabled forwarding.
+    /// Whether the host may route between all its interfaces. Otherwise, if it was skep that enabled IP forwarding,
+    /// skep blocks routing between the host's own interfaces.
     pub forwards_all: bool,
 }
 
@@ -312,7 +313,7 @@ pub struct NetdStatus {
     /// The load balancer implementation: `ipvs` or `nftables`.
     pub balancer: String,
     pub cluster_generation: u64,
-    /// Kernel objects found different from the desired state and repaired since start.
+    /// Number of kernel objects that netd has found to differ from the desired state, and repaired, since it started.
     pub repairs: u64,
     /// Objects that could not be reconciled, each with the reason.
     pub failing: Vec<String>,

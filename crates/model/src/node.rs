@@ -91,7 +91,7 @@ pub struct NodeDescription {
     /// Named generic resources, such as GPU ids, by kind. A kind is either counted or named.
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     pub engine_version: String,
-    /// The oldest feature level that can share a swarm with this node; see [`Level::OLDEST_PEER`].
+    /// The oldest `major.minor` version of skep that can be in the same swarm as this node; see [`Level::OLDEST_PEER`].
     #[stored(sparse)]
     pub oldest_peer: Level,
     /// IPv4 and IPv6 addresses of the node's interfaces at which other nodes may reach it.
@@ -195,7 +195,7 @@ pub struct Node {
     pub role: Role,
     /// The node's load balancer address on each overlay where it runs tasks.
     pub attachments: BTreeMap<NetworkId, IpNet>,
-    /// The node's IPv6 load balancer address on each such overlay that has IPv6.
+    /// The node's IPv6 load balancer address on each overlay that has IPv6 and on which the node runs tasks.
     pub attachments_ipv6: BTreeMap<NetworkId, IpNet>,
     /// Attachments of this node's standalone containers.
     pub container_attachments: BTreeMap<AttachmentId, ContainerAttachment>,
@@ -218,7 +218,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the node's feature level, or `None` before its first session.
+    /// Returns the node's feature level (`major.minor` version), or `None` if the node has never connected to a
+    /// manager.
     pub fn level(&self) -> Option<Level> {
         Level::parse(&self.description.engine_version)
     }

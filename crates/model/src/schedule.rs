@@ -5,8 +5,9 @@ use crate::stored::{Stored, Unknown};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Marker in `ServiceSpec::left_out`: the client sent a zero-replica service with swarm-cronjob labels. It is stored as
-/// a job but returned to clients as a service.
+/// A marker, stored in `ServiceSpec::left_out`, for a service that the client created with zero replicas and labels for
+/// the swarm-cronjob tool. skep stores such a service as a job, and the marker makes the API still show it as an
+/// ordinary service.
 pub const SENT_AS_SERVICE: &str = "Mode.ReplicatedJob";
 
 /// A job's schedule, derived from its labels, and its recent runs.
@@ -19,8 +20,8 @@ pub struct Schedule {
     /// Whether runs that fell due while the swarm had no leader are skipped instead of started late.
     pub skips_missed: bool,
     pub overlap: Overlap,
-    /// The next due time that has not been handled. It advances in the same write that starts a run, so no run starts
-    /// twice.
+    /// When the next run is due. This time is advanced in the same store write that starts the run, so that no run
+    /// starts twice.
     pub next: Timestamp,
     /// Due time of the run that is queued behind the current one.
     pub queued: Timestamp,
@@ -53,7 +54,7 @@ pub struct Run {
     pub started_at: Timestamp,
     pub ended_at: Timestamp,
     pub result: RunResult,
-    /// The task that failed, or else the last task. The following fields describe this task.
+    /// The run's failed task, or its last task if none failed. `node`, `exit_code` and `error` describe this task.
     pub task: TaskId,
     pub node: NodeId,
     pub exit_code: Option<i32>,

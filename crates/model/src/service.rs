@@ -25,11 +25,12 @@ pub struct ServiceSpec {
     pub update: Option<UpdateConfig>,
     pub rollback: Option<UpdateConfig>,
     pub endpoint: EndpointSpec,
-    /// API fields that the client omitted. The fields above hold their effective values.
+    /// Names of the API fields that the client omitted. The spec's other fields hold the effective values for them.
     #[stored(sparse)]
     pub left_out: BTreeSet<String>,
-    /// The nodes whose local image builds `--follow-tag` deploys, keyed by the node name given in the service's label.
-    /// Each name is resolved to an id only once, because a node can change its own host name.
+    /// The nodes whose locally built images are deployed automatically (`--follow-tag`), as a map from the node name in
+    /// the service's label to the node id. A name is resolved only once, so that a node cannot take another's place by
+    /// changing its host name.
     #[stored(sparse)]
     pub followed_nodes: BTreeMap<String, NodeId>,
     pub unknown: Unknown,
@@ -77,7 +78,8 @@ impl ServiceMode {
 /// A job's current iteration and last start time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct JobStatus {
-    /// Incremented by every update, which reruns all tasks. Each task records its iteration.
+    /// The number of the job's current run. Every service update increments it, which reruns all tasks. Each task
+    /// records the number of its run.
     pub iteration: u64,
     pub last_execution: Timestamp,
     pub unknown: Unknown,
@@ -165,7 +167,7 @@ pub struct EndpointSpec {
 /// Ports and VIPs allocated to a service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ServiceEndpoint {
-    /// The spec this was allocated for.
+    /// The endpoint spec for which these ports and VIPs were allocated.
     pub spec: EndpointSpec,
     /// The spec's ports, with the published ports allocated.
     pub ports: Vec<PortConfig>,
@@ -212,17 +214,18 @@ pub struct Service {
     pub previous_spec: Option<Box<ServiceSpec>>,
     pub endpoint: ServiceEndpoint,
     pub update_status: Option<UpdateStatus>,
-    /// Set for jobs only.
+    /// The job's current iteration and last start time. `None` if the service is not a job.
     pub job_status: Option<JobStatus>,
     /// Whether removal was requested. The service is deleted once its tasks are down.
     pub pending_delete: bool,
     /// Restart timestamps per slot (per node for global services), used for `max_attempts` and `window`. Stored so that
     /// they survive a leader change.
     pub restarts: BTreeMap<String, Vec<Timestamp>>,
-    /// Lowest feature level that understands `spec`. Older managers leave the service untouched.
+    /// The lowest feature level (`major.minor` version) that understands `spec`. Managers older than that leave the
+    /// service untouched.
     #[stored(sparse)]
     pub level: Level,
-    /// Set for scheduled jobs.
+    /// The job's schedule and recent runs. `None` unless the service is a scheduled job.
     #[stored(sparse)]
     pub schedule: Option<Schedule>,
     /// The node that has each slot's volumes, by slot number. Managers older than version 0.4 use this to schedule
@@ -239,8 +242,8 @@ pub struct Service {
     /// rollout failed is not tried again.
     #[stored(sparse)]
     pub followed: String,
-    /// When the image build that the service runs was last tagged, if that is later than the time in its image pin.
-    /// Builds tagged earlier are not rolled out automatically.
+    /// When the image that the service runs was last tagged, if it was tagged again after the service was pinned to it.
+    /// `--follow-tag` does not roll out images that were tagged before this time.
     #[stored(sparse)]
     pub followed_build_at: Timestamp,
     /// Current failures of the leader's maintenance jobs, by topic, such as `backup` or `certificate of HOST`.
@@ -306,7 +309,7 @@ pub struct TaskContainer {
     pub oom_score_adj: i32,
     /// Security options in `--security-opt` syntax.
     pub security_opt: Vec<String>,
-    /// Credentials that nodes use to pull the image. Nothing else about the task depends on them.
+    /// Registry credentials with which nodes pull the image. They affect only the pull, not the container.
     pub pull_auth: PullAuth,
     #[stored(sparse)]
     pub image_pin: Option<ImagePin>,
@@ -436,7 +439,7 @@ pub struct Placement {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NetworkAttachmentConfig {
-    /// Network id once stored; name or id in a request.
+    /// The network to attach to. A request may give its name or id; the stored spec always has the id.
     pub target: String,
     pub aliases: Vec<String>,
     pub driver_opts: BTreeMap<String, String>,

@@ -67,12 +67,12 @@ pub struct ShimConfig {
     /// Where libcontainer keeps its own state.
     pub runtime_root: PathBuf,
     pub terminal: bool,
-    /// Height and width, (0, 0) for unknown.
+    /// The terminal's height and width, or (0, 0) if unknown.
     pub console_size: (u16, u16),
     pub open_stdin: bool,
     /// Close the process's stdin when the first attached client leaves.
     pub stdin_once: bool,
-    /// json-file log, `None` for no log (exec, log driver `none`).
+    /// Settings of the json-file log. `None` if no log is written, as for an exec or the log driver `none`.
     pub log: Option<ShimLog>,
     /// Root filesystem to mount on `rootfs/`; `None` for an exec.
     pub rootfs: Option<OverlayMount>,
@@ -82,8 +82,8 @@ pub struct ShimConfig {
     /// Volume subpaths that the container mounts.
     #[serde(default)]
     pub subpaths: Vec<SubpathMount>,
-    /// Main processes of the containers whose namespaces this one joins by `/proc/<pid>/ns`. The start fails if one
-    /// has ended by then, because its pid may belong to a process of the host.
+    /// The main processes of the containers whose namespaces this container joins through `/proc/<pid>/ns`. The start
+    /// fails if one of them has exited, because its PID may have been reused by a host process.
     #[serde(default)]
     pub joined: Vec<Started>,
     /// User namespace settings. `None` uses the host's user namespace.
@@ -91,18 +91,19 @@ pub struct ShimConfig {
     pub users: Option<ShimUsers>,
     /// Whether to create a network namespace. Otherwise the one named in the OCI spec, or the host's, is used.
     pub new_network_namespace: bool,
-    /// PID 1 is a minimal init that runs the process as its child, forwards signals and reaps.
+    /// Whether PID 1 is a minimal init, which runs the container's process as its child, forwards signals and reaps
+    /// zombies.
     #[serde(default)]
     pub init: bool,
     /// Whether the container shares a PID namespace. If so, the processes left in its cgroup are killed when its main
     /// process exits.
     #[serde(default)]
     pub shared_process_namespace: bool,
-    /// Host directories with bidirectional mount propagation: the container's mounts below them appear on the host, if
-    /// they are on a shared mount there.
+    /// Host directories that are bind-mounted with shared propagation. Mounts that the container makes below them
+    /// appear on the host, provided that the directory is on a shared mount there.
     #[serde(default)]
     pub shared_mounts: Vec<PathBuf>,
-    /// `net.*` settings for the new network namespace, applied once it is attached.
+    /// `net.*` sysctls for the new network namespace, applied once it is connected to its networks.
     #[serde(default)]
     pub network_sysctls: BTreeMap<String, String>,
     /// The process's capabilities, as `CAP_...` names. It can never gain others.
@@ -140,8 +141,8 @@ pub struct ShimUsers {
     pub range: UserRange,
     /// The user namespace to join, if this container shares other namespaces with another container.
     pub namespace: Option<PathBuf>,
-    /// Directory where the shim exposes the container's files to the remapped users. Nothing else in the shim's mounts
-    /// uses it.
+    /// Directory under which the shim makes the container's files accessible to the user namespace's remapped users. No
+    /// other mount of the shim uses this directory.
     pub place: PathBuf,
     /// Mount sources below this directory belong to the container's users; all others belong to the host's users.
     pub own_files: PathBuf,
@@ -191,7 +192,8 @@ pub struct SubpathMount {
     /// The volume's directory.
     pub root: PathBuf,
     pub subpath: PathBuf,
-    /// The mount's source in the OCI specification, in the run directory.
+    /// Where the shim mounts the subpath, inside its own state directory. The OCI spec names this path as the source of
+    /// the container's mount.
     pub target: PathBuf,
 }
 
@@ -280,7 +282,8 @@ pub struct Started {
 /// Record of a process that exited or failed to start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
-    /// 128 + signal for a killed process; 126 or 127 when it could not be started.
+    /// The process's exit code. It is 128 plus the signal number if the process was killed, and 126 or 127 if it could
+    /// not be started.
     pub exit_code: i32,
     pub at: Timestamp,
     pub oom_killed: bool,

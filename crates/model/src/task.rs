@@ -137,13 +137,14 @@ pub struct Task {
     /// The service's labels. Like `spec`, shared between tasks with equal values, since there may be a million tasks.
     pub service_labels: Arc<BTreeMap<String, String>>,
     pub spec: Arc<TaskSpec>,
-    /// The service's `spec_version` this was made from.
+    /// The `spec_version` that the service had when this task was created from it.
     pub spec_version: u64,
     /// Slot number: from 1 for replicated services, 0 for global ones.
     pub slot: u64,
     /// The job iteration that this task belongs to.
     pub job_iteration: Option<u64>,
-    /// Empty until scheduled; preset for global services. Never changes once set.
+    /// The node that runs the task. Empty until the task is scheduled, except for a global service, whose tasks get it
+    /// at creation. Never changes once set.
     pub node_id: NodeId,
     pub status: TaskStatus,
     pub desired_state: TaskState,
@@ -151,7 +152,7 @@ pub struct Task {
     /// Generic resources that the scheduler reserved on the node, by kind.
     pub resources: BTreeMap<String, AssignedResource>,
     pub endpoint: ServiceEndpoint,
-    /// Do not go beyond READY before this time (restart delay).
+    /// The task stays in the READY state until this time, which is the end of its restart delay.
     pub start_not_before: Timestamp,
     /// The task that this one replaces, and waits for before starting.
     pub replaces: Option<TaskId>,

@@ -21,7 +21,8 @@ pub struct VolumeInfo {
     pub options: BTreeMap<String, String>,
     /// Whether the volume was created without a name.
     pub anonymous: bool,
-    /// The container that this volume was created for and is removed with. Empty for all other volumes.
+    /// If the volume was created for one container and is removed together with it, that container's id; otherwise
+    /// empty.
     pub made_for: ContainerId,
     /// The slot whose task last used the volume, such as `db.1`. Lets a worker recognise volumes that hold service
     /// data.
@@ -52,7 +53,8 @@ pub struct VolumeCopy {
     /// Approximate disk usage; `None` until measured.
     pub size_bytes: Option<u64>,
     pub has_content: bool,
-    /// When a restore last replaced the content. Earlier backups hold different data.
+    /// When the volume's content was last replaced by restoring a backup. Backups from before this time hold the data
+    /// that was replaced.
     pub restored_at: Timestamp,
     /// When the swarm switched services from this copy of the volume to another. The node stores this time with the
     /// volume, so that the copy is known to be outdated even after the swarm is restored from an older backup.
@@ -60,9 +62,11 @@ pub struct VolumeCopy {
     pub unknown: Unknown,
 }
 
-/// The swarm's record of a volume that a service has used. It outlives services and nodes.
+/// The swarm's record of a volume that a service has used. The record is kept even after the service or the node is
+/// removed.
 ///
-/// Several records can have the same name: replicas that name one volume each have their own on their node.
+/// Several records can have the same name, because replicas that mount the same volume name each get a separate volume
+/// on their own node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Volume {
     pub id: VolumeId,
@@ -73,8 +77,8 @@ pub struct Volume {
     pub node: NodeId,
     /// Host name of `node`, kept for when that node is gone.
     pub hostname: String,
-    /// The creation time ([`VolumeCopy::created`]) that identifies the copy that services use. Unset until its node has
-    /// reported it.
+    /// Creation time of the volume that services use ([`VolumeCopy::created`]), which tells it apart from other volumes
+    /// of the same name. Unset until its node has reported the volume.
     pub copy: Timestamp,
     /// When the swarm chose the copy of the volume that services now use.
     pub chosen_at: Timestamp,
@@ -89,9 +93,11 @@ pub struct Volume {
     pub last_user: String,
     /// When the volume's last user stopped; unset while it is in use.
     pub idle_since: Timestamp,
-    /// Last known [`VolumeCopy::size_bytes`] of the current copy.
+    /// The volume's approximate disk usage, as last reported by the node on which services use it; see
+    /// [`VolumeCopy::size_bytes`].
     pub size_bytes: Option<u64>,
-    /// Backups from before this time hold the data of another volume of that name, and are never rotated out.
+    /// The time from which backups under this name belong to this volume. Earlier backups hold the data of another
+    /// volume of the same name, so backup rotation never deletes them.
     pub backups_since: Timestamp,
     pub backed_up_at: Timestamp,
     pub unknown: Unknown,
@@ -137,7 +143,7 @@ pub enum MovePhase {
     Copying,
     /// Tasks stop, then the rest is copied.
     Stopping,
-    /// The target node has all the data; the source copy is stale.
+    /// The target node has all the data, and the now outdated volumes on the source node are being removed.
     Removing,
     /// The move failed and the volumes stay on the source node.
     #[default]

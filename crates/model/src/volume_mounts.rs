@@ -35,20 +35,22 @@ impl<'a> SlotMounts<'a> {
         }
     }
 
-    /// Lists the names of all named volumes. Templates that refer to the slot or the service are expanded. Other
-    /// templates stay unexpanded, because they give each task or node a volume of its own.
+    /// Lists the names of the named volumes that are mounted. Go templates in a name are expanded if they refer to the
+    /// slot or the service. Other templates stay unexpanded, because their result differs for each task or node.
     pub fn names(self) -> BTreeSet<String> {
         self.volume_names_where(|_| true)
     }
 
-    /// Lists the volumes that a node creates in its own data root if it does not have them.
+    /// Lists the mounted volumes that are plain directories in a node's data root, which the node creates if they are
+    /// missing.
     pub fn plain_names(self) -> BTreeSet<String> {
         let mut names = self.volume_names_where(|mount| has_local_driver(mount) && mount.volume_options.is_empty());
         names.retain(|name| !name.contains("{{"));
         names
     }
 
-    /// Lists the node-local volumes that are mounted read-write, and that another task can mount too.
+    /// Lists the node-local volumes that are mounted read-write. Omits volumes whose name contains the task's id or
+    /// name, because no other task can mount those.
     pub fn written_names(self) -> BTreeSet<String> {
         let mut names = self.volume_names_where(|mount| !mount.readonly && is_node_local(mount));
         names.retain(|name| !name.contains(".Task.ID") && !name.contains(".Task.Name"));
@@ -95,8 +97,8 @@ fn has_local_driver(mount: &Mount) -> bool {
     matches!(mount.volume_driver.as_str(), "" | "local")
 }
 
-/// Whether the volume's data is on the node. A `device` that is a plain path is a local directory or disk; NFS uses
-/// `:/path` and CIFS `//host/share`.
+/// Whether a volume's data is stored on the node itself. A `device` option that is a plain path counts as local, unlike
+/// NFS's `:/path` and CIFS's `//host/share`.
 fn is_node_local(mount: &Mount) -> bool {
     let is_path = |device: &String| device.starts_with('/') && !device.starts_with("//");
     has_local_driver(mount) && mount.volume_options.get("device").is_none_or(is_path)

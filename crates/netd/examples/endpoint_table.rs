@@ -32,7 +32,7 @@ const CHANGES: u32 = 100;
 /// Number of tasks that move in one bulk change.
 const AT_ONCE: u32 = 10;
 const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 255, 1);
-/// First address of tasks and of services on the overlay, 10.0.0.0/15.
+/// The first IPv4 address given to tasks on the benchmark's overlay, 10.0.0.0/15.
 const TASKS: u32 = 0x0a00_0100;
 const SERVICES: u32 = 0x0a01_0100;
 /// Tasks are initially numbered below this value; a task that has moved gets a number above it.

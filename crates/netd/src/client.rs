@@ -151,8 +151,8 @@ impl NetdClient {
         self.call(|mut rpc| async move { rpc.clear_cluster(Empty {}).await.map(|_| ()) }).await
     }
 
-    /// Sets whether the managers have been unreachable for a while. This node may then be missing names, so the
-    /// resolvers do not return NXDOMAIN for them.
+    /// Tells netd whether the managers have been unreachable for a while. If they have, this node may not know the
+    /// swarm's newest DNS names, so its resolvers avoid answering NXDOMAIN for names that could be among them.
     pub async fn set_silence(&self, managers_are_silent: bool) -> Result<()> {
         self.call(|mut rpc| async move { rpc.set_silence(Silence { managers_are_silent }).await.map(|_| ()) }).await
     }

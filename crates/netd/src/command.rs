@@ -25,7 +25,7 @@ pub enum Command {
     /// Sets whether the managers have been unreachable for a while.
     SetManagersUnreachable(bool, Reply<()>),
     Status {
-        /// The caller is of a version before 0.4.
+        /// Whether the calling daemon is older than version 0.4, in which case netd prepares for being downgraded.
         is_for_old_daemon: bool,
         reply: Reply<NetdStatus>,
     },
@@ -35,8 +35,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns the tracing span in which the command runs. It names the command's object and never holds the state,
-    /// which contains encryption keys.
+    /// Returns the tracing span in which the command runs. The span identifies the object that the command acts on, but
+    /// never includes the network state, because that contains encryption keys.
     pub fn span(&self) -> Span {
         match self {
             Self::SyncLocal(state, _) => debug_span!("sync_local", endpoints = state.endpoints.len()),

@@ -1,7 +1,7 @@
-//! Isolates containers whose networks are all internal, apart from the gateway bridge. Does no IO.
+//! Isolates containers that are connected only to internal networks and `docker_gwbridge`. Does no IO.
 //!
-//! Such a container keeps its endpoint on the gateway bridge, because the routing mesh and the HTTPS proxy reach tasks
-//! through it. The endpoint is *confined*: it may reply, but cannot open a connection to the host or beyond.
+//! Such a container keeps its endpoint on that bridge, because the routing mesh and the HTTPS proxy reach tasks through
+//! it. The endpoint is *confined*: it may reply, but cannot open a connection to the host or beyond.
 
 use crate::desired::DesiredState;
 use skep_model::id::{ContainerId, EndpointId};

@@ -30,7 +30,8 @@ pub struct DesiredState {
     /// The swarm's network state, as sent by the agent. It is stored in a separate file.
     #[serde(skip_serializing)]
     pub cluster: ClusterNetState,
-    /// Whether the managers have been unreachable for a while, so that the cluster section may be outdated.
+    /// Whether the managers have been unreachable for a while, so that this node's copy of the swarm's network state
+    /// may be outdated.
     pub managers_are_silent: bool,
     /// The keys of encrypted overlays. They are never written to disk, so a restarted netd leaves the kernel's keys
     /// untouched until the daemon sends them again.
@@ -42,9 +43,11 @@ pub struct DesiredState {
     pub tunnels: BTreeMap<IpAddr, usize>,
     /// The port of each namespace's resolver. A restarted netd reuses it, so that the namespace's rules stay valid.
     pub resolver_ports: BTreeMap<PathBuf, u16>,
-    /// The inode of the namespace that each path referred to when it was connected.
+    /// For each network namespace path, the inode that it referred to when its container was connected. This shows
+    /// whether the path still refers to the same namespace.
     pub namespaces: BTreeMap<PathBuf, u64>,
-    /// The host sysctls that netd has set, each with all sysctl values that the kernel changed as a result.
+    /// The host sysctls that netd has set. Setting one can change others too, so each is stored with the old and new
+    /// values of all sysctls it affected.
     pub changed_sysctls: BTreeMap<String, Changes>,
     /// Internal networks that had endpoints when the swarm's network state last changed. They are remembered because
     /// the swarm may withdraw a network before its tasks have stopped, and those tasks must not gain external access.
@@ -52,7 +55,7 @@ pub struct DesiredState {
 }
 
 impl DesiredState {
-    /// Finds a network in the local or cluster section.
+    /// Finds a local or swarm network by id.
     pub fn network(&self, id: &NetworkId) -> Option<&DesiredNetwork> {
         self.networks().find(|network| network.id == *id)
     }
@@ -65,8 +68,9 @@ impl DesiredState {
             })
     }
 
-    /// Returns the interfaces that already forwarded packets before netd enabled forwarding globally. Returns `None` if
-    /// the host was already a router or is allowed to be one, and so forwards between all interfaces.
+    /// Returns the host interfaces that already had IP forwarding enabled before netd enabled it globally. Returns
+    /// `None` if forwarding between all interfaces is allowed, because the host was already a router or is configured
+    /// to be one.
     pub fn routed_links(&self, family: Family) -> Option<BTreeSet<&str>> {
         if self.local.forwards_all {
             return None;
@@ -85,7 +89,8 @@ impl DesiredState {
         self.tunnels.keys().copied().collect()
     }
 
-    /// Whether a network is internal, or was before it was withdrawn.
+    /// Whether a network is internal. Also true for an internal network that the swarm has withdrawn from this node
+    /// while it still had endpoints.
     pub fn is_internal(&self, id: &NetworkId) -> bool {
         self.network(id).map_or_else(|| self.internal_networks.contains(id), |network| network.internal)
     }

@@ -190,8 +190,9 @@ pub fn change(before: &WantedState, after: &WantedState) -> Vec<Op> {
     difference(after, &ObservedState { namespaces: namespaces.collect(), unreadable: Vec::new() })
 }
 
-/// Returns the operations that connect containers: creating a veth pair for each missing interface, and configuring the
-/// containers' namespaces. Only those namespaces need to be in `seen`, not the ones that hold the bridges.
+/// Returns the operations that connect containers: they create a veth pair for each missing interface and configure the
+/// containers' namespaces. The observed state `seen` needs to cover only the containers' namespaces, not those that
+/// hold the bridges.
 pub fn container_connect_ops(wanted: &WantedState, seen: &ObservedState) -> Vec<Op> {
     let mut ops = Vec::new();
     for (netns, want) in &wanted.namespaces {
@@ -351,8 +352,8 @@ pub fn ipvs_ops(netns: &NamespaceId, want: &WantedNamespace, have: &ObservedName
     ops
 }
 
-/// Adds the IPVS changes selected by `take`. On the host, only skep's own services are removed, since other software
-/// may use IPVS too.
+/// Compares a namespace's desired and observed IPVS tables, and appends to `ops` the changes for which the predicate
+/// `take` returns true. On the host, only skep's own services are removed, since other software may use IPVS too.
 fn diff_ipvs(
     netns: &NamespaceId,
     want: &WantedNamespace,

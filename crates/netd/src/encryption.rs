@@ -43,7 +43,8 @@ pub struct SecurityAssociation {
 pub enum Policy {
     /// Encrypts tunnel packets to a peer with this association.
     Encrypt { by: SecurityAssociation, port: u16 },
-    /// Drops all other marked packets.
+    /// Drops the packets that are marked for encryption but match no peer's policy, so that they never leave
+    /// unencrypted.
     Drop { ipv6: bool },
 }
 

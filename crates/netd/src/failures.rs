@@ -31,7 +31,8 @@ impl ReconcileFailures {
             .collect()
     }
 
-    /// Whether there is no failure that warrants an early retry.
+    /// Whether nothing needs to be retried soon: no kernel operation, port reservation or DNS resolver has failed, and
+    /// reconciliation is not paused. The other kinds of failure are ignored.
     pub(crate) fn is_empty(&self) -> bool {
         self.ops.is_empty() && self.ports.is_empty() && self.resolvers.is_empty() && self.hold.is_none()
     }

@@ -22,8 +22,8 @@ use std::fmt;
 
 /// The chain for operators' rules on container traffic, which Docker evaluates before its own.
 const USER_RULES: &str = "DOCKER-USER";
-/// skep's chains for the forward and input hooks. Their rules use only names that iptables accepts, so that its
-/// listings keep working.
+/// The chains that skep adds to the host's firewall tables for the forward and input hooks. Their rules use only names
+/// that iptables accepts, so that iptables can still list those tables.
 const GATES: [HookChains; 2] = [
     HookChains { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
     HookChains { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
@@ -34,7 +34,7 @@ const JUMPS_MAX: usize = 16;
 /// The chains that skep adds to a host's table for one netfilter hook.
 struct HookChains {
     hook: u32,
-    /// Name of the chain that sends skep's packets to [`USER_RULES`].
+    /// Name of the chain that passes container traffic to the operator's `DOCKER-USER` chain ([`USER_RULES`]).
     user: &'static str,
     accept: &'static str,
 }
@@ -44,13 +44,15 @@ struct HookChains {
 pub struct RequiredTraffic {
     /// Links from and to which forwarded packets must pass.
     pub links: BTreeSet<String>,
-    /// Whether incoming packets with a routing mesh mark must pass, for IPVS.
+    /// Whether the host's input filter must accept packets that carry a routing mesh firewall mark, so that they reach
+    /// IPVS.
     pub marked: bool,
 }
 
 impl RequiredTraffic {
-    /// Returns the traffic that the networks need to pass. `None` if there are no such networks, or if the host's
-    /// filters are left to the administrator.
+    /// Returns the traffic that the host's firewall must allow for the desired bridge networks and the routing mesh.
+    /// `balances_mesh` says whether IPVS balances the mesh's ports. Returns `None` if there are no such networks, or if
+    /// skep is configured not to change the host's firewall.
     pub fn of(desired: &DesiredState, balances_mesh: bool) -> Option<Self> {
         let link = |network: &DesiredNetwork| match &network.kind {
             NetworkKind::Bridge { bridge, .. } => Some(bridge.clone()),
@@ -162,7 +164,7 @@ fn has_same_rules(rules: &[Rule], present: &ObservedChain) -> bool {
 
 /// A jump from one of the host's chains to one of skep's.
 struct Jump {
-    /// Number of foreign rules that precede the jump.
+    /// Number of the host's own rules that precede the jump in its chain.
     position: usize,
     target: &'static str,
     /// The rules of the target chain.
@@ -243,9 +245,12 @@ fn replace_jumps(name: &str, chain: &ObservedChain, wanted: &[Jump]) -> Vec<Chan
 struct FilterTable<'a>(&'a ObservedTable);
 
 impl FilterTable<'_> {
-    /// Returns the position in a host's chain at which skep must insert its accept rule, because the rest of the chain
-    /// rejects all packets. Returns `None` if the chain does not reject them. The position is after the operator's
-    /// specific rules, and before rules that log rejected packets.
+    /// Returns the position at which skep must insert its accept rule into one of the host's chains, or `None` if the
+    /// chain does not reject packets by default. `rules` are the chain's rules, and `drops` says whether its policy is
+    /// `drop`.
+    ///
+    /// The position is after the operator's rules for specific packets, but before the final rules that log and reject
+    /// everything else.
     fn refusal(&self, rules: &[&Rule], drops: bool) -> Option<usize> {
         let refuses = |rule: &&Rule| {
             let (scope, act) = rule_classifier::classify_rule(rule);

@@ -20,10 +20,11 @@ pub struct IngressPort {
     pub by_source: bool,
     /// Whether another program on this host serves the port. skep then handles only traffic from other nodes.
     pub is_foreign: bool,
-    /// The targets for connections from external clients: each local task, and each other node once for every task that
-    /// it runs. Empty if `is_foreign`.
+    /// The targets across which connections from external clients are balanced. Each local task is listed once, and
+    /// each other node once per task that it runs. Empty if another program on this host serves the port.
     pub everywhere: Vec<Target>,
-    /// Targets for traffic relayed by other nodes, which must not be relayed again.
+    /// The targets for connections that other nodes forwarded here. They are local tasks only, because such a
+    /// connection must not be forwarded again.
     pub here: Vec<Target>,
     /// Local tasks that are stopping.
     pub draining: Vec<Target>,
@@ -40,7 +41,8 @@ pub fn is_mesh(service: &Service) -> bool {
     service.mark & MARK_MASK == MARK
 }
 
-/// Returns a port's firewall mark, which encodes its protocol and number and so needs no state.
+/// Returns the firewall mark of an ingress port. The mark is computed from the protocol and port number, so it need not
+/// be allocated or stored.
 pub fn mark_of(port: &IngressPort) -> u32 {
     let protocol: u32 = match port.protocol {
         Protocol::Tcp => 0,

@@ -18,11 +18,12 @@ const HOPS_PREFIX: u8 = 16;
 const HOPS_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x6b65, 0x702d, 0x6d65, 0x7368, 0, 0, 0);
 const HOPS_PREFIX_IPV6: u8 = 112;
 
-/// The packet mark bits that route a reply into the tunnel: [`MARK`], then the node's 16-bit number. The low 12 bits
-/// are left to the host.
+/// The bits of the firewall mark that route a reply through the routing mesh tunnel, back to the node that forwarded
+/// the connection. They hold the prefix [`MARK`] followed by that node's 16-bit number. The low 12 bits are left for
+/// the host's own use.
 pub const MARK_MASK: u32 = 0xffff_f000;
 pub const MARK: u32 = 0x7000_0000;
-/// The packet mark bits that are the same for all nodes.
+/// The bits of a routing mesh firewall mark that hold its fixed prefix, as opposed to a node's number.
 pub const MARK_PREFIX_MASK: u32 = 0xf000_0000;
 
 /// Another node in the routing mesh.
@@ -35,7 +36,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// The packet mark of replies that go back through this node, within [`MARK_MASK`].
+    /// Returns the firewall mark that routes replies back through this peer. It uses only the bits in [`MARK_MASK`].
     pub fn mark(&self) -> u32 {
         MARK | u32::from(self.number) << MARK_MASK.trailing_zeros()
     }

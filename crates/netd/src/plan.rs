@@ -218,9 +218,11 @@ pub struct WantedState {
     pub namespaces: BTreeMap<NamespaceId, WantedNamespace>,
     /// One message for each part of the desired state that cannot be applied.
     pub impossible: Vec<String>,
-    /// Backends that accept new connections. When one is removed, its conntrack entries must be flushed.
+    /// The load balancer backends that accept new connections. They are tracked so that a backend's conntrack entries
+    /// can be deleted when it is removed.
     pub backends: Flows,
-    /// UDP destinations that have DNAT rules. When one is added, its untranslated conntrack entries must be flushed.
+    /// The UDP destinations that have DNAT rules. When a destination is added, older conntrack entries for it must be
+    /// deleted, because their packets would keep bypassing the new rule.
     pub udp_destinations: Flows,
 }
 
@@ -243,7 +245,7 @@ pub struct ObservedLink {
     pub hairpin: bool,
     pub isolated: bool,
     pub learning: bool,
-    /// Set for tunnels only; its `mac` and `encrypted` are not filled in.
+    /// The VXLAN parameters, if the link is a VXLAN tunnel. Their `mac` and `encrypted` fields are not filled in.
     pub tunnel: Option<Tunnel>,
 }
 
@@ -264,7 +266,7 @@ pub struct ObservedNamespace {
     /// Values of the sysctls that were requested.
     pub sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
-    /// The table that filters bridged frames; not read in containers.
+    /// skep's nftables table that filters bridged frames. It is not read in container namespaces.
     pub guard: Option<Table>,
     /// IPVS state; `None` if the kernel has no IPVS or it was not read.
     pub balanced: Option<ObservedIpvs>,

@@ -36,9 +36,9 @@ pub enum PortOwner {
     Endpoint(EndpointId),
     /// An endpoint's port whose traffic netd proxies in user space to the given target.
     Relay(EndpointId, SocketAddr),
-    /// A port that netd proxies from an address family that the container lacks, although the user did not ask for that
-    /// family. This lets programs that try `::1` first for `localhost` reach the container. It is skipped if the port
-    /// is in use.
+    /// A port that netd also proxies in the IP family that the container has no address in, although the user did not
+    /// request that. This lets clients that resolve `localhost` to `::1` reach an IPv4-only container. If the port is
+    /// already in use, it is skipped without an error.
     BestEffortRelay(EndpointId, SocketAddr),
     Ingress(ServiceId),
 }
@@ -56,7 +56,7 @@ impl PortOwner {
 /// The means by which a port is reserved.
 #[derive(Debug)]
 enum PortReservation {
-    /// Reserved only in netd's own table, for a protocol that netd cannot open a socket for.
+    /// The port is only recorded in netd's own table and not bound, because netd cannot open a socket for its protocol.
     Name,
     Socket {
         _socket: OwnedFd,

@@ -110,7 +110,8 @@ fn overlay_path(facts: &TraceInputs<'_>, netns: &NamespaceId, service: &DesiredS
     node.map_or(Way::Nowhere, |node| Way::Tunnel { node })
 }
 
-/// Returns the path to a local container's bridge port, with the counters of the bridge side.
+/// Describes the path to a container on this node for a service trace: the host end of its veth pair, with that
+/// interface's traffic counters.
 fn local_path(facts: &TraceInputs<'_>, netns: &NamespaceId, endpoint: &DesiredEndpoint) -> Way {
     let link = port_name(endpoint);
     let is_there = facts.seen.namespaces.get(netns).is_some_and(|seen| seen.links.contains_key(&link));

@@ -182,7 +182,7 @@ pub struct HostRules {
     pub guard: Option<Table>,
     /// The host's IPVS services.
     pub balanced: Option<Services>,
-    /// The host's part of [`WantedState::udp_destinations`].
+    /// The UDP destinations that have DNAT rules in the host's namespace; see [`WantedState::udp_destinations`].
     pub udp_destinations: Flows,
 }
 
@@ -320,8 +320,9 @@ fn add_bridge(network: &DesiredNetwork, bridge: &str, circumstances: &HostProper
     harden_link(bridge, host);
 }
 
-/// Disables ICMP redirects, source routing and IPv6 autoconfiguration on a link that faces containers, even one without
-/// IPv6. A new link inherits the host's defaults, which may accept router advertisements.
+/// Disables ICMP redirects, source routing and IPv6 autoconfiguration on a link that faces containers. This is needed
+/// even on networks without IPv6, because a new link inherits the host's defaults, which may accept router
+/// advertisements.
 fn harden_link(link: &str, netns: &mut WantedNamespace) {
     for key in ["accept_redirects", "accept_source_route"] {
         netns.optional_sysctls.insert(format!("net/ipv4/conf/{link}/{key}"), "0".into());

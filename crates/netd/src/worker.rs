@@ -35,7 +35,8 @@ const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// A burst of commands is considered over after this long without a command.
 const BURST_END_DELAY: Duration = Duration::from_millis(500);
-/// The pause after a check is this multiple of the check's duration, so checks use about a tenth of the time at most.
+/// After checking the kernel for external changes, netd pauses for this multiple of the check's duration, so that
+/// checks take at most about a tenth of the time.
 const CHECK_PAUSE_FACTOR: u32 = 10;
 /// Maximum pause between checks, however long a check takes.
 const CHECK_PAUSE_MAX: Duration = Duration::from_secs(3);
@@ -191,8 +192,9 @@ impl Worker {
         self.check_deadline = self.check_deadline.or_else(|| Some(Instant::now() + CHECK_PAUSE_MAX));
     }
 
-    /// Postpones a pending check for external changes until a burst of commands ends, up to a deadline, because most
-    /// kernel events during a burst are caused by netd itself.
+    /// Postpones a pending check of the kernel for external changes until the current burst of commands ends, but not
+    /// beyond a deadline. Checking earlier would be wasted, because netd itself causes most kernel events during a
+    /// burst.
     fn postpone_check(&mut self) {
         if let (Some(check), Some(deadline)) = (self.next_check, self.check_deadline) {
             self.next_check = Some(check.max(Instant::now() + BURST_END_DELAY).min(deadline.max(check)));
@@ -349,7 +351,7 @@ impl Worker {
     }
 
     /// Recomputes which endpoints get no default route because their container's networks are all internal. Returns
-    /// whether one that had no default route needs one now.
+    /// whether any endpoint that had no default route must now get it.
     fn update_confined_routes(&mut self) -> bool {
         let now = self.read(confinement::without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);
@@ -463,7 +465,7 @@ impl Worker {
         is_wanted && *self.encrypts.get_or_init(xfrm::is_usable)
     }
 
-    /// Saves the desired state, except for the swarm section.
+    /// Saves the desired state to disk, except for the swarm's network state, which has its own file.
     fn save(&self) -> Result<()> {
         self.read(|desired| self.files.save_local(desired)).map_err(|error| save_error(&error))
     }

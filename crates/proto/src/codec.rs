@@ -32,8 +32,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     from_bytes(bytes).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
 }
 
-/// Decodes a worker's report and drops the fields that this version does not know. Unvalidated bytes must not reach the
-/// Raft log, because a newer manager may know the field and reject the entry.
+/// Decodes a worker's report and drops the fields that this version does not know. This manager cannot validate such
+/// fields, so they must not reach the Raft log, where a newer manager might find them invalid and reject the entry.
 ///
 /// # Errors
 /// See [`decode`].

@@ -80,8 +80,8 @@ async fn send<O>(
     }
 }
 
-/// Writes incoming chunks to `writer` until the call ends. It then returns an error, which the caller ignores if both
-/// directions were closed.
+/// Writes the data of incoming chunks to `writer`, and cancels `ended` when the peer closes its direction. Always
+/// returns an error once the gRPC call ends; the caller ignores that error if both directions were closed properly.
 async fn receive(
     mut incoming: std::pin::Pin<&mut impl Stream<Item = Result<TunnelPiece, Status>>>,
     mut writer: impl AsyncWrite + Unpin,

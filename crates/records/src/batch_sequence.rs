@@ -1,8 +1,11 @@
 //! Detects a database that has silently lost its latest writes.
 //!
-//! sled treats a truncated file as valid and continues with older pages, which is worse than failing, because the lost
-//! writes were already acknowledged. Each batch therefore gets a sequence number, stored in the last table and, once
-//! durable, in a separate file. A single-page table is thus either up to date or reported as damaged.
+//! sled treats a truncated file as valid and continues with older pages. That is worse than failing, because the lost
+//! writes were already acknowledged.
+//!
+//! Each batch of writes therefore gets a sequence number, which is stored in the database's last table and, once
+//! durable, in a separate file. If the table's number is behind the file's, the database is reported as damaged. This
+//! protects all records of that table, provided that it fits into one sled page.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -42,8 +45,8 @@ impl BatchSequence {
         Ok(())
     }
 
-    /// Records in the file that the batch is durable. The file is not synced, since a stale number only weakens the
-    /// check.
+    /// Writes the current batch's sequence number to the separate check file, once the batch is durable. That file is
+    /// not synced, because an outdated number in it can only let a lost write go undetected.
     pub(crate) fn end(&self) -> io::Result<()> {
         self.file.write_all_at(&[self.newest.to_be_bytes(), (!self.newest).to_be_bytes()].concat(), 0)
     }

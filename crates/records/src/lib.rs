@@ -29,16 +29,17 @@ const WRITES_MAX: usize = 1024;
 /// The layout and tuning of a database.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The table names. Only the last table is protected against silently reverting to an older state, provided that it
-    /// holds just a few short records: a database that lost them is reported as damaged. Pages of the other tables may
-    /// revert unnoticed.
+    /// The names of the database's tables.
+    ///
+    /// If sled's file is damaged, a table may silently revert to an older state. This is detected, and reported as
+    /// damage, only for the last table in the list, and only if it holds just a few short records.
     pub tables: &'static [&'static str],
     /// Size of the in-memory page cache.
     pub cache_bytes: u64,
     /// sled's segment size, which is fixed when the database is created.
     pub segment_bytes: usize,
-    /// Maximum number of changes between two flushes. Together they must write less than one segment, including page
-    /// splits and merges.
+    /// Maximum number of changes between two flushes. Including page splits and merges, this many changes must write
+    /// less than one sled segment, or sled can deadlock.
     pub changes_per_flush: usize,
     /// Whether to reopen the database and continue after an error. Only suitable if records are independent, so that a
     /// later one may be written although an earlier one was not.

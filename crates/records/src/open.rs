@@ -19,7 +19,7 @@ const ASIDE_MAX: usize = 100;
 /// Why a database cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Its content is lost, or needs manual repair.
+    /// The database's content is lost, or needs manual repair.
     #[error("the database in {} is damaged: {reason}", path.display())]
     Damaged { path: PathBuf, reason: String },
     /// An I/O error; a later attempt may succeed.
@@ -110,7 +110,7 @@ fn prepare_directory(path: &Path) -> io::Result<()> {
 /// Renames the directory of a damaged database to the first free `.damaged` name and returns the new path.
 ///
 /// # Errors
-/// The rename fails, or there are [`ASIDE_MAX`] already.
+/// The rename fails, or [`ASIDE_MAX`] damaged databases have already been moved aside.
 pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let more = (2..=ASIDE_MAX).map(|number| format!("{name}.damaged-{number}"));
@@ -123,8 +123,8 @@ pub fn put_aside(path: &Path) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// Removes sled's `conf` file if it is damaged. sled then rewrites it from the caller's settings, whereas it would
-/// mistake a partly readable file for a different layout.
+/// Removes sled's `conf` file if it is damaged, so that sled recreates it from the caller's settings. If the file
+/// stayed, sled could misread it as describing a database with a different layout.
 fn remove_damaged_config(path: &Path) -> io::Result<()> {
     let file = path.join("conf");
     let text = match std::fs::read(&file) {

@@ -107,8 +107,8 @@ fn apply_change(database: &Database, change: Change) -> io::Result<()> {
     Ok(())
 }
 
-/// Waits until sled's thread pool has written everything. One flush must write less than a segment; see the crate
-/// documentation.
+/// Flushes sled, and waits until its thread pool has written all changes. To avoid a deadlock in sled, one flush must
+/// write less than a segment of its file; see the crate documentation.
 fn flush(database: &Database, segment_bytes: usize) -> io::Result<()> {
     let bytes = database.sled.flush()?;
     debug_assert!(bytes < segment_bytes, "{bytes} bytes between two flushes, a segment has {segment_bytes}");

@@ -1,5 +1,5 @@
-//! Exponential back-off as plain arithmetic. Skep's loops wait in `select!` or return the delay from a pure function,
-//! so a library that drives the retry loop does not fit.
+//! Computes exponential back-off delays, and leaves the waiting to the caller. A library that runs the retry loop
+//! itself would not fit, because skep's loops wait in `select!` or return the delay from a pure function.
 
 use std::time::Duration;
 

@@ -31,7 +31,8 @@ struct LogState {
 #[derive(Debug)]
 struct LastLogLine {
     at: Instant,
-    /// Number of consecutive log lines before this one. Each doubles the interval.
+    /// Number of consecutive log lines about this failure before the most recent one. Each of them doubles the wait
+    /// until the next line.
     repeats: u32,
     reason: String,
     /// Number of failures suppressed since this line.

@@ -21,10 +21,12 @@ use tokio::time::timeout;
 /// Timeout for a direct connection and its handshake. Behind a firewall that drops packets, each transfer therefore
 /// waits this long before it uses the tunnel.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Timeout for sending the token through the tunnel and receiving the response.
+/// Timeout for offering an image's receiver a direct connection, which means sending it a random token through the
+/// leader's tunnel and getting its response.
 const OFFER_MAX: Duration = Duration::from_secs(15);
 const HANDSHAKES_MAX: usize = 32;
-/// The token sent when the sender cannot listen because another program uses the port.
+/// The token with which an image's sender says that it offers no direct connection, because another program uses the
+/// port.
 const NO_TOKEN: u128 = 0;
 
 type PendingOffers = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<Link>>>>;
@@ -32,7 +34,7 @@ type PendingOffers = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<Link>>>>
 pub(super) struct DirectListener {
     identity: Identity,
     address: SocketAddr,
-    /// The listening socket, shared by all pending offers.
+    /// The listening socket, shared by all image transfers that are waiting for their receiver to connect.
     listener: tokio::sync::Mutex<Weak<TcpListener>>,
     expected: PendingOffers,
     handshakes: Arc<Semaphore>,
@@ -91,7 +93,8 @@ impl DirectListener {
         Some(listener)
     }
 
-    /// Accepts connections and passes each to the pending offer whose token it presents.
+    /// Accepts connections from nodes that want to receive an image. Each node presents a token, which selects the
+    /// waiting transfer that gets the connection.
     async fn accept(&self, listener: Option<&TcpListener>) -> io::Error {
         let Some(listener) = listener else { return std::future::pending().await };
         loop {

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// Maximum number of senders tried per fetch. If this many fail, the cause is probably local, such as a full disk.
+/// Maximum number of nodes that are asked in turn to send an image. If this many transfers fail, the cause is probably
+/// local, such as a full disk.
 pub(super) const SENDERS_MAX: usize = 5;
 /// How long to keep retrying during a leader change.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
@@ -29,7 +30,8 @@ pub(crate) struct FetchCall {
 
 pub(crate) enum FetchOutcome {
     Here,
-    /// This node should pull the image. Other nodes, and other tasks on this node, wait until the value is dropped.
+    /// This node should pull the image from its registry. Other nodes and local tasks that need the same image wait
+    /// until this value is dropped.
     Pull(Box<(FetchCall, OwnedMutexGuard<()>)>),
     /// The leader's version does not support image sharing.
     OldLeader,
@@ -37,8 +39,9 @@ pub(crate) enum FetchOutcome {
 }
 
 impl ImageSharing {
-    /// Fetches the image `name` for a task. Waits for this node's other fetches of the same image first, and does
-    /// nothing if `is_here` then returns true.
+    /// Fetches the image `name` for a task from another node. `is_here` reports whether the image is already present
+    /// locally, in which case nothing is fetched. If this node is already fetching the same image, waits for that
+    /// transfer first and checks again.
     pub(crate) async fn fetch(
         &self,
         task: &Task,

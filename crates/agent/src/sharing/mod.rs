@@ -51,20 +51,21 @@ pub(crate) struct ImageSharing {
     identity: Identity,
     direct_listener: DirectListener,
     view: OnceLock<watch::Receiver<SwarmView>>,
-    /// The last report that the leader accepted in full, with its session number. Locked while reporting, so that an
-    /// older report cannot overtake a newer one.
+    /// The last report of this node's images and volumes that the leader accepted in full, with the number of the
+    /// session in which it was sent. The mutex is held while reporting, so that an older report cannot overtake a newer
+    /// one.
     reported: tokio::sync::Mutex<Option<(u64, Inventory)>>,
     /// One lock for each image that is being fetched: many tasks wait for one transfer.
     fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
-    /// Notified when a pull has unpacked a layer. There is no event for this, and other nodes may be waiting for the
-    /// layer.
+    /// Notified when a pull has unpacked a layer, so that the layer can be reported for other nodes that may be waiting
+    /// for it. The engine emits no event for this.
     pub(crate) layer_came: Notify,
     meter: VolumeMeter,
 }
 
 impl ImageSharing {
-    /// Starts image sharing. Until the result is dropped, it is also the engine's image guard, which the engine
-    /// consults before pruning images.
+    /// Starts sharing images with other nodes. For as long as the returned value lives, the engine consults it before
+    /// pruning an image.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
         let direct_listener = DirectListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
@@ -133,8 +134,8 @@ impl ImageSharing {
         }
     }
 
-    /// Makes sure that the swarm knows of a task's new volumes. If this node were lost after the task has written to
-    /// them, the swarm would otherwise start the task empty elsewhere.
+    /// Makes sure that the leader knows of a task's newly created volumes. Otherwise, if this node were lost after the
+    /// task had written data, the swarm would restart the task on another node with empty volumes.
     pub(crate) async fn report_new_volumes(&self) -> skep_model::Result<()> {
         self.report().await.map_err(|status| {
             skep_model::Error::unavailable(format!("cannot report a new volume to the leader: {}", status.message()))

@@ -1,4 +1,5 @@
-//! Describes this node's volumes to the leader, and checks that a task gets the copies that the leader chose.
+//! Describes this node's volumes to the leader, and checks that the volumes a task mounts are the very ones that the
+//! leader chose for it.
 
 use skep_engine::Engine;
 use skep_model::task::Task;
@@ -11,9 +12,11 @@ use tokio::sync::Notify;
 
 /// Minimum interval between measurements of a volume.
 const MEASURE_PERIOD: Duration = Duration::from_secs(10);
-/// Measuring a volume may take at most 1/N of the time, so volumes with many files are measured less often.
+/// Limits the time spent measuring a volume's size to one part in this many. Volumes with many files take longer, so
+/// they are measured less often.
 const MEASURE_COST_SHARE: u32 = 200;
-/// A new size is reported only if it differs from the last by 1/N, since each report is a write to the swarm's store.
+/// A volume's new size is reported only if it changed by more than the old size divided by this number, because each
+/// report causes a write to the swarm's store.
 const CHANGE_SHARE: u64 = 10;
 
 /// The volume sizes and free disk space to report to the leader, as last measured.
@@ -65,7 +68,8 @@ impl VolumeMeter {
         }
     }
 
-    /// Measures once, and returns whether any value changed enough to be reported.
+    /// Measures the volumes' sizes and the free disk space once. Returns whether any of them changed enough to be
+    /// reported to the leader.
     async fn measure(&self, engine: &Engine) -> bool {
         let mut has_changed = false;
         let volumes: Vec<VolumeInfo> = named_volumes(engine).collect();
@@ -110,7 +114,8 @@ fn named_volumes(engine: &Engine) -> impl Iterator<Item = VolumeInfo> + use<> {
     engine.volume_list().into_iter().filter(|volume| !volume.anonymous && volume.is_on_this_disk())
 }
 
-/// Keeps the previous value unless the new one differs significantly.
+/// Returns the size to report: the previous size `before` if the newly `measured` size is close to it, and otherwise
+/// the new size.
 fn ignore_small_change(before: Option<u64>, measured: u64) -> u64 {
     before.filter(|before| before.abs_diff(measured) <= before / CHANGE_SHARE).unwrap_or(measured)
 }

@@ -24,7 +24,7 @@ pub(super) fn for_spec() -> Functions {
     functions
 }
 
-/// Returns the functions for the secret or config whose text is `template`.
+/// Returns the template functions that are available when rendering a secret or config whose text is `template`.
 pub(super) fn for_file(template: &str, values: &TemplateValues) -> Functions {
     let mut functions = for_spec();
     let env = values.env.clone();

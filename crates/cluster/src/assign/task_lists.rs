@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 /// Prefix of the DNS name that lists a service's tasks.
 const TASKS_PREFIX: &str = "tasks.";
 
-/// Returns a DNS entry `tasks.NAME` for each service that has starting tasks. Without it, netd would answer with only
-/// the backends that its load balancer uses. The entries are services without a VIP, because nodes of every version
-/// treat those as plain DNS names.
+/// Returns a DNS entry `tasks.NAME` for each service with tasks that have started but do not listen yet. Without this
+/// entry, the name would resolve only to the tasks that the load balancer already uses. Each entry has the form of a
+/// service without a VIP, because nodes of every version treat that as a plain DNS name.
 pub(super) fn task_lists(store: &Store, services: &[DesiredService]) -> Vec<DesiredService> {
     let is_early = |backend: &Backend| {
         backend.weight == 0 && store.task(backend.task.as_str()).is_some_and(|task| is_starting(task))

@@ -10,8 +10,8 @@ use std::time::Duration;
 /// How long a removed node stays blocked after its certificate expires, to allow for clock skew.
 const CLOCK_SKEW_MARGIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Blocks a node that is being removed, and drops entries whose certificates have expired. Must be proposed in the same
-/// command as the removal.
+/// Returns the writes that put a node that is being removed on the swarm's blocklist, and drop blocklisted nodes whose
+/// certificates have expired. They must be proposed in the same command as the node's removal.
 pub fn lock_out(store: &Store, id: &NodeId, now: Timestamp) -> Vec<Write> {
     let (Some(cluster), Some(node)) = (store.cluster(), store.node(id.as_str())) else { return Vec::new() };
     let newest = now.plus(cluster.spec.node_cert_expiry);
@@ -22,8 +22,8 @@ pub fn lock_out(store: &Store, id: &NodeId, now: Timestamp) -> Vec<Write> {
     vec![Write::put(Object::Cluster(cluster.into()))]
 }
 
-/// Whether the node's certificates must be rejected even if valid. A lagging store may give a false negative, but never
-/// a false positive.
+/// Whether the node was removed from the swarm, so that its certificates must be rejected even if valid. A lagging
+/// store may miss a recent removal, but never reports a node that was not removed.
 pub fn is_locked_out(store: &Store, id: &NodeId) -> bool {
     store.cluster().is_some_and(|cluster| cluster.removed_nodes.contains_key(id))
 }

@@ -34,8 +34,8 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     Ok(vec![Write::put(Object::Node(Arc::new(node)))])
 }
 
-/// Removes a node. The leader's next plan orphans and replaces its tasks. A force-removed manager that is down is then
-/// removed from Raft.
+/// Removes a node from the swarm. The leader then marks its tasks as orphaned and replaces them. If the node is a
+/// manager that is down and `force` is set, the leader also removes it from Raft.
 ///
 /// # Errors
 /// Fails if the node is up and `force` is not set. A Raft member can be removed only if it is down, `force` is set and

@@ -37,9 +37,12 @@ fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
     !labels::cronjob(&spec.labels).0.pattern.is_empty()
 }
 
-/// Whether skep itself runs the service according to its swarm-cronjob labels. This is decided once, when the service
-/// is created, because the swarm-cronjob tool may still be running. That tool keeps running the services that skep did
-/// not take over, and its updates start no run in those that skep did.
+/// Whether skep should run the service on the schedule in its labels for the third-party tool swarm-cronjob. `present`
+/// is the service being updated, if any.
+///
+/// The answer is fixed when the service is created, because that tool may still be running too. The tool goes on
+/// triggering the services that skep does not schedule. For the services that skep schedules, the tool's updates start
+/// no run.
 pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),
@@ -47,7 +50,8 @@ pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Ser
     }
 }
 
-/// Explains why skep cannot run a new service by its enabled swarm-cronjob labels, and how to fix that.
+/// Explains why skep cannot schedule a new service that has enabled labels for the swarm-cronjob tool, and how to fix
+/// that. Returns `None` if it can.
 fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<String> {
     let (schedule, _) = labels::cronjob(&spec.labels);
     if let Err(reason) = Timetable::parse(&schedule.pattern, &schedule.zone) {

@@ -40,11 +40,12 @@ fn remove_record(record: &Volume) -> Write {
     Write::Remove { key: Key::new(Kind::Volume, record.id.as_str()), expected: record.meta.version }
 }
 
-/// Stores a node's report of its volumes, and completes any move whose volumes are gone from this node.
+/// Stores a node's report of its volumes. A volume move away from the node is complete, and is deleted, once the report
+/// lists none of its volumes.
 ///
-/// Two changes to the swarm's volume records cannot wait for a planner, so they are made in the same command. A volume
-/// that a task has just created must be known before the task starts, and a volume that a user has removed must be
-/// forgotten before the next service is created.
+/// The same command also updates the swarm's volume records in two cases that cannot wait for a planner. A volume that
+/// a task has just created is recorded, because it must be known before the task starts. A volume that a user has
+/// removed is forgotten, so that the next service created does not expect it.
 ///
 /// # Errors
 /// The node is not in the swarm.
@@ -74,8 +75,8 @@ pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Ve
     Ok(writes)
 }
 
-/// Whether any service uses the volume that `record` describes. Includes services that have not run yet, which the
-/// record does not list but which would use the volume.
+/// Whether any service uses the volume that `record` describes. A service that has not run yet counts if it would use
+/// the volume, although the record does not list it.
 fn is_named_by_a_service(store: &Store, record: &Volume) -> bool {
     let is_only_one = store.volumes_named(&record.name).count() == 1;
     let mut services = store.services().filter(|service| !service.pending_delete && has_volume_affinity(service));
@@ -186,8 +187,8 @@ fn switch_to_target(
     Ok(writes)
 }
 
-/// Makes the copy of a volume on `node` the current one. `from` is the host name or id of the current copy's node,
-/// needed if several volumes have that name.
+/// Makes services use the copy of `volume` that is on `node`. If several volumes have that name, `from` selects one by
+/// the host name or id of the node whose copy is used now.
 ///
 /// # Errors
 /// The node has no such copy, a task is using the current copy, or the volume name is ambiguous.

@@ -87,7 +87,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Clears the wake-up time and wait reasons of the previous round, and returns the number of changes so far.
+    /// Starts a new planning round by clearing the previous round's replan time and its reasons for waiting. Returns
+    /// the number of changes that the plan has made so far.
     pub(crate) fn begin_round(&mut self) -> usize {
         self.wake_at = None;
         self.waiting.clear();
@@ -102,8 +103,9 @@ impl<'a> Draft<'a> {
         self.drawn.pop().map_or_else(|| self.ids.swarm_id(), skep_model::id::swarm_id)
     }
 
-    /// Pre-generates ids for the next `count` tasks in ascending order, so that tasks processed consecutively are
-    /// adjacent in every table. With a million tasks, random lookups would dominate the cost per task.
+    /// Generates the ids of the next `count` tasks in advance and sorts them, so that tasks created one after another
+    /// are adjacent in the store's ordered tables. Otherwise, with a million tasks, random lookups would dominate the
+    /// planning time.
     pub(crate) fn expect_tasks(&mut self, count: u64) {
         let ids = &mut self.ids;
         self.drawn.extend((0..count.min(PREGENERATED_IDS_MAX)).map(|_| ids.next()));
@@ -134,7 +136,8 @@ impl<'a> Draft<'a> {
         self.store.insert_task_unchecked(task);
     }
 
-    /// Changes a task in place, assuming that `change` really modifies it. Does nothing if the task is gone.
+    /// Applies the closure `change` to a task in place, and assumes without comparing that the task is different
+    /// afterwards. Does nothing if the task is gone.
     pub(crate) fn change_task(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
         self.change_task_of_known_node(id, change);
         let Some(task) = self.store.task(id) else { return };
@@ -155,8 +158,9 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Makes the plan depend on the task not having changed. The plan rewrites the task as it is, so a concurrent
-    /// change fails that write's version check, and the store then drops the plan's new tasks for the same service.
+    /// Guards the plan against a concurrent change to the task `id`, by adding a write that stores the task unmodified.
+    /// If the task has changed meanwhile, that write fails its version check, and the store then also drops the new
+    /// tasks that the plan creates for the same service.
     pub(crate) fn require_task_unchanged(&mut self, id: &TaskId) {
         let key = Key::new(Kind::Task, id.as_str());
         if self.known.insert(key.clone()) {
@@ -325,8 +329,8 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// Reorders writes after those they depend on, such as the one that frees an address. Writes that no order makes valid
-/// go last, for the store to reject.
+/// Reorders writes so that each comes after the writes it depends on. For example, a write that takes an address
+/// follows the write that frees it. Writes that are invalid in any order go last, where the store rejects them.
 fn order_by_dependency(mut store: Store, writes: Vec<Write>, now: Timestamp) -> Vec<Write> {
     let mut ordered = Vec::with_capacity(writes.len());
     let mut left = writes;

@@ -182,8 +182,11 @@ impl<'a> RemainingResources<'a> {
     }
 }
 
-/// Evicts a service's tasks that were assigned to a node just as a user chose another node's copy of their volume. Also
-/// creates a new replacement for each start-first task on a drained node whose previous replacement is gone.
+/// Evicts a service's tasks that were assigned an outdated copy of a volume, because a user chose another node's copy
+/// at the same moment.
+///
+/// For a service with the `start-first` update order, also makes sure that each task on a drained node has a
+/// replacement task, in case an earlier replacement is gone.
 pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
     if volumes::has_volume_affinity(service) {
         let is_misplaced =
@@ -213,8 +216,8 @@ fn is_start_first(service: &Service) -> bool {
     matches!(service.spec.mode, ServiceMode::Replicated { .. }) && order == Some(UpdateOrder::StartFirst)
 }
 
-/// Keeps a running task on its drained node until its replacement runs elsewhere, if the service is start-first or the
-/// slot is already being moved. Returns whether the task stays.
+/// Keeps a running task on its drained node until a replacement task runs elsewhere. This applies if the service's
+/// update order is `start-first`, or if the replica is already being moved. Returns whether the task stays.
 fn stays_until_replaced(draft: &mut Draft<'_>, task: &Task) -> bool {
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
     let running = task.status.state == TaskState::Running;

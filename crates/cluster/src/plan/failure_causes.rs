@@ -16,7 +16,8 @@ use std::sync::Arc;
 const NO_IMAGE: &str = "No such image: ";
 /// Prefix of the agent's error for a non-zero exit code.
 const EXIT_CODE: &str = "task: non-zero exit (";
-/// Maximum number of slots described. A service may have thousands, which mostly fail alike.
+/// Maximum number of replicas whose failures are described. A few are enough, because a service may have thousands of
+/// replicas and they mostly fail alike.
 const SLOTS_MAX: usize = 10;
 
 /// Explains why a service is not running, in one line per cause, the most general first.
@@ -37,7 +38,7 @@ pub(super) fn failure_causes(store: &Store, service: &Service, now: Timestamp) -
     lines
 }
 
-/// Explains why pending tasks cannot be scheduled. Tasks with the same spec have the same reasons.
+/// Explains why a service's pending tasks cannot be scheduled. One explanation covers all tasks with the same spec.
 fn placement_causes(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) -> Vec<String> {
     let waits = |task: &&Arc<Task>| task.is_wanted() && task.status.state == TaskState::Pending;
     let mut lines: Vec<String> = Vec::new();

@@ -43,7 +43,8 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) -> JobProgress 
     }
 }
 
-/// Retires the tasks of earlier iterations: ended ones become history, running ones are removed.
+/// Cleans up the tasks of a job's earlier runs. Terminated tasks are kept as task history, and all others are marked
+/// for removal.
 fn retire_old_iterations(draft: &mut Draft<'_>, service: &Service) {
     let earlier = |task: &&Arc<Task>| task.job_iteration != current_job_iteration(service);
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(earlier).cloned().collect();

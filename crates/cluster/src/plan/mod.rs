@@ -50,8 +50,9 @@ use skep_model::service::{Service, ServiceMode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum number of rounds per call. A new service is assigned in one round and verified in a second. Further work is
-/// left to the next call, so that a planner bug causes visible writes rather than a silent infinite loop.
+/// Maximum number of times that the planners run in one planning call. A new service needs two rounds: one to assign
+/// its tasks, and one to find nothing left to do. Work beyond the limit is left to the next call, so that a planner bug
+/// causes visible writes rather than a silent infinite loop.
 const ROUNDS_MAX: usize = 8;
 
 /// The result of one planning round.
@@ -60,10 +61,13 @@ pub struct Plan {
     /// The writes to propose to Raft. They must be split into commands of at most `WRITES_PER_COMMAND_MAX` writes, with
     /// `independent` set.
     pub writes: Vec<Write>,
-    /// When to plan again even if nothing changes (restart delays, update windows). Covers only the objects this call
-    /// looked at, so the caller must keep the earliest time of all calls, and then plan with an empty dirty set.
+    /// When to plan again even if nothing changes, for example because a restart delay ends.
+    ///
+    /// The time covers only the objects that this plan looked at. The caller must therefore keep the earliest time of
+    /// all plans, and at that time plan all objects by passing an empty set of changed keys.
     pub wake_at: Option<Timestamp>,
-    /// Actions taken and conditions awaited, a line each, for logs and `service why`.
+    /// One line for each action that the plan takes and each condition that it waits for. Shown in logs and by `service
+    /// why`.
     pub report: Vec<String>,
 }
 
@@ -169,7 +173,8 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut PlanScope, service: &Arc<Servi
     restart::release_held_tasks(draft, &service);
 }
 
-/// Whether a single pass over a replicated service's tasks shows that it is converged.
+/// Whether a replicated service already has exactly the tasks that it should have, as far as one quick pass over its
+/// tasks can tell.
 fn is_converged(draft: &Draft<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
     !update::is_update_in_progress(service) && slots::is_converged(&draft.store, service, replicas)

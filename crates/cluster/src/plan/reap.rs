@@ -8,7 +8,8 @@ use skep_model::service::{Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
 
-/// Minimum task history per slot during an update, whose failures are counted from that history.
+/// Minimum number of old tasks kept per replica during a rolling update, because the update counts its failures from
+/// those tasks.
 const HISTORY_DURING_UPDATE_MIN: usize = 5;
 
 /// Marks all tasks of a removed service for removal.

@@ -92,8 +92,9 @@ fn start_replacement_on(draft: &mut Draft<'_>, service: &Service, old: &Task, to
     draft.put_task(task);
 }
 
-/// Swarm nodes grouped by their value of one spread label, given equal values of the preceding labels. After the last
-/// label, each node forms its own group.
+/// Node indices grouped into the branches that a `spread` placement preference balances against each other. Such
+/// branches differ in the value of one label and agree on the labels of all earlier preferences. Below the last
+/// preference, each node is its own branch.
 type SiblingBranches<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.
@@ -155,8 +156,8 @@ impl TaskDistribution {
         }))
     }
 
-    /// Returns the source and target node of the next move, balancing spread label branches first and single nodes
-    /// last.
+    /// Returns the indices of the nodes from and to which the next task should move. Groups of nodes with the same
+    /// value of a `spread` preference label are balanced first, and single nodes last.
     fn find_unbalanced_nodes(&self, loads: &NodeLoads) -> Option<(usize, usize)> {
         let levels = self.service.spec.task.placement.spread.len();
         (0..=levels).find_map(|level| {
@@ -193,7 +194,8 @@ impl TaskDistribution {
         self.suits[at] && self.filters.fits(&loads.0[at], self.counts[at])
     }
 
-    /// Whether a move leaves the service at least as even as it is.
+    /// Whether the service's tasks would be spread at least as evenly after moving one from the node with index `from`
+    /// to the node with index `to`.
     fn move_keeps_balance(&self, from: usize, to: usize) -> bool {
         let branch = |at: usize, level: usize| {
             let prefix = &self.paths[at][..=level];

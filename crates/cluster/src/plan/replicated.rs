@@ -74,8 +74,9 @@ fn predecessor(slot: &Slot) -> Option<Arc<Task>> {
     leaving.or(last).cloned()
 }
 
-/// Removes slots without a running task first, then those on the nodes with the most replicas. Replicas with volumes
-/// are not interchangeable, so for them the highest slot numbers are removed, whatever their state.
+/// Removes `surplus` replicas: first those without a running task, then those on the nodes with the most replicas. If
+/// the service has volumes, its replicas are not interchangeable, so those with the highest slot numbers are removed
+/// instead, whatever their state.
 fn scale_down(
     draft: &mut Draft<'_>,
     service: &Service,

@@ -41,7 +41,8 @@ fn has_unhandled_exit(task: &Task) -> bool {
     task.status.state.is_terminal() && task.desired_state <= TaskState::Complete
 }
 
-/// Whether a terminated task is left as it is because its slot may not be retried yet.
+/// Whether it is too early to replace the terminated task `ended`, because the delay before its slot's next attempt has
+/// not passed.
 fn is_restart_delayed(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
     let RefillDecision::Held { until } = refill_decision_after(service, key, ended, draft.now) else { return false };
     draft.wake(until);
@@ -114,8 +115,8 @@ pub(super) fn release_held_tasks(draft: &mut Draft<'_>, service: &Service) {
     }
 }
 
-/// Whether the committed store has no other active task in the slot. Decisions of this plan do not count, since a
-/// concurrent write by a node may cause them to be dropped.
+/// Whether `task` is the only task of its slot that is meant to run, according to the committed store. Changes made by
+/// the current plan are ignored, because a concurrent status report from a node may cause them to be dropped.
 fn is_only_active_task(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
     task.created_index != 0
         && slot.iter().filter(|other| other.id != task.id).all(|other| {

@@ -28,9 +28,10 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, schedule: &Sche
     }
 }
 
-/// Handles the schedule's due time, if any, and returns whether a run was started. The run's tasks must wait for the
-/// next plan: otherwise they could be stored while the write that advances the schedule loses a conflict, and the run
-/// would happen twice.
+/// Starts a scheduled job's run if one is due, and returns whether a run was started.
+///
+/// The run's tasks must not be created until the next plan. Otherwise the tasks could be stored while the write that
+/// advances the schedule fails with a version conflict, and the job would run twice.
 pub(super) fn start_due_run(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule) -> bool {
     let now = draft.now;
     let id = service.id.as_str();

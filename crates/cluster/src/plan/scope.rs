@@ -117,8 +117,8 @@ impl PlanScope {
     }
 }
 
-/// Whether a task can obviously stay on its node. False if it has reservations, since those must be checked against all
-/// tasks of the node.
+/// Whether a quick check shows that a task need not be evicted from its node. Always false for a task with resource
+/// reservations, because those must be checked together with all other tasks of the node.
 fn can_stay_on_node(store: &Store, task: &Task) -> bool {
     let reserves = reserves(&task.spec.resources);
     let Some(node) = store.node(task.node_id.as_str()) else { return false };

@@ -41,8 +41,8 @@ pub(crate) fn tasks_by_slot(store: &Store, service: &str) -> BTreeMap<SlotKey, S
     slots
 }
 
-/// Whether a replicated service is converged: each of `replicas` slots has exactly one current task, so there is
-/// nothing to restart, scale, update or release.
+/// Whether a replicated service needs no work: each of its `replicas` slots has exactly one up-to-date task, and no
+/// task has to be restarted, added, removed, updated or allowed to start.
 pub(crate) fn is_converged(store: &Store, service: &Service, replicas: u64) -> bool {
     let mut numbers: Vec<u64> = Vec::new();
     for task in store.tasks_of_service(service.id.as_str()) {
@@ -86,13 +86,13 @@ pub(crate) fn ended_by_itself(task: &Task) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RefillDecision {
     Fill,
-    /// The last task failed while it was being prepared, before its restart delay was over. The next attempt is made
-    /// when that delay ends.
+    /// The slot gets no new task before `until`. Its last task failed during preparation, while still waiting out the
+    /// restart delay, so the rest of that delay must pass first.
     Held {
         until: Timestamp,
     },
-    /// The slot has completed or used up its attempts. With a restart window, attempts expire and it may be filled
-    /// again at `until`.
+    /// The slot gets no new task, because its task completed or its restart attempts are used up. If the restart policy
+    /// has a window, old attempts expire, so the slot may get a task again at `until`.
     Finished {
         until: Option<Timestamp>,
     },
@@ -129,11 +129,11 @@ pub(crate) fn refill_decision_after(service: &Service, key: &SlotKey, last: &Tas
     }
 }
 
-/// Returns when the slot of a failed task may be retried, or `None` if it may be now.
+/// Returns the earliest time at which a `failed` task may be replaced, or `None` if it may be replaced now.
 ///
-/// A task is created and prepared during the restart delay that precedes it. If it fails during that delay it must not
-/// be replaced immediately, or a task that cannot be prepared would be retried in a tight loop. Failures of another
-/// spec version are ignored.
+/// A restarted task is created and prepared while the restart delay is still running. If it fails during preparation,
+/// its replacement waits for the end of that delay, because it would otherwise be retried in a tight loop. There is no
+/// wait if the service's spec has changed since.
 pub(crate) fn retry_at(service: &Service, failed: &Task, now: Timestamp) -> Option<Timestamp> {
     let same_spec = failed.spec_version == service.spec_version;
     Some(failed.start_not_before).filter(|until| same_spec && *until > now)
@@ -179,8 +179,8 @@ pub(crate) fn record_restart(draft: &mut Draft<'_>, service: &Service, key: &Slo
     });
 }
 
-/// Creates the next task of a slot. It is held at READY during the restart delay if its predecessor exited on its own,
-/// or until a stopping predecessor has stopped.
+/// Creates the next task of a slot. The new task waits in the READY state in two cases: for the restart delay if its
+/// `predecessor` exited on its own, and for the predecessor to stop if that is still stopping.
 pub(crate) fn fill_slot(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, predecessor: Option<&Task>) {
     let mut task = new_task(draft, service, key);
     match predecessor {
@@ -200,8 +200,8 @@ pub(crate) fn fill_slot(draft: &mut Draft<'_>, service: &Service, key: &SlotKey,
     draft.put_task(task);
 }
 
-/// Creates a start-first replacement for `old`, which is stopped once the new task runs. After a failure, the next
-/// attempt is delayed like a restart.
+/// Creates a task that replaces `old` in `start-first` order, so that `old` is stopped only once the new task runs. If
+/// an earlier replacement failed, the new task waits for the restart delay.
 pub(crate) fn start_replacement(
     draft: &mut Draft<'_>,
     service: &Service,
@@ -225,8 +225,8 @@ pub(crate) fn start_replacement(
     draft.put_task(task);
 }
 
-/// Holds `task` in the READY state for the restart delay, because its predecessor `failed`. If the predecessor's own
-/// restart delay is not over yet, the new delay starts when it ends.
+/// Makes `task` wait in the READY state for the service's restart delay. `failed` is the task that it replaces. If that
+/// task's own restart delay is not over yet, the new delay begins when that one ends.
 pub(crate) fn apply_restart_delay(draft: &Draft<'_>, service: &Service, task: &mut Task, failed: &Task) {
     let begin = failed.ended_at.max(failed.meta.created_at).max(failed.start_not_before);
     task.start_not_before = begin.plus(service.spec.task.restart.delay);

@@ -242,7 +242,8 @@ fn advance_update(draft: &mut Draft<'_>, service: &Arc<Service>, config: &Update
     }
 }
 
-/// Puts the reason why an update is waiting into its status, since no task shows it.
+/// Writes the reason why a rolling update is waiting into the service's update status, because the user would not see
+/// it in any task's status.
 fn set_blocked_reason(draft: &mut Draft<'_>, service: &Service, obstacle: Option<String>) {
     const WAITS: &str = "update waits: ";
     let Some(status) = &service.update_status else { return };
@@ -317,7 +318,8 @@ fn replace_slot_task(draft: &mut Draft<'_>, service: &Service, config: &UpdateCo
     fill_slot(draft, service, key, old.last().map(|task| &***task));
 }
 
-/// Starts a new task while the old one keeps running. After a failure, the next attempt is delayed like a restart.
+/// Starts a slot's new task while the old task keeps running. If an earlier new task failed, this one waits for the
+/// restart delay.
 fn start_new_task_first(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) {
     let mut task = new_task(draft, service, key);
     if let Some(failed) = last_failed_replacement(service, slot) {

@@ -92,8 +92,8 @@ impl Store {
         }
     }
 
-    /// Rejects a node certificate issued by a root CA that has been rotated out of signing. A manager with a lagging
-    /// store could issue such a certificate, and this check stops it from being handed out.
+    /// Rejects a node certificate signed by a root CA that a rotation has replaced as the signer. A manager with a
+    /// lagging store could issue such a certificate, and this check stops it from being handed out.
     fn check_certificate(&self, old: Option<&Object>, new: &Node) -> CheckResult {
         let before = if let Some(Object::Node(old)) = old { old.certificate.issuer.as_str() } else { "" };
         let issuer = new.certificate.issuer.as_str();
@@ -102,8 +102,9 @@ impl Store {
         fail_if(stale, || "the certificate is of a root that does not sign any more".into())
     }
 
-    /// Checks that the networks, secrets and configs of a service exist. The request was already validated, but may
-    /// have raced with a removal. Rollbacks are exempt: if an object is gone, the service's tasks wait and report it.
+    /// Checks that the networks, secrets and configs that a service refers to exist. The user's request was already
+    /// validated, but one of them may have been removed since. A rollback is not checked; its tasks instead wait and
+    /// report the missing object.
     fn check_references(&self, old: Option<&Service>, new: &Service) -> CheckResult {
         let status = new.update_status.as_ref().map(|status| status.state);
         let same = old.is_some_and(|old| old.spec.task == new.spec.task);

@@ -8,7 +8,8 @@ const MIDDLE_BYTES: usize = 19;
 /// An id stored inline, because pointer chasing would dominate lookups among a million tasks. Sorts like the id's text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Id {
-    /// The first bytes as a zero-padded big-endian number, which decides nearly all comparisons.
+    /// The id's first bytes as a zero-padded big-endian number, so that nearly all ids can be compared by this integer
+    /// alone.
     start: u64,
     middle: [u8; MIDDLE_BYTES],
     /// The remaining bytes of an id that is too long to store inline.

@@ -235,8 +235,8 @@ pub(super) fn service_ports(service: &Service) -> Vec<(Protocol, u16)> {
         .collect()
 }
 
-/// Returns the node id under which a task is indexed. Empty until the task is assigned, even if its node is
-/// preassigned.
+/// Returns the node id under which a task is indexed. It is empty until the scheduler has assigned the task, even if
+/// the task was created for a specific node.
 pub(super) fn node_key(task: &Task) -> &str {
     if task.status.state < TaskState::Assigned { "" } else { task.node_id.as_str() }
 }

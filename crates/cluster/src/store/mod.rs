@@ -207,8 +207,8 @@ impl Store {
         self.index = self.index.max(index);
     }
 
-    /// Whether no user has changed a node or service since version `seen`. Status writes by managers do not count.
-    /// Returns `false` if this is no longer known.
+    /// Whether no user has changed the node or service `id` since version `seen`. Status writes by managers do not
+    /// count as changes. Returns `false` if the store no longer knows when the last user change was.
     pub(crate) fn is_spec_unchanged_since(&self, id: &str, seen: u64) -> bool {
         self.user_changes.unchanged_since(id, seen)
     }
@@ -354,8 +354,8 @@ impl Store {
         self.volumes_in(self.indices.volumes_of_node.get(node))
     }
 
-    /// Lists the volume records with a given name on a given node. Intersects the indices, since either can have
-    /// thousands of entries.
+    /// Lists the volume records with a given name on a given node. It intersects the index by name with the index by
+    /// node, because either alone can yield thousands of records.
     pub(crate) fn volumes_at(&self, node: &str, name: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
         let groups = self.indices.volumes_of_node.get(node).zip(self.indices.volumes_named.get(name));
         let ids = groups.into_iter().flat_map(|(of_node, named)| of_node.intersection(named));
@@ -401,9 +401,10 @@ impl Store {
     }
 }
 
-/// Converts a failed invariant check to a rejection. The failure is ignored if the object has an enum variant from a
-/// newer version, because the check saw only a default in its place, and managers that know the variant accept the
-/// write.
+/// Converts a failed invariant check on `object` into the rejection of its write.
+///
+/// The failure is ignored if the object contains an enum variant from a newer version of skep. The check then saw only
+/// a placeholder for that variant, and this manager must not reject a write that newer managers accept.
 fn check_to_rejection(check: Result<(), String>, object: &Object) -> Result<(), Rejection> {
     check.or_else(|reason| object.unknown_variant().map(drop).ok_or(Rejection::Invariant(reason)))
 }

@@ -34,8 +34,9 @@ impl Store {
         from_bytes(bytes)
     }
 
-    /// Restores an entry of a newer version's snapshot. An entry that is not a list of objects is a cache like
-    /// `recent`, and is dropped because this version could not keep it up to date.
+    /// Restores a top-level snapshot entry that only a newer version of skep knows. A list of objects is kept. Any
+    /// other entry is a cache, like the list of recent commands, and is dropped because this version could not keep it
+    /// up to date.
     fn restore_unknown(&mut self, name: &str, value: &Raw) {
         let Some((kind, objects)) = name.strip_suffix('s').zip(value.parse::<Vec<UnknownObject>>()) else { return };
         for object in objects.into_iter().filter(|object| object.meta.version > 0) {

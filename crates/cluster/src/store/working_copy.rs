@@ -1,4 +1,5 @@
-//! Unchecked mutations for a planner's working copy, which set no versions or timestamps.
+//! Methods with which a planner changes its private copy of the store. They check no invariants, and set no versions or
+//! timestamps.
 
 use super::id::Id;
 use super::index::{network_vni, node_addresses, node_key, service_addresses, service_ports, task_addresses};

@@ -46,7 +46,8 @@ impl CopyStatus {
     }
 }
 
-/// A copy of a volume that exists on a node, or that a record expects but is absent.
+/// One row of a volume listing: a volume that exists on a node, or one that the swarm's records expect there but that
+/// is absent.
 #[derive(Debug, Clone)]
 pub struct ListedCopy {
     pub name: String,
@@ -133,7 +134,8 @@ fn service_names(store: &Store, record: &Volume) -> BTreeSet<String> {
     users.map(|(service, _)| service.spec.name.clone()).collect()
 }
 
-/// Whether a service has a slot, or had it when it was stopped. False for slots removed by scaling down.
+/// Whether a service has the replica with number `slot`, or had it before it was scaled to zero. False for replicas
+/// removed by any other scale-down.
 fn service_has_slot(store: &Store, service: &Service, slot: u64) -> bool {
     !has_volume_affinity(service)
         || service.homes.is_empty()
@@ -144,7 +146,8 @@ fn service_has_slot(store: &Store, service: &Service, slot: u64) -> bool {
 /// The volumes of one slot, which are backed up together at the same point in time.
 #[derive(Debug, Clone)]
 pub struct BackupUnit {
-    /// `db.1`, or `agent.<node id>` for a slot that has no number.
+    /// The name of the replica that uses the volumes, such as `db.1`, or `agent.<node id>` if the replica has no
+    /// number.
     pub slot_name: String,
     pub node: NodeId,
     pub volumes: Vec<Arc<Volume>>,

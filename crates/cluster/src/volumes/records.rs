@@ -10,8 +10,8 @@ use skep_model::volume_mounts::SlotMounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of outdated copies that a volume record remembers. A small limit is enough, because each such copy is
-/// also marked as stale on its own node as soon as that node is up.
+/// Maximum number of outdated copies of a volume that the swarm's record of it remembers. A small limit is enough,
+/// because the node that has such a copy also records that it is outdated, as soon as that node is up.
 const SUPERSEDED_MAX: usize = 16;
 
 /// Whether the copy of a volume that services use is available on its node, and if not, why.
@@ -25,10 +25,11 @@ pub(crate) enum CopyPresence {
     NodeRemoved,
     /// The node no longer has the copy, or has a different volume of that name.
     Missing,
-    /// The copy was outdated and has been chosen for use again, but its node still has it marked as stale.
+    /// Services have been switched back to a copy of the volume that was once outdated. Its node still flags the copy
+    /// as outdated, so it is unavailable until the node clears the flag.
     Unmarking,
-    /// The node marked the copy as outdated after the time at which the swarm's record chose it. This happens when the
-    /// swarm was restored from an older backup.
+    /// The node knows that its copy of the volume is outdated, although the swarm's record, which is older, still
+    /// selects that copy. This happens after the swarm is restored from an old backup.
     Superseded,
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn find_record_on<'a>(store: &'a Store, node: &Node, name: &str) -> O
     store.volumes_at(node.id.as_str(), name).min_by_key(|record| !is_current(record, node))
 }
 
-/// Whether a slot of a service of that name uses the volume, or has used it.
+/// Whether replica number `slot` of the service named `service` uses the volume, or has used it.
 pub(crate) fn is_used_by(record: &Volume, service: &str, slot: u64) -> bool {
     record.users.get(service).is_some_and(|slots| slots.contains(&slot))
 }

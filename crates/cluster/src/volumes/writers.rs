@@ -40,9 +40,12 @@ fn is_exclusive(spec: &ServiceSpec, has_single_writer: bool) -> bool {
     is_shared.map_or(has_single_writer, |is_shared| !is_shared)
 }
 
-/// Computes [`Service::has_single_writer`] for an update from `before` to `spec`. It is set for a service that writes
-/// to a volume, unless the service predates version 0.4 and its old and new tasks already overlap during updates, or a
-/// node is too old to keep the field.
+/// Decides whether a service's updates must stop a task that writes to a volume before starting its replacement; see
+/// [`Service::has_single_writer`]. `before` is the service prior to the update to `spec`.
+///
+/// The result is true for a service that writes to a volume, with two exceptions. A service from before version 0.4
+/// whose old and new tasks already overlap keeps that behaviour. The result is also false while a node is so old that
+/// it would drop the field.
 pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> bool {
     match before {
         Some(before) if before.has_single_writer => true,
@@ -64,7 +67,8 @@ fn overlapped_volume(spec: &ServiceSpec) -> Option<String> {
     written_volume(spec).filter(|_| starts_first)
 }
 
-/// Returns warnings if two tasks of `spec` would write to the same volume, stating what is done about it.
+/// Returns warnings for the user if two tasks of `spec` would write to the same volume at once. Each warning says how
+/// skep handles the conflict.
 pub fn writer_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
     let mut warnings = order_warnings(store, spec, before);
     if before.is_none_or(|before| volume_shared_by_replicas(&before.spec).is_none()) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio_util::sync::CancellationToken;
 
-/// The open connections of members, by node and a serial number.
+/// The open connections from swarm nodes, keyed by node id and a serial number.
 #[derive(Clone, Default)]
 pub(super) struct Connections {
     table: Arc<Mutex<ConnectionTable>>,

@@ -34,7 +34,8 @@ impl RejectionLog {
         }
     }
 
-    /// Returns the number of suppressed rejections if this one should be logged, otherwise `None`.
+    /// Decides whether the rejection of `peer` should be logged now. If so, returns how many of its rejections were
+    /// suppressed since the last log line; otherwise returns `None`.
     fn check_rate_limit(&self, peer: IpAddr, now: Instant) -> Option<u64> {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(logged) = table.get_mut(&peer) {

@@ -57,8 +57,8 @@ impl CaService {
         store.cluster().cloned().ok_or_else(|| Status::unavailable("this manager has no cluster state yet"))
     }
 
-    /// Renews this manager's own certificate locally. Unless this manager is the leader, the store does not record it
-    /// until the next renewal.
+    /// Renews this manager's own certificate without asking another manager. If this manager is not the leader, the
+    /// store keeps its record of the old certificate until the next renewal.
     ///
     /// # Errors
     /// The external CA does not respond, or the certificate cannot be saved.

@@ -1,6 +1,9 @@
-//! Renews a manager's own expired certificate when no other manager is the leader. Otherwise no peer, not even its own
-//! agent, would accept it. This happens when a swarm was off for longer than its certificates' lifetime. If the cause
-//! is a wrong local clock, the certificate is kept and becomes valid again once the clock is set.
+//! Lets a manager renew its own expired certificate when no other manager is the leader, as after the swarm was
+//! switched off for longer than the certificates' lifetime. Without this, no peer would accept the manager, not even
+//! its own agent.
+//!
+//! If the certificate only seems expired because the local clock is wrong, it is kept, since it becomes valid again
+//! once the clock is set.
 
 use crate::ca::CaService;
 use crate::ca::clock_skew::{self, ClockReading, ClockSkewVerdict};
@@ -50,7 +53,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Logs clock skew with both times, since only the operator can tell which is wrong.
+/// Logs that the managers' clocks differ. The message shows both this host's time and the other manager's, because only
+/// the operator can tell which is wrong.
 fn log_clock_skew(verdict: &ClockSkewVerdict, troubles: &KeyedLogLimiter<String>) {
     let day = |at: Timestamp| at.to_chrono().format("%Y-%m-%d %H:%M UTC").to_string();
     let line = |ClockReading { manager, theirs, ours }: &ClockReading| {

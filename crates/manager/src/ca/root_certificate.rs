@@ -61,7 +61,8 @@ pub(crate) fn new_join_token(root_pem: &str) -> Result<String> {
     Ok(JoinToken::create(digest)?.to_text())
 }
 
-/// Selects the external CAs that sign for the root with that digest.
+/// Selects the external CAs that sign for the root CA certificate with this `digest`. `present_digest` identifies the
+/// swarm's current root, which applies to external CAs that name no root.
 pub(crate) fn of_root<'a>(externals: &'a [ExternalCa], digest: &str, present_digest: &str) -> Vec<&'a ExternalCa> {
     let signs_for = |external: &&ExternalCa| match external.ca_cert.trim().is_empty() {
         true => digest == present_digest,

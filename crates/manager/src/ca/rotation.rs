@@ -22,8 +22,9 @@ const RENEWALS_AT_ONCE: usize = 30;
 /// Interval at which the leader checks the progress of a rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts the rotation that a changed spec requests, to a user-supplied or a new root. `vouched` is a rotation that
-/// external CAs have already cross-signed.
+/// Starts a root CA rotation if the cluster's changed spec requests one. The new root is either supplied by the user,
+/// with the private key `key_pem`, or generated. If external CAs have already cross-signed the new root, `vouched`
+/// holds the result.
 ///
 /// # Errors
 /// The user's root is unusable or lacks its key.
@@ -52,7 +53,7 @@ pub(crate) fn start_rotation(
     Ok(())
 }
 
-/// Returns the root that `spec` requests, if it differs from the signing root.
+/// Returns the root CA that `spec` asks for, or `None` if that is the root that already signs certificates.
 ///
 /// # Errors
 /// The user's root is unusable or lacks its key.

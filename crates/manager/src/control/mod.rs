@@ -103,12 +103,14 @@ impl Control {
         self.store().tasks().cloned().collect()
     }
 
-    /// Finds a task. A slot (`web.1`) means its running task, else the newest that is meant to run.
+    /// Finds a task by id, id prefix or replica name. A replica name such as `web.1` selects that replica's running
+    /// task, or else its newest task that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
         task_lookup::find_task(&self.store(), name, task_lookup::rank_current).cloned()
     }
 
-    /// Like [`Control::task`], but for a slot prefers a task that has been started over one that has not.
+    /// Finds a task like [`Control::task`]. For a replica name such as `web.1`, prefers a task that has been started
+    /// over one that has not.
     pub fn started_task(&self, name: &str) -> Result<Arc<Task>> {
         task_lookup::find_task(&self.store(), name, task_lookup::rank_started).cloned()
     }

@@ -3,8 +3,9 @@
 use skep_model::id::SWARM_ID_LENGTH;
 use skep_model::{Error, Result};
 
-/// Resolves the id or name `text`, given the object that an index lookup `found` for it. This avoids a full scan for
-/// complete ids and names. Returns `None` if a scan is needed because `text` may be an id prefix.
+/// Resolves `text` as a complete id or name, without scanning all objects. `found` is the result of looking `text` up
+/// in an index, and `what` names the object's kind in errors. Returns `None` if a scan is needed after all, because
+/// `text` may be an id prefix.
 pub(crate) fn resolve_exact<'a, T>(what: &str, text: &str, found: Option<&'a T>) -> Option<Result<&'a T>> {
     match found {
         Some(object) => Some(Ok(object)),

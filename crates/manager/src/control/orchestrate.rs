@@ -38,7 +38,8 @@ impl Control {
         Ok(plan::why(&store, service, skep_os::now()))
     }
 
-    /// Like [`Control::why`] for a task's service, but lists only that task's reason.
+    /// Explains why the service of the task `name` has not converged, like [`Control::why`], but leaves out the
+    /// service's other tasks.
     pub fn why_task(&self, name: &str) -> Result<Why> {
         let store = self.store();
         let task = task_lookup::find_task(&store, name, task_lookup::rank_current)?;
@@ -61,7 +62,7 @@ impl Control {
         .await
     }
 
-    /// Updates a config like [`Control::update_secret`] does a secret.
+    /// Updates a config's labels and, unless `spec.data` is empty, its content; see [`Control::update_secret`].
     pub async fn update_config(&self, name: &str, version: u64, spec: ConfigSpec) -> Result<()> {
         self.edit(|store, _, _| {
             let id = find_config(store, name)?.id.clone();

@@ -11,7 +11,8 @@ use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The current leader, and the reachable Raft members if this manager has to determine them itself.
+/// This manager's live knowledge of Raft: the current leader and, unless this manager is a follower that relies on the
+/// leader's records, which members are reachable.
 pub(super) struct RaftView {
     leader: Option<NodeId>,
     reachable: Option<BTreeSet<u64>>,

@@ -32,7 +32,7 @@ pub struct JoinTokens {
 }
 
 impl Control {
-    /// Returns the swarm's feature level.
+    /// Returns the swarm's feature level, which is the lowest `major.minor` version among its nodes.
     pub fn level(&self) -> skep_model::level::Level {
         skep_cluster::levels::of_swarm(&self.replicator.store().snapshot())
     }

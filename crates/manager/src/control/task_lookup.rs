@@ -80,8 +80,8 @@ pub(super) fn rank_current(task: &Task) -> TaskRank {
     (task.status.state == TaskState::Running, task.is_wanted(), task.created_index)
 }
 
-/// Ranks running tasks first, then tasks that have run. Those beat a newer task that has not started, because they have
-/// output and files to read.
+/// Returns a sort key that ranks running tasks highest, followed by tasks that ran earlier. A task that has run
+/// outranks a newer one that has not started, because it has output and files to read.
 pub(super) fn rank_started(task: &Task) -> TaskRank {
     (task.status.state == TaskState::Running, task.status.container.is_some(), task.created_index)
 }

@@ -16,13 +16,14 @@ impl Control {
         self.replicator.is_leader()
     }
 
-    /// Returns the image inventories of all nodes that are up, filtered by the name `image` unless it is empty. A
-    /// filtered result also includes the last reports of managers that are down.
+    /// Lists the images on each node that is up. If `image` is not empty, lists only images of that name, and also
+    /// includes those that managers which are now down last reported.
     pub async fn images_by_node(&self, image: &str) -> Result<ImagesByNode> {
         self.inventories.images_by_node(image).await
     }
 
-    /// Returns the [`ServiceSpec::followed_nodes`] that `spec` would get if it replaced `before`.
+    /// Resolves the names of the nodes whose image builds the service `spec` deploys automatically to node ids; see
+    /// [`ServiceSpec::followed_nodes`]. `before` is the spec being replaced, if any.
     pub fn followed_nodes(&self, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<BTreeMap<String, NodeId>> {
         labels::followed_nodes(&self.store(), &spec.labels, before).map_err(Error::invalid)
     }
@@ -79,8 +80,8 @@ impl Control {
         self.edit(|store, _, _| Ok(((), decide::note_service(store, id, note)))).await
     }
 
-    /// Updates a service's image after its tag has moved. `seen` is the service as the caller read it. The same write
-    /// records `tried` as the image that was last rolled out.
+    /// Updates a service to the new `image` that its tag now points to. `seen` is the service as the caller last read
+    /// it. The same write records `tried` as the last image rolled out, so that a failed rollout is not repeated.
     pub async fn follow_tag(&self, seen: &Service, (image, pin): (&str, Option<&ImagePin>), tried: &str) -> Result<()> {
         self.edit(|store, now, _| {
             let mut spec = seen.spec.clone();
@@ -97,8 +98,9 @@ impl Control {
         .await
     }
 
-    /// Returns a secret with its content, for the leader's maintenance jobs and never for a client. `name` is one of
-    /// the managers' own secrets, or comes from a label of the service `of`.
+    /// Returns a secret with its content. This is for the leader's maintenance jobs, and the result must never reach a
+    /// client. `name` names either a secret that the managers keep for themselves, or one that a label of the service
+    /// `of` refers to.
     pub fn secret_for_upkeep(&self, name: &str, of: Option<&Service>) -> Option<Secret> {
         let none = Default::default();
         labels::secret(&self.store(), of.map_or(&none, |service| &service.spec.labels), name).cloned()

@@ -19,7 +19,8 @@ impl Control {
         plan::drain_obstacle(&self.store(), record)
     }
 
-    /// Returns the volume warnings for a service that is created or replaces one of the same name.
+    /// Returns warnings about what a service with this `spec` would do to its volumes, whether it is new or updates the
+    /// service of the same name.
     pub fn volume_warnings(&self, spec: &ServiceSpec) -> Vec<String> {
         let store = self.store();
         let before = store.service_by_name(&spec.name).map(|service| &**service);
@@ -55,7 +56,7 @@ impl Control {
         self.edit(|store, now, ids| Ok(((), decide::use_copy(store, (volume, from), node, now, ids)?))).await
     }
 
-    /// Abandons a volume's data; see [`decide::abandon_volume`].
+    /// Gives up a volume's data, so that its tasks start with an empty volume; see [`decide::abandon_volume`].
     pub async fn abandon_volume(&self, volume: &str, from: Option<&str>) -> Result<()> {
         self.edit(|store, now, ids| Ok(((), decide::abandon_volume(store, (volume, from), now, ids)?))).await
     }

@@ -229,9 +229,11 @@ fn push_removals<T>(
     }
 }
 
-/// Whether two versions of a task are equal apart from the status, which the agent reported itself and need not get
-/// back. The status's `draining` flag is compared nevertheless, because it tells the agent that the network state it
-/// has received reflects the drain.
+/// Whether two versions of a task are the same as far as its agent is concerned.
+///
+/// The status is ignored, because the agent reported it and need not get it back. The exception is the status's
+/// `draining` flag. Getting that back tells the agent that the network state sent with it no longer routes new
+/// connections to the task.
 fn is_same_assignment(known: &Task, wanted: &Task) -> bool {
     let status = |task: &Task| TaskStatus { draining: task.status.draining, ..TaskStatus::default() };
     let blank = |task: &Task| Task { meta: Default::default(), status: status(task), ..task.clone() };

@@ -65,8 +65,10 @@ async fn mark_nodes_unknown(replicator: &Replicator, sessions: &Sessions) {
     record_absent_nodes(replicator, sessions, &missing, NodeState::Unknown, "").await;
 }
 
-/// Sets those of `nodes` that have no session to `state`, such as DOWN. Checks for sessions again afterwards, because a
-/// node that reconnects during the write still sees its old READY state and so does not correct it.
+/// Sets those of `nodes` that have no session to `state`, such as DOWN.
+///
+/// Checks for sessions again after the write. A node that reconnected during the write was still stored as READY then,
+/// so opening its session changed nothing, and it would otherwise stay in `state`.
 pub(super) async fn record_absent_nodes(
     replicator: &Replicator,
     sessions: &Sessions,

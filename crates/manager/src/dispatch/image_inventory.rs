@@ -17,11 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Maximum number of concurrent sends per node. More would only share its bandwidth; waiting nodes are served by nodes
-/// that have just received the image, so the number of senders triples each round.
+/// Maximum number of images that one node sends at a time. More transfers would only divide its bandwidth. An image
+/// still spreads quickly, because each node that has received it can send it on, which triples the number of senders
+/// each round.
 const SENDS_MAX: usize = 2;
-/// How long after a node was allowed to prune an image the leader assumes that the node no longer has it, even if its
-/// reports still list it.
+/// After allowing a node to prune an image, the leader treats the image as gone from that node for this long, even if
+/// the node's reports still list it.
 const RELEASED_FOR: Duration = Duration::from_secs(600);
 /// The first feature level at which nodes do not prune the swarm's last copy of a tagged image by themselves.
 const KEEPS_LAST_COPY: Level = Level(0, 4);
@@ -42,12 +43,13 @@ pub(super) struct ImageInventory {
 /// The leader's current decision on an image request.
 #[derive(Debug, PartialEq)]
 pub(super) enum FetchDecision {
-    /// Fetch from this source. Counts as in progress until [`ImageInventory::end`].
+    /// The node should fetch the image from this source. The transfer counts as in progress until
+    /// [`ImageInventory::end`] is called.
     Take(ImageSource),
     AwaitSender,
     AwaitPull,
     Nowhere,
-    /// The request is for a tag without digest that no manager has.
+    /// The requested image is named only by a tag, and no manager has an image with that tag to define what it means.
     Undefined,
 }
 
@@ -80,7 +82,8 @@ pub(super) fn authorise_image_request(
     found.map(|(_, pin)| pin.cloned()).ok_or_else(|| Error::forbidden("no task of this node uses that image"))
 }
 
-/// Whether a node can be asked to send an image. An older node would serve its HTTP API in the tunnel instead.
+/// Whether a node's version supports sending images to other nodes. An older node must not be asked, because it would
+/// answer with its HTTP API instead of the image.
 fn can_send_images(node: &Node) -> bool {
     node.status.state == NodeState::Ready && node.level() >= Some(Level::INVENTORIES)
 }
@@ -104,7 +107,7 @@ impl ImageInventory {
         self.layers.retain(|node, _| store.node(node.as_str()).is_some());
     }
 
-    /// Lists the other nodes that are up and have an image, each with its copy.
+    /// Lists the nodes other than `but` that are up and have `image`, each with its inventory entry for the image.
     fn nodes_with_image<'a>(
         &'a self,
         store: &'a Store,
@@ -181,8 +184,9 @@ impl ImageInventory {
         }
     }
 
-    /// Decides where a node that is pulling an image gets its lowest missing layers, preferring the node that has most
-    /// of them. This cannot deadlock: a node waits only for a node that is downloading, and such a node never waits.
+    /// Decides where a node that is pulling an image gets its bottommost missing layers, preferring the other node that
+    /// has most of them. If `may_wait` is set, the node may be told to wait for another node's download. That cannot
+    /// deadlock, because a downloading node never waits.
     fn choose_layer_source(
         &mut self,
         store: &Store,

@@ -32,7 +32,8 @@ const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a node waits for other nodes' pulls before pulling itself, in case they are slow.
 const PULL_WAIT_MAX: Duration = Duration::from_secs(300);
-/// Interval at which a waiting request rechecks the store, since its task may be gone or a sender down.
+/// Interval at which a node's waiting image request is decided again, because its task may have been removed or the
+/// sending node may have gone down.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LIST_BYTES_MAX: usize = 256 << 20;
 
@@ -122,7 +123,8 @@ impl Inventories {
         lists.collect()
     }
 
-    /// Briefly waits for the first reports of newly connected nodes, which after a leader change is all of them.
+    /// Waits briefly until the newly connected nodes have reported their images. After a leader change, all nodes are
+    /// newly connected.
     async fn await_first_reports(&self) {
         let store = self.replicator.store().snapshot();
         let now = skep_os::now();
@@ -177,7 +179,7 @@ impl Inventories {
         }
     }
 
-    /// Serves one call of `Fetch` to its end.
+    /// Serves one `Fetch` RPC, with which `node` requests an image, until the call ends.
     async fn serve(
         &self,
         node: NodeId,

@@ -17,7 +17,8 @@ use tokio::sync::watch;
 #[derive(Default)]
 pub(crate) struct ChangeRouter {
     table: Mutex<RouteTable>,
-    /// A counter that is incremented on every change to the table.
+    /// A counter that is incremented whenever the record of what each node has been sent and has applied changes, to
+    /// wake the calls that wait for that.
     reports: watch::Sender<u64>,
 }
 
@@ -92,8 +93,8 @@ impl ChangeRouter {
         self.count();
     }
 
-    /// Sets the networks that a node is interested in as of `index`. Returns true if a newly added network may have
-    /// changed since, so that the assignments must be recomputed.
+    /// Records the networks that a node's assignments depend on, as computed at the Raft `index`. Returns true if the
+    /// assignments must be computed again, because a newly added network may have changed after `index`.
     #[must_use]
     pub(crate) fn set_watched_networks(
         &self,
@@ -138,7 +139,8 @@ impl ChangeRouter {
         nodes.all(|node| table.nodes.get(node).is_some_and(|entry| entry.has(index, table.routed)))
     }
 
-    /// Subscribes to a counter that changes whenever the result of `all_have` may have changed.
+    /// Subscribes to a counter that changes whenever a node may have caught up with the network state, so that
+    /// `all_have` is worth calling again.
     pub(crate) fn reports(&self) -> watch::Receiver<u64> {
         self.reports.subscribe()
     }

@@ -10,7 +10,8 @@ use skep_proto::dispatcher::{Manager, SessionMessage};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// Weight of the leader in the manager list. Only the leader serves agents; the others are fallbacks.
+/// The leader's weight in the list of managers that is sent to agents. The leader is preferred because only it serves
+/// agents; the other managers are fallbacks.
 const LEADER_WEIGHT: u32 = 100;
 const FOLLOWER_WEIGHT: u32 = 10;
 const UNREACHABLE_WEIGHT: u32 = 1;

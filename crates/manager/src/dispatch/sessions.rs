@@ -21,7 +21,7 @@ const PERIODS_OF_GRACE: u32 = 6;
 #[derive(Default)]
 pub(crate) struct Sessions {
     table: Mutex<SessionTable>,
-    /// Notified when a deadline earlier than the awaited one is added.
+    /// Notified when a new heartbeat deadline is earlier than the one that the expiry timer is waiting for.
     changed: Notify,
     /// Rate-limits the logging of failed node state writes, which are retried at each heartbeat.
     pub(super) troubles: LogLimiter,
@@ -45,8 +45,8 @@ struct SessionEntry {
     deadline: Instant,
 }
 
-/// An open session. `ended` is cancelled, which ends its streams, when the session expires, is replaced, or is resumed
-/// on another stream.
+/// An agent's open session with the leader. Its gRPC streams end when the token `ended` is cancelled. That happens when
+/// the session expires, is replaced, or is resumed on another stream.
 #[derive(Clone, Default)]
 pub(crate) struct Session {
     pub(crate) id: String,
@@ -210,7 +210,7 @@ impl Sessions {
 }
 
 impl SessionTable {
-    /// Whether `deadline` is earlier than the one being waited for.
+    /// Whether `deadline` is earlier than the heartbeat deadline that the expiry timer is waiting for.
     fn is_earliest(&self, deadline: Instant) -> bool {
         self.watched.is_none_or(|watched| deadline < watched)
     }

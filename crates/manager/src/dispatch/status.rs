@@ -120,8 +120,8 @@ fn status_writes(store: &Store, updates: &StatusesByNode, failed: &mut BTreeMap<
     writes
 }
 
-/// Returns the tasks that these writes mark as failed or rejected. Each appears only once, since a terminated task gets
-/// no further status.
+/// Returns the tasks that these writes mark as failed or rejected. No task is returned again by a later call, because a
+/// terminated task gets no further status.
 fn failed_tasks(writes: &[Write]) -> Vec<Arc<Task>> {
     let tasks = writes.iter().filter_map(|write| match write {
         Write::Put { object: Object::Task(task), .. } => Some(task),

@@ -29,7 +29,8 @@ pub(crate) const REQUESTS_QUEUED_MAX: usize = 16;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a follower's call to the leader, which includes the leader's request to the node.
 const FORWARD_MAX: Duration = Duration::from_secs(8);
-/// How long to wait for a leader, and for a READY node to connect. Longer than an election takes on busy hosts.
+/// How long opening a tunnel waits for the swarm to have a leader, and for a READY node to connect to that leader. It
+/// is longer than an election takes on busy hosts.
 const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry interval when the presumed leader responds that it is not the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -27,7 +27,7 @@ pub(crate) enum AllowedCallers {
     /// Any node with a manager certificate, whatever the store says about it. Used for the Raft protocol, because a
     /// lagging store could otherwise reject the messages that it needs to catch up.
     Manager,
-    /// Any node with a manager certificate, unless the store says it has been demoted.
+    /// Any node with a manager certificate, unless the store says that the node has been demoted.
     PresentManager,
 }
 

@@ -113,8 +113,8 @@ impl Manager {
         })
     }
 
-    /// Whether `state_dir` holds the state of a Raft member that can be resumed, so that it should be opened rather
-    /// than joined.
+    /// Whether the state directory holds Raft state from which this manager can restart. If it does not, the node must
+    /// join Raft as a new member.
     pub fn exists(config: &ManagerConfig) -> bool {
         config.raft_dir().join(JOINED_FILE).exists() && !retirement::is_retired(&config.raft_dir())
     }
@@ -357,8 +357,9 @@ impl Manager {
     }
 }
 
-/// If this node's Raft member must never restart, moves its files aside and returns its Raft id. The files stay in
-/// place while no other manager is reachable, since they may be all that is left of the swarm.
+/// If this node's Raft state has been marked as unusable (lost or diverged), moves its files aside and returns the old
+/// Raft id. Fails and leaves the files in place if none of the other `managers` is reachable, because the files may be
+/// all that is left of the swarm.
 async fn set_aside_retired_member(
     config: &ManagerConfig,
     identity: &Identity,
@@ -387,7 +388,8 @@ async fn set_aside_retired_member(
     )))
 }
 
-/// Runs a loop until `stop`, cancelling it at any point, since it may be waiting for a write that is never committed.
+/// Runs the future `work`, and drops it as soon as `stop` is cancelled. It is not allowed to finish, because it may be
+/// waiting for a write that will never be committed.
 fn run_until_stopped(
     stop: CancellationToken,
     work: impl Future<Output = Result<()>> + Send + 'static,

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The longest heartbeat gap or round trip for which the base timeouts are used unscaled. They suffice because an
-/// election starts no earlier than 450 ms after the last heartbeat, which tolerates four missed heartbeats or one TCP
-/// retransmission.
+/// The highest latency between managers (round trip, or gap between heartbeats) at which Raft's timeouts are not scaled
+/// up. Up to this latency the base timeouts suffice: an election starts at least 450 ms after the last heartbeat, which
+/// tolerates four missed heartbeats or one TCP retransmission.
 const EXCHANGE_MAX: Duration = Duration::from_millis(130);
 /// Maximum factor by which timeouts are scaled. It need not be higher, because a round trip of more than a second
 /// indicates a fault rather than a distant manager.
@@ -24,8 +24,8 @@ pub(crate) struct AdaptiveTimeouts(Arc<Mutex<Latencies>>);
 
 #[derive(Default)]
 struct Latencies {
-    /// The leader's term, its last heartbeat, and the smoothed gap between heartbeats. The gap includes the latency,
-    /// since a leader sends the next heartbeat only after the response to the last.
+    /// The leader's term, the time of its last heartbeat, and the smoothed gap between its heartbeats. The gap reflects
+    /// the network latency, because a leader sends a heartbeat only after the previous one was answered.
     heartbeats: Option<(u64, Instant, Option<SmoothedLatency>)>,
     /// Round-trip time to each other member.
     round_trips: BTreeMap<u64, SmoothedLatency>,

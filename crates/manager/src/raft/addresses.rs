@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 struct MemberAddress {
     /// The address in the Raft membership.
     recorded: String,
-    /// An address that the member announced itself. It takes precedence, since committing it may need that member's own
-    /// vote.
+    /// A new address that the member announced directly. It takes precedence over the one in the Raft membership,
+    /// because committing the new address may require reaching that member for its vote.
     announced: Option<String>,
 }
 
@@ -34,8 +34,9 @@ impl MemberAddresses {
         }
     }
 
-    /// Forgets an address that a member announced, after a call to it failed. The member may be back at its address in
-    /// the Raft membership, which it would not announce. If it is elsewhere, it announces that address again.
+    /// Forgets an address that a member announced, after a call to it failed, so that the address in the Raft
+    /// membership is used again. This is needed because a member that returns to that address announces nothing. A
+    /// member that is still elsewhere will announce its address again.
     pub(super) fn drop_failed_address(&mut self, member: u64, address: &str) {
         if let Some(known) = self.0.get_mut(&member) {
             known.announced.take_if(|announced| announced == address);

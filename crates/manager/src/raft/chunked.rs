@@ -14,11 +14,13 @@ pub(super) use skep_proto::raft::carried_part::Purpose;
 
 /// Maximum size of a message that is sent without chunking.
 pub(super) const UNCHUNKED_BYTES_MAX: usize = 32 * 1024;
-/// Timeout after which a small forwarded write is sent again. Its id makes the retry safe.
+/// Timeout after which a follower forwards a small write to the leader again. The retry is safe, because a command with
+/// the same id is applied only once.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for each chunk. A broken connection is detected sooner by the transport.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for the response after the last chunk, which must first be synced to disk or committed.
+/// Timeout for the response to a chunked message, counted from its last chunk. It is long because the receiver must
+/// first sync the message to disk or commit it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Base timeout for an older manager that accepts only unchunked messages. One second is added per `BYTES_A_SECOND_MIN`
 /// bytes.
@@ -27,7 +29,7 @@ const BYTES_A_SECOND_MIN: usize = 32 * 1024;
 /// Size of a snapshot chunk sent to an older manager.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
-/// Returns the extra time allowed for `bytes` when there are no progress acknowledgements.
+/// Returns how much to extend a timeout for sending `bytes` bytes to a manager that does not acknowledge its progress.
 pub(super) fn transfer_time_allowance(bytes: usize) -> Duration {
     Duration::from_secs((bytes / BYTES_A_SECOND_MIN) as u64)
 }

@@ -21,11 +21,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-/// Minimum interval between comparisons.
+/// Minimum interval at which the managers compare digests of their stores.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 30 });
-/// Computing digests may use at most 1/N of one CPU core, since it is slow for a large store.
+/// Limits the time spent computing store digests to one part in this many of a CPU core, because hashing a large store
+/// is slow.
 const COST_SHARE: u32 = 100;
-/// How often the leader's digest is checked.
+/// How often this manager compares its store's digest with the one that the leader last reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The outcome of asking to be removed from Raft.
@@ -119,8 +120,8 @@ impl Replicator {
         true
     }
 
-    /// Asks the current leader to remove this member. The member is marked as retired first, so that it never restarts
-    /// with its diverged store.
+    /// Asks the leader to remove this manager from Raft, so that it can rejoin with a fresh store. Its Raft state is
+    /// first marked as unusable, so that it never restarts with its diverged store.
     async fn request_rejoin(&self, own: &Member) -> Result<RemovalOutcome> {
         let failed = |e: io::Error| Error::internal(format!("cannot write in {}: {e}", self.dir.display()));
         retirement::mark_retired(&self.dir).map_err(failed)?;
@@ -191,8 +192,9 @@ enum DivergenceVerdict {
     LeaderDiffers(u64),
 }
 
-/// Decides which store has diverged. The digest shared by a majority of voters running the same binary wins; without a
-/// majority, the leader's does.
+/// Decides whether the store of `member` or that of the `leader` has diverged. The correct store is the one whose
+/// digest a majority of the voters share, comparing only voters that run the same binary. Without such a majority, the
+/// leader's store counts as correct.
 fn find_diverged_store(
     leader: u64,
     member: u64,

@@ -1,5 +1,7 @@
-//! Election timing and voting rules. openraft has fixed timeouts, so its lease is configured for the most distant
-//! managers, and these rules end it earlier according to the latency measured by [`AdaptiveTimeouts`].
+//! Election timing and voting rules.
+//!
+//! openraft's timeouts are fixed, so its leader lease is configured long enough for the most distant managers. The
+//! rules here end that lease earlier, according to the latency measured by [`AdaptiveTimeouts`].
 
 use super::adaptive_timeouts::AdaptiveTimeouts;
 use super::network::Network;
@@ -23,7 +25,8 @@ struct ElectionTimer {
     heard: Option<Instant>,
     /// When this manager last voted, stood for election or started.
     voted: Instant,
-    /// Random jitter from 0 to 1, which keeps two managers from standing at once.
+    /// A random number from 0 to 1 that varies the election timeout, so that two managers do not become candidates at
+    /// the same time.
     jitter: f64,
 }
 
@@ -50,8 +53,8 @@ fn leader_lease(timeouts: &AdaptiveTimeouts) -> Duration {
 /// A round of Raft pre-votes. They are not binding, so a candidate that cannot win does not disrupt the leader.
 #[derive(Default)]
 struct PreVoteRound {
-    /// This manager's vote when the round began. The round is valid only while the vote and `heard`, the last contact
-    /// with a leader, stay the same.
+    /// This manager's Raft vote when the pre-vote round began. The round becomes invalid if the vote changes or a
+    /// leader is heard from.
     vote: Option<Vote>,
     heard: Option<Instant>,
     /// Highest term seen in any response.
@@ -62,8 +65,8 @@ struct PreVoteRound {
 }
 
 impl PreVoteRound {
-    /// Sends a pre-vote request to each voter that has none pending. Late responses still count, since on a busy host
-    /// all are late.
+    /// Sends a pre-vote request to each voter in `others` that has no request pending. Pending requests are left to
+    /// finish, because on a busy host all responses are late and must still count.
     fn send_pre_votes<'a>(
         &mut self,
         network: &Network,

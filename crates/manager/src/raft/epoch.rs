@@ -46,8 +46,8 @@ impl Epoch {
         *self.value()
     }
 
-    /// Checks that a message's epoch `theirs` is ours. With `adopt`, a new manager takes the epoch of the first leader
-    /// it hears from.
+    /// Checks that a Raft message comes from the same incarnation of the cluster, by comparing its epoch `theirs` with
+    /// this manager's. If `adopt` is set and this manager has no epoch yet, it takes `theirs` as its own.
     pub(crate) fn check(&self, theirs: u64, adopt: bool) -> Result<(), Status> {
         match self.get() {
             NONE if adopt && theirs != NONE => {

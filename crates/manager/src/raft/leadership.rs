@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// A leader that has been silent, or has not heard from a quorum, for this long no longer counts as leader. Several
-/// election timeouts, to tolerate pauses; scaled up for distant managers.
+/// A leader no longer counts as the leader once it has been silent, or has not heard from a quorum, for this long. The
+/// limit spans several election timeouts so that pauses are tolerated, and is scaled up for distant managers.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often the leader's silence is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,7 +69,7 @@ impl ElectedAt {
     }
 }
 
-/// The leader according to Raft, after applying the silence timeout.
+/// The leader that openraft reports, disregarding a leader that has been silent for too long.
 enum LeaderClaim {
     /// This manager is the leader. `alone` means that it is the only member.
     Us {

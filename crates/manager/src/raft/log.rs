@@ -22,15 +22,18 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// Maximum chunk size. A sled leaf holds at most 17 items, so pages stay below 48 KiB of the 64 KiB allowed.
+/// Maximum size of the chunks in which log entries are stored. sled never syncs a page larger than 64 KiB. A page holds
+/// at most 17 items, so with this size it stays below 48 KiB.
 const CHUNK_BYTES_MAX: usize = 2048;
-/// Number of changes after which sled is flushed. It is chosen so that this many adjacent chunks, with the pages that
-/// they split or merge, fill at most half a sled segment.
+/// Number of chunk writes or deletions after which sled is flushed. A flush must write less than one segment of sled's
+/// file, or sled can deadlock. This many adjacent chunks, including page splits and merges, fill at most half a
+/// segment.
 const CHANGES_A_FLUSH: usize = 16;
 const SEGMENT_BYTES: usize = 256 * 1024;
 /// Size of sled's page cache. The log is read from disk only at startup and for slow followers.
 const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
-/// Size of the cache of newest decoded entries, which are applied and sent right after being written.
+/// Size of the in-memory cache of the newest log entries. They are cached because they are read again right after being
+/// written, to be applied and replicated.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
 /// Typical encoded size of one store write, without the contents of secrets and configs. Used to estimate the size of
 /// log entries.
@@ -39,8 +42,9 @@ const WRITE_BYTES: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of entries decoded directly on an async worker thread. More would delay the heartbeats queued on it.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
-/// Each log write also deletes chunks of purged entries: this many, plus twice the number of chunks that it adds.
-/// Spreading the deletions like this purges a log of any length without blocking.
+/// Base number of stored chunks of purged entries that each log write deletes. A write deletes this many plus twice the
+/// number of chunks that it adds. Spreading the deletions over many writes lets a log of any length be purged without
+/// blocking.
 const PURGED_CHUNKS_A_WRITE: usize = 32;
 
 const ENTRIES: usize = 0;
@@ -243,7 +247,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.inner.records.write(move |view| Ok([vec![last], remove_chunks_from(view, first)?].concat())).await
     }
 
-    /// Records the purge point, which hides the entries. Their chunks are deleted by later writes.
+    /// Purges the log up to `log_id`. This only records that position, so that reads skip the purged entries; later
+    /// writes delete them from disk gradually.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.inner.entry_cache().remove(0, log_id.index.saturating_add(1));
         let change = self.inner.meta(PURGED, &log_id)?;
@@ -266,7 +271,8 @@ impl Inner {
         if is_large { blocking(decode).await.map_err(io::Error::other)? } else { decode() }
     }
 
-    /// Reads a range of encrypted entries with their indices, limited like `read`.
+    /// Reads the log entries from `start` to `end` without decrypting them, each with its index. Stops after about
+    /// `bytes_max` bytes, but returns at least one entry if any exists.
     async fn read_encrypted(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<(u64, Vec<u8>)>> {
         let look = move |view: &View<'_>| {
             let mut records: Vec<(u64, Vec<u8>)> = Vec::new();
@@ -347,7 +353,8 @@ fn last_index(view: &View<'_>) -> io::Result<Option<u64>> {
     last.map(|(key, _)| index_from_key(&key)).transpose()
 }
 
-/// Removes the chunks of torn entries at the end of the log, which lack their first chunk.
+/// Returns the changes that delete entries which a crash left half written at the end of the log. Such an entry is
+/// recognised by its missing first chunk, since that chunk is written last.
 fn remove_torn_entries(view: &View<'_>) -> io::Result<Vec<Change>> {
     let mut end = chunk_key(u64::MAX, 0);
     let mut changes = Vec::new();
@@ -365,7 +372,8 @@ fn remove_torn_entries(view: &View<'_>) -> io::Result<Vec<Change>> {
     Ok(changes)
 }
 
-/// Removes the entries from `first` on, the newest first, so that the log never has a hole.
+/// Returns the changes that delete the log entries from index `first` on. The newest entry is deleted first, so that an
+/// interruption never leaves a hole in the log.
 fn remove_chunks_from(view: &View<'_>, first: u64) -> io::Result<Vec<Change>> {
     let mut entries: BTreeMap<u64, Vec<Change>> = BTreeMap::new();
     for item in view.range(ENTRIES, &chunk_key(first, 0), &chunk_key(u64::MAX, 0))? {

@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a follower waits for the leader to record the voters.
+/// How long a follower waits for the leader to write the current set of Raft voters to the store.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Brings the managers' status up to date before a decision that depends on it. The leader records it; a follower waits
-/// until the leader has recorded the current voters.
+/// Brings the managers' Raft status in the store up to date, for a decision that depends on it. On the leader, this
+/// writes the status. On a follower, it waits until the leader has written the current voters.
 pub(crate) async fn refresh_manager_status(replicator: &Replicator) {
     if replicator.is_leader() {
         return record_manager_status(replicator, &replicator.members(), &LogLimiter::default()).await;

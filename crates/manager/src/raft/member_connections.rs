@@ -14,8 +14,8 @@ use tonic::transport::Channel;
 /// A connection that is silent for this long is replaced, since after a partition TCP may take much longer to
 /// retransmit.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// Silence limit for a connection that has never responded. Longer because it includes the handshake, which on a busy
-/// host would otherwise never complete.
+/// How long a new connection may go without its first response before it is replaced. This is longer than for an
+/// established connection, because the TLS handshake would otherwise never complete on a busy host.
 const FIRST_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The kind of traffic on a connection. Each kind has its own connection, so that heartbeats and votes do not wait
@@ -52,8 +52,9 @@ impl MemberConnections {
         Self { links: Arc::default(), timeouts }
     }
 
-    /// Returns a client for a call to `member` at `address`, and the extra time to allow for connecting. The connection
-    /// counts as waiting until `record_response`.
+    /// Returns a client for a call to `member` at `address`, and the extra time that the call may take for connecting.
+    /// The caller must report the response with `record_response`, or the connection is considered unresponsive and
+    /// replaced.
     pub(super) fn call(
         &self,
         (member, lane): (u64, TrafficClass),

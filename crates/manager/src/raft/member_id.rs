@@ -8,7 +8,8 @@ use std::path::Path;
 /// Raft member id of the first manager. Later ones get random ids.
 pub(crate) const FIRST_RAFT_ID: u64 = 1;
 
-/// Marker file created once this node is a Raft member. From then on a vote and a log must exist.
+/// Name of the marker file that is created once this node has joined Raft. If the marker exists, a missing Raft vote or
+/// log means that data was lost.
 pub(crate) const JOINED_FILE: &str = "joined";
 
 /// File in the Raft directory that holds the member id.

@@ -343,8 +343,9 @@ impl Replicator {
         map_change_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| change_timeout_error())?)
     }
 
-    /// Retries `change` while Raft reports no leader although this manager leads. That happens when its lease expires
-    /// before distant managers have responded to the next heartbeat.
+    /// Runs the membership `change`, and retries it while openraft answers that there is no leader although this
+    /// manager is the leader. openraft answers so when the leader's lease expires before distant managers have
+    /// responded to the next heartbeat.
     async fn retry_while_leader<F: Future<Output = MembershipChangeResult>>(
         &self,
         change: impl Fn() -> F,

@@ -70,9 +70,11 @@ pub(crate) use service::RaftService;
 pub use state::RaftState;
 pub(crate) use types::{Member, Members};
 
-/// Heartbeat and election timeouts for managers in one data centre, which give a new leader within a second. The
-/// longest timeout is also the leader's lease, during which no election starts; the wide range avoids split votes.
-/// [`adaptive_timeouts`] scales them for distant managers.
+/// Interval between Raft heartbeats for managers in one data centre. Together with the election timeouts below, it
+/// yields a new leader within a second.
+///
+/// The range of election timeouts is wide to avoid split votes. Its maximum is also the leader's lease, during which no
+/// election starts. [`adaptive_timeouts`] scales these times up for distant managers.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(60);
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(350);
@@ -80,14 +82,15 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(350);
 const SNAPSHOT_TIMEOUT_MS: u64 = 60_000;
 /// Disables openraft's own purging; [`compaction`] does it according to the swarm's settings.
 const PURGE_NOTHING: u64 = u64::MAX;
-/// Maximum number of entries per message. The log reader limits their size.
+/// Maximum number of log entries in one AppendEntries message. Their total size is limited separately, when they are
+/// read from the log.
 const APPEND_ENTRIES_MAX: u64 = 300;
 /// Capacity of openraft's request queue.
 const API_QUEUE_MAX: u64 = 1024;
 /// Timeout for a write.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long after losing the leader writes wait for a new one. Later writes fail immediately. An election takes under a
-/// second, or slightly more on a busy host.
+/// For this long after the leader is lost, writes wait for a new leader; after that they fail immediately. It is enough
+/// for an election, which takes under a second, or slightly more on a busy host.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay before retrying a write that the leader did not accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -267,7 +270,8 @@ impl Replicator {
         })
     }
 
-    /// Proposes a command to successive leaders until one responds. The command's id makes retries safe.
+    /// Proposes a command, and retries with whichever manager is the leader until one responds. Retrying is safe,
+    /// because a command with the same id is applied only once.
     async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<Outcome, ProposeError> {
         let mut leadership = self.leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());

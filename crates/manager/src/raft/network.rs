@@ -33,15 +33,17 @@ use tonic::{Response, Status};
 /// Largest message between managers: a batch of entries, one of which may be large.
 pub(crate) const RAFT_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Timeout for any response except to a snapshot. Entries must be synced to disk first, and openraft's own timeouts
-/// (one heartbeat, the shortest election) are too short for distant managers, slow disks and busy hosts.
+/// Timeout for all Raft RPCs except snapshot transfers. It replaces openraft's own timeouts of one heartbeat interval
+/// or the shortest election timeout. Those are too short for distant managers, busy hosts and slow disks, since entries
+/// are synced before the response.
 const RPC_TIMEOUT: Duration = member_connections::SILENCE_MAX;
 /// Overall timeout of a chunked transfer. Each chunk has its own, shorter timeout.
 const CHUNKED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A member that responded within this time counts as reachable.
 const RESPONDED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Wildcard member id: as a target, any manager may respond; as a sender, none is specified.
+/// A placeholder Raft member id. As a message's target, it means that any manager may respond. As its sender, it means
+/// that the sender is not specified.
 pub(crate) const ANY_MEMBER: u64 = 0;
 
 /// The header in the first chunk of a snapshot stream.
@@ -78,11 +80,11 @@ pub(crate) struct Network {
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
     /// The error of the last failed call to each member.
     failures: Arc<Mutex<BTreeMap<u64, String>>>,
-    /// When each member last showed that it is cut off from the leader, by requesting a vote while this manager was in
-    /// contact with the leader.
+    /// When each member was last seen to be cut off from the leader. A member counts as cut off if it requests a vote
+    /// while this manager is still in contact with the leader.
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: Epoch,
-    /// Store digests, this manager's included.
+    /// The last known digest of each member's replicated store, including this manager's own.
     digests: Arc<Mutex<StoreDigests>>,
     #[cfg(test)]
     cut: Arc<std::sync::atomic::AtomicBool>,

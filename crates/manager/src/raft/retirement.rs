@@ -1,6 +1,8 @@
-//! Retires a Raft member whose log and vote are lost or whose store has diverged. A member that forgot its promises
-//! could vote twice in one term, allowing two leaders, or lead without committed entries. The node therefore rejoins
-//! Raft as a new member, and the retired member's files are kept aside until then.
+//! Permanently retires a Raft member whose log and vote are lost or whose store has diverged.
+//!
+//! A member without its log and vote could vote twice in one term, which allows two leaders, or become the leader
+//! without all committed entries. The node therefore rejoins Raft under a new member id. The retired member's files are
+//! kept aside until it has rejoined.
 
 use super::log::LogStore;
 use super::member_id::{JOINED_FILE, MEMBER_ID_FILE, own_raft_id};
@@ -15,21 +17,24 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// Marker file of a retired member. Holds the member's Raft id once its files have been moved aside.
+/// Name of the marker file that says this Raft member must never start again. Once the member's files have been moved
+/// aside, the marker holds its Raft id.
 const GIVEN_UP_FILE: &str = "given-up";
-/// Directory to which a retired member's files are moved.
+/// Name of the directory to which a Raft member's files are moved when its state is unusable and the node must rejoin.
 const ASIDE_DIR: &str = "former";
 /// File whose modification time records when this node last rejoined on its own.
 const REJOINED_FILE: &str = "began-anew";
-/// File name prefix of the data key, which is not moved aside with a retired member's files. The key belongs to the
-/// node rather than the Raft member, and also decrypts the node's private key. The key's temporary file starts with a
-/// dot and then this prefix.
+/// Name prefix of the file with the node's data encryption key. Its temporary file has the same prefix after a leading
+/// dot.
+///
+/// These files stay in place when an unusable Raft member's files are moved aside, because the key belongs to the node
+/// and also decrypts the node's private key.
 const DATA_KEY_PREFIX: &str = "data.";
 /// Minimum interval between automatic rejoins. A store that diverges repeatedly has a fault that rejoining does not
 /// fix.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Whether the member in `dir` is retired, so that the node must rejoin as a new one.
+/// Whether the Raft state in `dir` is marked as unusable, so that the node must rejoin Raft as a new member.
 pub(crate) fn is_retired(dir: &Path) -> bool {
     dir.join(GIVEN_UP_FILE).exists()
 }
@@ -39,7 +44,7 @@ pub(super) fn mark_retired(dir: &Path) -> io::Result<()> {
     AtomicFile::new(&dir.join(GIVEN_UP_FILE)).write(b"")
 }
 
-/// Removes the retirement marker, so that the member continues.
+/// Removes the marker that forbids starting the Raft member in `dir`, so that the member can continue with its state.
 pub(super) fn cancel_retirement(dir: &Path) -> io::Result<()> {
     fs::remove_file(dir.join(GIVEN_UP_FILE))
 }
@@ -112,7 +117,8 @@ pub(super) fn open_log(dir: &Path, seal: RecordCipher) -> io::Result<LogStore> {
     }
 }
 
-/// Builds the error for an unreadable snapshot. If the snapshot is corrupt, also retires the member.
+/// Builds the error for an unreadable Raft snapshot. If the snapshot is corrupt, also marks the Raft state in `dir` as
+/// unusable, so that the node rejoins as a new member.
 pub(super) fn unreadable_snapshot_error(dir: &Path, error: &io::Error) -> Error {
     let text = format!("cannot read this manager's snapshot: {error}");
     if error.kind() != io::ErrorKind::InvalidData || !dir.join(JOINED_FILE).exists() {

@@ -15,8 +15,8 @@ pub(crate) struct RecordCipher {
 }
 
 impl RecordCipher {
-    /// Uses the vault's data key, creating it if there is none. A corrupt key file is an error and is never replaced,
-    /// since all existing data would be lost.
+    /// Creates a cipher with the vault's data key, generating the key if there is none. A corrupt key file is an error
+    /// and is never replaced, because a new key could not decrypt the existing data.
     pub(crate) fn of(vault: &Vault) -> Result<Self, skep_identity::IdentityError> {
         Ok(Self { key: Arc::new(vault.data_key_or_create()?) })
     }

@@ -33,9 +33,11 @@ impl Replicator {
     }
 }
 
-/// Returns the log index at which a recovered swarm continues, given that its log ended at `last`. The index must
-/// exceed every index that the swarm used before, because nodes reject assignments with a lower index than they have
-/// seen. The Unix time in milliseconds is high enough, since no log sustains a thousand entries per second.
+/// Returns the Raft log index at which a recovered swarm continues, given that its log ended at `last`.
+///
+/// The index must exceed every index that the swarm ever used, because nodes reject assignments with a lower index than
+/// they have seen. It is therefore at least the current Unix time in milliseconds. No earlier log can have reached that
+/// number, since none sustains a thousand entries per second.
 pub(super) fn first_index_of_new_epoch(last: u64, now: Timestamp) -> u64 {
     let millis = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
     millis.max(last.saturating_add(1))

@@ -45,7 +45,8 @@ impl RaftService {
         Self { replicator }
     }
 
-    /// Decodes a message after checking its target and epoch.
+    /// Decodes a Raft message after checking that it is addressed to this member and comes from the same incarnation
+    /// (epoch) of the cluster. If `adopt` is set, a manager that has no epoch yet takes the message's.
     fn open<T: DeserializeOwned>(&self, request: Request<RaftMessage>, adopt: bool) -> Result<T, Status> {
         Ok(decode(&self.body_of(request, adopt)?)?)
     }
@@ -225,7 +226,8 @@ impl Raft for RaftService {
 }
 
 impl RaftService {
-    /// Decodes a snapshot's header, and checks its target and epoch.
+    /// Decodes a snapshot's header, and checks that it is addressed to this member and comes from the same incarnation
+    /// (epoch) of the cluster.
     fn decode_snapshot_header(&self, header: &[u8]) -> Result<SnapshotHeader, Status> {
         let header: SnapshotHeader = decode(header)?;
         self.check_target(header.target)?;
@@ -247,7 +249,8 @@ impl RaftService {
         }
     }
 
-    /// Records that a chunk arrived from `sender`, which counts as contact if it is the leader.
+    /// Records that a chunk of a large message arrived from the member `sender`. If that member is the leader, this
+    /// counts as having heard from the leader.
     fn record_chunk_received(&self, sender: u64) {
         if sender != ANY_MEMBER && self.replicator.raft.metrics().borrow_watched().current_leader == Some(sender) {
             self.replicator.contact.note();

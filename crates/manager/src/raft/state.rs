@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 pub struct RaftState {
     pub raft_id: u64,
     pub term: u64,
-    /// Whether this manager is the Raft leader of that term, even if it has no quorum.
+    /// Whether this manager is the Raft leader in the current term, even if it has lost its quorum.
     pub leads: bool,
     pub voters: usize,
     pub last_log_index: u64,

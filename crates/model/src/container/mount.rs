@@ -32,7 +32,7 @@ pub struct Mount {
     pub source: String,
     pub target: String,
     pub readonly: bool,
-    /// `rprivate` (default), `rshared`, `rslave`, ...
+    /// The mount propagation mode, such as `rprivate` (the default), `rshared` or `rslave`.
     pub propagation: String,
     pub volume_no_copy: bool,
     pub volume_labels: BTreeMap<String, String>,
@@ -93,7 +93,7 @@ pub struct MountPoint {
     pub propagation: String,
     #[stored(sparse)]
     pub reach: BindRecursion,
-    /// The image that `source` named when the container was created.
+    /// For an image mount, the image that its source resolved to when the container was created.
     #[stored(sparse)]
     pub image: Option<ImagePart>,
     pub unknown: Unknown,

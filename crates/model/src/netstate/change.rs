@@ -20,7 +20,8 @@ pub struct ClusterNetChange {
     /// Generation of the state that this delta applies to.
     pub applies_to: u64,
     pub results_in: u64,
-    /// All fields not covered by the lists below, sent in full if any of them changed.
+    /// The part of the new state for which no delta is computed: the networks, this node's addresses and the encryption
+    /// keys. It is sent in full if any of it changed, and is otherwise `None`.
     pub frame: Option<ClusterNetState>,
     pub node_addresses: ListChange<IpAddr>,
     pub remotes: BTreeMap<NetworkId, ListChange<RemoteEndpoint>>,
@@ -54,7 +55,8 @@ pub struct BalancedChange<T, B> {
 pub trait Balanced: Clone + PartialEq {
     type Backend: Ord + Clone;
 
-    /// Compares by identity, so the same item in two states compares equal. Defines the sort order of the lists.
+    /// Orders services or ports by the fields that identify them, so that two versions of the same item compare equal.
+    /// Their lists are sorted in this order.
     fn order(&self, other: &Self) -> Ordering;
     fn backends(&self) -> &[Self::Backend];
     fn backends_mut(&mut self) -> &mut Vec<Self::Backend>;
@@ -310,7 +312,8 @@ impl ClusterNetState {
         Ok(())
     }
 
-    /// Returns a copy without the lists that deltas are computed for.
+    /// Returns a copy without the services, ingress ports, remote endpoints and node addresses, whose changes are sent
+    /// as deltas.
     fn without_lists(&self) -> Self {
         Self {
             generation: self.generation,

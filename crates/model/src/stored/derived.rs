@@ -15,7 +15,8 @@ pub struct Writer<'a, M> {
 }
 
 impl<'a, M: SerializeMap> Writer<'a, M> {
-    /// Starts a map sized for the fields marked in `written` plus the unknown fields.
+    /// Starts serializing a struct as a map. `written` says for each known field whether it will be serialized, and
+    /// `unknown` holds the fields that a newer version added. Together they give the map's length.
     pub fn new<S>(serializer: S, written: &[bool], unknown: &'a Unknown) -> Result<Self, S::Error>
     where
         S: Serializer<SerializeMap = M>,

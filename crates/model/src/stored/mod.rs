@@ -35,8 +35,8 @@ pub trait Stored {
     /// Whether this is an enum, or a collection of them.
     const HAS_VARIANTS: bool = false;
 
-    /// Returns the name of a field, at any depth, that holds its default because its stored variant is from a newer
-    /// version.
+    /// Returns the name of a field, at any nesting depth, that was stored with an enum variant which only a newer
+    /// version knows. Such a field holds its default value as a placeholder.
     fn unknown_variant(&self) -> Option<&'static str> {
         None
     }
@@ -53,7 +53,8 @@ plain!(bool, u8, u16, u32, u64, i32, i64, f32, String, std::path::PathBuf, std::
 plain!(std::net::IpAddr, ipnet::IpNet, (u16, u16), (String, String), (String, BTreeMap<String, String>));
 plain!((std::path::PathBuf, std::path::PathBuf));
 
-/// A set may hold only values without unknown data, because its members cannot be changed in place to drop that data.
+/// A set's elements must not carry fields or variants from a newer version, because elements of a `BTreeSet` cannot be
+/// changed in place to drop that data.
 impl<T: Stored> Stored for BTreeSet<T> {
     const HAS_VARIANTS: bool = T::HAS_VARIANTS;
 }

@@ -15,8 +15,9 @@ const CHANGES_BYTES_MIN: u64 = 64 * 1024;
 /// Size of the length prefix of each journal entry.
 const LENGTH_BYTES: usize = 4;
 
-/// Which parts of the desired state, local or cluster, could not be decoded from their files and have not been resent
-/// by the daemon. Such a file is left untouched, so that a restarted netd does not mistake that part for empty either.
+/// Says whether the stored local state and the stored swarm state are unknown, because their file could not be decoded
+/// and the daemon has not resent them. An undecodable file is not overwritten, so that after a restart netd still
+/// treats that state as unknown rather than empty.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LostSections {
     pub local: bool,
@@ -122,7 +123,8 @@ impl StateFiles {
     }
 }
 
-/// Decodes the journal up to a torn entry. Returns `None` if a complete entry is malformed.
+/// Decodes the journal of network state deltas, ignoring a last entry that was only partly written. Returns `None` if a
+/// complete entry is malformed.
 fn decode_journal(mut bytes: &[u8]) -> Option<Vec<ClusterNetChange>> {
     let mut changes = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() {

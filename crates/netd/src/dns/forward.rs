@@ -31,8 +31,8 @@ const REFUSED: u8 = 5;
 
 /// Limits the queries in flight to the host's servers. Further queries fail.
 static TO_HOST_SERVERS: Semaphore = Semaphore::const_new(1024);
-/// Limits the queries in flight to containers' own servers. Separate, so that unresponsive ones affect only their
-/// containers.
+/// Limits the DNS queries in flight to name servers that containers configured themselves. These have their own limit,
+/// so that an unresponsive one cannot block queries to the host's name servers.
 static TO_OTHERS: Semaphore = Semaphore::const_new(1024);
 
 /// Queries in flight, keyed by upstream, transport and the query without its id.

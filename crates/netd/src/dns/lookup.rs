@@ -14,13 +14,13 @@ pub enum LookupResult {
     Addresses(Vec<IpAddr>),
     /// The name found by a reverse lookup.
     Name(String),
-    /// The address is in one of the container's networks but is not in use.
+    /// A reverse lookup asked for an address that is in one of the container's networks but is not in use.
     NoSuchName,
     /// An external name, to be forwarded upstream.
     Foreign,
     /// Forward upstream, but the name may also be a swarm name that this node has not received yet.
     Unsure,
-    /// An external name, but the container has only internal networks.
+    /// The name is external and must not be forwarded upstream, because the container has only internal networks.
     Unreachable,
 }
 

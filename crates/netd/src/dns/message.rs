@@ -33,7 +33,8 @@ pub enum Transport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryOutcome {
     Reply(Vec<u8>),
-    /// Forward the query upstream. With `may_be_ours`, the name may exist in the swarm even if upstream denies it.
+    /// Forward the query to the upstream servers. If `may_be_ours` is set, their NXDOMAIN is not final, because the
+    /// name may be a swarm name that this node has not received yet.
     Forward {
         may_be_ours: bool,
     },
@@ -77,8 +78,8 @@ pub fn answer(desired: &DesiredState, namespace: &Path, query: &[u8], transport:
     }
 }
 
-/// Handles a query that cannot be parsed. It is forwarded if it starts like a question, since upstream may know its
-/// type; otherwise it is ignored.
+/// Handles a DNS packet that cannot be parsed. If it starts like a query, it is forwarded, because the upstream server
+/// may understand its record type. Otherwise it is ignored.
 fn handle_unparsed(query: &[u8]) -> QueryOutcome {
     let operation = query[2] & 0x78;
     let questions = &query[4..6];

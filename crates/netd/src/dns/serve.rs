@@ -167,7 +167,8 @@ async fn pause_after_error(error: &io::Error) {
     tokio::time::sleep(ERROR_PAUSE).await;
 }
 
-/// Receives the next datagram. Holds no buffer while waiting, since every container has a resolver.
+/// Receives the next UDP datagram. The buffer is allocated only once data is ready, to save memory, since every
+/// container has its own resolver waiting here.
 async fn receive(udp: &UdpSocket, view: &ResolverContext) -> io::Result<(Vec<u8>, SocketAddr)> {
     loop {
         udp.readable().await?;

@@ -33,11 +33,12 @@ pub struct Packet<'a> {
     pub destination: Option<IpAddr>,
     pub protocol: u8,
     pub port: Option<u16>,
-    /// One of the `CT_*` state bits.
+    /// The packet's conntrack state, as one of the `CT_*` bits.
     pub state: u32,
     /// Whether DNAT has been applied.
     pub is_translated: bool,
-    /// The route to the source uses the input link.
+    /// Whether the packet passes the reverse path check, i.e. the route to its source address uses the interface on
+    /// which it arrived.
     pub has_reverse_path: bool,
 }
 
@@ -59,7 +60,8 @@ impl Packet<'_> {
         })
     }
 
-    /// Returns bytes of a header, if they lie within one known field.
+    /// Returns `length` bytes at `offset` of the packet header selected by `base`, as an nftables `payload` expression
+    /// would. Returns `None` unless they lie within one field whose value is known.
     pub(super) fn payload(&self, base: u32, offset: usize, length: usize) -> Option<Vec<u8>> {
         let (protocol, source, destination) = if self.family == Family::V4 { (9, 12, 16) } else { (6, 8, 24) };
         let fields = [

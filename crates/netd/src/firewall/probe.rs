@@ -33,7 +33,7 @@ pub struct HostSet {
     has_intervals: bool,
     /// Whether the set has a catch-all element or concatenated ranges, which are not evaluated.
     is_opaque: bool,
-    /// Each key with its verdict; `None` is the end of an interval.
+    /// The set's keys, each with its verdict. In an interval set, a key with `None` marks the end of an interval.
     elements: BTreeMap<Vec<u8>, Option<FilterVerdict>>,
 }
 
@@ -42,11 +42,12 @@ pub struct HostSet {
 pub struct DroppingRule {
     pub table: TableId,
     pub chain: String,
-    /// The rule's handle; `None` is the chain's policy.
+    /// The kernel's handle of the rule, or `None` if the packet is dropped by the chain's policy.
     pub handle: Option<u64>,
 }
 
-/// Returns the rule or policy at a hook that drops the packet, or disables connection tracking that it needs.
+/// Finds the host's rule or chain policy that blocks `packet` at a netfilter `hook`, either by dropping it or by
+/// disabling the connection tracking that it needs.
 pub fn find_dropping_rule(ruleset: &Ruleset, hook: u32, packet: &Packet<'_>) -> Option<DroppingRule> {
     let tables = ruleset.iter().filter(|(id, _)| [FAMILY_INET, packet.family.number()].contains(&id.family));
     for (id, table) in tables {
@@ -102,7 +103,7 @@ enum ChainOutcome {
     MayPass,
     /// Dropped by the rule with this handle in this chain.
     Refused(String, u64),
-    /// The calling chain or the policy decides.
+    /// The chain gave no verdict, so the calling chain or the chain's policy decides.
     Undecided,
 }
 
@@ -142,7 +143,8 @@ impl TableEvaluator<'_> {
         ChainOutcome::Undecided
     }
 
-    /// Returns a rule's action and whether it certainly matches, or `None` if it does not match.
+    /// Evaluates a rule against the packet. Returns `None` if the rule does not match. Otherwise returns its verdict,
+    /// and whether the match is certain because all of its expressions could be evaluated.
     fn rule(&mut self, rule: &Rule) -> Option<(FilterVerdict, bool)> {
         let mut registers = Registers([None; REGISTER_BYTES]);
         let mut act = FilterVerdict::Nothing;

@@ -46,7 +46,8 @@ const SCHEDULER_SOURCE_HASH: &str = "mh";
 const ADDRESS_LENGTH: usize = 16;
 /// A service flag that the kernel sets for its own bookkeeping.
 const FLAG_HASHED: u32 = 2;
-/// A sentinel weight that marks a destination as differing from any desired one.
+/// A placeholder weight for an IPVS destination whose settings in the kernel are not netd's. No desired destination has
+/// this weight, so the destination is seen as different and corrected.
 const WEIGHT_ALTERED: u32 = u32::MAX;
 
 /// The generic-netlink payload of a change: its header and attributes.
@@ -125,8 +126,10 @@ fn write_destination(a: &mut Attrs, to: Destination, weight: u32, complete: bool
     }
 }
 
-/// Decodes a service from a dump, with whether it schedules by source address. That flag is `None` if the scheduler or
-/// flags are not netd's. Returns `None` for services that do not match by firewall mark.
+/// Decodes an IPVS service from a netlink dump, or returns `None` if it is not a firewall mark service.
+///
+/// The second value is `Some(true)` if the service schedules by source address, `Some(false)` for round robin, and
+/// `None` if it has a scheduler or flags that netd never sets.
 pub fn decode_service(payload: &[u8]) -> Option<(Service, Option<bool>)> {
     let found = attributes(payload, HEADER);
     let found = attributes(found.get(&ATTR_SERVICE)?, 0);

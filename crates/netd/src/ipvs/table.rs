@@ -62,8 +62,8 @@ pub struct ObservedIpvs {
     /// Services whose scheduler or flags were changed externally.
     pub altered: BTreeSet<Service>,
     pub timeouts: Timeouts,
-    /// conntrack's timeouts. Those of IPVS must be at least as long, since a connection that only one of the two
-    /// remembers is cut.
+    /// The namespace's conntrack timeouts. IPVS's timeouts must be at least as long, because a connection breaks if
+    /// IPVS forgets it while conntrack still tracks it.
     pub conntrack: Timeouts,
 }
 

@@ -29,8 +29,8 @@ pub struct Kernel {
     /// Whether an encrypted overlay has been requested since startup. IPsec is not queried before that, since doing so
     /// loads kernel modules.
     encrypted: bool,
-    /// Open namespaces other than the host's. Container namespaces are kept only during one call, so that a dead
-    /// container's namespace is freed.
+    /// Handles of the open network namespaces other than the host's. A container's handle is closed after each request,
+    /// because it would otherwise keep a dead container's namespace alive.
     others: BTreeMap<NamespaceId, NamespaceHandle>,
     later: BackgroundJobs,
 }
@@ -248,8 +248,8 @@ impl Kernel {
         Ok(self.others.get_mut(id))
     }
 
-    /// Drops cached link indices and closes container namespaces at the end of a call, since links may change before
-    /// the next.
+    /// Clears the cached interface indices and closes the containers' namespaces. Called at the end of each request,
+    /// because links may change before the next request.
     fn release_namespaces(&mut self) {
         self.host.forget();
         let (overlays, containers) =

@@ -9,10 +9,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-/// Capacity of the job queue. Each job holds three file descriptors; senders block while the queue is full.
+/// Capacity of the background job queue, which is limited because each job holds three file descriptors. Senders block
+/// while the queue is full.
 const JOBS_MAX: usize = 64;
-/// After deleting conntrack entries, the thread pauses for this multiple of the time the deletion took. The kernel
-/// scans its whole table for each deletion, which keeps a CPU busy for milliseconds.
+/// After deleting conntrack entries, the thread pauses for this multiple of the time that the deletion took. The pause
+/// limits CPU use, because the kernel scans its whole table for each deletion, which takes milliseconds.
 const PAUSE_FACTOR: u32 = 4;
 
 enum Job {

@@ -32,7 +32,7 @@ const DELETIONS_PER_SEND: usize = 64;
 pub enum StaleFlows {
     /// Flows that were translated to this destination.
     TranslatedTo(IpAddr, Option<u16>),
-    /// Untranslated flows to this destination. The unspecified address stands for all.
+    /// Flows to this destination that were not NATed. The address `0.0.0.0` or `::` matches any destination address.
     UntranslatedTo(IpAddr, Option<u16>),
 }
 

@@ -9,7 +9,8 @@ use rtnetlink::MulticastGroup;
 use std::io;
 use std::os::fd::AsFd;
 
-/// The routing notifications that netd subscribes to. `Netconf` reports `forwarding`, `rp_filter` and other sysctls.
+/// The rtnetlink multicast groups that netd subscribes to. The `Netconf` groups are included because they report
+/// changes to sysctls such as `forwarding` and `rp_filter`.
 const ROUTING_GROUPS: [MulticastGroup; 10] = [
     MulticastGroup::Link,
     MulticastGroup::Neigh,
@@ -99,9 +100,11 @@ fn drain(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bool {
     }
 }
 
-/// Whether an rtnetlink notification may need a reconciliation. Changes to neighbour entries that the kernel makes by
-/// itself are ignored. Deleting a static entry is also reported as a failed neighbour, so it is recognised by the
-/// netlink port id of the process that requested it.
+/// Whether an rtnetlink notification reports a change that netd may have to repair.
+///
+/// Changes that the kernel makes to neighbour entries by itself are ignored. The deletion of a static entry matters,
+/// but looks like such a change, namely a failed neighbour. It is told apart by carrying the netlink port id of the
+/// process that deleted it.
 fn is_of_interest(message: &[u8]) -> bool {
     let kind = message.get(4..6).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);

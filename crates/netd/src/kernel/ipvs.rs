@@ -30,7 +30,8 @@ pub fn is_usable() -> io::Result<bool> {
     Ok(known && sysctl::read("net/ipv4/vs/conntrack").is_some())
 }
 
-/// Reads a namespace's IPVS table. Returns `None` if IPVS is unavailable, or is neither loaded nor wanted.
+/// Reads a namespace's IPVS table, or returns `None` if the kernel has no IPVS. Unless `is_wanted` is set, also returns
+/// `None` if the IPVS module is not loaded yet, because reading would load it.
 ///
 /// # Errors
 /// A system call failed.

@@ -1,7 +1,8 @@
-//! Parses the kernel's descriptions of links.
+//! Parses the kernel's netlink descriptions of links.
 //!
-//! The attributes are read here and not by `rtnetlink`, which parses a link's kind and all its settings as one unit. A
-//! setting that a newer kernel has changed would then hide the kind, and netd would replace a bridge that is in use.
+//! The `rtnetlink` crate is not used for this, because it parses a link's type and all its settings together. If a
+//! newer kernel changed one setting's format, the type would be lost too, and netd would replace a bridge that is in
+//! use.
 
 use crate::kernel::netlink::Response;
 use crate::kernel::rtnl::parse_ip;

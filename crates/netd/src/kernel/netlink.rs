@@ -23,7 +23,8 @@ const HEADER_LENGTH: usize = 16;
 const DUMP_ATTEMPTS_MAX: usize = 8;
 /// The largest datagram that the kernel sends.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
-/// Assumed initial size of the send buffer; below the kernel's usual limit.
+/// The size that a new netlink socket's send buffer is assumed to have. It is below the kernel's usual size, so that
+/// the assumption is safe.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
 const DUMP_INTERRUPTED: u16 = 0x10;
 /// Timeout for a netlink response. The kernel responds while it handles the request, so a response that takes longer
@@ -236,8 +237,8 @@ impl Socket {
         }
     }
 
-    /// Receives one datagram. The kernel fills dump datagrams up to the size of the reader's buffer, but never beyond
-    /// 32 KiB.
+    /// Receives one netlink datagram. A 32 KiB buffer is always enough, because the kernel fills dump datagrams up to
+    /// the reader's buffer size but never beyond that.
     fn receive(&mut self) -> io::Result<Vec<u8>> {
         self.buffer.reserve(DATAGRAM_BYTES_MAX);
         loop {

@@ -37,11 +37,12 @@ const SET_FLAG_ANONYMOUS: u32 = 1;
 const SET_FLAG_MAP: u32 = 8;
 const SET_FLAG_TIMEOUT: u32 = 0x10;
 const SET_FLAG_DYNAMIC: u32 = 0x20;
-/// Maximum number of elements in a dynamic set, which rules fill.
+/// Maximum number of elements in a dynamic nftables set, to which rules add keys from packets.
 const RECENT_ELEMENTS_MAX: u32 = 4096;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 pub(super) const HEADER: usize = 4;
-/// An attribute holds at most 64 KiB; larger element lists go in several messages.
+/// Maximum number of set elements per netlink message. Longer lists are split, because a netlink attribute holds at
+/// most 64 KiB.
 const ELEMENTS_PER_MESSAGE: usize = 500;
 
 pub(super) const VERDICT_DROP: u32 = 0;

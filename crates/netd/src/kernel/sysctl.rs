@@ -23,9 +23,10 @@ pub fn write(key: &str, value: &str) -> io::Result<()> {
         .map_err(|error| io::Error::new(error.kind(), format!("sysctl {key}={value}: {error}")))
 }
 
-/// Returns every sysctl that writing `value` to `key` will set, or `None` if `key` already has that value.
+/// Predicts which sysctls the kernel will set when `value` is written to `key`, since some keys also set others.
+/// Returns `None` if `key` already has that value.
 ///
-/// Sysctls that already have their new value are included, because restoring `key` overwrites them too.
+/// Sysctls that already have their new value are included, because restoring `key` later would overwrite them too.
 pub fn changes_caused_by(key: &str, value: &str) -> Option<Changes> {
     if read(key)? == value {
         return None;
@@ -102,8 +103,8 @@ pub fn keep_accepting_ra() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Minimum sizes of the kernel's neighbour table, which all namespaces share. Every container adds some entries, and
-/// every overlay adds one per member.
+/// Minimum values for the size limits of the kernel's neighbour table. They are high because all namespaces share the
+/// table: every container adds some entries, and every overlay adds one per endpoint.
 const NEIGHBOURS: [(&str, u32); 3] = [("gc_thresh1", 8192), ("gc_thresh2", 49_152), ("gc_thresh3", 65_536)];
 
 /// Raises the neighbour table limits where they are lower. They are never restored: a higher limit costs nothing, and

@@ -26,8 +26,9 @@ pub struct InterfaceDirection<'a> {
     pub link: &'a str,
 }
 
-/// Checks the legacy `filter` table's chain at `hook`, in the calling thread's namespace. Returns which of the
-/// interfaces and directions in `ways` it blocks, or `None` if the chain does not deny by default.
+/// Returns those interface and direction pairs in `ways` whose traffic iptables-legacy blocks. It checks the `filter`
+/// table's chain for `hook`, in the calling thread's namespace. Returns `None` if that chain does not reject packets by
+/// default.
 ///
 /// # Errors
 /// A system call failed.
@@ -51,7 +52,9 @@ pub fn find_blocked_interfaces<'a>(
     Ok(evaluate_chain(entries.get(ENTRIES_OFFSET..).unwrap_or_default(), start, family, ways))
 }
 
-/// Evaluates a chain from its first rule at offset `start`. The last rule is the chain's policy.
+/// Evaluates the iptables-legacy chain that begins at byte offset `start` of `entries`, and whose last rule is its
+/// policy. Returns those interface and direction pairs in `ways` that it blocks, or `None` if it does not reject
+/// packets by default.
 fn evaluate_chain<'a>(
     entries: &[u8],
     start: usize,

@@ -4,7 +4,7 @@ use crate::nft::expression::{BASE_LINK, BASE_NETWORK, BASE_TRANSPORT, Family, Ru
 use crate::nlattr::{attribute_list, attributes};
 use ipnet::IpNet;
 
-/// EtherType values.
+/// The EtherType of IPv4.
 pub const PROTOCOL_IPV4: u16 = 0x0800;
 pub const PROTOCOL_ARP: u16 = 0x0806;
 pub const PROTOCOL_IPV6: u16 = 0x86dd;

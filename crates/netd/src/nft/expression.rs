@@ -115,8 +115,8 @@ impl Verdict {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rule(pub Vec<u8>);
 
-/// Returns the kernel's number for the register that starts at `word`. Words on a 128-bit boundary use the legacy
-/// register numbers, because dumps do.
+/// Converts an offset into nftables' registers, counted in 32-bit words, to the kernel's register number. An offset on
+/// a 128-bit boundary gets the legacy register number, so that the rule equals what the kernel later dumps.
 pub(super) fn register(word: u32) -> u32 {
     if word.is_multiple_of(4) { 1 + word / 4 } else { 8 + word }
 }

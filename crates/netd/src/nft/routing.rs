@@ -130,8 +130,8 @@ impl Rule {
         .compare(true, &[direction])
     }
 
-    /// Loads the conntrack zone set by [`Rule::set_original_zone`] into register word 0. The rule stops if the
-    /// connection has a zone in both directions, which is how other programs set zones.
+    /// Loads the conntrack zone set by [`Rule::set_original_zone`] into register word 0. The rule does not match a
+    /// connection that has a zone in both directions, because such a zone was set by another program.
     pub fn load_original_zone(self) -> Self {
         self.zone(REPLY).compare(true, &[0; 2]).zone(ORIGINAL)
     }

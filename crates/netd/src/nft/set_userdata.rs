@@ -20,23 +20,27 @@ const EXPRESSION_CT: u32 = 12;
 const EXPRESSION_CONCATENATION: u32 = 13;
 const EXPRESSION_NUMGEN: u32 = 23;
 
-/// The payload expression `ether saddr`, as nft's numbers for the header and the field within it.
+/// The expression `ether saddr` as the `nft` tool encodes it in a set's user data: its number for the Ethernet header,
+/// and its number for the source address field.
 const ETHER_SADDR: [u32; 2] = [17, 2];
 const IP_DADDR: [u32; 2] = [12, 12];
 const IP6_DADDR: [u32; 2] = [13, 9];
 const TH_DPORT: [u32; 2] = [11, 2];
-/// The destination port expression for each protocol, with the word that identifies the protocol in set names.
+/// For each transport protocol, its name as it appears in set names, and the `nft` tool's header and field numbers for
+/// its destination port.
 const DPORTS: [(&str, [u32; 2]); 3] = [("tcp", [8, 2]), ("udp", [6, 2]), ("sctp", [10, 2])];
-/// The raw payload expression `@th,96,24`, which is the VNI. The numbers are: header (none), field (none), base, offset
-/// and length.
+/// The expression `@th,96,24`, which loads a VXLAN packet's VNI, as the `nft` tool encodes it in a set's user data. The
+/// numbers are the header (none), field (none), base, bit offset and bit length.
 const RAW_VNI: [u32; 5] = [0, 0, 3, 96, 24];
-/// The `ct zone` expression: the conntrack key, with no direction.
+/// The expression `ct zone` as the `nft` tool encodes it in a set's user data: the conntrack key for the zone, and a
+/// value that means "no direction".
 const CT_ZONE: [u32; 2] = [17, u32::MAX];
 /// The expression `numgen inc mod 2`, as kind, modulus and offset. The modulus is arbitrary, since only the
 /// expression's type matters.
 const NUMGEN: [u32; 3] = [0, 2, 0];
 
-/// Returns the user data of a set; empty when nft needs none.
+/// Encodes the metadata that the `nft` tool needs to list a set in a form that it can load again. The result is empty
+/// if the set needs none.
 pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
     let value = match kind {
         SetKind::Map(value) => Some(value),
@@ -66,7 +70,9 @@ fn encode_byte_order(tag: u8, data: DataType) -> Vec<u8> {
     encode_attribute(tag, &order.to_ne_bytes())
 }
 
-/// Returns a `typeof` expression for `data`. Only types that share a set with an integer are supported.
+/// Encodes an expression of the type `data`, for the `typeof` declaration of a set. `port` is the expression to use for
+/// a port. Only sets with an integer key or value need `typeof`, so this returns `None` for types that never occur in
+/// them.
 fn type_of(data: DataType, port: [u32; 2]) -> Option<Vec<u8>> {
     let payload = |fields: &[u32]| encode_expression(EXPRESSION_PAYLOAD, &encode_numbers(fields));
     for (family, field) in [(Family::V4, IP_DADDR), (Family::V6, IP6_DADDR)] {

@@ -16,7 +16,8 @@ impl Rule {
         self.push("notrack", |_| {})
     }
 
-    /// Matches the source port. For this and the following methods, the rule must already match the protocol.
+    /// Matches packets with this source port. The rule must already match the transport protocol, as for all methods
+    /// that read or rewrite ports.
     pub fn source_port_is(self, port: u16) -> Self {
         self.payload(BASE_TRANSPORT, SOURCE_PORT, 2, 0).compare(true, &port.to_be_bytes())
     }

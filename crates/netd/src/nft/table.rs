@@ -5,7 +5,8 @@ use crate::nft::compare::covers;
 use crate::nft::expression::{Family, INTERFACE_NAME_LENGTH, Rule, Verdict};
 use std::collections::BTreeMap;
 
-/// nftables' own numbers for data types, which make listings readable.
+/// The `nft` tool's id for the integer data type. Sets are declared with such ids so that `nft` can list their elements
+/// readably.
 pub const TYPE_INTEGER: u32 = 4;
 pub const TYPE_IPV4: u32 = 7;
 pub const TYPE_IPV6: u32 = 8;

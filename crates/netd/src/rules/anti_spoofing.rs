@@ -11,7 +11,7 @@ use ipnet::{IpNet, Ipv6Net};
 use skep_model::netstate::DesiredEndpoint;
 use std::net::Ipv6Addr;
 
-/// An ICMPv6 message type (RFC 4861).
+/// The ICMPv6 type of a router advertisement (RFC 4861).
 const ROUTER_ADVERTISEMENT: u8 = 134;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const REDIRECT: u8 = 137;

@@ -1,4 +1,5 @@
-//! Load balancing with an nftables map from slot numbers to backends.
+//! Load balancing with nftables: a rule computes a number for each connection, and a map gives the backend for that
+//! number.
 
 use crate::nft::expression::{Family, Rule};
 use crate::nft::table::Value;
@@ -26,13 +27,15 @@ impl<T: Copy + Hash> BackendSlots<T> {
         (!slots.is_empty()).then_some(Self { slots, by_source })
     }
 
-    /// Returns the elements of the slot-to-backend map.
+    /// Returns the elements of the nftables map from numbers to backends. The closure `bytes` encodes a backend as a
+    /// map value.
     pub(super) fn elements(&self, bytes: impl Fn(&T) -> Vec<u8>) -> BTreeMap<Vec<u8>, Value> {
         let element = |(number, backend): (u32, &T)| (number.to_ne_bytes().to_vec(), Value::Data(bytes(backend)));
         (0..).zip(&self.slots).map(element).collect()
     }
 
-    /// Extends `rule` to load the slot number for the current connection.
+    /// Extends `rule` to compute the number that selects a connection's backend in the map, by source address hash or
+    /// round robin.
     pub(super) fn pick(&self, rule: Rule, family: Family) -> Rule {
         let count = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
         if self.by_source { rule.source_hash(family, count) } else { rule.round_robin(count) }

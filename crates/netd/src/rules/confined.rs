@@ -42,8 +42,9 @@ pub(super) fn add(confined: &[ConfinedEndpoint<'_>], table: &mut Table) -> Optio
     Some(from_confined.verdict(&Verdict::Goto(REPLIES_ONLY.into())))
 }
 
-/// Builds the host's bridge table, which drops frames that the `confined` containers send from another MAC address to
-/// evade their isolation.
+/// Builds the host's nftables bridge table, which drops frames that the `confined` endpoints send from a forged MAC
+/// address. The rules that keep these endpoints from opening connections match on the MAC address, so forging it would
+/// evade them.
 pub fn guard(confined: &[ConfinedEndpoint<'_>]) -> Option<Table> {
     if confined.is_empty() {
         return None;

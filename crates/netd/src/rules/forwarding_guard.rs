@@ -13,8 +13,9 @@ const BLOCKED: &str = "blocked_links";
 /// The interfaces that the host was already forwarding for before skep, for IPv4 and IPv6. `None` means all interfaces.
 pub type ForwardingInterfaces<'a> = [Option<BTreeSet<&'a str>>; 2];
 
-/// Adds to `table` what keeps the host from routing between unrelated interfaces, and returns the rules for the forward
-/// chain. `routed` are the links that forwarded before skep, and `ours` are the links that skep routes for.
+/// Keeps the host from routing between interfaces that are unrelated to skep. Adds the necessary sets and chains to
+/// `table`, and returns the rules for its forward chain. Routing stays allowed for `routed`, the interfaces that
+/// forwarded packets before skep did, and for `ours`, skep's own interfaces.
 pub(super) fn add(routed: &ForwardingInterfaces<'_>, ours: &[&str], table: &mut Table) -> Vec<Rule> {
     let mut rules = Vec::new();
     for ((family, name), links) in [(Family::V4, "routed4"), (Family::V6, "routed6")].into_iter().zip(routed) {
@@ -48,7 +49,8 @@ fn not_routed_rules() -> Vec<Rule> {
     ]
 }
 
-/// Returns the input and output links of the packets that the guard dropped recently, from the kernel's table.
+/// Returns the (input, output) interface pairs between which skep's rules recently blocked forwarding. `table` must
+/// have been read from the kernel.
 pub fn blocked_link_pairs(table: &Table) -> Vec<(String, String)> {
     let keys = table.sets.get(BLOCKED).into_iter().flat_map(|set| set.elements.keys());
     keys.filter_map(|key| key.split_at_checked(INTERFACE_NAME_LENGTH))

@@ -46,9 +46,9 @@ pub struct HostTableInputs<'a> {
     pub prepares_downgrade: bool,
     /// Client subnets whose replies would be routed through the wrong container interface.
     pub asymmetric_routes: AsymmetricRoutes,
-    /// Whether connections to `::1` go through the user-space proxy instead of DNAT. With `br_netfilter`, replies from
-    /// containers are un-NATed while still on the bridge, and the kernel then looks for `::1` on the wire, so they
-    /// never arrive.
+    /// Whether connections to published ports on `::1` go through the user-space proxy instead of DNAT. This is needed
+    /// with `br_netfilter`, which reverses the NAT of a container's reply while it is still on the bridge. The kernel
+    /// then looks for `::1` as a neighbour on that link, so the reply never arrives.
     pub relays_loopback_ipv6: bool,
 }
 

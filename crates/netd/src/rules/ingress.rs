@@ -12,8 +12,8 @@ use crate::plan::MESH_TUNNEL;
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
 const INGRESS_PORTS: &str = "ingress_ports";
-/// Name of the map that gives each mesh node its conntrack zone. It is not `mesh_zones`, because versions before 0.4
-/// leave behind a map of that name, which `nft` lists in a form that it cannot load.
+/// Name of the nftables map from routing mesh nodes to their conntrack zones. The name `mesh_zones` is avoided, because
+/// skep versions before 0.4 leave behind a map of that name whose `nft` listing cannot be loaded again.
 const ZONES: &str = "mesh_node_zones";
 const REPLIES: &str = "mesh_replies";
 /// The connection mark by which versions before 0.4 route replies; the lower half is the node's number.
@@ -65,7 +65,8 @@ fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut
     Some(Value::Verdict(Verdict::Jump(chain.to_owned())))
 }
 
-/// Returns the rule that load-balances connections to this host's addresses that did not arrive through the tunnel.
+/// Returns the rule that load-balances connections to ingress ports on this host's addresses. It is for connections
+/// from clients, not for those that another node forwarded through the routing mesh tunnel.
 pub(super) fn publish_rule() -> Rule {
     Rule::new().destination_is_local().load_protocol(0).load_destination_port(1).map_verdict(INGRESS)
 }
@@ -79,11 +80,11 @@ pub(super) fn prerouting_rules() -> Vec<Rule> {
     ]
 }
 
-/// Returns the input rules for packets that were not sent to a task, such as those for an ingress port without a
-/// backend.
+/// Returns the input chain's rules for routing mesh packets that were not forwarded to a task, such as those for an
+/// ingress port without a backend.
 ///
-/// These are rejected, because the socket that reserves the port would leave the client waiting. From the tunnel, only
-/// replies to this host's own connections are accepted.
+/// Such packets are rejected. Otherwise they would reach the socket with which netd reserves the port, and the client
+/// would hang. Of the packets from the mesh tunnel, only replies to this host's own connections are accepted.
 pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     let reserved = || Rule::new().load_protocol(0).load_destination_port(1).in_set(INGRESS_PORTS);
     let mut rules: Vec<Rule> = marked.then(super::marked::input_rule).into_iter().collect();
@@ -101,8 +102,9 @@ pub(super) fn forward_guard() -> Rule {
     Rule::new().iif_is(MESH_TUNNEL).verdict(&Verdict::Drop)
 }
 
-/// Adds the chains that handle traffic through the mesh tunnel and its replies. A connection's conntrack zone records
-/// the node it came through, which leaves the connection mark free for the host.
+/// Adds the chains that handle connections arriving through the routing mesh tunnel, and their replies. The node that
+/// forwarded a connection is recorded as its conntrack zone rather than its connection mark, so that the host can use
+/// that mark itself.
 pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
     let mut zones = Set::new(DataType::MAC, SetKind::Map(DataType::ZONE));
     let mut replies = Set::new(DataType::ZONE, SetKind::VerdictMap);
@@ -162,8 +164,9 @@ fn tunnel_egress_rules() -> Vec<Rule> {
     vec![into_tunnel().clamp_mss(), into_tunnel().immediate(0, &[0; 4]).set_mark()]
 }
 
-/// Returns the masquerade rules for traffic entering the tunnel. A connection from another node may be balanced back to
-/// that node, which would drop a packet with its own source address as spoofed.
+/// Returns the rules that masquerade connections entering the routing mesh tunnel if they come from loopback or from
+/// another node. The latter may be balanced back to the node that opened them, which would drop packets with its own
+/// source address as spoofed. `marked` says whether IPVS balances the ingress ports.
 pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     let from_node =
         |family: Family| Rule::new().oif_is(MESH_TUNNEL).family_is(family).source_in_set(family, nodes_set(family));

@@ -41,8 +41,9 @@ pub(super) fn add(ports: &[IngressPort], table: &mut Table) {
     }
 }
 
-/// Matches packets that come from neither the tunnel nor this host. Tunnel packets must not be forwarded again. Local
-/// packets that reach the input hook were not translated, and IPVS would drop them silently.
+/// Returns a rule that matches packets from external clients, which are the only ones that IPVS should balance. Packets
+/// from the routing mesh tunnel are excluded because they must not be forwarded again. The host's own packets are
+/// excluded because, if no DNAT rule translated them, IPVS would drop them silently.
 fn match_external_packets() -> Rule {
     Rule::new().iif_is_not(MESH_TUNNEL).iif_is_not("lo")
 }

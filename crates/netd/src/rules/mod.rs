@@ -21,7 +21,7 @@ use std::net::IpAddr;
 /// Name of the set of skep's bridges in the host's table.
 const BRIDGES: &str = "bridges";
 
-/// Base chain priorities, named as in nftables.
+/// The base chain priority that nftables calls `raw`, which runs before connection tracking.
 const PRIORITY_RAW: i32 = -300;
 const PRIORITY_MANGLE: i32 = -150;
 const PRIORITY_DESTINATION_NAT: i32 = -100;

@@ -10,7 +10,7 @@ use crate::nft::table::{Chain, DataType, HOOK_POSTROUTING, HOOK_PREROUTING, Set,
 use skep_model::netstate::{Backend, DesiredService};
 use std::net::IpAddr;
 
-/// Maximum number of slots in one round-robin cycle; weights are scaled down to fit.
+/// Maximum length of one weighted round-robin cycle of backends. Weights are scaled down to fit.
 const SLOTS_MAX: u32 = 1024;
 
 /// Builds the load-balancing table of one overlay. `balancer` holds this node's load balancer addresses on that

@@ -15,7 +15,8 @@ pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const PORT: u16 = 53;
 const DESTINATION_UNREACHABLE: u8 = 3;
 
-/// Builds a variant of the resolver table that uses DNAT, and therefore turns on connection tracking in the container.
+/// Builds a container's nftables table that redirects DNS queries to the embedded resolver's `port` with DNAT. Unlike
+/// the stateless variant, it turns on connection tracking in the container.
 pub fn table_with_dnat(port: u16) -> Table {
     let net: IpNet = Ipv4Net::new_assert(ADDRESS, 32).into();
     let question = |protocol: u8| {

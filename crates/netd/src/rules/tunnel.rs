@@ -1,7 +1,8 @@
 //! Rules for the outer VXLAN packets of overlay networks.
 //!
-//! Only swarm nodes may send them. They bypass conntrack, because each inner connection would create an outer one that
-//! passes every NAT rule. The host's own VXLAN links may use the same port, so skep's packets are identified by VNI.
+//! These packets are accepted only from swarm nodes. They bypass conntrack, because each tunnelled connection would
+//! otherwise create a second conntrack entry and be checked against every NAT rule. They are identified by VNI, because
+//! the host's own VXLAN links may use the same UDP port.
 
 use super::BRIDGES;
 use crate::nft::expression::{Family, PROTOCOL_UDP, Rule, Verdict, octets};
@@ -19,7 +20,7 @@ pub struct Tunnels {
     pub address: IpAddr,
     /// Whether this node is behind NAT, so that tunnel packets may arrive at any of the host's addresses.
     pub is_translated: bool,
-    /// UDP ports, the same on both ends.
+    /// The UDP ports of the VXLAN tunnels. Both ends of a tunnel use the same port.
     pub ports: BTreeSet<u16>,
     pub vnis: BTreeSet<u32>,
     /// The tunnel endpoints of the other nodes.
@@ -27,7 +28,7 @@ pub struct Tunnels {
 }
 
 impl Tunnels {
-    /// Adds the sets and the chain that the other rules refer to.
+    /// Adds to `table` the sets and the chain that the rules for VXLAN packets refer to.
     pub(super) fn add(&self, table: &mut Table) {
         let mut set = Set::new(DataType::address(self.family()), SetKind::Set);
         // A peer of another address family is unreachable.
@@ -45,7 +46,7 @@ impl Tunnels {
         table.chains.insert(SENDERS.into(), Chain::plain(vec![from_peer, counted_drop(Rule::new())]));
     }
 
-    /// Returns the rules for prerouting, before connection tracking.
+    /// Returns the rules for VXLAN packets in the raw prerouting chain, which runs before connection tracking.
     pub(super) fn raw_rules(&self) -> impl Iterator<Item = Rule> {
         // A container with raw sockets can write a peer's address into its packets.
         let forged = self.match_own_vxlan(Rule::new).map(|rule| {
@@ -61,8 +62,10 @@ impl Tunnels {
         self.match_own_vxlan(Rule::new).map(|rule| rule.verdict(&Verdict::Goto(SENDERS.into())))
     }
 
-    /// Returns the rules that block containers from the tunnel port of other nodes, which would mistake the masqueraded
-    /// packets for this node's. The rules cover every VNI, since other nodes have networks that this node lacks.
+    /// Returns the rules that keep containers from sending packets to the VXLAN port of other nodes. After
+    /// masquerading, those nodes would take the packets for this node's own tunnel traffic. The rules cover every VNI,
+    /// since other nodes have networks that this node lacks. `more_nodes` names further nftables sets of node addresses
+    /// to protect.
     pub(super) fn forward_rules(&self, more_nodes: &[(Family, &str)]) -> Vec<Rule> {
         let sets = || more_nodes.iter().copied().chain([(self.family(), PEERS)]);
         let to_nodes = |port: u16, (family, set): (Family, &str)| {

@@ -13,8 +13,8 @@ use skep_model::netstate::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Returns whether the change can be applied incrementally. Changes to networks or the node's own addresses affect
-/// everything, and adding or removing a port needs a socket.
+/// Whether a delta can be applied without reconciling the whole state. It cannot if it changes networks or this node's
+/// own addresses, which affect everything, or if it adds or removes a published port, which involves a socket.
 pub fn is_incremental(desired: &DesiredState, change: &ClusterNetChange, balancer: &dyn Balancer) -> bool {
     let ingress = &desired.cluster.ingress;
     let keeps_ports = change.ingress.gone.is_empty()
@@ -117,7 +117,8 @@ fn container_of(backend: &IngressBackend) -> Option<&ContainerId> {
     }
 }
 
-/// Returns the local state restricted to these containers' bridge endpoints, which published ports lead to.
+/// Returns a copy of the local network state with only the bridge endpoints of `containers`. Those are the endpoints to
+/// which published ports are forwarded.
 fn bridge_endpoints_state(desired: &DesiredState, containers: &BTreeSet<&ContainerId>) -> LocalNetState {
     if containers.is_empty() {
         return LocalNetState::default();

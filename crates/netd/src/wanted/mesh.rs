@@ -1,11 +1,11 @@
 //! The routing mesh's path between nodes: a VXLAN tunnel in the host namespace.
 //!
-//! The node that receives a connection DNATs it to the *hop* address of a node with a task and keeps the client's
-//! source address. The task's node uses the number of the receiving node as the connection's conntrack zone. Replies
-//! get a packet mark with that number, which selects a routing table that leads back through the tunnel.
+//! Each node has an IP address on this tunnel, called its *hop* address. These addresses lie outside every range that
+//! networks use, because the ingress network's subnet often overlaps the hosts' own.
 //!
-//! Hop addresses exist only on the tunnel and lie outside every range that networks use, because the ingress network's
-//! subnet often overlaps the hosts' own.
+//! The node that receives a connection DNATs it to the hop address of a node with a task, and keeps the client's source
+//! address. The task's node stores the number of the forwarding node as the connection's conntrack zone. Replies get a
+//! firewall mark with that number, which selects a routing table that leads back through the tunnel.
 
 use super::{HostProperties, link_alias, network_mtu};
 use crate::mesh::{MARK, MARK_MASK, MARK_PREFIX_MASK, Mesh, Peer, hop, own_hop_addresses};

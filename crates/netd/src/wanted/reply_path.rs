@@ -7,7 +7,8 @@ use skep_model::id::ContainerId;
 use skep_model::netstate::{DesiredEndpoint, NetworkKind};
 use std::collections::BTreeMap;
 
-/// For each endpoint that published ports lead to, returns the subnets of the container's other endpoints.
+/// Finds the clients whose replies a container would send through the wrong interface. For each endpoint that receives
+/// published ports, these are the clients in the subnets of the container's other endpoints.
 pub(super) fn asymmetric_routes(desired: &DesiredState) -> AsymmetricRoutes {
     let mut attachments: BTreeMap<&ContainerId, Vec<&DesiredEndpoint>> = BTreeMap::new();
     for endpoint in &desired.local.endpoints {

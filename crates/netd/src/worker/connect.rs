@@ -142,7 +142,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether the host's rules may depend on an endpoint that publishes no port.
+    /// Whether connecting or disconnecting an endpoint may change the host's nftables rules even if the endpoint
+    /// publishes no port. This is so if there are ingress ports, or containers that are isolated because their networks
+    /// are all internal.
     fn host_rules_follow_endpoints(&self) -> bool {
         self.tables.contains_key(&(NamespaceId::Host, TableFamily::Bridge))
             || self.read(|desired| {
@@ -200,8 +202,8 @@ impl Worker {
         self.forget(gone.iter(), StaleFlows::TranslatedTo);
     }
 
-    /// Updates the host's tables by diffing against the cached version, or against the kernel if they were changed
-    /// externally.
+    /// Updates skep's nftables tables in the host's namespace. It sends only the difference from the tables as last
+    /// written, and reads them from the kernel again if another program has changed them.
     fn update_host_rules(&mut self) -> Result<()> {
         let HostRules { table, guard, balanced, udp_destinations } =
             self.read(|desired| wanted::host_rules(desired, &self.host_properties()));
@@ -219,7 +221,8 @@ impl Worker {
         }
     }
 
-    /// Applies the difference from the cached table and returns whether the kernel accepted it.
+    /// Changes skep's nftables table of this `family` on the host to `want`, by sending the difference from the table
+    /// as last written. Returns whether the kernel accepted the change.
     fn update_host_table(&mut self, family: TableFamily, want: Option<table::Table>) -> bool {
         let key = (NamespaceId::Host, family);
         let changes = table::difference(want.as_ref(), self.tables.get(&key));

@@ -73,8 +73,8 @@ impl Worker {
         }))
     }
 
-    /// Updates the counts of dropped spoofed frames and tunnel packets. The kernel counts from the time the rules were
-    /// created.
+    /// Reads from the observed kernel state how many spoofed frames and tunnel packets have been dropped since the
+    /// rules were created, and stores those counts.
     pub(super) fn update_drop_counters(&mut self, seen: &ObservedState) {
         let guards = seen.namespaces.iter().filter_map(|(netns, seen)| match netns {
             NamespaceId::Overlay(network) => Some((network, seen.guard.as_ref()?)),

@@ -8,8 +8,9 @@ use crate::plan::{NamespaceId, WantedState};
 use std::collections::BTreeMap;
 
 impl Worker {
-    /// Saves to disk the original values of sysctls about to be changed, and restores those no longer needed. Returns
-    /// whether there were any, because some rules depend on them.
+    /// Saves to disk the original values of the host sysctls that netd is about to change, and restores the sysctls
+    /// that it no longer needs. Returns whether it saved or restored any, because some nftables rules depend on the
+    /// saved values.
     pub(super) fn save_and_restore_sysctls(&mut self, wanted: &WantedState) -> bool {
         let needed =
             wanted.namespaces.get(&NamespaceId::Host).map(|host| host.sysctls.iter().chain(&host.optional_sysctls));

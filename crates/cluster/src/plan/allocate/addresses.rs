@@ -27,8 +27,8 @@ pub(crate) fn first_host(subnet: &IpNet) -> IpAddr {
 
 /// Number of free addresses at which a network counts as nearly full.
 const FEW_ADDRESSES: u128 = 8;
-/// Maximum number of addresses allocated from one range. Keeps their last four bytes unique, which load balancers use
-/// to identify VIPs.
+/// Maximum number of addresses allocated from one range. The limit keeps the addresses' last four bytes unique, because
+/// load balancers identify a VIP by those bytes.
 const RANGE_MAX: u128 = u32::MAX as u128 - 1;
 
 /// Whether any network is so full that nodes may be waiting for an address on it.
@@ -106,8 +106,8 @@ pub(crate) fn claim(store: &Store, network: &ClusterNetwork, address: IpAddr) ->
     free.then(|| IpNet::new(address, subnet.prefix_len()).ok()).flatten().ok_or_else(|| "Address already in use".into())
 }
 
-/// Whether an IPv6 address has the same last four bytes as one in use. Load balancers identify VIPs by those bytes,
-/// regardless of subnet.
+/// Whether an IPv6 address has the same last four bytes as an address in `used`. That would be a conflict even across
+/// subnets, because load balancers use those bytes as a VIP's firewall mark.
 fn has_fwmark_collision(used: &BTreeMap<IpAddr, AddressOwner>, address: IpAddr) -> bool {
     let mark = |address: &IpAddr| match address {
         IpAddr::V4(_) => None,

@@ -57,8 +57,9 @@ impl Filters {
         self.first_failed_filter(load, of_service, takes_new_tasks(&load.node))
     }
 
-    /// Like [`Self::find_failed_filter`], for the node that has the task's volumes. A drain does not exclude that node,
-    /// since the data may be unable to move.
+    /// Returns the first scheduler filter that rejects the node that has the task's volumes. Unlike
+    /// [`Self::find_failed_filter`], it accepts a drained node, because it may be impossible to move the volumes
+    /// elsewhere.
     pub(crate) fn failing_on_volume_node(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;

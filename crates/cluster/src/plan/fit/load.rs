@@ -64,8 +64,8 @@ impl NodeLoads {
         self.task_and_failure_counts(store, service, None, Timestamp::NEVER).0
     }
 
-    /// Returns a service's active task count per node, and its recent failures per node for `spec_version`. Failure
-    /// counts below the threshold are returned as zero.
+    /// Returns two counts for each node: the service's active tasks there, and the recent failures there of its tasks
+    /// with `spec_version`. A failure count is returned as zero if it is too low for the scheduler to avoid the node.
     pub(crate) fn task_and_failure_counts(
         &self,
         store: &Store,

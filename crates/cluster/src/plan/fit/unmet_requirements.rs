@@ -1,5 +1,5 @@
-//! Explains per node why a task cannot be scheduled. The messages in `filter`, which stock clients show, only count
-//! nodes.
+//! Explains for each node why a task cannot be scheduled there. This adds detail to the messages from `filter`, which
+//! Docker's clients show and which only say how many nodes were rejected.
 
 use super::filter::{FailedFilter, Filters};
 use super::load::{NodeLoad, NodeLoads};

@@ -48,8 +48,8 @@ pub(super) fn run(draft: &mut Draft<'_>, waiters: WaitingTasks) {
     }
 }
 
-/// Explains why a task must not be assigned to `node` yet, if another task there still writes to its volume. A task
-/// that is held in the READY state may be assigned anyway and fetch its image, since it does not start until the other
+/// Returns the reason why a task must not be assigned to `node` yet, if another task there still writes to its volume.
+/// A task whose desired state is READY is exempt, because it only fetches its image and does not start until the other
 /// task has stopped.
 fn writer_wait_reason(store: &Store, task: &Task, node: &str) -> Option<String> {
     if task.desired_state < TaskState::Running {

@@ -6,9 +6,11 @@ use crate::plan::fit::NodeLoads;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Min-heap key of a node: failures, tasks of the service, total tasks, index.
+/// The key by which the scheduler ranks a node, lowest first. It holds the service's recent failures on the node, the
+/// service's tasks there, all tasks there, and the node's index.
 type RankedNode = Reverse<(u32, u32, u32, usize)>;
-/// Min-heap key of a branch: tasks of the service, tasks per 1,024 nodes, index.
+/// The key by which the scheduler ranks a group of nodes with the same `spread` label value, lowest first. It holds the
+/// service's tasks in the group, the group's tasks per node times 1,024, and the group's index.
 type RankedBranch = Reverse<(u32, u64, usize)>;
 
 #[derive(Default)]

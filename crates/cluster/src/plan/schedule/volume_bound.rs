@@ -90,8 +90,9 @@ fn assign_to_volume_node(
     Some(format!("volume {volume} is on node {}, {state}", name(node)))
 }
 
-/// Explains why a task must wait for an old task, which a node that was down may still be running. A task that is held
-/// in the READY state may be assigned anyway, so that it can fetch its image.
+/// Returns the reason why a task must not be assigned to `node` yet, if an old task of the same slot, or another writer
+/// of its volume, has not stopped there. This can happen after the node was down. A task that is held in the READY
+/// state is exempt, so that it can already fetch its image.
 fn old_task_wait_reason(store: &Store, task: &Task, node: &Node) -> Option<String> {
     let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
     let is_predecessor =

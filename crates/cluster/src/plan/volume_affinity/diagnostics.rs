@@ -14,7 +14,8 @@ use skep_model::volume::Volume;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Maximum number of volumes explained, and of alternative copies offered for each.
+/// Maximum number of volumes whose problems are explained. Also limits how many copies on other nodes are suggested as
+/// a substitute for each volume.
 const LISTED_MAX: usize = 5;
 
 /// Returns the lines of `service why` about volumes.

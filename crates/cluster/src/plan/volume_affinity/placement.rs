@@ -79,8 +79,8 @@ pub(crate) fn volume_placement(store: &Store, service: &Service, task: &Task) ->
     }
 }
 
-/// Whether a task that needs a new volume `name` must avoid `node`, because it would find stale data there or replace a
-/// volume that other tasks are waiting for.
+/// Whether a task that needs a new, empty volume `name` must not run on `node`. This is so if the node has an outdated
+/// volume of that name, or if the new volume would take the place of one that other tasks are waiting for.
 pub(crate) fn must_avoid_node(store: &Store, node: &Node, name: &str) -> bool {
     let is_lost = |record: &Arc<Volume>| {
         record.is_binding && matches!(copy_presence(store, record), CopyPresence::Missing | CopyPresence::Superseded)
@@ -135,8 +135,8 @@ fn choose_gather_node(
     Some((Arc::clone(node), first.name.clone()))
 }
 
-/// Lists the records of the volumes that a task must use: those its slot has used before, or else same-named ones that
-/// it takes over or shares.
+/// Lists the swarm's records of the volumes that a task must use. These are the volumes that earlier tasks of its slot
+/// used, or else existing volumes of the same names that the task takes over or shares.
 pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> Vec<Arc<Volume>> {
     let mut records = Vec::new();
     let mut unclaimed = Vec::new();
@@ -158,15 +158,18 @@ pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> 
     records
 }
 
-/// Finds the record of the volume `name` that a slot has used. A record without `is_binding` counts only while the
-/// volume still exists on its node.
+/// Finds the swarm's record of the volume `name` that a service's slot has used. If the volume is currently
+/// unavailable, the record is returned only if tasks must wait for the volume (`is_binding`).
 pub(super) fn claimed_record<'a>(store: &'a Store, name: &str, service: &str, slot: u64) -> Option<&'a Arc<Volume>> {
     let counts = |record: &Volume| record.is_binding || copy_presence(store, record) == CopyPresence::Present;
     store.volumes_named(name).find(|record| is_used_by(record, service, slot) && counts(record))
 }
 
-/// Finds the volume `name` of another service, existing or removed, for a slot that uses this name for the first time.
-/// If the slot already has other volumes (`has_own`), it is not moved away from them to share another service's volume.
+/// Finds an existing volume `name` that a task can take over or share when its slot mounts that name for the first
+/// time. The volume comes from another service, which may have been removed.
+///
+/// `has_own` says that the slot already has other volumes. It then shares no volume with another service, because that
+/// could move it away from its own volumes.
 fn find_adoptable_volume<'a>(
     store: &'a Store,
     service: &Service,
@@ -198,8 +201,9 @@ fn find_adoptable_volume<'a>(
     store.volumes_named(name).filter(is_candidate).max_by_key(rank)
 }
 
-/// Whether all replicas of `service` should use the one volume that it shares with another service of its stack. True
-/// if they only read it or may all write to it, and may run on the same node.
+/// Whether all replicas of `service` should mount the single volume `record`, which another service of the stack also
+/// uses, instead of each getting its own. This requires that the replicas may run on the same node, and either only
+/// read the volume or may all write to it.
 fn is_for_all_replicas(store: &Store, record: &Volume, service: &Service) -> bool {
     let is_safe =
         is_shared(&service.spec) || !SlotMounts::of_service(service, 1).written_names().contains(&record.name);
@@ -230,10 +234,11 @@ fn belongs_to_stack(store: &Store, record: &Volume, service: &Service) -> bool {
         .all(|(user, _)| user.id == service.id || (stack.is_some() && user.spec.labels.get(STACK_LABEL) == stack))
 }
 
-/// Finds a node with volumes that have no record, because a user created them or they predate volume records.
+/// Finds a node that has volumes of `task` of which the swarm has no record, because a user or an older version of skep
+/// created them.
 ///
 /// # Errors
-/// Several nodes have data under that name, and it is unknown which is current.
+/// Several nodes have data under the same volume name, and it is unknown which of them to use.
 fn find_unrecorded_volumes(
     store: &Store,
     service: &Service,

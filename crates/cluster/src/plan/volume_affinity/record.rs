@@ -30,8 +30,9 @@ pub fn adopt_volumes(store: &Store, now: Timestamp, ids: &mut dyn IdSource) -> V
     draft.finish().writes
 }
 
-/// Records the volumes of a service's tasks that the scheduler has not recorded. This concerns global services,
-/// services with volume affinity disabled, and tasks that an earlier version of skep scheduled.
+/// Creates the swarm's records of the volumes that a service's tasks use, where the scheduler has not done so. This is
+/// needed for global services, for services whose tasks are not tied to the node of their volumes, and for tasks that
+/// an earlier version of skep scheduled.
 pub(crate) fn of_service(draft: &mut Draft<'_>, service: &Service) {
     if !has_named_volume(&service.spec.task) {
         return;
@@ -77,7 +78,8 @@ fn record_running_task(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     }
 }
 
-/// Records the node where a slot last ran, for volumes that have no record for that slot yet.
+/// Records that a slot used the volumes in `mounts` on `node`, where it last ran. Skips the volumes that are already
+/// recorded for that slot.
 fn record_earlier_use(draft: &mut Draft<'_>, service: &Service, slot: u64, node: &str, mounts: SlotMounts<'_>) {
     let Some(node) = draft.store.node(node).cloned() else { return };
     for name in mounts.names().iter().filter(|name| node_has_volume(&node, name)) {
@@ -195,8 +197,8 @@ pub(crate) fn uses_superseded_copy(store: &Store, task: &Task) -> bool {
     })
 }
 
-/// Updates [`Service::homes`], which maps each slot to the node that has its volumes. Covers the slots that the service
-/// has now, or had when it was stopped.
+/// Updates [`Service::homes`], which maps each slot to the node that has its volumes. While the service is scaled to
+/// zero, its former slots stay in the map.
 fn update_slot_nodes(draft: &mut Draft<'_>, service: &Service, tasks: &[Arc<Task>]) {
     let occupied = tasks.iter().filter(|task| task.desired_state != TaskState::Remove).map(|task| task.slot);
     let mut slots: BTreeSet<u64> = occupied.collect();
@@ -216,8 +218,9 @@ fn update_slot_nodes(draft: &mut Draft<'_>, service: &Service, tasks: &[Arc<Task
     }
 }
 
-/// Lists the slots that a service fills first when it is scaled up, so that its replicas get their volumes back: those
-/// that it had when it was stopped, then those whose volumes were used last.
+/// Lists the slot numbers to fill first when a service is scaled up, so that its replicas get their old volumes back.
+/// The slots that the service had before it was scaled to zero come first, then the slots whose volumes were used most
+/// recently.
 pub(crate) fn preferred_slots(store: &Store, service: &Service) -> Vec<u64> {
     if !has_volume_affinity(service) {
         return Vec::new();

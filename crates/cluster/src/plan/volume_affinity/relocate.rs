@@ -55,8 +55,9 @@ pub(crate) fn relocate_for_constraint(
     (!volumes.is_empty()).then(|| relocate(draft, &node, volumes, Some((service, task.slot)), None))
 }
 
-/// Starts moving `volumes`, along with the volumes used together with them, unless they are already moving. `slot` is
-/// the slot that needs the move, or `None` for a drain. `only` restricts the target to one node.
+/// Starts moving `volumes` off the node `from`, unless they are already moving. Other volumes that the same tasks mount
+/// are moved with them. `slot` is the replica that needs the move, or `None` if the node is being drained. If `only` is
+/// given, it is the only permitted target node.
 pub(crate) fn relocate(
     draft: &mut Draft<'_>,
     from: &Node,
@@ -153,9 +154,10 @@ fn next_retry_at(failed: &VolumeMove, now: Timestamp) -> Timestamp {
 
 /// Returns the reason, if any, to reject a user's request to move `volumes` between two nodes.
 ///
-/// Free space is not checked, because the move measures it again and the user may just have freed some. The constraints
-/// of services without tasks are ignored, because they may change before the next start; if they do not, that start
-/// moves the volumes back.
+/// Free space is not checked, because the move measures it again and the user may just have freed some.
+///
+/// The placement constraints of services without tasks are not checked either, because the user may change them before
+/// the service starts. If the constraints still exclude the target node then, the volumes are moved back.
 pub(crate) fn refusal(store: &Store, from: &Node, to: &Node, volumes: &BTreeSet<String>) -> Option<String> {
     let mut needs = TargetRequirements { size_bytes: 0, ..TargetRequirements::of(store, from, volumes, None) };
     needs.users.retain(|(_, is_active)| *is_active);
@@ -167,9 +169,10 @@ struct TargetRequirements<'a> {
     from: &'a Node,
     volumes: &'a BTreeSet<String>,
     size_bytes: u64,
-    /// The next task of each slot that uses the volumes, and whether that slot currently has a task.
+    /// For each slot that uses the volumes: the task that it would run next, which must fit the target node, and
+    /// whether the slot has a task now.
     users: Vec<(Task, bool)>,
-    /// A task that uses the volumes but has no volume affinity, and so would not follow them.
+    /// A task that uses the volumes but is not tied to their node, and so would be left without its data if they moved.
     stranded: Option<String>,
 }
 
@@ -239,8 +242,8 @@ impl<'a> TargetRequirements<'a> {
     }
 }
 
-/// Returns the name by which messages refer to a task that uses a volume. The first slot of a job is a special case:
-/// its tasks are named after their node, which a task that does not exist yet lacks.
+/// Returns the name by which messages refer to a task, such as `task web.1`. A task in a job's first slot is called
+/// `job NAME` instead, because its regular name contains a node id and the task may have no node yet.
 fn volume_user_name(task: &Task) -> String {
     match task.public_slot() {
         0 => format!("job {}", task.service_name),
@@ -260,7 +263,8 @@ fn next_task(service: &Service, slot: u64) -> Task {
     }
 }
 
-/// Whether `task` could run on `node`. Capacity is checked only if `needs_room`, i.e. if the slot currently has a task.
+/// Whether `task` could run on `node`. The node's free capacity is checked only if `needs_room` is set, which callers
+/// do for a replica that currently has a task.
 fn can_run(store: &Store, loads: &NodeLoads, task: &Task, node: &Node, needs_room: bool) -> bool {
     let filters = Filters::of(store, task);
     let is_sibling = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_wanted();
@@ -301,8 +305,8 @@ fn must_leave(store: &Store, node: &Node, record: &Volume) -> bool {
         && live_users(store, record).any(|(user, _)| has_volume_affinity(user))
 }
 
-/// Starts the moves that drains require, and cancels planner-started moves that are no longer needed. Checks all nodes,
-/// because a change to any node can unblock a drain.
+/// Starts moving volumes off drained nodes, and cancels automatic volume moves that are no longer needed. Checks all
+/// nodes, because a change to any node can make a blocked move possible.
 pub(crate) fn reconcile_moves(draft: &mut Draft<'_>) {
     if draft.store.volumes().next().is_none() {
         return;

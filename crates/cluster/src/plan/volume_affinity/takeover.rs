@@ -19,8 +19,8 @@ const SLOTS_CHECKED_MAX: u64 = 100;
 /// Maximum number of volume warnings in one response.
 const WARNINGS_MAX: usize = 10;
 
-/// Warns about existing volumes that the tasks of `spec` would take over, share, move or wait for. Omits warnings that
-/// already applied to `before`.
+/// Returns warnings about existing volumes that the tasks of `spec` would take over, share, move or wait for. `before`
+/// is the service prior to the update, if any; warnings that already applied to it are omitted.
 pub fn takeover_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> Vec<String> {
     let known = before.map(|before| service_warnings(store, before)).unwrap_or_default();
     let service = Service { spec: spec.clone(), ..before.cloned().unwrap_or_default() };

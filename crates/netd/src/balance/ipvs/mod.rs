@@ -93,8 +93,8 @@ fn marks_map_name(family: Family) -> &'static str {
     }
 }
 
-/// Returns the IPVS service for a VIP. The mark is the last four bytes of the address, which needs no state and is
-/// unique because VIPs come from one subnet.
+/// Returns the IPVS service for a VIP. The service's firewall mark is the VIP's last four bytes, so marks need not be
+/// allocated or stored. They are unique because a network's VIPs come from one subnet.
 fn ipvs_service_for_vip(vip: IpAddr) -> Service {
     let bytes = octets(vip);
     let last = bytes.last_chunk::<4>().copied().unwrap_or_default();
