@@ -42,21 +42,21 @@ const OUT_DIR_DEPTH: usize = 5;
 
 fn main() -> Result<()> {
     let out = PathBuf::from(required_env_var("OUT_DIR")?);
-    build_init(&out)?;
-    build_monitor(&out)
+    build_init_binary(&out)?;
+    build_monitor_binary(&out)
 }
 
-fn build_init(out: &Path) -> Result<()> {
+fn build_init_binary(out: &Path) -> Result<()> {
     println!("cargo::rerun-if-changed={INIT_SOURCE}");
     let mut rustc = Command::new(required_env_var("RUSTC")?);
     rustc.args(INIT_OPTIONS).arg("--target").arg(required_env_var("TARGET")?).arg("-o").arg(out.join("docker-init"));
     if let Some(linker) = env::var_os("RUSTC_LINKER") {
         rustc.arg("-C").arg(format!("linker={}", linker.display()));
     }
-    run(&mut rustc, INIT_SOURCE)
+    run_command(&mut rustc, INIT_SOURCE)
 }
 
-fn build_monitor(out: &Path) -> Result<()> {
+fn build_monitor_binary(out: &Path) -> Result<()> {
     for source in MONITOR_SOURCES {
         println!("cargo::rerun-if-changed={source}");
     }
@@ -71,7 +71,7 @@ fn build_monitor(out: &Path) -> Result<()> {
     // Clippy and extra flags, such as a fuzzer's, apply only to the outer build.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env("CARGO_ENCODED_RUSTFLAGS", "").env("CARGO_INCREMENTAL", "0");
     cargo.env("CARGO_BUILD_BUILD_DIR", &directory);
-    run(&mut cargo, MONITOR)?;
+    run_command(&mut cargo, MONITOR)?;
     std::fs::copy(directory.join(target).join(MONITOR_PROFILE).join(MONITOR), out.join(MONITOR))?;
     Ok(())
 }
@@ -80,6 +80,6 @@ fn required_env_var(name: &str) -> Result<OsString> {
     Ok(env::var_os(name).ok_or_else(|| format!("{name} is not set"))?)
 }
 
-fn run(command: &mut Command, what: &str) -> Result<()> {
+fn run_command(command: &mut Command, what: &str) -> Result<()> {
     if command.status()?.success() { Ok(()) } else { Err(format!("{what} cannot be built").into()) }
 }

@@ -3,12 +3,12 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use skep_netd::desired::DesiredState;
+use skep_netd::desired_state::DesiredState;
 use skep_netd::dns::message::{Transport, answer, is_nxdomain, server_failure};
 use std::path::Path;
 use std::sync::LazyLock;
 
-#[path = "../../crates/netd/src/dns/testing.rs"]
+#[path = "../../crates/netd/src/dns/test_fixture.rs"]
 mod testing;
 
 static WORLD: LazyLock<DesiredState> = LazyLock::new(|| {

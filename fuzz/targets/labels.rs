@@ -3,9 +3,9 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use skep_cluster::timetable::Timetable;
+use skep_cluster::cron_schedule::Timetable;
 use skep_model::Timestamp;
-use skep_model::https::{ROUTES_LABEL, Route};
+use skep_model::https_routing::{ROUTES_LABEL, Route};
 
 fuzz_target!(|input: (i64, &str)| {
     let at = Timestamp(input.0 & i64::MAX);

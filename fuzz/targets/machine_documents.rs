@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| skep_engine::fuzzing::machine_documents(bytes));
+fuzz_target!(|bytes: &[u8]| skep_engine::fuzzing::fuzz_plugin_and_cdi_configs(bytes));

@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|input: (bool, &str)| skep_proxy::fuzzing::request_head(input.0, input.1));
+fuzz_target!(|input: (bool, &str)| skep_proxy::fuzzing::fuzz_request_head(input.0, input.1));

@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|bytes: &[u8]| skep_api::fuzzing::request(bytes));
+fuzz_target!(|bytes: &[u8]| skep_api::fuzzing::fuzz_request_parsers(bytes));

@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|text: &str| skep_cli::fuzzing::format(text));
+fuzz_target!(|text: &str| skep_cli::fuzzing::fuzz_format_template(text));

@@ -20,7 +20,7 @@ impl Default for JitteredBackoff {
 
 impl JitteredBackoff {
     /// Returns the next delay: a random value between half the current ceiling and the ceiling.
-    pub(crate) fn next(&mut self, random: &mut impl Rng) -> Duration {
+    pub(crate) fn next_delay(&mut self, random: &mut impl Rng) -> Duration {
         self.ceiling.next_delay().mul_f64(random.random_range(0.5..=1.0))
     }
 
@@ -39,13 +39,13 @@ mod tests {
     fn doubles_to_the_limit_with_jitter() {
         let mut random = rand::rngs::StdRng::seed_from_u64(7);
         let mut backoff = JitteredBackoff::default();
-        let first = backoff.next(&mut random);
+        let first = backoff.next_delay(&mut random);
         assert!(first >= DELAY_MIN / 2 && first <= DELAY_MIN);
         for _ in 0..20 {
-            assert!(backoff.next(&mut random) <= DELAY_MAX);
+            assert!(backoff.next_delay(&mut random) <= DELAY_MAX);
         }
-        assert!(backoff.next(&mut random) >= DELAY_MAX / 2);
+        assert!(backoff.next_delay(&mut random) >= DELAY_MAX / 2);
         backoff.reset();
-        assert!(backoff.next(&mut random) <= DELAY_MIN);
+        assert!(backoff.next_delay(&mut random) <= DELAY_MIN);
     }
 }

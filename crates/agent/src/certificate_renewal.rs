@@ -3,7 +3,7 @@
 use crate::backoff::JitteredBackoff;
 use crate::join;
 use crate::swarm_view::SwarmView;
-use skep_identity::{CertStore, Identity, renew_at};
+use skep_identity::{CertStore, Identity, choose_renewal_time};
 use skep_model::{Error, Result, Timestamp};
 use skep_recurring::LogLimiter;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Renews the certificate after 50 to 80 percent of its lifetime, when the node's role changes, or when the swarm asks
 /// for it. Also updates the trusted roots from the managers. Runs until `stop` is cancelled.
-pub(crate) async fn run(
+pub(crate) async fn run_renewal_loop(
     identity: Identity,
     store: CertStore,
     mut view: watch::Receiver<SwarmView>,
@@ -32,9 +32,9 @@ pub(crate) async fn run(
             // If none of the new roots issued the certificate, renew it instead, which also installs the roots.
             RenewalAction::Trust(root_pem) => match join::replace_trusted_roots(&store, root_pem, &identity) {
                 Ok(()) => Ok(()),
-                Err(_) => renew(&identity, &store, &view).await,
+                Err(_) => renew_via_managers(&identity, &store, &view).await,
             },
-            RenewalAction::Renew => renew(&identity, &store, &view).await,
+            RenewalAction::Renew => renew_via_managers(&identity, &store, &view).await,
         };
         let pause = match (&todo, done) {
             (RenewalAction::Wait(pause), _) => {
@@ -49,19 +49,19 @@ pub(crate) async fn run(
                 tracing::info!(role = identity.role().as_str(), "node certificate renewed");
                 random = rand::random();
                 // Back off in case something still differs and needs another renewal.
-                backoff.next(&mut rand::rng())
+                backoff.next_delay(&mut rand::rng())
             }
             (_, Err(error)) => {
-                if troubles.failed(&error, std::time::Instant::now()).is_some() {
+                if troubles.record_failure(&error, std::time::Instant::now()).is_some() {
                     tracing::warn!(%error, "cannot renew the node certificate");
                 }
-                backoff.next(&mut rand::rng())
+                backoff.next_delay(&mut rand::rng())
             }
         };
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
-            () = wait_for_view_change(&mut view), if matches!(todo, RenewalAction::Wait(_)) => {}
+            () = wait_for_swarm_view_change(&mut view), if matches!(todo, RenewalAction::Wait(_)) => {}
         }
     }
 }
@@ -80,21 +80,26 @@ fn next_renewal_action(identity: &Identity, view: &SwarmView, now: Timestamp, ra
         return RenewalAction::Trust(roots.clone());
     }
     let wanted = view.node.as_ref().is_some_and(|node| node.role != identity.role() || node.certificate.renewal_due);
-    let at = renew_at(identity.validity(), random);
-    if wanted || now >= at { RenewalAction::Renew } else { RenewalAction::Wait(at.since(now).min(RECHECK_INTERVAL)) }
+    let at = choose_renewal_time(identity.certificate_validity(), random);
+    if wanted || now >= at {
+        RenewalAction::Renew
+    } else {
+        RenewalAction::Wait(at.duration_since(now).min(RECHECK_INTERVAL))
+    }
 }
 
-async fn wait_for_view_change(view: &mut watch::Receiver<SwarmView>) {
+async fn wait_for_swarm_view_change(view: &mut watch::Receiver<SwarmView>) {
     if view.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-async fn renew(identity: &Identity, store: &CertStore, view: &watch::Receiver<SwarmView>) -> Result<()> {
+async fn renew_via_managers(identity: &Identity, store: &CertStore, view: &watch::Receiver<SwarmView>) -> Result<()> {
     let managers = view.borrow().managers.clone();
     let mut failure = Error::unavailable("no manager is known");
     for (_, address) in managers {
-        let renewed = async { join::renew(store, identity.connect(&address).await?, identity).await };
+        let renewed =
+            async { join::renew_certificate(store, identity.connect_to_manager(&address).await?, identity).await };
         match renewed.await {
             Ok(()) => return Ok(()),
             Err(error) => failure = error,
@@ -106,17 +111,17 @@ async fn renew(identity: &Identity, store: &CertStore, view: &watch::Receiver<Sw
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_identity::{CertificateAuthority, CertificateRequest, NodeSubject, StoredIdentity};
+    use skep_identity::{CertificateAuthority, CertificateRequest, NodeCertificateSubject, StoredIdentity};
     use skep_model::node::{Node, Role};
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn identity() -> Identity {
-        let authority = CertificateAuthority::create(NOW).unwrap();
-        let subject = NodeSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
-        let request = CertificateRequest::create().unwrap();
-        let chain_pem = authority.sign(request.pem(), &subject, NOW, HOUR * 99).unwrap();
+        let authority = CertificateAuthority::generate(NOW).unwrap();
+        let subject = NodeCertificateSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
+        let request = CertificateRequest::generate().unwrap();
+        let chain_pem = authority.sign_csr(request.pem(), &subject, NOW, HOUR * 99).unwrap();
         let key_pem = request.key_pem().to_owned().into();
         Identity::new(&StoredIdentity { root_pem: authority.cert_pem().to_owned(), chain_pem, key_pem }).unwrap()
     }
@@ -126,7 +131,7 @@ mod tests {
         let identity = identity();
         let check = |view: &SwarmView, hours: u32, random: u64, expect: RenewalAction| {
             assert_eq!(
-                next_renewal_action(&identity, view, NOW.plus(HOUR * hours), random),
+                next_renewal_action(&identity, view, NOW.saturating_add(HOUR * hours), random),
                 expect,
                 "after {hours} hours"
             );

@@ -1,31 +1,31 @@
 //! The executor, which carries out task actions on this node's containers and network.
 
-use crate::images::Images;
-use crate::network_info::network_info;
-use crate::proxy::{ProxyCommand, ProxySupervisor};
-use crate::readiness;
-use crate::sharing::{ImageSharing, check_volume_copies};
-use crate::spec::{TASK_ID_LABEL, TASK_LABEL, container_spec, needs_gateway};
-use crate::step::Started;
+use crate::container_spec::{TASK_ID_LABEL, TASK_LABEL, build_container_spec, needs_gateway_bridge};
+use crate::image_sharing::{ImageSharing, verify_assigned_volumes};
+use crate::network_info::describe_overlay_network;
+use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::swarm_view::SwarmView;
+use crate::task_images::TaskImageFetcher;
+use crate::task_readiness;
+use crate::task_state_machine::StartedContainer;
 use crate::template::NodeFacts;
 use async_trait::async_trait;
 use skep_engine::Engine;
 use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
-use skep_engine::image::ImageGrant;
+use skep_engine::image::AllowedImageContent;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
-use skep_model::https::{ProxyTable, Route};
+use skep_model::https_routing::{HttpsRoute, ProxyRoutingTable};
 use skep_model::id::{AttachmentId, ContainerId, NetworkId, NodeId, TaskId};
-use skep_model::netstate::ClusterNetState;
 use skep_model::network::{NetworkInfo, NetworkScope};
+use skep_model::network_state::ClusterNetState;
 use skep_model::node::{AttachmentRequest, NodeDescription};
 use skep_model::service::{PortConfig, PublishMode};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskContainerStatus};
-use skep_model::volume_mounts::SlotMounts;
+use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, ErrorKind, Result};
 use skep_netd::client::NetdClient;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,14 +37,14 @@ use tokio_util::sync::CancellationToken;
 
 /// The condition that `watch` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WatchUntil {
+pub enum WatchCondition {
     Healthy,
     Exit,
 }
 
 /// The event that ended a `watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WatchEvent {
+pub enum WatchOutcome {
     Healthy,
     Unhealthy,
     Exited { container: TaskContainerStatus, cause: String },
@@ -58,10 +58,10 @@ pub trait Executor: Send + Sync + 'static {
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()>;
 
     /// Starts the container unless it was started before.
-    async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<Started>;
+    async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<StartedContainer>;
 
     /// Waits for the condition `until`, or until the container becomes unhealthy or exits. Cancel-safe.
-    async fn watch(&self, task: &Task, until: WatchUntil) -> Result<WatchEvent>;
+    async fn watch(&self, task: &Task, until: WatchCondition) -> Result<WatchOutcome>;
 
     /// Stops the container with the task's grace period. Returns `None` if there is no container.
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>>;
@@ -70,13 +70,13 @@ pub trait Executor: Send + Sync + 'static {
     async fn remove(&self, task: &TaskId) -> Result<()>;
 
     /// Tasks that have a container on this node.
-    async fn tasks(&self) -> Result<BTreeSet<TaskId>>;
+    async fn tasks_with_containers(&self) -> Result<BTreeSet<TaskId>>;
 
     /// Applies this node's swarm network state, and returns once the kernel matches it.
-    async fn apply_network(&self, state: &ClusterNetState) -> Result<()>;
+    async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()>;
 
     /// Removes all swarm network state from this node.
-    async fn clear_network(&self) -> Result<()>;
+    async fn clear_network_state(&self) -> Result<()>;
 
     /// Records whether the managers have been unreachable for a while. If they have, this node's DNS servers may not
     /// know the names of new services and containers.
@@ -85,16 +85,16 @@ pub trait Executor: Send + Sync + 'static {
     }
 
     /// Sets the routing table for the node's HTTPS proxy.
-    fn set_proxy_table(&self, _table: &Arc<ProxyTable>) {}
+    fn set_proxy_table(&self, _table: &Arc<ProxyRoutingTable>) {}
 
     /// Sends an image to the node at the other end of a tunnel. The leader has already authorised the transfer.
-    async fn send_image(&self, _granted: ImageGrant<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
+    async fn send_image(&self, _granted: AllowedImageContent<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
 
     /// Runs the executor's background work until the future is dropped.
-    async fn run(&self, _view: watch::Receiver<SwarmView>) {}
+    async fn run_background_work(&self, _view: watch::Receiver<SwarmView>) {}
 
     /// Returns the network attachments of standalone containers.
-    fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
+    fn standalone_attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
         BTreeMap::new()
     }
 
@@ -104,7 +104,7 @@ pub trait Executor: Send + Sync + 'static {
     }
 
     /// Returns the facts about this node that templates can use.
-    fn node(&self) -> NodeFacts {
+    fn node_facts(&self) -> NodeFacts {
         NodeFacts::default()
     }
 }
@@ -117,14 +117,14 @@ pub struct EngineExecutor {
     /// The containers that this daemon process created. Only their secrets are still available, because the engine
     /// keeps secrets in memory.
     created: Mutex<BTreeSet<ContainerId>>,
-    images: Images,
+    images: TaskImageFetcher,
     proxy: ProxySupervisor,
     description: Option<watch::Receiver<NodeDescription>>,
 }
 
 impl EngineExecutor {
     pub fn new(engine: Engine, netd: NetdClient, node: NodeFacts, proxy: ProxyCommand) -> Self {
-        let images = Images::new(engine.clone());
+        let images = TaskImageFetcher::new(engine.clone());
         let proxy = ProxySupervisor::new(engine.clone(), proxy);
         Self { engine, netd, node, created: Mutex::default(), images, proxy, description: None }
     }
@@ -133,7 +133,7 @@ impl EngineExecutor {
     /// listening on `address` while it sends an image. It also gives tasks the host access, such as devices, that the
     /// node's `description` allows.
     #[must_use]
-    pub fn in_swarm(
+    pub fn with_swarm_membership(
         mut self,
         identity: Identity,
         address: IpAddr,
@@ -144,38 +144,42 @@ impl EngineExecutor {
     }
 
     /// Finds the task's container, even if it has been renamed.
-    fn find_task(&self, task: &Task) -> Option<Arc<ContainerInfo>> {
-        let named = self.engine.inspect(&task.container_name()).ok();
-        named.filter(|info| task_id_of(info).as_ref() == Some(&task.id)).or_else(|| self.find(&task.id))
+    fn find_task_container(&self, task: &Task) -> Option<Arc<ContainerInfo>> {
+        let named = self.engine.inspect_container(&task.container_name()).ok();
+        named
+            .filter(|info| task_id_of_container(info).as_ref() == Some(&task.id))
+            .or_else(|| self.find_container_by_task_id(&task.id))
     }
 
-    fn find(&self, task: &TaskId) -> Option<Arc<ContainerInfo>> {
-        self.engine.list().into_iter().find(|info| task_id_of(info).as_ref() == Some(task))
+    fn find_container_by_task_id(&self, task: &TaskId) -> Option<Arc<ContainerInfo>> {
+        self.engine.list_containers().into_iter().find(|info| task_id_of_container(info).as_ref() == Some(task))
     }
 
     fn require_container(&self, task: &Task) -> Result<Arc<ContainerInfo>> {
-        self.find_task(task).ok_or_else(|| Error::not_found(format!("No such container: {}", task.container_name())))
+        self.find_task_container(task)
+            .ok_or_else(|| Error::not_found(format!("No such container: {}", task.container_name())))
     }
 
-    fn is_created_here(&self, id: &ContainerId) -> bool {
+    fn was_created_by_this_process(&self, id: &ContainerId) -> bool {
         self.created.lock().unwrap_or_else(PoisonError::into_inner).contains(id)
     }
 
     /// Creates the task's container if needed. A container that an earlier daemon process created but never started is
     /// recreated, because its secrets were lost with that process.
     async fn ensure_container(&self, task: &Task, files: Vec<InjectedFile>) -> Result<()> {
-        if let Some(info) = self.find_task(task) {
-            if was_started(&info) || self.is_created_here(&info.id) {
+        if let Some(info) = self.find_task_container(task) {
+            if was_container_started(&info) || self.was_created_by_this_process(&info.id) {
                 return Ok(());
             }
             self.remove_container(&info.id).await?;
         }
-        let gateway = if needs_gateway(task) { Some(self.engine.gateway_network().await?.spec.name) } else { None };
-        self.check_grants(task)?;
-        self.check_volumes(task).await?;
-        let mut spec = container_spec(task, &self.node, gateway.as_deref(), files)?;
-        spec.image_id = task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find(pin));
-        let (id, warnings) = self.engine.create(spec).await?;
+        let gateway =
+            if needs_gateway_bridge(task) { Some(self.engine.ensure_gateway_network().await?.spec.name) } else { None };
+        self.verify_host_access_allowed(task)?;
+        self.verify_task_volumes(task).await?;
+        let mut spec = build_container_spec(task, &self.node, gateway.as_deref(), files)?;
+        spec.image_id = task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_pinned_image(pin));
+        let (id, warnings) = self.engine.create_container(spec).await?;
         for warning in warnings {
             tracing::warn!(task = %task.id, "{warning}");
         }
@@ -185,15 +189,15 @@ impl EngineExecutor {
 
     async fn remove_container(&self, id: &ContainerId) -> Result<()> {
         let options = RemoveOptions { force: true, volumes: true };
-        let removed = self.engine.remove(id.as_str(), options).await;
+        let removed = self.engine.remove_container(id.as_str(), options).await;
         self.created.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
         ignore_error_kinds(removed, &[ErrorKind::NotFound])
     }
 
     /// Rejects a task that needs host access the node's operator has not allowed, regardless of the managers' decision.
-    fn check_grants(&self, task: &Task) -> Result<()> {
+    fn verify_host_access_allowed(&self, task: &Task) -> Result<()> {
         let granted = self.description.as_ref().map(|node| node.borrow().grants.clone()).unwrap_or_default();
-        match task.spec.container.host_access.grants().difference(&granted).next() {
+        match task.spec.container.host_access.required_grants().difference(&granted).next() {
             Some(grant) => {
                 Err(Error::forbidden(format!("this node does not allow services {grant}: see allow-services")))
             }
@@ -201,27 +205,27 @@ impl EngineExecutor {
         }
     }
 
-    async fn check_volumes(&self, task: &Task) -> Result<()> {
-        let checked = check_volume_copies(task, |name| self.engine.volume_find(name));
+    async fn verify_task_volumes(&self, task: &Task) -> Result<()> {
+        let checked = verify_assigned_volumes(task, |name| self.engine.find_volume_on_this_host(name));
         if let (Err(_), Some(sharing)) = (&checked, &self.images.sharing) {
             // This report makes the leader hold back the next task.
-            sharing.report_now().await;
+            sharing.report_inventory_now().await;
         }
         checked
     }
 
-    fn record_volume_user(&self, task: &Task) {
-        for volume in SlotMounts::of_task(task).names() {
-            if let Err(error) = self.engine.volume_set_used_by(&volume, &task.slot_name()) {
+    fn mark_volumes_used_by_task(&self, task: &Task) {
+        for volume in SlotVolumeMounts::for_task(task).volume_names() {
+            if let Err(error) = self.engine.record_slot_using_volume(&volume, &task.slot_name()) {
                 tracing::warn!(volume, %error, "cannot record which task uses a volume");
             }
         }
     }
 
     /// Disconnects standalone containers, which remain when the node leaves the swarm, from the swarm's networks.
-    async fn disconnect_containers(&self) {
-        for info in self.engine.list() {
-            for endpoint in attached_endpoints(&info) {
+    async fn disconnect_from_swarm_networks(&self) {
+        for info in self.engine.list_containers() {
+            for endpoint in swarm_network_endpoints(&info) {
                 let network = endpoint.network_id.as_str();
                 let container = info.id.as_str();
                 if let Err(error) = self.engine.network_disconnect(network, container, true).await {
@@ -232,11 +236,11 @@ impl EngineExecutor {
     }
 
     /// Syncs the engine's list of swarm networks with `state`.
-    async fn adopt_networks(&self, state: &ClusterNetState) {
+    async fn sync_engine_networks(&self, state: &ClusterNetState) {
         let wanted: BTreeMap<NetworkId, NetworkInfo> = state
             .networks
             .iter()
-            .filter_map(|network| network_info(state, network))
+            .filter_map(|network| describe_overlay_network(state, network))
             .map(|info| (info.id.clone(), info))
             .collect();
         let known = self.engine.network_list().into_iter().filter(|info| info.scope == NetworkScope::Swarm);
@@ -247,7 +251,7 @@ impl EngineExecutor {
             }
         }
         for info in wanted.into_values() {
-            self.engine.network_adopt(info);
+            self.engine.register_swarm_network(info);
         }
     }
 }
@@ -257,7 +261,7 @@ impl Executor for EngineExecutor {
     async fn prepare(&self, task: &Task, files: Vec<InjectedFile>, cancel: &CancellationToken) -> Result<()> {
         let mut not_pulled = self.images.ensure_task_image(task, cancel).await?;
         for mount in task.spec.container.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
-            let failed = self.images.ensure(task, &mount.source, cancel).await?;
+            let failed = self.images.ensure_image(task, &mount.source, cancel).await?;
             not_pulled = not_pulled.or(failed);
         }
         if cancel.is_cancelled() {
@@ -266,71 +270,76 @@ impl Executor for EngineExecutor {
         self.ensure_container(task, files).await.map_err(|error| append_pull_error(error, not_pulled))
     }
 
-    async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<Started> {
+    async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<StartedContainer> {
         self.ensure_container(task, files).await?;
         let info = self.require_container(task)?;
-        if !was_started(&info) {
+        if !was_container_started(&info) {
             // Check again, because only the container prevents a volume from being removed.
-            self.check_volumes(task).await?;
+            self.verify_task_volumes(task).await?;
             if let Some(sharing) =
                 self.images.sharing.as_ref().filter(|_| task.volumes.values().any(|copy| !copy.is_set()))
             {
                 sharing.report_new_volumes().await?;
             }
-            ignore_error_kinds(self.engine.start(info.id.as_str()).await, &[ErrorKind::NotModified])?;
+            ignore_error_kinds(self.engine.start_container(info.id.as_str()).await, &[ErrorKind::NotModified])?;
         }
-        let info = self.engine.inspect(info.id.as_str())?;
-        let healthy = match health_of(&info) {
+        let info = self.engine.inspect_container(info.id.as_str())?;
+        let healthy = match container_health(&info) {
             HealthStatus::None => {
-                readiness::is_ready_soon(info.state.pid, &served_ports(task), info.state.started_at).await
+                task_readiness::wait_briefly_until_ready(
+                    info.state.pid,
+                    &expected_listening_ports(task),
+                    info.state.started_at,
+                )
+                .await
             }
             health => health == HealthStatus::Healthy,
         };
-        let awaits_ports = !healthy && health_of(&info) == HealthStatus::None;
+        let awaits_ports = !healthy && container_health(&info) == HealthStatus::None;
         let container = TaskContainerStatus { awaits_ports, ..container_status(&info) };
-        Ok(Started { container, ports: bound_ports(task, &info), healthy })
+        Ok(StartedContainer { container, ports: bound_host_ports(task, &info), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: WatchUntil) -> Result<WatchEvent> {
+    async fn watch(&self, task: &Task, until: WatchCondition) -> Result<WatchOutcome> {
         let (_, mut events) = self.engine.events().subscribe(None);
         let id = self.require_container(task)?.id.clone();
         // Done here rather than at start, so that tasks started by an earlier version are recorded too.
-        self.record_volume_user(task);
-        let exited = self.engine.wait(id.as_str(), WaitCondition::NotRunning)?;
+        self.mark_volumes_used_by_task(task);
+        let exited = self.engine.wait_for_container(id.as_str(), WaitCondition::NotRunning)?;
         tokio::pin!(exited);
-        let ports = served_ports(task);
+        let ports = expected_listening_ports(task);
         loop {
-            let info = self.engine.inspect(id.as_str())?;
-            let health = info.state.status.is_running().then(|| health_of(&info));
+            let info = self.engine.inspect_container(id.as_str())?;
+            let health = info.state.status.is_running().then(|| container_health(&info));
             match health {
-                Some(HealthStatus::Unhealthy) => return Ok(WatchEvent::Unhealthy),
-                Some(HealthStatus::Healthy) if until == WatchUntil::Healthy => return Ok(WatchEvent::Healthy),
+                Some(HealthStatus::Unhealthy) => return Ok(WatchOutcome::Unhealthy),
+                Some(HealthStatus::Healthy) if until == WatchCondition::Healthy => return Ok(WatchOutcome::Healthy),
                 _ => {}
             }
-            let is_awaited = until == WatchUntil::Healthy && health == Some(HealthStatus::None);
+            let is_awaited = until == WatchCondition::Healthy && health == Some(HealthStatus::None);
             tokio::select! {
                 result = &mut exited => {
-                    let info = self.engine.inspect(id.as_str())?;
+                    let info = self.engine.inspect_container(id.as_str())?;
                     let mut container = container_status(&info);
                     container.exit_code = result.exit_code;
-                    return Ok(WatchEvent::Exited { container, cause: result.error });
+                    return Ok(WatchOutcome::Exited { container, cause: result.error });
                 }
                 () = wait_for_health_change(&mut events, &id) => {}
-                () = readiness::wait_until_ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
-                    return Ok(WatchEvent::Healthy);
+                () = task_readiness::wait_until_ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
+                    return Ok(WatchOutcome::Healthy);
                 }
             }
         }
     }
 
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>> {
-        let Some(info) = self.find_task(task) else { return Ok(None) };
+        let Some(info) = self.find_task_container(task) else { return Ok(None) };
         if info.state.status.is_running() {
-            self.proxy.drain(&task.id, readiness::drain_timeout(task)).await;
+            self.proxy.wait_until_task_drained(&task.id, task_readiness::drain_timeout(task)).await;
         }
-        let stopped = self.engine.stop(info.id.as_str(), None, None).await;
+        let stopped = self.engine.stop_container(info.id.as_str(), None, None).await;
         ignore_error_kinds(stopped, &[ErrorKind::NotModified, ErrorKind::NotFound])?;
-        let after = self.engine.inspect(info.id.as_str()).unwrap_or(info);
+        let after = self.engine.inspect_container(info.id.as_str()).unwrap_or(info);
         if after.state.status.is_running() {
             return Err(Error::internal(format!("container {} did not stop", after.id)));
         }
@@ -338,59 +347,61 @@ impl Executor for EngineExecutor {
     }
 
     async fn remove(&self, task: &TaskId) -> Result<()> {
-        match self.find(task) {
+        match self.find_container_by_task_id(task) {
             Some(info) => self.remove_container(&info.id).await,
             None => Ok(()),
         }
     }
 
-    async fn tasks(&self) -> Result<BTreeSet<TaskId>> {
-        Ok(self.engine.list().iter().filter_map(|info| task_id_of(info)).collect())
+    async fn tasks_with_containers(&self) -> Result<BTreeSet<TaskId>> {
+        Ok(self.engine.list_containers().iter().filter_map(|info| task_id_of_container(info)).collect())
     }
 
-    async fn apply_network(&self, state: &ClusterNetState) -> Result<()> {
-        self.netd.set_cluster(state.clone()).await?;
-        self.adopt_networks(state).await;
+    async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()> {
+        self.netd.set_cluster_state(state.clone()).await?;
+        self.sync_engine_networks(state).await;
         Ok(())
     }
 
-    async fn clear_network(&self) -> Result<()> {
-        self.proxy.retire().await;
-        self.disconnect_containers().await;
-        self.adopt_networks(&ClusterNetState::default()).await;
-        self.netd.clear_cluster().await
+    async fn clear_network_state(&self) -> Result<()> {
+        self.proxy.stop_proxy().await;
+        self.disconnect_from_swarm_networks().await;
+        self.sync_engine_networks(&ClusterNetState::default()).await;
+        self.netd.clear_cluster_state().await
     }
 
     async fn set_managers_unreachable(&self, managers_are_silent: bool) -> Result<()> {
-        self.netd.set_silence(managers_are_silent).await
+        self.netd.set_managers_unreachable(managers_are_silent).await
     }
 
-    fn set_proxy_table(&self, table: &Arc<ProxyTable>) {
-        self.proxy.want(table);
+    fn set_proxy_table(&self, table: &Arc<ProxyRoutingTable>) {
+        self.proxy.set_desired_table(table);
     }
 
-    async fn send_image(&self, granted: ImageGrant<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    async fn send_image(&self, granted: AllowedImageContent<'_>, receiver: NodeId, tunnel: DuplexStream) {
         if let Some(sharing) = &self.images.sharing {
-            sharing.send(granted, receiver, tunnel).await;
+            sharing.send_image(granted, receiver, tunnel).await;
         }
     }
 
-    async fn run(&self, view: watch::Receiver<SwarmView>) {
+    async fn run_background_work(&self, view: watch::Receiver<SwarmView>) {
         if let Some(sharing) = &self.images.sharing {
             tokio::join!(
-                Box::pin(sharing.keep_reporting(view)),
-                Box::pin(sharing.keep_measuring()),
+                Box::pin(sharing.run_inventory_report_loop(view)),
+                Box::pin(sharing.run_volume_measuring_loop()),
                 Box::pin(self.proxy.run())
             );
         }
     }
 
-    fn attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
-        let containers = self.engine.list();
+    fn standalone_attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
+        let containers = self.engine.list_containers();
         let endpoints =
-            containers.iter().flat_map(|info| attached_endpoints(info).map(move |endpoint| (info, endpoint)));
+            containers.iter().flat_map(|info| swarm_network_endpoints(info).map(move |endpoint| (info, endpoint)));
         endpoints
-            .map(|(info, endpoint)| (endpoint.config.attachment.clone(), attachment_request(info, endpoint)))
+            .map(|(info, endpoint)| {
+                (endpoint.config.attachment.clone(), endpoint_to_attachment_request(info, endpoint))
+            })
             .collect()
     }
 
@@ -398,7 +409,7 @@ impl Executor for EngineExecutor {
         Some(self.engine.events().subscribe(None).1)
     }
 
-    fn node(&self) -> NodeFacts {
+    fn node_facts(&self) -> NodeFacts {
         self.node.clone()
     }
 }
@@ -414,11 +425,11 @@ fn append_pull_error(error: Error, not_pulled: Option<Error>) -> Error {
 }
 
 /// Returns a standalone container's endpoints on swarm networks.
-fn attached_endpoints(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
+fn swarm_network_endpoints(info: &ContainerInfo) -> impl Iterator<Item = &EndpointInfo> {
     info.endpoints.values().filter(|endpoint| !endpoint.config.attachment.is_empty())
 }
 
-fn attachment_request(info: &ContainerInfo, endpoint: &EndpointInfo) -> AttachmentRequest {
+fn endpoint_to_attachment_request(info: &ContainerInfo, endpoint: &EndpointInfo) -> AttachmentRequest {
     let addresses = endpoint.config.ipv4_address.into_iter().chain(endpoint.config.ipv6_address);
     // DNS names must not resolve to a stopped container.
     let names = if endpoint.endpoint_id.is_empty() { Vec::new() } else { dns_names(info, &endpoint.config) };
@@ -426,8 +437,8 @@ fn attachment_request(info: &ContainerInfo, endpoint: &EndpointInfo) -> Attachme
 }
 
 /// Lists the ports on which a task's process is to listen: the published ones, and those of its HTTPS routes.
-fn served_ports(task: &Task) -> Vec<PortConfig> {
-    let routes = Route::of_labels(&task.service_labels).unwrap_or_default().into_iter();
+fn expected_listening_ports(task: &Task) -> Vec<PortConfig> {
+    let routes = HttpsRoute::from_labels(&task.service_labels).unwrap_or_default().into_iter();
     let routed = routes.map(|route| PortConfig { target_port: route.port, ..PortConfig::default() });
     task.endpoint.ports.iter().cloned().chain(routed).collect()
 }
@@ -457,18 +468,18 @@ fn ignore_error_kinds(result: Result<()>, fine: &[ErrorKind]) -> Result<()> {
     }
 }
 
-fn task_id_of(info: &ContainerInfo) -> Option<TaskId> {
+fn task_id_of_container(info: &ContainerInfo) -> Option<TaskId> {
     let labels = &info.config.labels;
     labels.get(TASK_LABEL)?;
     labels.get(TASK_ID_LABEL).map(|id| TaskId(id.clone()))
 }
 
-fn was_started(info: &ContainerInfo) -> bool {
+fn was_container_started(info: &ContainerInfo) -> bool {
     info.state.status != ContainerStatus::Created && info.state.started_at.is_set()
 }
 
 /// Returns the container's health, or `HealthStatus::None` if it has no health check.
-fn health_of(info: &ContainerInfo) -> HealthStatus {
+fn container_health(info: &ContainerInfo) -> HealthStatus {
     info.state.health.as_ref().map_or(HealthStatus::None, |health| health.status)
 }
 
@@ -481,12 +492,12 @@ fn container_status(info: &ContainerInfo) -> TaskContainerStatus {
         ipv6,
         exit_code: info.state.exit_code,
         awaits_ports: false,
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     }
 }
 
 /// Returns the task's host-mode ports with the port numbers that were actually bound.
-fn bound_ports(task: &Task, info: &ContainerInfo) -> Vec<PortConfig> {
+fn bound_host_ports(task: &Task, info: &ContainerInfo) -> Vec<PortConfig> {
     let mut bound: BTreeMap<_, Vec<u16>> = BTreeMap::new();
     for (key, bindings) in &info.ports {
         let numbers: BTreeSet<u16> = bindings.iter().map(|binding| binding.host_port).collect();
@@ -506,7 +517,7 @@ fn bound_ports(task: &Task, info: &ContainerInfo) -> Vec<PortConfig> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_model::network::{PortBinding, PortKey, Protocol};
+    use skep_model::network::{PortAndProtocol, PortBinding, Protocol};
 
     fn host_port(published_port: u16) -> PortConfig {
         PortConfig { target_port: 80, published_port, publish_mode: PublishMode::Host, ..PortConfig::default() }
@@ -518,10 +529,10 @@ mod tests {
         task.endpoint.ports = vec![host_port(8080), host_port(0)];
         let mut info = ContainerInfo::default();
         let binding = |host_port| PortBinding { host_port, ..PortBinding::default() };
-        let key = PortKey { port: 80, protocol: Protocol::Tcp };
+        let key = PortAndProtocol { port: 80, protocol: Protocol::Tcp };
         // Both address families are listed.
         info.ports.insert(key, vec![binding(8080), binding(8080), binding(49153), binding(49153)]);
-        let numbers: Vec<u16> = bound_ports(&task, &info).iter().map(|port| port.published_port).collect();
+        let numbers: Vec<u16> = bound_host_ports(&task, &info).iter().map(|port| port.published_port).collect();
         assert_eq!(numbers, [8080, 49153]);
     }
 
@@ -540,26 +551,26 @@ mod tests {
     fn only_marked_containers_are_tasks() {
         let mut info = ContainerInfo::default();
         info.config.labels.insert(TASK_ID_LABEL.into(), "t1".into());
-        assert_eq!(task_id_of(&info), None);
+        assert_eq!(task_id_of_container(&info), None);
         info.config.labels.insert(TASK_LABEL.into(), String::new());
-        assert_eq!(task_id_of(&info), Some("t1".into()));
+        assert_eq!(task_id_of_container(&info), Some("t1".into()));
     }
 
     #[test]
     fn a_container_has_names_on_the_swarms_networks_while_it_runs() {
         let info = ContainerInfo { name: "one".into(), ..ContainerInfo::default() };
         let mut endpoint = EndpointInfo { endpoint_id: "e1".into(), ..EndpointInfo::default() };
-        assert_eq!(attachment_request(&info, &endpoint).names, ["one"]);
+        assert_eq!(endpoint_to_attachment_request(&info, &endpoint).names, ["one"]);
         endpoint.endpoint_id = Default::default();
-        assert!(attachment_request(&info, &endpoint).names.is_empty());
+        assert!(endpoint_to_attachment_request(&info, &endpoint).names.is_empty());
     }
 
     #[test]
     fn a_container_that_ran_is_never_made_again() {
         let mut info = ContainerInfo::default();
-        assert!(!was_started(&info));
+        assert!(!was_container_started(&info));
         info.state.status = ContainerStatus::Exited;
         info.state.started_at = skep_model::Timestamp(1);
-        assert!(was_started(&info));
+        assert!(was_container_started(&info));
     }
 }

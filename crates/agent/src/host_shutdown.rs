@@ -28,7 +28,7 @@ pub(crate) struct ShutdownPhaseTokens {
 impl HostShutdown {
     /// Begins the shutdown, and returns when no balancer sends new connections to this node's tasks, or after
     /// a timeout.
-    pub async fn drain(&self) {
+    pub async fn drain_tasks(&self) {
         self.requested.cancel();
         self.draining.close();
         self.stopping.close();
@@ -37,16 +37,16 @@ impl HostShutdown {
         }
     }
 
-    /// Returns when all tasks have stopped, after [`HostShutdown::drain`].
-    pub async fn stopped(&self) {
+    /// Returns when all tasks have stopped, after [`HostShutdown::drain_tasks`].
+    pub async fn wait_until_tasks_stopped(&self) {
         self.stopping.wait().await;
     }
 
-    pub(crate) fn register(&self) -> ShutdownPhaseTokens {
+    pub(crate) fn register_task_loop(&self) -> ShutdownPhaseTokens {
         ShutdownPhaseTokens { draining: self.draining.token(), stopping: self.stopping.token() }
     }
 
-    pub(crate) fn requested(&self) -> CancellationToken {
+    pub(crate) fn shutdown_requested_token(&self) -> CancellationToken {
         self.requested.clone()
     }
 }

@@ -1,8 +1,10 @@
 //! Joining a swarm: exchanges a join token for a node certificate.
 
 use rand::seq::SliceRandom;
-use skep_identity::{CertStore, CertificateRequest, Identity, JoinToken, RootDigest, StoredIdentity, connect_for_join};
-use skep_model::level::Level;
+use skep_identity::{
+    CertStore, CertificateRequest, Identity, JoinToken, RootCaDigest, StoredIdentity, connect_for_join,
+};
+use skep_model::feature_level::FeatureLevel;
 use skep_model::node::Availability;
 use skep_model::{Error, ErrorKind, Result};
 use skep_proto::ca::ca_client::CaClient;
@@ -20,7 +22,7 @@ const ISSUE_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// # Errors
 /// `InvalidArgument` if the token is malformed or for another swarm; otherwise the error of the last address tried.
-pub async fn join(
+pub async fn join_swarm(
     store: &CertStore,
     addresses: &[String],
     token: &str,
@@ -31,7 +33,7 @@ pub async fn join(
     addresses.shuffle(&mut rand::rng());
     let mut failure = Error::invalid("at least 1 remote manager address is required to join a swarm");
     for address in &addresses {
-        match join_at(store, address, &token, availability).await {
+        match join_via_manager(store, address, &token, availability).await {
             Ok(identity) => return Ok(identity),
             Err(error) if matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::Forbidden) => return Err(error),
             Err(error) => failure = error,
@@ -40,22 +42,27 @@ pub async fn join(
     Err(failure)
 }
 
-async fn join_at(store: &CertStore, address: &str, token: &JoinToken, availability: Availability) -> Result<Identity> {
+async fn join_via_manager(
+    store: &CertStore,
+    address: &str,
+    token: &JoinToken,
+    availability: Availability,
+) -> Result<Identity> {
     let channel = connect_for_join(address, token).await?;
     let mut ca = CaClient::new(channel.clone());
     let root_pem = with_call_timeout(ca.get_root_ca_certificate(GetRootCaCertificateRequest {})).await?.certificate_pem;
-    check_root(&root_pem, token)?;
-    let request = CertificateRequest::create()?;
-    let issued = request_certificate(channel, &request, token.to_text(), availability).await?;
-    save(store, &root_pem, &issued, &request)
+    verify_root_ca_digest(&root_pem, token)?;
+    let request = CertificateRequest::generate()?;
+    let issued = request_certificate(channel, &request, token.to_secret_string(), availability).await?;
+    save_issued_certificate(store, &root_pem, &issued, &request)
 }
 
 /// Renews the certificate over a connection authenticated with the current one.
 ///
 /// # Errors
 /// The manager rejects the request or is unreachable.
-pub(crate) async fn renew(store: &CertStore, channel: Channel, identity: &Identity) -> Result<()> {
-    let request = CertificateRequest::create()?;
+pub(crate) async fn renew_certificate(store: &CertStore, channel: Channel, identity: &Identity) -> Result<()> {
+    let request = CertificateRequest::generate()?;
     let issued = request_certificate(channel, &request, String::new(), Availability::Active).await?;
     let parts = StoredIdentity {
         root_pem: issued.root_ca_pem,
@@ -76,16 +83,16 @@ pub(crate) fn replace_trusted_roots(store: &CertStore, root_pem: &str, identity:
 
 /// Validates, saves and then activates the identity, so that a crash at any point leaves a valid one.
 fn install_identity(store: &CertStore, identity: &Identity, parts: &StoredIdentity) -> Result<()> {
-    identity.check(parts)?;
+    identity.validate_replacement(parts)?;
     store.save(parts)?;
-    identity.replace(parts)?;
+    identity.replace_credentials(parts)?;
     Ok(())
 }
 
 /// Verifies that the root CA certificate about to be stored matches the digest in the join token. The TLS handshake
 /// used the same digest, but only to authenticate the manager.
-fn check_root(root_pem: &str, token: &JoinToken) -> Result<()> {
-    if RootDigest::of_pem(root_pem)? == *token.digest() {
+fn verify_root_ca_digest(root_pem: &str, token: &JoinToken) -> Result<()> {
+    if RootCaDigest::from_pem(root_pem)? == *token.root_ca_digest() {
         return Ok(());
     }
     Err(Error::invalid("remote CA does not match fingerprint. Expected: the certificate named by the join token"))
@@ -103,8 +110,8 @@ async fn request_certificate(
         Availability::Drain => "drain",
     };
     let call = IssueNodeCertificateRequest {
-        level: Level::OWN.to_string(),
-        oldest_peer: Level::OLDEST_PEER.to_string(),
+        level: FeatureLevel::OWN.to_string(),
+        oldest_peer: FeatureLevel::OLDEST_PEER.to_string(),
         csr_pem: request.pem().to_owned(),
         token,
         availability: availability.to_owned(),
@@ -113,7 +120,7 @@ async fn request_certificate(
     with_call_timeout(ca.issue_node_certificate(call)).await
 }
 
-fn save(
+fn save_issued_certificate(
     store: &CertStore,
     root_pem: &str,
     issued: &IssueNodeCertificateResponse,

@@ -5,70 +5,70 @@
 //! [`Agent::shutdown`] stops them all but leaves containers running. The agent never decides what should run and never
 //! reads the replicated store.
 
-mod assigned_set;
-mod attachments;
 mod backoff;
 mod certificate_renewal;
-mod content_cache;
-mod dial;
+mod container_spec;
 mod executor;
-mod files;
 mod host_shutdown;
-mod images;
+mod image_sharing;
 mod join;
-mod local_db;
 mod manager_addresses;
 mod manager_announcements;
-mod network;
+mod manager_dialer;
+mod network_attachments;
 mod network_info;
-mod proxy;
-mod readiness;
+mod network_reconciler;
+mod node_assignments;
+mod proxy_supervisor;
+mod reverse_tunnel;
+mod secret_config_cache;
+mod secret_config_files;
 mod session;
-mod sharing;
-mod spec;
 mod status_queue;
-mod step;
 mod stopping_tasks;
 mod swarm_view;
+mod task_db;
+mod task_images;
 mod task_loop;
+mod task_readiness;
+mod task_state_machine;
 mod template;
 #[cfg(test)]
 mod testing;
-mod tunnel;
 mod worker;
 
-pub use attachments::{Attachment, Attachments};
-pub use executor::{EngineExecutor, Executor, WatchEvent, WatchUntil};
+pub use container_spec::{TASK_ID_LABEL, TASK_LABEL};
+pub use executor::{EngineExecutor, Executor, WatchCondition, WatchOutcome};
 pub use host_shutdown::HostShutdown;
-pub use join::join;
-pub use proxy::ProxyCommand;
-pub use spec::{TASK_ID_LABEL, TASK_LABEL};
-pub use step::Started;
+pub use join::join_swarm;
+pub use network_attachments::{AttachmentGuard, NetworkAttachments};
+pub use proxy_supervisor::ProxyCommand;
+pub use reverse_tunnel::TaskApi;
 pub use swarm_view::SwarmView;
+pub use task_state_machine::StartedContainer;
 pub use template::NodeFacts;
-pub use tunnel::TaskApi;
 
-use content_cache::Contents;
-use dial::Dial;
 use futures_util::future::BoxFuture;
-use local_db::LocalDb;
 use manager_addresses::ManagerAddresses;
-use network::{NetworkReconciler, SILENCE_MAX};
-use session::{ApplyAssignments, SessionLoop};
+use manager_dialer::ManagerDialer;
+use network_reconciler::{NetworkReconciler, SILENCE_MAX};
+use reverse_tunnel::TunnelOpener;
+use secret_config_cache::ContentFetcher;
+use session::{ApplyAssignmentsRequest, SessionLoop};
 use skep_identity::{CertStore, Identity};
 use skep_model::node::NodeDescription;
 use skep_model::{Error, Result};
-use status_queue::Reporter;
+use status_queue::StatusQueue;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use task_db::TaskDb;
 use task_loop::TaskLoopContext;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tunnel::Tunnels;
 use worker::Worker;
 
 /// Capacity of the channel that passes assignments from the session to the worker. One is enough, because the session
@@ -103,12 +103,12 @@ pub struct Agent {
     stop: CancellationToken,
     loops: TaskTracker,
     worker: JoinHandle<Worker>,
-    reporter: Arc<Reporter>,
+    reporter: Arc<StatusQueue>,
     network: Arc<NetworkReconciler>,
     executor: Arc<dyn Executor>,
-    db: LocalDb,
+    db: TaskDb,
     view: watch::Receiver<SwarmView>,
-    attachments: Attachments,
+    attachments: NetworkAttachments,
     host_shutdown: HostShutdown,
 }
 
@@ -120,22 +120,27 @@ impl Agent {
     /// The task database cannot be opened.
     pub fn start(config: AgentConfig) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let dial: Arc<dyn Dial> = Arc::new(config.identity.clone());
-            let agent = Self::start_with(&config, dial).await?;
+            let dial: Arc<dyn ManagerDialer> = Arc::new(config.identity.clone());
+            let agent = Self::start_with_dialer(&config, dial).await?;
             let identity = config.identity;
             let store = config.certificates;
-            agent.loops.spawn(certificate_renewal::run(identity, store, agent.view.clone(), agent.stop.clone()));
+            agent.loops.spawn(certificate_renewal::run_renewal_loop(
+                identity,
+                store,
+                agent.view.clone(),
+                agent.stop.clone(),
+            ));
             Ok(agent)
         })
     }
 
-    async fn start_with(config: &AgentConfig, dial: Arc<dyn Dial>) -> Result<Self> {
+    async fn start_with_dialer(config: &AgentConfig, dial: Arc<dyn ManagerDialer>) -> Result<Self> {
         let directory = config.state_dir.clone();
-        let opened = tokio::task::spawn_blocking(move || LocalDb::open(&directory)).await;
+        let opened = tokio::task::spawn_blocking(move || TaskDb::open(&directory)).await;
         let db = opened.map_err(|e| Error::internal(e.to_string()))??;
-        let reporter = Arc::new(Reporter::default());
+        let reporter = Arc::new(StatusQueue::default());
         let network = Arc::new(NetworkReconciler::new());
-        let contents = Contents::default();
+        let contents = ContentFetcher::default();
         let host_shutdown = HostShutdown::default();
         let shared = Arc::new(TaskLoopContext {
             stopping: Default::default(),
@@ -149,24 +154,30 @@ impl Agent {
             troubles: Default::default(),
             host_shutdown: host_shutdown.clone(),
         });
-        let worker = Worker::open(shared)?;
+        let worker = Worker::resume_recorded_tasks(shared)?;
         let (sender, receiver) = mpsc::channel(WORKER_QUEUE);
         let (view_sender, view) = watch::channel(SwarmView::default());
         let stop = CancellationToken::new();
         let loops = TaskTracker::new();
-        let tunnels =
-            Tunnels::new(dial.clone(), config.task_api.clone(), config.executor.clone(), loops.clone(), stop.clone());
-        let attachments = Attachments::new(config.executor.clone(), network.clone());
+        let tunnels = TunnelOpener::new(
+            dial.clone(),
+            config.task_api.clone(),
+            config.executor.clone(),
+            loops.clone(),
+            stop.clone(),
+        );
+        let attachments = NetworkAttachments::new(config.executor.clone(), network.clone());
         let (heard, notices) = mpsc::channel(1);
         if let Some(address) = config.listen_addr {
-            let listening = manager_announcements::run(config.identity.clone(), address, view.clone(), heard);
+            let listening =
+                manager_announcements::listen_while_disconnected(config.identity.clone(), address, view.clone(), heard);
             loops.spawn(stop.clone().run_until_cancelled_owned(listening));
         }
         let sessions = SessionLoop {
             notices,
             dial,
             first: config.managers.first().cloned(),
-            managers: ManagerAddresses::new(config.managers.iter().cloned().chain(db.managers()?)),
+            managers: ManagerAddresses::new(config.managers.iter().cloned().chain(db.load_manager_addresses()?)),
             description: config.description.clone(),
             data_path_address: config.data_path_address.clone(),
             worker: sender,
@@ -190,7 +201,9 @@ impl Agent {
         }));
         let executor = config.executor.clone();
         let executor_view = view.clone();
-        loops.spawn(stop.clone().run_until_cancelled_owned(async move { executor.run(executor_view).await }));
+        loops.spawn(
+            stop.clone().run_until_cancelled_owned(async move { executor.run_background_work(executor_view).await }),
+        );
         loops.spawn(sessions.run(stop.clone()));
         let worker = tokio::spawn(run_worker(worker, receiver, stop.clone()));
         let executor = config.executor.clone();
@@ -198,33 +211,33 @@ impl Agent {
     }
 
     /// Returns the agent's current view of the swarm.
-    pub fn view(&self) -> SwarmView {
+    pub fn swarm_view(&self) -> SwarmView {
         self.view.borrow().clone()
     }
 
     /// Subscribes to the agent's view of the swarm.
-    pub fn watch(&self) -> watch::Receiver<SwarmView> {
+    pub fn watch_swarm_view(&self) -> watch::Receiver<SwarmView> {
         self.view.clone()
     }
 
     /// Returns the handle for attaching standalone containers to swarm networks.
-    pub fn attachments(&self) -> Attachments {
+    pub fn attachments(&self) -> NetworkAttachments {
         self.attachments.clone()
     }
 
     /// Returns the handle that stops this node's tasks when the host goes down.
-    pub fn host_shutdown(&self) -> HostShutdown {
+    pub fn host_shutdown_handle(&self) -> HostShutdown {
         self.host_shutdown.clone()
     }
 
     /// Resends the swarm's network state to netd after netd has restarted.
     pub fn resync_network(&self) {
-        self.network.resync();
+        self.network.resend_state_to_netd();
     }
 
     /// Stops the agent. Containers keep running and are adopted at the next start.
     pub async fn shutdown(self) {
-        if let Some(mut worker) = self.end().await {
+        if let Some(mut worker) = self.stop_background_loops().await {
             worker.stop_task_loops().await;
         }
     }
@@ -233,22 +246,22 @@ impl Agent {
     ///
     /// # Errors
     /// Something could not be removed. Everything else is still removed.
-    pub async fn leave(self) -> Result<()> {
+    pub async fn leave_swarm(self) -> Result<()> {
         let executor = self.executor.clone();
         let network_db = self.db.clone();
-        let removed = match self.end().await {
-            Some(mut worker) => worker.remove_all().await,
+        let removed = match self.stop_background_loops().await {
+            Some(mut worker) => worker.remove_all_tasks().await,
             None => Err(Error::internal("the agent's worker did not stop")),
         };
-        let cleared = executor.clear_network().await;
+        let cleared = executor.clear_network_state().await;
         network_db.clear().await?;
         removed.and(cleared)
     }
 
-    async fn end(self) -> Option<Worker> {
+    async fn stop_background_loops(self) -> Option<Worker> {
         if self.view.borrow().connected && !self.reporter.is_empty() {
             // The session is still up, so give recently queued reports a chance to be sent.
-            let _ = tokio::time::timeout(LAST_REPORTS_MAX, self.reporter.wait_empty()).await;
+            let _ = tokio::time::timeout(LAST_REPORTS_MAX, self.reporter.wait_until_empty()).await;
         }
         self.stop.cancel();
         self.loops.close();
@@ -260,7 +273,7 @@ impl Agent {
 /// Runs the worker's loop, and returns the worker when stopped.
 async fn run_worker(
     mut worker: Worker,
-    mut messages: mpsc::Receiver<ApplyAssignments>,
+    mut messages: mpsc::Receiver<ApplyAssignmentsRequest>,
     stop: CancellationToken,
 ) -> Worker {
     loop {
@@ -268,7 +281,7 @@ async fn run_worker(
             () = stop.cancelled() => return worker,
             message = messages.recv() => match message {
                 Some(apply) => {
-                    let taken = worker.apply(&apply.message).await;
+                    let taken = worker.apply_assignments(&apply.message).await;
                     // The session may have ended meanwhile; the assignments are applied regardless.
                     let _ = apply.result.send(taken);
                 }

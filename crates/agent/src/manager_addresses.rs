@@ -26,7 +26,7 @@ impl ManagerAddresses {
     }
 
     /// Replaces the list with the one sent by the managers, keeping the failure records of addresses that remain.
-    pub(crate) fn replace(&mut self, listed: &[Manager]) {
+    pub(crate) fn replace_all(&mut self, listed: &[Manager]) {
         let addresses = listed.iter().map(|manager| &manager.address).filter(|address| !address.is_empty());
         let next: BTreeMap<_, _> =
             addresses.map(|address| (address.clone(), self.0.get(address).copied().flatten())).collect();
@@ -35,7 +35,7 @@ impl ManagerAddresses {
         }
     }
 
-    pub(crate) fn observe(&mut self, address: &str, good: bool) {
+    pub(crate) fn record_connection_result(&mut self, address: &str, good: bool) {
         let serial = self.0.values().flatten().max().map_or(0, |last| last + 1);
         if let Some(failure) = self.0.get_mut(address) {
             *failure = (!good).then_some(serial);
@@ -43,7 +43,7 @@ impl ManagerAddresses {
     }
 
     /// Picks the next address. Ties are broken randomly to spread nodes across managers.
-    pub(crate) fn pick(&self, random: &mut impl Rng) -> Option<String> {
+    pub(crate) fn pick_next(&self, random: &mut impl Rng) -> Option<String> {
         let oldest = self.0.values().min()?;
         self.0.iter().filter(|(_, failure)| *failure == oldest).choose(random).map(|(address, _)| address.clone())
     }
@@ -65,28 +65,28 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..10 {
             let mut round = [(); 3].map(|()| {
-                let address = managers.pick(&mut random).unwrap();
-                managers.observe(&address, false);
+                let address = managers.pick_next(&mut random).unwrap();
+                managers.record_connection_result(&address, false);
                 address
             });
             round.sort();
             assert_eq!(round, ["a", "b", "c"]);
         }
-        managers.observe("b", true);
-        assert_eq!(managers.pick(&mut random).unwrap(), "b");
+        managers.record_connection_result("b", true);
+        assert_eq!(managers.pick_next(&mut random).unwrap(), "b");
     }
 
     #[test]
     fn the_list_of_the_managers_wins_unless_empty() {
         let mut managers = ManagerAddresses::new(["a".to_owned()]);
-        managers.replace(&[]);
+        managers.replace_all(&[]);
         assert_eq!(managers.addresses(), ["a"]);
-        managers.replace(&[manager("b"), manager("c"), manager("")]);
+        managers.replace_all(&[manager("b"), manager("c"), manager("")]);
         assert_eq!(managers.addresses(), ["b", "c"]);
     }
 
     #[test]
     fn no_manager_no_choice() {
-        assert_eq!(ManagerAddresses::default().pick(&mut StdRng::seed_from_u64(1)), None);
+        assert_eq!(ManagerAddresses::default().pick_next(&mut StdRng::seed_from_u64(1)), None);
     }
 }

@@ -2,8 +2,8 @@
 //! not find the swarm again after its only manager has changed address.
 
 use crate::swarm_view::SwarmView;
-use skep_identity::net::TcpListener;
-use skep_identity::{Identity, notice};
+use skep_identity::tcp_types::TcpListener;
+use skep_identity::{Identity, address_announcement};
 use skep_model::node::Role;
 use std::convert::Infallible;
 use std::io;
@@ -19,7 +19,7 @@ const LISTEN_AFTER: Duration = Duration::from_secs(2);
 const CALLERS_MAX: usize = 16;
 
 /// Listens on `address` and forwards announced manager addresses to `heard`, until the agent stops.
-pub(crate) async fn run(
+pub(crate) async fn listen_while_disconnected(
     identity: Identity,
     address: SocketAddr,
     mut view: watch::Receiver<SwarmView>,
@@ -30,7 +30,7 @@ pub(crate) async fn run(
             tokio::time::sleep(LISTEN_AFTER).await;
             // A manager already listens on this port, and learns addresses through Raft.
             if identity.role() == Role::Worker {
-                let Err(error) = listen(&identity, address, &heard).await;
+                let Err(error) = accept_announcements(&identity, address, &heard).await;
                 tracing::debug!(%address, %error, "cannot listen for a manager's new address");
             }
         };
@@ -41,7 +41,11 @@ pub(crate) async fn run(
     }
 }
 
-async fn listen(identity: &Identity, address: SocketAddr, heard: &mpsc::Sender<String>) -> io::Result<Infallible> {
+async fn accept_announcements(
+    identity: &Identity,
+    address: SocketAddr,
+    heard: &mpsc::Sender<String>,
+) -> io::Result<Infallible> {
     let listener = TcpListener::bind(address).await?;
     let mut callers = JoinSet::new();
     loop {
@@ -49,7 +53,7 @@ async fn listen(identity: &Identity, address: SocketAddr, heard: &mpsc::Sender<S
             accepted = listener.accept(), if callers.len() < CALLERS_MAX => {
                 let identity = identity.clone();
                 let (stream, _) = accepted?;
-                callers.spawn(async move { notice::receive(&identity, stream).await });
+                callers.spawn(async move { address_announcement::receive_manager_address(&identity, stream).await });
             }
             Some(Ok(received)) = callers.join_next() => match received {
                 // With a full queue the notice is dropped: the manager repeats it.

@@ -1,16 +1,18 @@
 //! Describes the swarm's networks to the engine, for `network ls` and `inspect` on this node; pure.
 
 use skep_model::id::EndpointId;
-use skep_model::netstate::{ClusterNetState, DesiredNetwork, NetworkKind};
-use skep_model::network::{IpamConfig, NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec, mac_of, mac_text};
-use skep_model::stored::Unknown;
+use skep_model::network::{
+    IpamConfig, NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec, format_mac, mac_from_ip,
+};
+use skep_model::network_state::{ClusterNetState, DesiredNetwork, NetworkKind};
+use skep_model::stored::UnknownFields;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 const VXLAN_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
 /// Describes an overlay for the engine. Returns `None` for node-local networks, which the engine already knows.
-pub(crate) fn network_info(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkInfo> {
+pub(crate) fn describe_overlay_network(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkInfo> {
     let (vni, ingress) = match network.kind {
         NetworkKind::Overlay { vni, .. } => (vni, false),
         NetworkKind::Mesh { vni, .. } => (vni, true),
@@ -21,7 +23,7 @@ pub(crate) fn network_info(state: &ClusterNetState, network: &DesiredNetwork) ->
         ip_range: None,
         gateway: subnet.gateway,
         aux_addresses: BTreeMap::new(),
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     });
     Some(NetworkInfo {
         id: network.id.clone(),
@@ -38,22 +40,22 @@ pub(crate) fn network_info(state: &ClusterNetState, network: &DesiredNetwork) ->
             ..NetworkSpec::default()
         },
         vni,
-        balancer: balancer_endpoint(state, network),
+        balancer: load_balancer_endpoint(state, network),
         peers: peer_addresses(state, network),
         ..NetworkInfo::default()
     })
 }
 
-fn balancer_endpoint(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkContainer> {
+fn load_balancer_endpoint(state: &ClusterNetState, network: &DesiredNetwork) -> Option<NetworkContainer> {
     let own = *state.load_balancer_addresses.get(&network.id)?;
     Some(NetworkContainer {
         name: format!("{}-endpoint", network.name),
         // A unique id with the same length and alphabet as a real endpoint id.
         endpoint_id: EndpointId(format!("{:0<64.64}", hex_encode(network.id.as_str()))),
-        mac_address: mac_text(mac_of(own.addr())),
+        mac_address: format_mac(mac_from_ip(own.addr())),
         ipv4: Some(own),
         ipv6: state.load_balancer_addresses_ipv6.get(&network.id).copied(),
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     })
 }
 

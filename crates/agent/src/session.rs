@@ -1,16 +1,16 @@
 //! Maintains one session with a manager at a time, reconnecting indefinitely. Tasks keep running without a session.
 
-use crate::assigned_set::AssignmentError;
-use crate::attachments::Attachments;
 use crate::backoff::JitteredBackoff;
-use crate::content_cache::{Contents, FetchError};
-use crate::dial::Dial;
-use crate::local_db::LocalDb;
 use crate::manager_addresses::ManagerAddresses;
-use crate::network::NetworkReconciler;
-use crate::status_queue::Reporter;
+use crate::manager_dialer::ManagerDialer;
+use crate::network_attachments::NetworkAttachments;
+use crate::network_reconciler::NetworkReconciler;
+use crate::node_assignments::AssignmentError;
+use crate::reverse_tunnel::TunnelOpener;
+use crate::secret_config_cache::{ContentFetcher, FetchError};
+use crate::status_queue::StatusQueue;
 use crate::swarm_view::SwarmView;
-use crate::tunnel::Tunnels;
+use crate::task_db::TaskDb;
 use skep_identity::root_cause_message;
 use skep_model::node::{GrantedAttachments, Node, NodeDescription};
 use skep_model::{Error, ErrorKind};
@@ -43,21 +43,21 @@ const REDIRECTS_MAX: usize = 4;
 const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// An assignments message for the worker, with a channel for the result of applying it.
-pub(crate) struct ApplyAssignments {
+pub(crate) struct ApplyAssignmentsRequest {
     pub(crate) message: AssignmentsMessage,
     pub(crate) result: oneshot::Sender<Result<(), AssignmentError>>,
 }
 
 /// Why a session ended.
 #[derive(Debug, thiserror::Error)]
-enum SessionEnd {
+enum SessionEndReason {
     #[error("no manager is known")]
     NoManager,
     #[error("{0}")]
     Connect(Error),
     #[error("no response within {CALL_TIMEOUT:?}")]
     Deadline,
-    #[error("{}: {}", code_name(.0), reason(.0))]
+    #[error("{}: {}", grpc_code_name(.0), status_error_message(.0))]
     Call(#[from] Status),
     #[error("the manager closed the session")]
     Closed,
@@ -73,26 +73,26 @@ enum SessionEnd {
     Renewed,
 }
 
-impl SessionEnd {
+impl SessionEndReason {
     /// Returns the leader's address if the session ended with a redirect.
-    fn leader(&self) -> Option<String> {
+    fn leader_redirect_address(&self) -> Option<String> {
         let Self::Call(status) = self else { return None };
         status.metadata().get(LEADER_METADATA).and_then(|address| address.to_str().ok()).map(str::to_owned)
     }
 }
 
-fn code_name(status: &Status) -> String {
+fn grpc_code_name(status: &Status) -> String {
     format!("{:?}", status.code())
 }
 
 /// Returns the innermost cause of a status, which says why a connection broke, such as an expired certificate.
-fn reason(status: &Status) -> String {
+fn status_error_message(status: &Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), root_cause_message)
 }
 
 /// The state of the loop that keeps this node in a session with a manager.
 pub(crate) struct SessionLoop {
-    pub(crate) dial: Arc<dyn Dial>,
+    pub(crate) dial: Arc<dyn ManagerDialer>,
     /// Address of the manager to connect to first.
     pub(crate) first: Option<String>,
     pub(crate) managers: ManagerAddresses,
@@ -100,14 +100,14 @@ pub(crate) struct SessionLoop {
     pub(crate) notices: mpsc::Receiver<String>,
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) data_path_address: String,
-    pub(crate) worker: mpsc::Sender<ApplyAssignments>,
-    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) worker: mpsc::Sender<ApplyAssignmentsRequest>,
+    pub(crate) reporter: Arc<StatusQueue>,
     pub(crate) network: Arc<NetworkReconciler>,
-    pub(crate) db: LocalDb,
+    pub(crate) db: TaskDb,
     pub(crate) view: watch::Sender<SwarmView>,
-    pub(crate) tunnels: Arc<Tunnels>,
-    pub(crate) attachments: Attachments,
-    pub(crate) contents: Contents,
+    pub(crate) tunnels: Arc<TunnelOpener>,
+    pub(crate) attachments: NetworkAttachments,
+    pub(crate) contents: ContentFetcher,
 }
 
 impl SessionLoop {
@@ -118,34 +118,34 @@ impl SessionLoop {
         let mut leader = self.first.take();
         let mut redirects = 0;
         loop {
-            let Some(address) = leader.take().or_else(|| self.managers.pick(&mut rand::rng())) else {
-                self.handle_session_end(&SessionEnd::NoManager);
+            let Some(address) = leader.take().or_else(|| self.managers.pick_next(&mut rand::rng())) else {
+                self.handle_session_end(&SessionEndReason::NoManager);
                 return;
             };
             let span = tracing::debug_span!("session", manager = address);
             tracing::debug!(parent: &span, "connecting");
             let ended = tokio::select! {
-                ended = self.session(&address, &mut backoff).instrument(span.clone()) => ended,
+                ended = self.run_session(&address, &mut backoff).instrument(span.clone()) => ended,
                 () = stop.cancelled() => return,
             };
-            tracing::debug!(parent: &span, reason = %ended, redirect = ended.leader(), "session ended");
-            if matches!(ended, SessionEnd::Renewed) {
+            tracing::debug!(parent: &span, reason = %ended, redirect = ended.leader_redirect_address(), "session ended");
+            if matches!(ended, SessionEndReason::Renewed) {
                 leader = Some(address);
                 continue;
             }
-            leader = ended.leader().filter(|leader| *leader != address && redirects < REDIRECTS_MAX);
+            leader = ended.leader_redirect_address().filter(|leader| *leader != address && redirects < REDIRECTS_MAX);
             if leader.is_some() {
                 redirects += 1;
                 continue;
             }
             redirects = 0;
-            self.managers.observe(&address, false);
-            if troubles.failed(&address, &ended, Instant::now()).is_some() {
+            self.managers.record_connection_result(&address, false);
+            if troubles.record_failure(&address, &ended, Instant::now()).is_some() {
                 tracing::info!(manager = address, reason = %ended, "there is no session with a manager");
             }
             self.handle_session_end(&ended);
             tokio::select! {
-                () = tokio::time::sleep(backoff.next(&mut rand::rng())) => {}
+                () = tokio::time::sleep(backoff.next_delay(&mut rand::rng())) => {}
                 Some(address) = self.notices.recv() => {
                     if self.managers.add(&address) {
                         tracing::info!(address, "a manager has moved");
@@ -157,7 +157,7 @@ impl SessionLoop {
         }
     }
 
-    fn handle_session_end(&self, ended: &SessionEnd) {
+    fn handle_session_end(&self, ended: &SessionEndReason) {
         self.view.send_modify(|view| {
             view.connected = false;
             view.error = ended.to_string();
@@ -165,37 +165,37 @@ impl SessionLoop {
     }
 
     /// Runs one session, and returns why it ended.
-    async fn session(&mut self, address: &str, backoff: &mut JitteredBackoff) -> SessionEnd {
-        match self.try_session(address, backoff).await {
+    async fn run_session(&mut self, address: &str, backoff: &mut JitteredBackoff) -> SessionEndReason {
+        match self.try_run_session(address, backoff).await {
             Ok(never) => match never {},
             Err(ended) => ended,
         }
     }
 
-    async fn try_session(
+    async fn try_run_session(
         &mut self,
         address: &str,
         backoff: &mut JitteredBackoff,
-    ) -> Result<std::convert::Infallible, SessionEnd> {
-        let mut identity = self.dial.changed();
-        let channel = with_call_timeout(self.dial.dial(address)).await?.map_err(SessionEnd::Connect)?;
+    ) -> Result<std::convert::Infallible, SessionEndReason> {
+        let mut identity = self.dial.watch_tls_info();
+        let channel = with_call_timeout(self.dial.dial(address)).await?.map_err(SessionEndReason::Connect)?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut described = self.description.clone();
         let mut description = described.borrow_and_update().clone();
-        self.dial.describe(&mut description);
+        self.dial.add_tls_info(&mut description);
         let request = SessionRequest {
             description: codec::encode(&description),
             session_id: String::new(),
             data_path_address: self.data_path_address.clone(),
         };
         let mut messages = with_call_timeout(client.session(request)).await??.into_inner();
-        let first = with_call_timeout(messages.message()).await??.ok_or(SessionEnd::Closed)?;
+        let first = with_call_timeout(messages.message()).await??.ok_or(SessionEndReason::Closed)?;
         let session_id = first.session_id.clone();
         let period = Duration::from_millis(first.heartbeat_period_ms);
         let period = if period.is_zero() { HEARTBEAT_PERIOD_DEFAULT } else { period };
         self.view.send_modify(|view| (view.leader, view.sessions) = (address.to_owned(), view.sessions + 1));
-        self.take(first).await?;
-        self.managers.observe(address, true);
+        self.apply_session_message(first).await?;
+        self.managers.record_connection_result(address, true);
         tracing::info!(manager = address, "session with the manager is up");
 
         let worker = self.worker.clone();
@@ -211,32 +211,32 @@ impl SessionLoop {
             tokio::select! {
                 ended = send_heartbeats(client.clone(), &session_id, period, &contents) => ended,
                 ended = receive_assignments(client.clone(), &session_id, worker, backoff) => ended,
-                fetched = contents.fetch(client.clone(), &session_id) => fetched.map_err(SessionEnd::from),
+                fetched = contents.run_fetch_loop(client.clone(), &session_id) => fetched.map_err(SessionEndReason::from),
                 ended = send_status_reports(client.clone(), &session_id, &reporter, &contents) => ended,
                 ended = serve_tunnel_requests(client.clone(), &session_id, address, &opener) => ended,
                 ended = send_network_reports(client.clone(), &session_id, &network, &contents) => ended,
-                ended = await_network_generations(client.clone(), &session_id, &network, &contents) => ended,
+                ended = confirm_network_generations(client.clone(), &session_id, &network, &contents) => ended,
                 ended = sync_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
             }
         });
         loop {
             tokio::select! {
                 ended = &mut work => return ended,
-                message = messages.message() => self.take(message?.ok_or(SessionEnd::Closed)?).await?,
-                () = wait_for_change(identity.as_mut()) => return Err(SessionEnd::Renewed),
-                () = wait_for_change(Some(&mut described)) => return Err(SessionEnd::Renewed),
+                message = messages.message() => self.apply_session_message(message?.ok_or(SessionEndReason::Closed)?).await?,
+                () = wait_for_watch_change(identity.as_mut()) => return Err(SessionEndReason::Renewed),
+                () = wait_for_watch_change(Some(&mut described)) => return Err(SessionEndReason::Renewed),
             }
         }
     }
 
     /// Applies a session message about this node and the managers.
-    async fn take(&mut self, message: SessionMessage) -> Result<(), SessionEnd> {
+    async fn apply_session_message(&mut self, message: SessionMessage) -> Result<(), SessionEndReason> {
         let node: Option<Node> = if message.node.is_empty() { None } else { Some(codec::decode(&message.node)?) };
         let before = self.managers.addresses();
-        self.managers.replace(&message.managers);
+        self.managers.replace_all(&message.managers);
         let addresses = self.managers.addresses();
         if addresses != before
-            && let Err(error) = self.db.put_managers(&addresses).await
+            && let Err(error) = self.db.put_manager_addresses(&addresses).await
         {
             tracing::warn!(%error, "cannot record the managers' addresses");
         }
@@ -257,7 +257,7 @@ impl SessionLoop {
 
 /// Waits until the watched value `last_sent` changes, which makes the copy sent to the manager at the start of the
 /// session outdated. Never returns if there is no receiver or its sender is gone.
-async fn wait_for_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
+async fn wait_for_watch_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
     let changed = match last_sent {
         Some(last_sent) => last_sent.changed().await.is_ok(),
         None => false,
@@ -267,26 +267,29 @@ async fn wait_for_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
     }
 }
 
-async fn with_call_timeout<T>(call: impl Future<Output = T>) -> Result<T, SessionEnd> {
-    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(|_| SessionEnd::Deadline)
+async fn with_call_timeout<T>(call: impl Future<Output = T>) -> Result<T, SessionEndReason> {
+    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(|_| SessionEndReason::Deadline)
 }
 
 /// Awaits a call with a timeout that is extended while secret or config chunks are arriving.
-async fn await_response<T>(contents: &Contents, call: impl Future<Output = T>) -> Result<T, SessionEnd> {
-    contents.with_idle_timeout(CALL_TIMEOUT, call).await.ok_or(SessionEnd::Deadline)
+async fn await_with_idle_timeout<T>(
+    contents: &ContentFetcher,
+    call: impl Future<Output = T>,
+) -> Result<T, SessionEndReason> {
+    contents.with_idle_timeout(CALL_TIMEOUT, call).await.ok_or(SessionEndReason::Deadline)
 }
 
 async fn send_heartbeats(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     mut period: Duration,
-    contents: &Contents,
-) -> Result<std::convert::Infallible, SessionEnd> {
+    contents: &ContentFetcher,
+) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
         tokio::time::sleep(period.mul_f64(share)).await;
         let request = HeartbeatRequest { session_id: session_id.to_owned() };
-        let response = await_response(contents, client.heartbeat(request)).await??.into_inner();
+        let response = await_with_idle_timeout(contents, client.heartbeat(request)).await??.into_inner();
         if response.period_ms > 0 {
             period = Duration::from_millis(response.period_ms);
         }
@@ -298,13 +301,13 @@ async fn send_heartbeats(
 async fn receive_assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
-    worker: mpsc::Sender<ApplyAssignments>,
+    worker: mpsc::Sender<ApplyAssignmentsRequest>,
     backoff: &mut JitteredBackoff,
-) -> Result<std::convert::Infallible, SessionEnd> {
+) -> Result<std::convert::Infallible, SessionEndReason> {
     let request = AssignmentsRequest { session_id: session_id.to_owned(), asks_for_contents: true };
     let mut stream = with_call_timeout(client.assignments(request)).await??.into_inner();
     loop {
-        let message = stream.message().await?.ok_or(SessionEnd::Closed)?;
+        let message = stream.message().await?.ok_or(SessionEndReason::Closed)?;
         tracing::debug!(
             kind = message.kind().as_str_name(),
             generation = message.results_in,
@@ -312,8 +315,8 @@ async fn receive_assignments(
             "assignments received"
         );
         let (result, applied) = oneshot::channel();
-        worker.send(ApplyAssignments { message, result }).await.map_err(|_| SessionEnd::Worker)?;
-        applied.await.map_err(|_| SessionEnd::Worker)??;
+        worker.send(ApplyAssignmentsRequest { message, result }).await.map_err(|_| SessionEndReason::Worker)?;
+        applied.await.map_err(|_| SessionEndReason::Worker)??;
         backoff.reset();
     }
 }
@@ -321,14 +324,14 @@ async fn receive_assignments(
 async fn send_status_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
-    reporter: &Reporter,
-    contents: &Contents,
-) -> Result<std::convert::Infallible, SessionEnd> {
+    reporter: &StatusQueue,
+    contents: &ContentFetcher,
+) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
         let batch = reporter.next_batch().await;
         let request = batch.to_request(session_id);
         let tasks = request.updates.len();
-        match await_response(contents, client.update_task_status(request)).await? {
+        match await_with_idle_timeout(contents, client.update_task_status(request)).await? {
             Ok(_) => {
                 tracing::debug!(tasks, "task statuses reported");
                 reporter.acknowledge(&batch);
@@ -347,8 +350,8 @@ async fn serve_tunnel_requests(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     address: &str,
-    opener: &Tunnels,
-) -> Result<std::convert::Infallible, SessionEnd> {
+    opener: &TunnelOpener,
+) -> Result<std::convert::Infallible, SessionEndReason> {
     let request = TunnelRequestsRequest { session_id: session_id.to_owned() };
     let mut requests = match with_call_timeout(client.tunnel_requests(request)).await? {
         Ok(response) => response.into_inner(),
@@ -357,7 +360,7 @@ async fn serve_tunnel_requests(
         Err(status) => return Err(status.into()),
     };
     loop {
-        opener.open(address, requests.message().await?.ok_or(SessionEnd::Closed)?);
+        opener.open(address, requests.message().await?.ok_or(SessionEndReason::Closed)?);
     }
 }
 
@@ -367,13 +370,13 @@ async fn send_network_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     network: &NetworkReconciler,
-    contents: &Contents,
-) -> Result<std::convert::Infallible, SessionEnd> {
+    contents: &ContentFetcher,
+) -> Result<std::convert::Infallible, SessionEndReason> {
     let mut last_sent = None;
     loop {
-        let generation = network.next_applied_generation(last_sent).await;
+        let generation = network.wait_for_applied_generation(last_sent).await;
         let request = ReportNetworkRequest { session_id: session_id.to_owned(), generation };
-        await_response(contents, client.report_network(request)).await??;
+        await_with_idle_timeout(contents, client.report_network(request)).await??;
         tracing::debug!(generation, "network generation reported as applied");
         last_sent = Some(generation);
     }
@@ -381,18 +384,18 @@ async fn send_network_reports(
 
 /// Asks the manager whether all other nodes have applied a given generation of the network state. Stopping tasks wait
 /// for this confirmation, because only then do they get no new connections.
-async fn await_network_generations(
+async fn confirm_network_generations(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     network: &NetworkReconciler,
-    contents: &Contents,
-) -> Result<std::convert::Infallible, SessionEnd> {
+    contents: &ContentFetcher,
+) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
-        let generation = network.next_awaited_generation().await;
+        let generation = network.next_generation_to_confirm().await;
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
-        if await_response(contents, client.await_network(request)).await??.into_inner().reached {
+        if await_with_idle_timeout(contents, client.await_network(request)).await??.into_inner().reached {
             tracing::debug!(generation, "all nodes have applied the network generation");
-            network.record_applied_everywhere(generation);
+            network.record_applied_by_all_nodes(generation);
         }
     }
 }
@@ -402,10 +405,10 @@ async fn await_network_generations(
 async fn sync_attachments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
-    (attachments, any): (&Attachments, bool),
-    contents: &Contents,
-) -> Result<std::convert::Infallible, SessionEnd> {
-    let mut changes = attachments.changes();
+    (attachments, any): (&NetworkAttachments, bool),
+    contents: &ContentFetcher,
+) -> Result<std::convert::Infallible, SessionEndReason> {
+    let mut changes = attachments.subscribe_to_changes();
     let mut last_sent = if any { None } else { Some(BTreeMap::new()) };
     loop {
         let requested = attachments.requested_attachments();
@@ -413,7 +416,7 @@ async fn sync_attachments(
         if last_sent.as_ref() != Some(&requested) {
             let request =
                 AttachContainersRequest { session_id: session_id.to_owned(), wishes: codec::encode(&requested) };
-            let response = match await_response(contents, client.attach_containers(request)).await? {
+            let response = match await_with_idle_timeout(contents, client.attach_containers(request)).await? {
                 Ok(response) => response.into_inner(),
                 // A manager of an older version.
                 Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
@@ -421,10 +424,10 @@ async fn sync_attachments(
             };
             let attached: GrantedAttachments = codec::decode(&response.attached)?;
             ask_again = attached.refused.values().any(|error| error.kind == ErrorKind::Unavailable);
-            attachments.note(attached);
+            attachments.record_granted(attached);
             last_sent = (!ask_again).then_some(requested);
         }
-        changes.next(ask_again).await;
+        changes.wait_for_change(ask_again).await;
     }
 }
 

@@ -1,12 +1,12 @@
 use super::*;
-use crate::content_cache::{Contents, Kind as ContentKind};
-use crate::files::Dependencies;
-use crate::testing::{FakeExecutor, message, overlay, task, updated};
+use crate::secret_config_cache::{ContentFetcher, ContentKind};
+use crate::secret_config_files::TaskDependencies;
+use crate::testing::{FakeExecutor, assignments_message, new_assigned_task, overlay_network, task_update_change};
 use crate::{Agent, AgentConfig};
 use async_trait::async_trait;
 use skep_identity::Identity;
 use skep_model::id::AttachmentId;
-use skep_model::netstate::ClusterNetState;
+use skep_model::network_state::ClusterNetState;
 use skep_model::node::{AttachmentRequest, ContainerAttachment};
 use skep_model::secret::{Config, ConfigSpec};
 use skep_model::task::{TaskState, TaskStatus};
@@ -98,9 +98,14 @@ impl Dispatcher for FakeManager {
 
     async fn assignments(&self, _: Request<AssignmentsRequest>) -> Answer<Self::AssignmentsStream> {
         let (sender, receiver) = mpsc::channel(4);
-        let open = ClusterNetState { networks: vec![overlay("open")], ..ClusterNetState::default() };
+        let open = ClusterNetState { networks: vec![overlay_network("open")], ..ClusterNetState::default() };
         let network = AssignmentChange { item: Some(Item::NetworkState(codec::encode(&open))), action: 0 };
-        let set = message(Kind::Complete, 0, 7, vec![updated(&task("t1", TaskState::Running)), network]);
+        let set = assignments_message(
+            Kind::Complete,
+            0,
+            7,
+            vec![task_update_change(&new_assigned_task("t1", TaskState::Running)), network],
+        );
         sender.send(Ok(set)).await.unwrap();
         // Kept open by a task that ends with the sessions.
         let mut broken = self.break_sessions.subscribe();
@@ -242,7 +247,7 @@ impl crate::TaskApi for Echo {
 struct FakeDial(SocketAddr);
 
 #[async_trait]
-impl Dial for FakeDial {
+impl ManagerDialer for FakeDial {
     async fn dial(&self, _: &str) -> Result<Channel, Error> {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", self.0)).unwrap();
         endpoint.connect().await.map_err(|e| Error::unavailable(e.to_string()))
@@ -270,16 +275,17 @@ async fn described_agent(
         executor,
         task_api: Arc::new(Echo),
     };
-    Agent::start_with(&config, Arc::new(FakeDial(address))).await.unwrap()
+    Agent::start_with_dialer(&config, Arc::new(FakeDial(address))).await.unwrap()
 }
 
 fn test_identity() -> Identity {
-    use skep_identity::{CertificateAuthority, CertificateRequest, NodeSubject, StoredIdentity};
+    use skep_identity::{CertificateAuthority, CertificateRequest, NodeCertificateSubject, StoredIdentity};
     let now = skep_os::now();
-    let authority = CertificateAuthority::create(now).unwrap();
-    let request = CertificateRequest::create().unwrap();
-    let subject = NodeSubject { node_id: "n1".into(), role: skep_model::node::Role::Worker, cluster_id: "c1".into() };
-    let chain_pem = authority.sign(request.pem(), &subject, now, Duration::from_secs(7200)).unwrap();
+    let authority = CertificateAuthority::generate(now).unwrap();
+    let request = CertificateRequest::generate().unwrap();
+    let subject =
+        NodeCertificateSubject { node_id: "n1".into(), role: skep_model::node::Role::Worker, cluster_id: "c1".into() };
+    let chain_pem = authority.sign_csr(request.pem(), &subject, now, Duration::from_secs(7200)).unwrap();
     let parts = StoredIdentity {
         root_pem: authority.cert_pem().to_owned(),
         chain_pem,
@@ -295,7 +301,7 @@ async fn runs_what_is_assigned_and_reports_it() {
     let executor = Arc::new(FakeExecutor::default());
     let agent = agent(directory.path(), executor.clone(), address).await;
     manager.hears("t1", TaskState::Running).await;
-    let view = agent.view();
+    let view = agent.swarm_view();
     assert!(view.connected);
     assert_eq!(view.node.unwrap().id.as_str(), "n1");
     assert_eq!(view.managers, [("m1".into(), "manager:2377".to_owned())]);
@@ -304,7 +310,7 @@ async fn runs_what_is_assigned_and_reports_it() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     agent.shutdown().await;
-    assert_eq!(executor.log(), ["prepare t1", "start t1"], "containers outlive the agent");
+    assert_eq!(executor.recorded_calls(), ["prepare t1", "start t1"], "containers outlive the agent");
 }
 
 #[tokio::test]
@@ -315,9 +321,9 @@ async fn reconnects_after_a_lost_session_and_reports_what_was_missed() {
     let agent = agent(directory.path(), executor.clone(), address).await;
     manager.hears("t1", TaskState::Running).await;
     manager.break_sessions.send_modify(|count| *count += 1);
-    let mut view = agent.watch();
+    let mut view = agent.watch_swarm_view();
     view.wait_for(|view| !view.connected).await.unwrap();
-    executor.exit("t1", 1);
+    executor.exit_container("t1", 1);
     manager.hears("t1", TaskState::Failed).await;
     assert!(manager.state.lock().unwrap().sessions >= 2);
     agent.shutdown().await;
@@ -335,7 +341,7 @@ async fn a_node_resends_its_description_when_it_changes() {
         let heard = descriptions.wait_for(|description| description.memory_bytes == memory_bytes);
         tokio::time::timeout(Duration::from_secs(10), heard).await.expect("never told").unwrap();
     }
-    assert!(agent.view().error.is_empty(), "no session was lost");
+    assert!(agent.swarm_view().error.is_empty(), "no session was lost");
     agent.shutdown().await;
 }
 
@@ -346,10 +352,10 @@ async fn leaving_removes_tasks_networks_and_records() {
     let executor = Arc::new(FakeExecutor::default());
     let agent = agent(directory.path(), executor.clone(), address).await;
     manager.hears("t1", TaskState::Running).await;
-    agent.leave().await.unwrap();
-    assert_eq!(executor.log()[2..], ["remove t1", "clear network"]);
-    let db = LocalDb::open(directory.path()).unwrap();
-    assert!(db.tasks().unwrap().is_empty());
+    agent.leave_swarm().await.unwrap();
+    assert_eq!(executor.recorded_calls()[2..], ["remove t1", "clear network"]);
+    let db = TaskDb::open(directory.path()).unwrap();
+    assert!(db.load_tasks().unwrap().is_empty());
 }
 
 /// A manager that only redirects to the leader.
@@ -426,7 +432,7 @@ impl Dispatcher for Follower {
 struct PlainDial;
 
 #[async_trait]
-impl Dial for PlainDial {
+impl ManagerDialer for PlainDial {
     async fn dial(&self, address: &str) -> Result<Channel, Error> {
         let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
         endpoint.connect().await.map_err(|e| Error::unavailable(e.to_string()))
@@ -453,7 +459,7 @@ async fn a_follower_sends_the_agent_straight_to_the_leader() {
         executor: Arc::new(FakeExecutor::default()),
         task_api: Arc::new(Echo),
     };
-    let agent = Agent::start_with(&config, Arc::new(PlainDial)).await.unwrap();
+    let agent = Agent::start_with_dialer(&config, Arc::new(PlainDial)).await.unwrap();
     manager.hears("t1", TaskState::Running).await;
     assert_eq!(*follower.asked.lock().unwrap(), 1);
     agent.shutdown().await;
@@ -500,19 +506,19 @@ async fn an_attachment_is_requested_until_granted_and_released_when_unused() {
 async fn what_assignments_name_comes_piece_by_piece() {
     let (_manager, address) = FakeManager::serve().await;
     let client = DispatcherClient::new(FakeDial(address).dial("").await.unwrap());
-    let contents = Contents::default();
+    let contents = ContentFetcher::default();
     // The managers have dropped one of them meanwhile.
-    contents.want(&["dropped", "large"].map(|id| ((ContentKind::Config, id.to_owned()), 0)).into());
-    let mut task = task("t1", TaskState::Running);
+    contents.set_referenced(&["dropped", "large"].map(|id| ((ContentKind::Config, id.to_owned()), 0)).into());
+    let mut task = new_assigned_task("t1", TaskState::Running);
     let reference = skep_model::service::ConfigReference { config_id: "large".into(), ..Default::default() };
     Arc::make_mut(&mut task.spec).container.configs = vec![reference];
     tokio::select! {
-        fetched = contents.fetch(client, "1") => panic!("{fetched:?}"),
-        () = contents.wait_for(&task) => {}
+        fetched = contents.run_fetch_loop(client, "1") => panic!("{fetched:?}"),
+        () = contents.wait_until_fetched(&task) => {}
         () = tokio::time::sleep(Duration::from_secs(10)) => panic!("it never came"),
     }
-    let mut dependencies = Dependencies::default();
-    contents.add_to(&mut dependencies);
+    let mut dependencies = TaskDependencies::default();
+    contents.add_to_dependencies(&mut dependencies);
     assert_eq!(*dependencies.configs["large"], large_config());
     assert_eq!(dependencies.configs.len(), 1);
 }

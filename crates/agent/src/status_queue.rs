@@ -22,7 +22,7 @@ struct PendingStatuses {
 
 /// The queue of task statuses to report to the manager. It holds at most one status per task.
 #[derive(Debug, Default)]
-pub(crate) struct Reporter {
+pub(crate) struct StatusQueue {
     pending: Mutex<PendingStatuses>,
     filled: Notify,
     emptied: Notify,
@@ -43,12 +43,12 @@ impl StatusBatch {
     }
 
     #[cfg(test)]
-    pub(crate) fn states(&self) -> Vec<(String, skep_model::task::TaskState)> {
+    pub(crate) fn task_states(&self) -> Vec<(String, skep_model::task::TaskState)> {
         self.0.iter().map(|(id, (_, status))| (id.0.clone(), status.state)).collect()
     }
 }
 
-impl Reporter {
+impl StatusQueue {
     /// Queues a status, replacing any older status of the same task.
     pub(crate) fn push(&self, id: &TaskId, status: &TaskStatus) {
         let mut pending = self.lock();
@@ -60,7 +60,7 @@ impl Reporter {
     }
 
     /// Discards the queued status of a task that no longer exists.
-    pub(crate) fn forget(&self, id: &TaskId) {
+    pub(crate) fn discard_task_status(&self, id: &TaskId) {
         self.lock().statuses.remove(id);
     }
 
@@ -92,7 +92,7 @@ impl Reporter {
     }
 
     /// Waits until the manager has acknowledged all queued statuses.
-    pub(crate) async fn wait_empty(&self) {
+    pub(crate) async fn wait_until_empty(&self) {
         loop {
             let emptied = self.emptied.notified();
             if self.is_empty() {
@@ -122,22 +122,22 @@ mod tests {
 
     #[tokio::test]
     async fn the_newest_status_of_each_task_is_kept_until_acknowledged() {
-        let reporter = Reporter::default();
+        let reporter = StatusQueue::default();
         reporter.push(&"a".into(), &status(TaskState::Accepted));
         reporter.push(&"a".into(), &status(TaskState::Preparing));
         reporter.push(&"b".into(), &status(TaskState::Running));
         let batch = reporter.next_batch().await;
-        assert_eq!(batch.states(), [("a".to_owned(), TaskState::Preparing), ("b".to_owned(), TaskState::Running)]);
+        assert_eq!(batch.task_states(), [("a".to_owned(), TaskState::Preparing), ("b".to_owned(), TaskState::Running)]);
         reporter.push(&"a".into(), &status(TaskState::Ready));
         reporter.acknowledge(&batch);
-        assert_eq!(reporter.next_batch().await.states(), [("a".to_owned(), TaskState::Ready)]);
-        reporter.forget(&"a".into());
+        assert_eq!(reporter.next_batch().await.task_states(), [("a".to_owned(), TaskState::Ready)]);
+        reporter.discard_task_status(&"a".into());
         assert!(reporter.is_empty());
     }
 
     #[tokio::test]
     async fn waits_while_there_is_nothing() {
-        let reporter = Reporter::default();
+        let reporter = StatusQueue::default();
         assert!(tokio::time::timeout(Duration::from_millis(20), reporter.next_batch()).await.is_err());
     }
 }

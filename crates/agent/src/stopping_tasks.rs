@@ -4,14 +4,14 @@
 //! that the leader has forgotten, after a long absence or a restore of the swarm.
 
 use skep_model::task::{Task, TaskStatus};
-use skep_model::volume_mounts::SlotMounts;
+use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 /// A task that is being stopped or is no longer assigned.
 pub(crate) struct StoppingTask {
-    /// The volumes that the task writes to; see [`SlotMounts::written_names`].
+    /// The volumes that the task writes to; see [`SlotVolumeMounts::writable_volume_names`].
     pub(crate) written: BTreeSet<String>,
     pub(crate) status: watch::Receiver<TaskStatus>,
 }
@@ -27,11 +27,11 @@ impl StoppingTasks {
     }
 
     /// Returns once no stopping task writes to a volume of `task`.
-    pub(crate) async fn wait_for_writers(&self, task: &Task) {
+    pub(crate) async fn wait_for_volume_writers(&self, task: &Task) {
         if task.shares_volumes {
             return;
         }
-        let names = SlotMounts::of_task(task).names();
+        let names = SlotVolumeMounts::for_task(task).volume_names();
         let is_in_the_way = |old: &&StoppingTask| !old.written.is_disjoint(&names);
         let writers: Vec<_> = self.lock().iter().filter(is_in_the_way).map(|old| old.status.clone()).collect();
         for mut status in writers {

@@ -24,7 +24,7 @@ pub struct SwarmView {
 
 impl SwarmView {
     /// Returns the leader's warning that this node's version is too old or too new. Only set while the node is ready.
-    pub fn warning(&self) -> Option<String> {
+    pub fn version_skew_warning(&self) -> Option<String> {
         let status = &self.node.as_ref()?.status;
         (status.state == NodeState::Ready && !status.message.is_empty()).then(|| status.message.clone())
     }

@@ -1,15 +1,15 @@
-//! The per-task loop: asks [`crate::step`] for the next action, performs it and records the outcome.
+//! The per-task loop: asks [`crate::task_state_machine`] for the next action, performs it and records the outcome.
 
-use crate::content_cache::Contents;
-use crate::executor::{Executor, WatchEvent, WatchUntil};
-use crate::files::Dependencies;
+use crate::executor::{Executor, WatchCondition, WatchOutcome};
 use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdown, ShutdownPhaseTokens};
-use crate::local_db::LocalDb;
-use crate::network::{NetworkReconciler, takes_connections};
-use crate::readiness::drain_timeout;
-use crate::status_queue::Reporter;
-use crate::step::{Action, ActionOutcome, StepInput, step};
+use crate::network_reconciler::{NetworkReconciler, is_load_balanced};
+use crate::secret_config_cache::ContentFetcher;
+use crate::secret_config_files::TaskDependencies;
+use crate::status_queue::StatusQueue;
 use crate::stopping_tasks::StoppingTasks;
+use crate::task_db::TaskDb;
+use crate::task_readiness::drain_timeout;
+use crate::task_state_machine::{ActionOutcome, TaskAction, TransitionInput, next_transition};
 use futures_util::FutureExt;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
@@ -25,11 +25,11 @@ use tracing::Instrument;
 /// State shared by all task loops of a node.
 pub(crate) struct TaskLoopContext {
     pub(crate) executor: Arc<dyn Executor>,
-    pub(crate) db: LocalDb,
-    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) db: TaskDb,
+    pub(crate) reporter: Arc<StatusQueue>,
     pub(crate) network: Arc<NetworkReconciler>,
-    pub(crate) dependencies: RwLock<Dependencies>,
-    pub(crate) contents: Contents,
+    pub(crate) dependencies: RwLock<TaskDependencies>,
+    pub(crate) contents: ContentFetcher,
     /// Whether assignments have been received since startup. Until then no task is prepared or started, since it may
     /// have been moved elsewhere.
     pub(crate) has_assignments: watch::Sender<bool>,
@@ -51,12 +51,12 @@ pub(crate) struct DesiredTask {
 }
 
 impl DesiredTask {
-    pub(crate) fn of(task: &Task) -> Self {
+    pub(crate) fn from_task(task: &Task) -> Self {
         Self { desired: task.desired_state, draining: task.status.draining, assigned: true }
     }
 
     /// The desired state for a task that is no longer assigned.
-    pub(crate) fn gone() -> Self {
+    pub(crate) fn unassigned() -> Self {
         Self { desired: TaskState::Remove, draining: false, assigned: false }
     }
 }
@@ -84,23 +84,23 @@ impl TaskLoop {
     /// Runs until the task is unassigned and removed, or until the worker is dropped.
     pub(crate) fn run(self) -> impl Future<Output = ()> {
         // Registered before the loop is first polled, so that a shutdown cannot miss it.
-        let phases = self.shared.host_shutdown.register();
+        let phases = self.shared.host_shutdown.register_task_loop();
         let span = tracing::debug_span!(
             parent: None,
             "task",
             id = %self.task.id,
             service = self.task.service_name,
-            slot = self.task.public_slot(),
+            slot = self.task.api_slot_number(),
         );
-        self.run_steps(phases).instrument(span)
+        self.run_state_machine(phases).instrument(span)
     }
 
-    async fn run_steps(mut self, phases: ShutdownPhaseTokens) {
-        let host_shutdown = self.shared.host_shutdown.requested();
+    async fn run_state_machine(mut self, phases: ShutdownPhaseTokens) {
+        let host_shutdown = self.shared.host_shutdown.shutdown_requested_token();
         let mut outcome = None;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
-            let next = step(&StepInput {
+            let next = next_transition(&TransitionInput {
                 status: &self.task.status,
                 desired: wanted.desired,
                 failures: self.failures,
@@ -114,15 +114,15 @@ impl TaskLoop {
                 None => self.failures,
             };
             self.record_and_report_status(next.status).await;
-            if next.action == Action::Hold && self.removed && !wanted.assigned {
-                return self.forget().await;
+            if next.action == TaskAction::Hold && self.removed && !wanted.assigned {
+                return self.remove_task_record().await;
             }
             if host_shutdown.is_cancelled() {
                 return Box::pin(self.stop_for_host_shutdown(phases)).await;
             }
             // Do not interrupt a stop in progress: restarting it would send the signal twice.
-            let is_stop = matches!(next.action, Action::Stop | Action::StopUnhealthy);
-            if next.action != Action::Again {
+            let is_stop = matches!(next.action, TaskAction::Stop | TaskAction::StopUnhealthy);
+            if next.action != TaskAction::Again {
                 tracing::debug!(action = ?next.action, desired = wanted.desired.as_str(), "action started");
             }
             let started = Instant::now();
@@ -145,7 +145,7 @@ impl TaskLoop {
     async fn stop_for_host_shutdown(mut self, ShutdownPhaseTokens { draining, stopping }: ShutdownPhaseTokens) {
         if matches!(self.task.status.state, TaskState::Starting | TaskState::Running) {
             let outcome = self.drain_and_stop(draining).await;
-            let next = step(&StepInput {
+            let next = next_transition(&TransitionInput {
                 status: &self.task.status,
                 desired: TaskState::Shutdown,
                 failures: 0,
@@ -159,20 +159,20 @@ impl TaskLoop {
         }
         drop(stopping);
         // The worker would start another loop for the task if this one ended.
-        while self.changed().await.is_some() {}
+        while self.wait_for_desired_change().await.is_some() {}
     }
 
     async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> ActionOutcome {
-        let seen = self.shared.executor.watch(&self.task, WatchUntil::Exit).now_or_never();
-        if let Some(Ok(WatchEvent::Exited { container, cause })) = seen {
+        let seen = self.shared.executor.watch(&self.task, WatchCondition::Exit).now_or_never();
+        if let Some(Ok(WatchOutcome::Exited { container, cause })) = seen {
             // The container had already exited, and a completed job must not run again.
             return ActionOutcome::Exited { container, cause };
         }
         self.record_and_report_status(TaskStatus { draining: true, ..self.task.status.clone() }).await;
-        // After the timeout the task is stopped all the same, and `HostShutdown::drain` logs that.
+        // After the timeout the task is stopped all the same, and `HostShutdown::drain_tasks` logs that.
         let _elapsed = tokio::time::timeout(DRAIN_TIMEOUT, self.drain_from_balancers()).await;
         drop(draining);
-        self.stop().await.map_or_else(failure_outcome, ActionOutcome::Stopped)
+        self.stop_container().await.map_or_else(error_to_action_outcome, ActionOutcome::Stopped)
     }
 
     /// Records a new status, then reports it.
@@ -189,25 +189,27 @@ impl TaskLoop {
             self.shared.network.remove_ended_task(&self.task.id);
         }
         // If this write fails, the state can be recovered from the container after a restart.
-        self.log_write_result(self.shared.db.put_task(&self.task).await);
+        self.log_db_write_result(self.shared.db.put_task(&self.task).await);
         self.status.send_replace(self.task.status.clone());
         self.shared.reporter.push(&self.task.id, &self.task.status);
     }
 
-    async fn forget(&self) {
+    async fn remove_task_record(&self) {
         tracing::debug!("the task is no longer assigned, and its container is removed");
-        self.log_write_result(self.shared.db.remove_task(&self.task.id).await);
-        self.shared.reporter.forget(&self.task.id);
+        self.log_db_write_result(self.shared.db.remove_task(&self.task.id).await);
+        self.shared.reporter.discard_task_status(&self.task.id);
     }
 
     /// Logs when writing task records starts to fail, and when it recovers.
-    fn log_write_result(&self, recorded: Result<()>) {
+    fn log_db_write_result(&self, recorded: Result<()>) {
         let troubles = &self.shared.troubles;
         match recorded {
-            Ok(()) if troubles.worked() => tracing::info!("the records of this node's tasks can be written again"),
+            Ok(()) if troubles.record_success() => {
+                tracing::info!("the records of this node's tasks can be written again")
+            }
             Ok(()) => {}
             Err(error) => {
-                if let Some(left_out) = troubles.failed(&error, Instant::now()) {
+                if let Some(left_out) = troubles.record_failure(&error, Instant::now()) {
                     let task = &self.task.id;
                     tracing::error!(%task, %error, not_logged = left_out, "cannot write the record of a task");
                 }
@@ -217,40 +219,42 @@ impl TaskLoop {
 
     /// Performs one action. Returns `None` if the worker is gone, which ends the loop and leaves the container as it
     /// is, and `Some(None)` if the action was interrupted or has no outcome.
-    async fn perform_action(&mut self, action: Action) -> Option<Option<ActionOutcome>> {
+    async fn perform_action(&mut self, action: TaskAction) -> Option<Option<ActionOutcome>> {
         match action {
-            Action::Again => Some(None),
-            Action::Hold => self.changed().await.map(|()| None),
-            Action::HoldUntil(at) => {
-                let pause = at.since(now()).max(Duration::from_millis(1));
+            TaskAction::Again => Some(None),
+            TaskAction::Hold => self.wait_for_desired_change().await.map(|()| None),
+            TaskAction::HoldUntil(at) => {
+                let pause = at.duration_since(now()).max(Duration::from_millis(1));
                 tokio::select! {
-                    changed = self.changed() => changed.map(|()| None),
+                    changed = self.wait_for_desired_change() => changed.map(|()| None),
                     () = tokio::time::sleep(pause) => Some(None),
                 }
             }
-            Action::Prepare => self.prepare().await,
-            Action::Start => self.start().await,
-            Action::AwaitHealthy => self.watch(WatchUntil::Healthy).await,
-            Action::AwaitExit => self.watch(WatchUntil::Exit).await,
-            Action::Stop => {
+            TaskAction::Prepare => self.prepare_container().await,
+            TaskAction::Start => self.start_container().await,
+            TaskAction::AwaitHealthy => self.watch_container(WatchCondition::Healthy).await,
+            TaskAction::AwaitExit => self.watch_container(WatchCondition::Exit).await,
+            TaskAction::Stop => {
                 // Remove the task from the swarm's load balancers before stopping it.
                 if self.task.status.state == TaskState::Running {
-                    self.shared.network.drain(&self.task).await;
+                    self.shared.network.wait_until_task_drained(&self.task).await;
                 }
-                Some(Some(self.stop().await.map_or_else(failure_outcome, ActionOutcome::Stopped)))
+                Some(Some(self.stop_container().await.map_or_else(error_to_action_outcome, ActionOutcome::Stopped)))
             }
-            Action::StopUnhealthy => {
+            TaskAction::StopUnhealthy => {
                 self.drain_from_balancers().await?;
-                Some(Some(self.stop().await.map_or_else(failure_outcome, ActionOutcome::StoppedUnhealthy)))
+                Some(Some(
+                    self.stop_container().await.map_or_else(error_to_action_outcome, ActionOutcome::StoppedUnhealthy),
+                ))
             }
-            Action::Remove => {
+            TaskAction::Remove => {
                 let removed = self.shared.executor.remove(&self.task.id).await;
-                Some(Some(removed.map_or_else(failure_outcome, |()| ActionOutcome::Removed)))
+                Some(Some(removed.map_or_else(error_to_action_outcome, |()| ActionOutcome::Removed)))
             }
         }
     }
 
-    async fn changed(&mut self) -> Option<()> {
+    async fn wait_for_desired_change(&mut self) -> Option<()> {
         self.wanted.changed().await.ok()
     }
 
@@ -263,14 +267,14 @@ impl TaskLoop {
         }
     }
 
-    async fn prepare(&mut self) -> Option<Option<ActionOutcome>> {
+    async fn prepare_container(&mut self) -> Option<Option<ActionOutcome>> {
         if !self.wait_for_first_assignments().await? {
             return Some(None);
         }
         let cancel = CancellationToken::new();
         let shared = self.shared.clone();
         let task = self.task.clone();
-        let work = prepare(&shared, &task, &cancel);
+        let work = prepare_task(&shared, &task, &cancel);
         tokio::pin!(work);
         let mut worker_is_gone = false;
         loop {
@@ -278,7 +282,7 @@ impl TaskLoop {
                 done = &mut work => {
                     let outcome = match done {
                         Err(_) if cancel.is_cancelled() => None,
-                        done => Some(done.map_or_else(failure_outcome, |()| ActionOutcome::Prepared)),
+                        done => Some(done.map_or_else(error_to_action_outcome, |()| ActionOutcome::Prepared)),
                     };
                     return if worker_is_gone { None } else { Some(outcome) };
                 }
@@ -293,43 +297,45 @@ impl TaskLoop {
     }
 
     /// Starts the container. The start itself is not interrupted: it is short, and a partial start is useless.
-    async fn start(&mut self) -> Option<Option<ActionOutcome>> {
+    async fn start_container(&mut self) -> Option<Option<ActionOutcome>> {
         if !self.wait_for_first_assignments().await? {
             return Some(None);
         }
         tokio::select! {
             biased;
             changed = self.wanted.changed() => return changed.ok().map(|()| None),
-            () = self.shared.stopping.wait_for_writers(&self.task) => {}
+            () = self.shared.stopping.wait_for_volume_writers(&self.task) => {}
         }
         let started = async {
-            self.shared.network.wait_for_networks(&self.task).await?;
-            let files = files_of(&self.shared, &self.task)?;
+            self.shared.network.wait_for_task_networks(&self.task).await?;
+            let files = secret_and_config_files(&self.shared, &self.task)?;
             self.shared.executor.start(&self.task, files).await
         };
-        let named = |error| failure_outcome(with_node_of_port(error, &self.shared.executor.node().hostname));
+        let named = |error| {
+            error_to_action_outcome(add_hostname_to_bind_error(error, &self.shared.executor.node_facts().hostname))
+        };
         Some(Some(started.await.map_or_else(named, ActionOutcome::Started)))
     }
 
-    async fn watch(&mut self, until: WatchUntil) -> Option<Option<ActionOutcome>> {
+    async fn watch_container(&mut self, until: WatchCondition) -> Option<Option<ActionOutcome>> {
         let shared = self.shared.clone();
         let seen = tokio::select! {
             seen = shared.executor.watch(&self.task, until) => seen,
             changed = self.wanted.changed() => return changed.ok().map(|()| None),
         };
         Some(Some(match seen {
-            Ok(WatchEvent::Healthy) => ActionOutcome::Healthy,
-            Ok(WatchEvent::Unhealthy) => ActionOutcome::Unhealthy,
-            Ok(WatchEvent::Exited { container, cause }) => ActionOutcome::Exited { container, cause },
-            Err(error) => failure_outcome(error),
+            Ok(WatchOutcome::Healthy) => ActionOutcome::Healthy,
+            Ok(WatchOutcome::Unhealthy) => ActionOutcome::Unhealthy,
+            Ok(WatchOutcome::Exited { container, cause }) => ActionOutcome::Exited { container, cause },
+            Err(error) => error_to_action_outcome(error),
         }))
     }
 
     /// Waits until the managers have seen that the task is draining and the load balancers no longer send it new
     /// connections. The wait has a timeout, in case the managers are unreachable.
     async fn drain_from_balancers(&mut self) -> Option<()> {
-        let has_routes = self.task.service_labels.contains_key(skep_model::https::ROUTES_LABEL);
-        if self.task.status.state < TaskState::Running || !(takes_connections(&self.task) || has_routes) {
+        let has_routes = self.task.service_labels.contains_key(skep_model::https_routing::ROUTES_LABEL);
+        if self.task.status.state < TaskState::Running || !(is_load_balanced(&self.task) || has_routes) {
             return Some(());
         }
         let known = self.wanted.wait_for(|wanted| wanted.draining || wanted.desired >= TaskState::Shutdown);
@@ -339,46 +345,46 @@ impl TaskLoop {
             Ok(Err(_)) => return None,
             Err(_) => return Some(()),
         }
-        self.shared.network.drain(&self.task).await;
+        self.shared.network.wait_until_task_drained(&self.task).await;
         Some(())
     }
 
-    async fn stop(&self) -> Result<Option<skep_model::task::TaskContainerStatus>> {
+    async fn stop_container(&self) -> Result<Option<skep_model::task::TaskContainerStatus>> {
         self.shared.executor.stop(&self.task).await
     }
 }
 
-async fn prepare(shared: &TaskLoopContext, task: &Task, cancel: &CancellationToken) -> Result<()> {
+async fn prepare_task(shared: &TaskLoopContext, task: &Task, cancel: &CancellationToken) -> Result<()> {
     let needs = async {
-        shared.contents.wait_for(task).await;
-        shared.network.wait_for_networks(task).await
+        shared.contents.wait_until_fetched(task).await;
+        shared.network.wait_for_task_networks(task).await
     };
     tokio::select! {
         ready = needs => ready?,
         () = cancel.cancelled() => return Err(Error::unavailable("preparing was given up")),
     }
-    let files = files_of(shared, task)?;
+    let files = secret_and_config_files(shared, task)?;
     let mut task = task.clone();
     let auth = shared.dependencies.read().unwrap_or_else(PoisonError::into_inner).pull_auth.get(&task.id).cloned();
     Arc::make_mut(&mut task.spec).container.pull_auth = auth.unwrap_or_default();
     shared.executor.prepare(&task, files, cancel).await
 }
 
-fn files_of(shared: &TaskLoopContext, task: &Task) -> Result<Vec<skep_model::container::InjectedFile>> {
-    let node = shared.executor.node();
+fn secret_and_config_files(shared: &TaskLoopContext, task: &Task) -> Result<Vec<skep_model::container::InjectedFile>> {
+    let node = shared.executor.node_facts();
     let mut dependencies = shared.dependencies.read().unwrap_or_else(PoisonError::into_inner).clone();
-    shared.contents.add_to(&mut dependencies);
-    dependencies.files_of(task, &node)
+    shared.contents.add_to_dependencies(&mut dependencies);
+    dependencies.build_task_files(task, &node)
 }
 
 /// Adds the node's name to a port bind error, since the port may be free on other nodes.
-fn with_node_of_port(error: Error, hostname: &str) -> Error {
+fn add_hostname_to_bind_error(error: Error, hostname: &str) -> Error {
     if error.message.contains("Bind for ") && !hostname.is_empty() {
         return Error { message: format!("node {hostname}: {}", error.message), ..error };
     }
     error
 }
 
-fn failure_outcome(error: Error) -> ActionOutcome {
+fn error_to_action_outcome(error: Error) -> ActionOutcome {
     ActionOutcome::Failed { passing: error.kind == ErrorKind::Unavailable, message: error.message }
 }

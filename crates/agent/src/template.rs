@@ -3,7 +3,7 @@
 
 mod functions;
 
-use skep_gotemplate::{Error as TemplateError, Functions, Limits, Map, Template, Value};
+use skep_gotemplate::{Error as TemplateError, FunctionRegistry, GoMap, RenderLimits, Template, Value};
 use skep_model::id::NodeId;
 use skep_model::node::Platform;
 use skep_model::task::Task;
@@ -65,18 +65,18 @@ pub(crate) enum TemplateSource {
 ///
 /// # Errors
 /// The template is malformed, exceeds a limit, or refers to something that does not exist.
-pub(crate) fn expand(text: &str, task: &Task, node: &NodeFacts) -> Result<String> {
+pub(crate) fn expand_spec_template(text: &str, task: &Task, node: &NodeFacts) -> Result<String> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    render(text, TemplateSource::Spec, functions::for_spec(), &template_context(task, node))
+    render_template(text, TemplateSource::Spec, functions::spec_template_functions(), &template_context(task, node))
 }
 
 /// Renders a templated secret or config.
 ///
 /// # Errors
-/// As for [`expand`]. The message never contains the content of a secret.
-pub(crate) fn expand_file(
+/// As for [`expand_spec_template`]. The message never contains the content of a secret.
+pub(crate) fn expand_file_template(
     data: &[u8],
     source: TemplateSource,
     task: &Task,
@@ -84,14 +84,15 @@ pub(crate) fn expand_file(
     template_values: &TemplateValues,
 ) -> Result<Vec<u8>> {
     let text = std::str::from_utf8(data).map_err(|_| Error::invalid("the template is not text"))?;
-    let functions = functions::for_file(text, template_values);
-    render(text, source, functions, &template_context(task, node)).map(String::into_bytes)
+    let functions = functions::file_template_functions(text, template_values);
+    render_template(text, source, functions, &template_context(task, node)).map(String::into_bytes)
 }
 
-fn render(text: &str, source: TemplateSource, functions: Functions, context: &Value) -> Result<String> {
-    let limits = Limits { output_bytes: OUTPUT_BYTES_MAX, steps: STEPS_MAX };
-    let template = Template::parse(text, functions).map_err(|error| public_error(&error, source))?;
-    let rendered = template.render_within(context, limits).map_err(|error| public_error(&error, source))?;
+fn render_template(text: &str, source: TemplateSource, functions: FunctionRegistry, context: &Value) -> Result<String> {
+    let limits = RenderLimits { output_bytes: OUTPUT_BYTES_MAX, steps: STEPS_MAX };
+    let template = Template::parse(text, functions).map_err(|error| redact_template_error(&error, source))?;
+    let rendered =
+        template.render_with_limits(context, limits).map_err(|error| redact_template_error(&error, source))?;
     if rendered.contains(NO_VALUE) && !text.contains(NO_VALUE) {
         return Err(Error::invalid("the template refers to a field that does not exist"));
     }
@@ -99,7 +100,7 @@ fn render(text: &str, source: TemplateSource, functions: Functions, context: &Va
 }
 
 /// Converts a template's error, leaving out the parts that could reveal a secret.
-fn public_error(error: &TemplateError, source: TemplateSource) -> Error {
+fn redact_template_error(error: &TemplateError, source: TemplateSource) -> Error {
     let (stage, line, reason, may_reveal_secret) = match error {
         TemplateError::Parse { line, why } => ("parsing", line, why, source == TemplateSource::Secret),
         TemplateError::Execute { line, why, .. } => ("execution", line, why, source != TemplateSource::Spec),
@@ -116,30 +117,36 @@ fn public_error(error: &TemplateError, source: TemplateSource) -> Error {
 
 fn template_context(task: &Task, node: &NodeFacts) -> Value {
     // Tasks of a global service have no slot number, so the node id is used.
-    let slot = if task.public_slot() == 0 { task.node_id.to_string() } else { task.public_slot().to_string() };
-    let labels = map(task.service_labels.iter().map(|(key, value)| (key.as_str(), Value::text(value))));
-    let service_fields = map([
-        ("ID", Value::text(task.service_id.as_str())),
-        ("Name", Value::text(&task.service_name)),
+    let slot = if task.api_slot_number() == 0 { task.node_id.to_string() } else { task.api_slot_number().to_string() };
+    let labels =
+        build_template_map(task.service_labels.iter().map(|(key, value)| (key.as_str(), Value::new_string(value))));
+    let service_fields = build_template_map([
+        ("ID", Value::new_string(task.service_id.as_str())),
+        ("Name", Value::new_string(&task.service_name)),
         ("Labels", labels),
     ]);
-    let platform =
-        map([("Architecture", Value::text(&node.platform.architecture)), ("OS", Value::text(&node.platform.os))]);
-    let node_fields =
-        map([("ID", Value::text(node.id.as_str())), ("Hostname", Value::text(&node.hostname)), ("Platform", platform)]);
-    let task_fields = map([
-        ("ID", Value::text(task.id.as_str())),
-        ("Name", Value::text(task.container_name())),
-        ("Slot", Value::text(slot)),
+    let platform = build_template_map([
+        ("Architecture", Value::new_string(&node.platform.architecture)),
+        ("OS", Value::new_string(&node.platform.os)),
     ]);
-    map([("Service", service_fields), ("Node", node_fields), ("Task", task_fields)])
+    let node_fields = build_template_map([
+        ("ID", Value::new_string(node.id.as_str())),
+        ("Hostname", Value::new_string(&node.hostname)),
+        ("Platform", platform),
+    ]);
+    let task_fields = build_template_map([
+        ("ID", Value::new_string(task.id.as_str())),
+        ("Name", Value::new_string(task.container_name())),
+        ("Slot", Value::new_string(slot)),
+    ]);
+    build_template_map([("Service", service_fields), ("Node", node_fields), ("Task", task_fields)])
 }
 
 /// Builds a map value for Go templates, in which the template function `index` yields an empty string for a missing
 /// key.
-fn map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
+fn build_template_map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
     let entries = entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-    Value::Map(Arc::new(Map { entries, is_nil: false, zero: Value::text("") }))
+    Value::Map(Arc::new(GoMap { entries, is_nil: false, zero: Value::new_string("") }))
 }
 
 #[cfg(test)]
@@ -163,7 +170,7 @@ mod tests {
     }
 
     fn check(text: &str, expect: Option<&str>) {
-        assert_eq!(expand(text, &task(), &node()).ok().as_deref(), expect, "{text}");
+        assert_eq!(expand_spec_template(text, &task(), &node()).ok().as_deref(), expect, "{text}");
     }
 
     fn render_file(text: &str, source: TemplateSource) -> Result<Vec<u8>> {
@@ -172,7 +179,7 @@ mod tests {
             secrets: [("pw".to_owned(), b"hush".to_vec()), ("bin".to_owned(), vec![0xff])].into(),
             configs: [("/etc/app".to_owned(), b"{{not again}}".to_vec())].into(),
         };
-        expand_file(text.as_bytes(), source, &task(), &node(), &template_values)
+        expand_file_template(text.as_bytes(), source, &task(), &node(), &template_values)
     }
 
     fn check_file(text: &str, expect: Result<&str, &str>) {
@@ -197,9 +204,9 @@ mod tests {
         ) {
             let template_values = TemplateValues { secrets: [("pw".to_owned(), vec![0xff; 10])].into(), ..TemplateValues::default() };
             for template in [text, pieces.concat()] {
-                let of_spec = expand(&template, &task(), &node());
+                let of_spec = expand_spec_template(&template, &task(), &node());
                 let source = TemplateSource::Secret;
-                let of_file = expand_file(template.as_bytes(), source, &task(), &node(), &template_values);
+                let of_file = expand_file_template(template.as_bytes(), source, &task(), &node(), &template_values);
                 let lengths = [of_spec.map_or(0, |text| text.len()), of_file.map_or(0, |data| data.len())];
                 proptest::prop_assert!(lengths.iter().all(|length| *length <= OUTPUT_BYTES_MAX), "{lengths:?}");
             }

@@ -1,15 +1,15 @@
 //! Fakes of the host and the manager for this crate's tests.
 
-use crate::executor::{Executor, WatchEvent, WatchUntil};
-use crate::local_db::LocalDb;
-use crate::network::NetworkReconciler;
-use crate::status_queue::Reporter;
-use crate::step::Started;
+use crate::executor::{Executor, WatchCondition, WatchOutcome};
+use crate::network_reconciler::NetworkReconciler;
+use crate::status_queue::StatusQueue;
+use crate::task_db::TaskDb;
 use crate::task_loop::TaskLoopContext;
+use crate::task_state_machine::StartedContainer;
 use async_trait::async_trait;
 use skep_model::container::InjectedFile;
 use skep_model::id::TaskId;
-use skep_model::netstate::{ClusterNetState, DesiredNetwork, NetworkKind};
+use skep_model::network_state::{ClusterNetState, DesiredNetwork, NetworkKind};
 use skep_model::task::{Task, TaskContainerStatus, TaskState};
 use skep_model::{Error, Result};
 use skep_proto::codec;
@@ -31,7 +31,7 @@ struct FakeContainer {
 }
 
 #[derive(Debug, Default)]
-struct FakeMachine {
+struct FakeHostState {
     containers: BTreeMap<TaskId, FakeContainer>,
     log: Vec<String>,
     prepare_error: Option<Error>,
@@ -44,41 +44,41 @@ struct FakeMachine {
 /// An executor whose containers are entries of a map.
 #[derive(Debug, Default)]
 pub(crate) struct FakeExecutor {
-    machine: Mutex<FakeMachine>,
+    machine: Mutex<FakeHostState>,
     changed: watch::Sender<u64>,
     /// The arguments of all `set_managers_unreachable` calls so far.
     pub(crate) silences: watch::Sender<Vec<bool>>,
 }
 
 impl FakeExecutor {
-    pub(crate) fn log(&self) -> Vec<String> {
+    pub(crate) fn recorded_calls(&self) -> Vec<String> {
         self.lock().log.clone()
     }
 
-    pub(crate) fn exit(&self, task: &str, exit_code: i32) {
+    pub(crate) fn exit_container(&self, task: &str, exit_code: i32) {
         self.lock().containers.get_mut(task).unwrap().exit_code = Some(exit_code);
-        self.touch();
+        self.notify_watchers();
     }
 
-    pub(crate) fn become_healthy(&self, task: &str) {
+    pub(crate) fn mark_healthy(&self, task: &str) {
         self.lock().containers.get_mut(task).unwrap().healthy = true;
-        self.touch();
+        self.notify_watchers();
     }
 
-    pub(crate) fn become_unhealthy(&self, task: &str) {
+    pub(crate) fn mark_unhealthy(&self, task: &str) {
         self.lock().containers.get_mut(task).unwrap().unhealthy = true;
-        self.touch();
+        self.notify_watchers();
     }
 
-    pub(crate) fn use_health_check(&self) {
+    pub(crate) fn enable_health_check(&self) {
         self.lock().has_health_check = true;
     }
 
-    pub(crate) fn fail_prepare(&self, error: Option<Error>) {
+    pub(crate) fn set_prepare_error(&self, error: Option<Error>) {
         self.lock().prepare_error = error;
     }
 
-    pub(crate) fn hang_pull(&self) {
+    pub(crate) fn make_pulls_hang(&self) {
         self.lock().pull_hangs = true;
     }
 
@@ -86,19 +86,19 @@ impl FakeExecutor {
         self.lock().containers.insert(task.into(), FakeContainer::default());
     }
 
-    pub(crate) fn fail_network(&self, times: u32) {
+    pub(crate) fn fail_next_network_updates(&self, times: u32) {
         self.lock().network_failures = times;
     }
 
-    pub(crate) fn network_generations(&self) -> Vec<u64> {
+    pub(crate) fn applied_network_generations(&self) -> Vec<u64> {
         self.lock().network_generations.clone()
     }
 
-    fn lock(&self) -> MutexGuard<'_, FakeMachine> {
+    fn lock(&self) -> MutexGuard<'_, FakeHostState> {
         self.machine.lock().unwrap()
     }
 
-    fn touch(&self) {
+    fn notify_watchers(&self) {
         self.changed.send_modify(|count| *count += 1);
     }
 }
@@ -127,7 +127,7 @@ impl Executor for FakeExecutor {
         Ok(())
     }
 
-    async fn start(&self, task: &Task, _: Vec<InjectedFile>) -> Result<Started> {
+    async fn start(&self, task: &Task, _: Vec<InjectedFile>) -> Result<StartedContainer> {
         let mut machine = self.lock();
         let checked = machine.has_health_check;
         let container = machine.containers.entry(task.id.clone()).or_default();
@@ -135,10 +135,10 @@ impl Executor for FakeExecutor {
         if !std::mem::replace(&mut container.started, true) {
             machine.log.push(format!("start {}", task.id));
         }
-        Ok(Started { container: container_status(&task.id, 0), ports: Vec::new(), healthy })
+        Ok(StartedContainer { container: container_status(&task.id, 0), ports: Vec::new(), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: WatchUntil) -> Result<WatchEvent> {
+    async fn watch(&self, task: &Task, until: WatchCondition) -> Result<WatchOutcome> {
         let mut changed = self.changed.subscribe();
         loop {
             {
@@ -147,13 +147,13 @@ impl Executor for FakeExecutor {
                     machine.containers.get(&task.id).ok_or_else(|| Error::not_found("No such container"))?;
                 if let Some(exit_code) = container.exit_code {
                     let container = container_status(&task.id, exit_code);
-                    return Ok(WatchEvent::Exited { container, cause: String::new() });
+                    return Ok(WatchOutcome::Exited { container, cause: String::new() });
                 }
                 if container.unhealthy {
-                    return Ok(WatchEvent::Unhealthy);
+                    return Ok(WatchOutcome::Unhealthy);
                 }
-                if until == WatchUntil::Healthy && container.healthy {
-                    return Ok(WatchEvent::Healthy);
+                if until == WatchCondition::Healthy && container.healthy {
+                    return Ok(WatchOutcome::Healthy);
                 }
             }
             changed.changed().await.unwrap();
@@ -177,11 +177,11 @@ impl Executor for FakeExecutor {
         Ok(())
     }
 
-    async fn tasks(&self) -> Result<BTreeSet<TaskId>> {
+    async fn tasks_with_containers(&self) -> Result<BTreeSet<TaskId>> {
         Ok(self.lock().containers.keys().cloned().collect())
     }
 
-    async fn apply_network(&self, state: &ClusterNetState) -> Result<()> {
+    async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()> {
         let mut machine = self.lock();
         if machine.network_failures > 0 {
             machine.network_failures -= 1;
@@ -191,7 +191,7 @@ impl Executor for FakeExecutor {
         Ok(())
     }
 
-    async fn clear_network(&self) -> Result<()> {
+    async fn clear_network_state(&self) -> Result<()> {
         self.lock().log.push("clear network".into());
         Ok(())
     }
@@ -203,12 +203,12 @@ impl Executor for FakeExecutor {
 }
 
 /// Builds the task loops' shared state on a fake executor. The network reconciler is not started.
-pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskLoopContext> {
+pub(crate) fn fake_task_loop_context(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskLoopContext> {
     Arc::new(TaskLoopContext {
         stopping: Default::default(),
         executor,
-        db: LocalDb::open(directory).unwrap(),
-        reporter: Arc::new(Reporter::default()),
+        db: TaskDb::open(directory).unwrap(),
+        reporter: Arc::new(StatusQueue::default()),
         network: Arc::new(NetworkReconciler::new()),
         dependencies: std::sync::RwLock::default(),
         contents: Default::default(),
@@ -219,13 +219,13 @@ pub(crate) fn shared(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskL
 }
 
 /// A fresh task as a manager assigns it.
-pub(crate) fn task(id: &str, desired_state: TaskState) -> Task {
+pub(crate) fn new_assigned_task(id: &str, desired_state: TaskState) -> Task {
     let mut task = Task { id: id.into(), service_name: "web".into(), slot: 1, desired_state, ..Task::default() };
     task.status.state = TaskState::Assigned;
     task
 }
 
-pub(crate) fn message(
+pub(crate) fn assignments_message(
     kind: Kind,
     applies_to: u64,
     results_in: u64,
@@ -234,16 +234,16 @@ pub(crate) fn message(
     AssignmentsMessage { kind: kind as i32, applies_to, results_in, changes }
 }
 
-pub(crate) fn updated(task: &Task) -> AssignmentChange {
+pub(crate) fn task_update_change(task: &Task) -> AssignmentChange {
     AssignmentChange { action: Action::Update as i32, item: Some(Item::Task(codec::encode(task))) }
 }
 
-pub(crate) fn removed(task: &Task) -> AssignmentChange {
+pub(crate) fn task_removal_change(task: &Task) -> AssignmentChange {
     AssignmentChange { action: Action::Remove as i32, item: Some(Item::Task(codec::encode(task))) }
 }
 
 /// A network of the swarm as a manager sends it.
-pub(crate) fn overlay(id: &str) -> DesiredNetwork {
+pub(crate) fn overlay_network(id: &str) -> DesiredNetwork {
     DesiredNetwork {
         id: id.into(),
         name: id.to_owned(),

@@ -1,12 +1,12 @@
 //! The worker, which owns the assigned set and runs one loop per task. It starts loops for new assignments and removes
 //! tasks that are no longer assigned.
 
-use crate::assigned_set::{AssignedSet, AssignmentError};
+use crate::node_assignments::{AssignmentError, NodeAssignments};
 use crate::stopping_tasks::StoppingTask;
 use crate::task_loop::{DesiredTask, TaskLoop, TaskLoopContext};
 use skep_model::id::TaskId;
 use skep_model::task::{Task, TaskState, TaskStatus};
-use skep_model::volume_mounts::SlotMounts;
+use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, Result};
 use skep_proto::dispatcher::AssignmentsMessage;
 use skep_proto::dispatcher::assignments_message::Kind;
@@ -20,29 +20,29 @@ use tokio::task::JoinHandle;
 const LOOP_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Handle to the loop of one task on this node.
-struct Running {
+struct TaskLoopHandle {
     wanted: watch::Sender<DesiredTask>,
     status: watch::Receiver<TaskStatus>,
     handle: JoinHandle<()>,
-    /// The volumes that the task writes to; see [`SlotMounts::written_names`].
+    /// The volumes that the task writes to; see [`SlotVolumeMounts::writable_volume_names`].
     written: BTreeSet<String>,
 }
 
 /// Runs one loop per assigned task. Dropping it aborts the loops and leaves the containers as they are.
 pub(crate) struct Worker {
     shared: Arc<TaskLoopContext>,
-    assigned: AssignedSet,
-    running: BTreeMap<TaskId, Running>,
+    assigned: NodeAssignments,
+    running: BTreeMap<TaskId, TaskLoopHandle>,
 }
 
 impl Worker {
     /// Resumes the tasks recorded on this node. Their containers are watched and their statuses queued, with or without
     /// a manager.
-    pub(crate) fn open(shared: Arc<TaskLoopContext>) -> Result<Self> {
-        let mut worker = Self { shared, assigned: AssignedSet::default(), running: BTreeMap::new() };
-        for task in worker.shared.db.tasks()? {
-            let wanted = DesiredTask::of(&task);
-            worker.spawn(task, wanted);
+    pub(crate) fn resume_recorded_tasks(shared: Arc<TaskLoopContext>) -> Result<Self> {
+        let mut worker = Self { shared, assigned: NodeAssignments::default(), running: BTreeMap::new() };
+        for task in worker.shared.db.load_tasks()? {
+            let wanted = DesiredTask::from_task(&task);
+            worker.spawn_task_loop(task, wanted);
         }
         Ok(worker)
     }
@@ -51,19 +51,19 @@ impl Worker {
     ///
     /// # Errors
     /// The message does not apply to the current set. A new session then provides a complete set.
-    pub(crate) async fn apply(&mut self, message: &AssignmentsMessage) -> Result<(), AssignmentError> {
-        let first = !self.assigned.is_complete();
-        self.assigned.apply(message)?;
+    pub(crate) async fn apply_assignments(&mut self, message: &AssignmentsMessage) -> Result<(), AssignmentError> {
+        let first = !self.assigned.has_received_full_set();
+        self.assigned.apply_message(message)?;
         // Networks and files first, since the tasks wait for them.
         if let Some(network) = &self.assigned.network {
-            self.shared.network.want(network.clone());
+            self.shared.network.set_desired_state(network.clone());
         }
         self.shared.executor.set_proxy_table(&self.assigned.proxy);
         self.shared.network.record_assigned_generation(self.assigned.generation());
-        self.shared.contents.want(&self.assigned.named);
+        self.shared.contents.set_referenced(&self.assigned.named);
         let dependencies = self.assigned.dependencies.clone();
         *self.shared.dependencies.write().unwrap_or_else(PoisonError::into_inner) = dependencies;
-        self.reconcile();
+        self.reconcile_task_loops();
         if message.kind == Kind::Complete as i32 {
             self.resend_lost_statuses();
         }
@@ -76,10 +76,10 @@ impl Worker {
     }
 
     /// Removes all tasks of this node when it leaves the swarm.
-    pub(crate) async fn remove_all(&mut self) -> Result<()> {
+    pub(crate) async fn remove_all_tasks(&mut self) -> Result<()> {
         self.stop_task_loops().await;
         let mut failures = Vec::new();
-        for id in self.shared.executor.tasks().await? {
+        for id in self.shared.executor.tasks_with_containers().await? {
             if let Err(error) = self.shared.executor.remove(&id).await {
                 failures.push(format!("task {id}: {error}"));
             }
@@ -103,7 +103,7 @@ impl Worker {
     }
 
     /// Spawns and updates task loops to match the assigned set.
-    fn reconcile(&mut self) {
+    fn reconcile_task_loops(&mut self) {
         let shared = self.shared.clone();
         let mut stopping = shared.stopping.lock();
         stopping.clear();
@@ -111,12 +111,15 @@ impl Worker {
         let new: Vec<Arc<Task>> =
             self.assigned.tasks.values().filter(|task| !self.running.contains_key(&task.id)).cloned().collect();
         for task in new {
-            let wanted = DesiredTask::of(&task);
-            self.spawn(Task::clone(&task), wanted);
+            let wanted = DesiredTask::from_task(&task);
+            self.spawn_task_loop(Task::clone(&task), wanted);
         }
         for (id, running) in &self.running {
-            let wanted =
-                self.assigned.tasks.get(id.as_str()).map_or_else(DesiredTask::gone, |task| DesiredTask::of(task));
+            let wanted = self
+                .assigned
+                .tasks
+                .get(id.as_str())
+                .map_or_else(DesiredTask::unassigned, |task| DesiredTask::from_task(task));
             if wanted.desired > TaskState::Complete && !running.written.is_empty() {
                 stopping.push(StoppingTask { written: running.written.clone(), status: running.status.clone() });
             }
@@ -128,14 +131,14 @@ impl Worker {
         }
     }
 
-    fn spawn(&mut self, task: Task, wanted: DesiredTask) {
+    fn spawn_task_loop(&mut self, task: Task, wanted: DesiredTask) {
         let id = task.id.clone();
-        let written = SlotMounts::of_task(&task).written_names();
+        let written = SlotVolumeMounts::for_task(&task).writable_volume_names();
         let (wanted, wanted_receiver) = watch::channel(wanted);
         let (status_sender, status) = watch::channel(task.status.clone());
         let task_loop = TaskLoop::new(self.shared.clone(), task, wanted_receiver, status_sender);
         let handle = tokio::spawn(task_loop.run());
-        self.running.insert(id, Running { wanted, status, handle, written });
+        self.running.insert(id, TaskLoopHandle { wanted, status, handle, written });
     }
 
     /// Resends the task statuses that the manager has not received, because they were lost when a session ended.
@@ -152,7 +155,7 @@ impl Worker {
     /// Removes the containers of unknown tasks, left over from a previous swarm or from tasks removed while this node
     /// was offline.
     async fn remove_unknown_containers(&self) {
-        let tasks = match self.shared.executor.tasks().await {
+        let tasks = match self.shared.executor.tasks_with_containers().await {
             Ok(tasks) => tasks,
             Err(error) => {
                 tracing::warn!(%error, "cannot list the containers of tasks");

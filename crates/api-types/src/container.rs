@@ -1,7 +1,7 @@
 //! Containers, and the settings that containers share with services.
 
-use crate::endpoint::EndpointSettings;
 use crate::mount::MountPoint;
+use crate::network_endpoint::EndpointSettings;
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ wire! {
         image_id: String,
         command: String,
         created: i64,
-        ports: Vec<Port>,
+        ports: Vec<PortSummary>,
         #[serde(skip_serializing_if = "is_default")]
         size_rw: i64,
         #[serde(skip_serializing_if = "is_default")]
@@ -23,7 +23,7 @@ wire! {
         labels: BTreeMap<String, String>,
         state: String,
         status: String,
-        host_config: SummaryHost,
+        host_config: SummaryHostConfig,
         network_settings: SummaryNetworks,
         mounts: Vec<MountPoint>,
     }
@@ -37,7 +37,7 @@ impl ContainerSummary {
 }
 
 wire! {
-    pub SummaryHost {
+    pub SummaryHostConfig {
         network_mode: String,
         #[serde(skip_serializing_if = "is_default")]
         annotations: BTreeMap<String, String>,
@@ -53,7 +53,7 @@ wire! {
 wire! {
     /// An exposed port. `ip` and `public_port` are set if it is published.
     #[derive(Eq, PartialOrd, Ord)]
-    pub Port {
+    pub PortSummary {
         #[serde(rename = "IP", skip_serializing_if = "is_default")]
         ip: String,
         private_port: u16,
@@ -92,7 +92,7 @@ wire! {
 
 wire! {
     /// Response of `GET /containers/NAME/top`.
-    pub Processes {
+    pub TopResponse {
         titles: Vec<String>,
         processes: Vec<Vec<String>>,
     }
@@ -104,7 +104,7 @@ wire! {
         id: String,
         state: ContainerState,
         config: ConfigDetails,
-        host_config: HostDetails,
+        host_config: HostConfigDetails,
         network_settings: NetworkDetails,
     }
 }
@@ -117,7 +117,7 @@ wire! {
 }
 
 wire! {
-    pub HostDetails {
+    pub HostConfigDetails {
         auto_remove: bool,
     }
 }

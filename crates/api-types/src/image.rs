@@ -34,7 +34,7 @@ wire! {
 
 wire! {
     /// An entry in the response to removing an image: a tag that was removed or an ID that was deleted.
-    pub Removal {
+    pub ImageDeleteEntry {
         #[serde(skip_serializing_if = "is_default")]
         untagged: Option<String>,
         #[serde(skip_serializing_if = "is_default")]
@@ -44,7 +44,7 @@ wire! {
 
 wire! {
     /// Response of `GET /distribution/NAME/json`.
-    pub Distribution {
+    pub DistributionInspect {
         descriptor: Descriptor,
         platforms: Vec<ImagePlatform>,
     }

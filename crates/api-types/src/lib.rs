@@ -10,20 +10,20 @@
 extern crate self as skep_api_types;
 
 pub mod container;
-pub mod endpoint;
 pub mod image;
-pub mod load;
-pub mod meta;
 pub mod mount;
 pub mod network;
+pub mod network_endpoint;
 pub mod node;
-pub mod orchestrate;
+pub mod object_metadata;
+pub mod packet_trace;
+pub mod rebalance_and_why;
+pub mod resource_usage;
 pub mod secret;
 pub mod service;
 pub mod swarm;
 pub mod system;
 pub mod task;
-pub mod trace;
 pub mod volume;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -37,7 +37,7 @@ macro_rules! wire {
         #[serde(default, rename_all = "PascalCase")]
         $vis struct $name {
             $(
-                #[serde(deserialize_with = "skep_api_types::null_is_default")]
+                #[serde(deserialize_with = "skep_api_types::deserialize_null_as_default")]
                 $(#[$field_meta])*
                 $vis $field: $ty,
             )*
@@ -46,7 +46,7 @@ macro_rules! wire {
 }
 
 /// Reads `null` as the type's zero value.
-pub fn null_is_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+pub fn deserialize_null_as_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
@@ -59,16 +59,16 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// The value type of a JSON object that is used as a set. Serializes as `{}` and deserializes from anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Empty;
+pub struct EmptyJsonObject;
 
-impl Serialize for Empty {
+impl Serialize for EmptyJsonObject {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeMap;
         serializer.serialize_map(Some(0))?.end()
     }
 }
 
-impl<'de> Deserialize<'de> for Empty {
+impl<'de> Deserialize<'de> for EmptyJsonObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         serde::de::IgnoredAny::deserialize(deserializer).map(|_| Self)
     }
@@ -77,9 +77,9 @@ impl<'de> Deserialize<'de> for Empty {
 /// A string that is hidden from `Debug` output, such as a token or key.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Redacted(pub String);
+pub struct RedactedString(pub String);
 
-impl std::fmt::Debug for Redacted {
+impl std::fmt::Debug for RedactedString {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("(redacted)")
     }
@@ -87,7 +87,7 @@ impl std::fmt::Debug for Redacted {
 
 /// Serializes a value with the keys of all its JSON objects in alphabetical order, so that the response stays identical
 /// to that of earlier skep releases.
-fn with_sorted_keys<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_with_sorted_keys<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
     serde_json::to_value(value).map_err(serde::ser::Error::custom)?.serialize(serializer)
 }
 

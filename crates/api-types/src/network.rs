@@ -85,8 +85,8 @@ wire! {
 wire! {
     /// Response of `GET /skep/networks/verify`, which compares the kernel's network state with the desired state. It
     /// holds one node's result, or one result per node in `nodes` if all nodes were queried.
-    pub Verification {
-        nodes: Option<Vec<Verification>>,
+    pub NetworkVerifyResponse {
+        nodes: Option<Vec<NetworkVerifyResponse>>,
         hostname: String,
         /// Why the node could not be queried.
         error: Option<String>,

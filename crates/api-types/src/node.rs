@@ -1,6 +1,6 @@
 //! Nodes of the swarm.
 
-use crate::meta::swarm_object;
+use crate::object_metadata::swarm_object;
 use crate::swarm::TlsInfo;
 use crate::{is_default, wire};
 use serde_json::Value;
@@ -33,7 +33,7 @@ wire! {
         hostname: String,
         platform: NodePlatform,
         resources: NodeResources,
-        engine: Engine,
+        engine: EngineDescription,
         #[serde(rename = "TLSInfo")]
         tls_info: TlsInfo,
     }
@@ -58,7 +58,7 @@ wire! {
 }
 
 wire! {
-    pub Engine {
+    pub EngineDescription {
         engine_version: String,
         #[serde(skip_serializing_if = "is_default")]
         labels: BTreeMap<String, String>,

@@ -1,7 +1,7 @@
 //! Secrets and configs, which have the same JSON.
 
-use crate::meta::swarm_object;
 use crate::mount::Driver;
+use crate::object_metadata::swarm_object;
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! The swarm's settings, join tokens and trust root.
 
-use crate::meta::swarm_object;
 use crate::mount::Driver;
-use crate::{Redacted, is_default, wire};
+use crate::object_metadata::swarm_object;
+use crate::{RedactedString, is_default, wire};
 use std::collections::BTreeMap;
 
 swarm_object! {
@@ -45,7 +45,7 @@ wire! {
         name: String,
         labels: Option<BTreeMap<String, String>>,
         orchestration: Orchestration,
-        raft: Raft,
+        raft: RaftSettings,
         dispatcher: Dispatcher,
         #[serde(rename = "CAConfig")]
         ca_config: CaConfig,
@@ -62,7 +62,7 @@ wire! {
 }
 
 wire! {
-    pub Raft {
+    pub RaftSettings {
         #[serde(skip_serializing_if = "is_default")]
         snapshot_interval: u64,
         #[serde(skip_serializing_if = "is_default")]
@@ -90,7 +90,7 @@ wire! {
         #[serde(rename = "SigningCACert", skip_serializing_if = "is_default")]
         signing_ca_cert: String,
         #[serde(rename = "SigningCAKey", skip_serializing)]
-        signing_ca_key: Redacted,
+        signing_ca_key: RedactedString,
         #[serde(skip_serializing_if = "is_default")]
         force_rotate: u64,
     }
@@ -124,6 +124,6 @@ wire! {
 wire! {
     /// Response of `GET /swarm/unlockkey`.
     pub UnlockKey {
-        unlock_key: Redacted,
+        unlock_key: RedactedString,
     }
 }

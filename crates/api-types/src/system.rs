@@ -1,7 +1,7 @@
 //! The daemon: `/version`, `/info`, disk usage and pruning.
 
 use crate::container::ContainerSummary;
-use crate::image::{ImageSummary, Removal};
+use crate::image::{ImageDeleteEntry, ImageSummary};
 use crate::swarm::ClusterInfo;
 use crate::volume::Volume;
 use crate::{is_default, wire};
@@ -12,7 +12,7 @@ wire! {
     /// Response of `/version`.
     pub VersionInfo {
         platform: VersionPlatform,
-        components: Vec<Component>,
+        components: Vec<ComponentVersion>,
         version: String,
         api_version: String,
         #[serde(rename = "MinAPIVersion")]
@@ -33,7 +33,7 @@ wire! {
 }
 
 wire! {
-    pub Component {
+    pub ComponentVersion {
         name: String,
         version: String,
         details: BTreeMap<String, Value>,
@@ -140,7 +140,7 @@ wire! {
         local_node_state: String,
         control_available: bool,
         error: String,
-        remote_managers: Option<Vec<Peer>>,
+        remote_managers: Option<Vec<RemoteManager>>,
         #[serde(skip_serializing_if = "is_default")]
         nodes: usize,
         /// The major and minor skep version of the swarm's oldest node. This field is a skep extension.
@@ -154,7 +154,7 @@ wire! {
 }
 
 wire! {
-    pub Peer {
+    pub RemoteManager {
         #[serde(rename = "NodeID")]
         node_id: String,
         addr: String,
@@ -189,7 +189,7 @@ wire! {
         containers_deleted: Vec<String>,
         networks_deleted: Vec<String>,
         volumes_deleted: Vec<String>,
-        images_deleted: Vec<Removal>,
+        images_deleted: Vec<ImageDeleteEntry>,
         caches_deleted: Vec<String>,
         space_reclaimed: f64,
     }

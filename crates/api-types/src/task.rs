@@ -1,7 +1,7 @@
 //! Tasks of the swarm.
 
-use crate::meta::Version;
-use crate::meta::swarm_object;
+use crate::object_metadata::Version;
+use crate::object_metadata::swarm_object;
 use crate::service::{PortConfig, TaskSpec};
 use crate::{is_default, wire};
 use serde_json::Value;
@@ -39,7 +39,7 @@ wire! {
         err: String,
         #[serde(skip_serializing_if = "is_default")]
         container_status: Option<ContainerStatus>,
-        #[serde(serialize_with = "crate::with_sorted_keys")]
+        #[serde(serialize_with = "crate::serialize_with_sorted_keys")]
         port_status: PortStatus,
     }
 }

@@ -16,7 +16,7 @@ wire! {
         #[serde(skip_serializing_if = "is_default")]
         status: VolumeStatus,
         #[serde(skip_serializing_if = "is_default")]
-        usage_data: Option<Usage>,
+        usage_data: Option<VolumeUsageData>,
     }
 }
 
@@ -34,7 +34,7 @@ wire! {
 }
 
 wire! {
-    pub Usage {
+    pub VolumeUsageData {
         ref_count: i64,
         /// The size in bytes, or -1 if unknown.
         size: i64,

@@ -3,15 +3,15 @@
 use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_engine::Engine;
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::cluster::ClusterSpec;
-use skep_model::https::RequestCounts;
+use skep_model::https_routing::RequestCounts;
 use skep_model::id::{AttachmentId, NetworkId, NodeId};
-use skep_model::net_trace::ServiceTrace;
-use skep_model::netstate::NetdStatus;
+use skep_model::network_state::NetdStatus;
 use skep_model::node::{AttachmentRequest, Availability};
+use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::{Error, Result};
-use skep_operations::backup::BackupPlans;
+use skep_operations::backup::ServiceBackupOperations;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use tokio::sync::watch;
 
 /// Handles to the subsystems that request handlers use.
 #[derive(Clone)]
-pub struct Backend {
+pub struct ApiBackend {
     pub engine: Engine,
-    pub swarm: Arc<dyn Swarm>,
-    pub network: Arc<dyn NodeNetwork>,
+    pub swarm: Arc<dyn SwarmLifecycle>,
+    pub network: Arc<dyn NetworkDiagnostics>,
     pub system: watch::Receiver<SystemInfo>,
 }
 
@@ -54,10 +54,10 @@ pub struct SystemInfo {
 /// Manages this node's swarm membership. The daemon implements it, because joining and leaving start and stop the agent
 /// and the manager.
 #[async_trait]
-pub trait Swarm: Send + Sync + 'static {
+pub trait SwarmLifecycle: Send + Sync + 'static {
     /// Initializes a swarm and returns the node ID. Fails with 503 if the node is already part of a swarm.
-    async fn init(&self, request: InitRequest) -> Result<NodeId>;
-    async fn join(&self, request: JoinRequest) -> Result<()>;
+    async fn init(&self, request: SwarmInitRequest) -> Result<NodeId>;
+    async fn join(&self, request: SwarmJoinRequest) -> Result<()>;
     async fn leave(&self, force: bool) -> Result<()>;
     /// Unlocks this node's manager. Fails with 409 if it is not locked, and with 401 if the key is wrong.
     async fn unlock(&self, _key: String) -> Result<()> {
@@ -67,45 +67,45 @@ pub trait Swarm: Send + Sync + 'static {
     ///
     /// # Errors
     /// The node is not in a swarm, or an address is invalid.
-    async fn readdress(&self, _request: AddressRequest) -> Result<()> {
+    async fn change_addresses(&self, _request: AddressChangeRequest) -> Result<()> {
         Err(Error::not_implemented("this node has no addresses"))
     }
     /// Asks a manager to allocate addresses on a swarm network for a standalone container that is about to be created.
     ///
     /// # Errors
     /// The network does not exist or is not attachable.
-    async fn request_attachment(&self, request: AttachmentRequest) -> Result<Attachment> {
+    async fn request_network_attachment(&self, request: AttachmentRequest) -> Result<SwarmNetworkAttachment> {
         Err(Error::not_found(format!("network {} not found", request.network)))
     }
     /// Returns the handle for calling the control API of this node's manager. If the node is not a manager, fails with
     /// 503 and Docker's message.
-    fn control(&self) -> Result<Control>;
+    fn manager_handle(&self) -> Result<ControlApi>;
     fn status(&self) -> SwarmStatus;
     /// Returns the interface for testing and running services' scheduled volume backups. Fails unless this node is a
     /// manager.
-    fn backup_plans(&self) -> Result<Box<dyn BackupPlans>> {
+    fn backup_plans(&self) -> Result<Box<dyn ServiceBackupOperations>> {
         Err(Error::not_implemented("this node does not back up services"))
     }
 }
 
 /// Read-only access to this node's network daemon (netd).
 #[async_trait]
-pub trait NodeNetwork: Send + Sync + 'static {
+pub trait NetworkDiagnostics: Send + Sync + 'static {
     /// Returns netd's status.
-    async fn status(&self) -> Result<NetdStatus>;
+    async fn netd_status(&self) -> Result<NetdStatus>;
     /// Lists the differences between the kernel's actual network configuration and the one that the network daemon
     /// should have applied, as one line of text each.
-    async fn verify(&self) -> Result<Vec<String>>;
+    async fn verify_kernel_state(&self) -> Result<Vec<String>>;
     /// Traces the path of a service's packets on this node. `service` is an ID or a name.
-    async fn trace(&self, service: &str) -> Result<ServiceTrace>;
+    async fn trace_service(&self, service: &str) -> Result<ServicePathTrace>;
     /// Returns the request counts of this node's HTTPS proxy by service. Empty if the proxy is not running.
-    async fn requests(&self) -> BTreeMap<String, RequestCounts> {
+    async fn proxy_request_counts(&self) -> BTreeMap<String, RequestCounts> {
         BTreeMap::new()
     }
 }
 
 /// The addresses that a manager allocated to a container on a swarm network.
-pub struct Attachment {
+pub struct SwarmNetworkAttachment {
     pub id: AttachmentId,
     pub network: NetworkId,
     pub addresses: Vec<IpNet>,
@@ -114,7 +114,7 @@ pub struct Attachment {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct InitRequest {
+pub struct SwarmInitRequest {
     /// The listen address. Empty means `0.0.0.0:2377`.
     pub listen_addr: String,
     /// The address or interface to advertise to other nodes, with an optional port. If it is empty, the host must have
@@ -131,24 +131,24 @@ pub struct InitRequest {
     pub spec: ClusterSpec,
     /// Restores the swarm from a backup instead of creating a new one. `spec`, address pools and ports then come from
     /// the backup.
-    pub restore: Option<Restore>,
+    pub restore: Option<SwarmRestoreRequest>,
 }
 
 /// A swarm backup and the passphrase or unlock key that decrypts it.
 #[derive(Clone)]
-pub struct Restore {
+pub struct SwarmRestoreRequest {
     pub file: Vec<u8>,
     pub secret: String,
 }
 
-impl std::fmt::Debug for Restore {
+impl std::fmt::Debug for SwarmRestoreRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Restore").field("bytes", &self.file.len()).finish_non_exhaustive()
     }
 }
 
 #[derive(Clone, Default)]
-pub struct JoinRequest {
+pub struct SwarmJoinRequest {
     pub listen_addr: String,
     pub advertise_addr: String,
     pub data_path_addr: String,
@@ -159,7 +159,7 @@ pub struct JoinRequest {
 
 /// New addresses for a swarm node, in the same format as for a join. Empty fields are left unchanged.
 #[derive(Debug, Clone)]
-pub struct AddressRequest {
+pub struct AddressChangeRequest {
     pub advertise_addr: String,
     pub data_path_addr: String,
     /// The address of the manager to contact first.

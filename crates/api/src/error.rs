@@ -10,7 +10,7 @@ use skep_model::{Error, ErrorKind};
 pub(crate) struct ApiError(pub(crate) Error);
 
 /// The result of a request handler.
-pub(crate) type Reply = Result<Response, ApiError>;
+pub(crate) type HandlerResult = Result<Response, ApiError>;
 
 impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
@@ -20,7 +20,7 @@ impl From<Error> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let status = http_status(self.0.kind);
+        let status = error_kind_to_http_status(self.0.kind);
         if status == StatusCode::NOT_MODIFIED {
             return status.into_response();
         }
@@ -32,7 +32,7 @@ impl IntoResponse for ApiError {
 }
 
 /// The HTTP status clients expect for a kind of error.
-pub(crate) fn http_status(kind: ErrorKind) -> StatusCode {
+pub(crate) fn error_kind_to_http_status(kind: ErrorKind) -> StatusCode {
     match kind {
         ErrorKind::NotFound => StatusCode::NOT_FOUND,
         ErrorKind::InvalidArgument => StatusCode::BAD_REQUEST,
@@ -61,12 +61,12 @@ pub(crate) fn json_reply(status: StatusCode, value: &impl serde::Serialize) -> R
 }
 
 /// Returns a 200 response with a JSON body.
-pub(crate) fn ok(value: &impl serde::Serialize) -> Reply {
+pub(crate) fn ok_json(value: &impl serde::Serialize) -> HandlerResult {
     Ok(json_reply(StatusCode::OK, value))
 }
 
 /// Returns a 204 No Content response.
-pub(crate) fn no_content() -> Reply {
+pub(crate) fn no_content_response() -> HandlerResult {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -76,11 +76,11 @@ mod tests {
 
     #[test]
     fn kinds_have_the_statuses_clients_expect() {
-        assert_eq!(http_status(ErrorKind::NotFound), 404);
-        assert_eq!(http_status(ErrorKind::InvalidArgument), 400);
-        assert_eq!(http_status(ErrorKind::Conflict), 409);
-        assert_eq!(http_status(ErrorKind::Unavailable), 503);
-        assert_eq!(http_status(ErrorKind::NotImplemented), 501);
+        assert_eq!(error_kind_to_http_status(ErrorKind::NotFound), 404);
+        assert_eq!(error_kind_to_http_status(ErrorKind::InvalidArgument), 400);
+        assert_eq!(error_kind_to_http_status(ErrorKind::Conflict), 409);
+        assert_eq!(error_kind_to_http_status(ErrorKind::Unavailable), 503);
+        assert_eq!(error_kind_to_http_status(ErrorKind::NotImplemented), 501);
     }
 
     #[test]

@@ -1,12 +1,12 @@
 //! Fuzzing entry points for the request parsers.
 
-use crate::detach::DetachKeys;
+use crate::detach_keys::DetachKeys;
+use crate::extractors::{Query, parse_time};
 use crate::filters::Filters;
-use crate::json::feed::parse_as_all_bodies;
-use crate::request::{Query, parse_time};
+use crate::json::body_fuzzing::parse_as_all_bodies;
 
 /// Feeds `bytes` to the parsers for request bodies, queries, filters, timestamps and detach keys.
-pub fn request(bytes: &[u8]) {
+pub fn fuzz_request_parsers(bytes: &[u8]) {
     if let Ok(value) = serde_json::from_slice(bytes) {
         parse_as_all_bodies(&value);
     }

@@ -1,39 +1,39 @@
 //! The Docker Engine HTTP API: routes, JSON types, stream framing and error bodies. This is the only crate that knows
 //! the external protocol, and it contains no business logic.
 //!
-//! [`serve`] owns the listeners and one task per connection, all of which stop with it. A request passes through
+//! [`serve_api`] owns the listeners and one task per connection, all of which stop with it. A request passes through
 //! `version` (path prefix and headers), `router` (route table), `route::*` (thin handlers) and `json::*` (pure
-//! conversions). `reach` forwards requests for task containers on other nodes.
+//! conversions). `node_forwarding` forwards requests for task containers on other nodes.
 
-mod attachment;
 pub mod backend;
-mod case_insensitive;
-mod connection;
-mod detach;
+mod case_insensitive_json;
+mod detach_keys;
+mod drain_request_body;
 mod error;
+mod extractors;
 mod filters;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+mod http_settings;
 mod json;
 mod log_query;
-mod reach;
-mod request;
-mod request_head;
+mod node_forwarding;
 mod request_log;
+mod request_rewriting;
+mod restricted_node_api;
 mod route;
 mod router;
 mod server;
-mod stale_warning;
-mod stream;
+mod stale_read_warning;
+mod streaming_responses;
 mod swarm_events;
-mod task_service;
-mod upload;
+mod swarm_network_attachment;
 mod version;
 
-pub use backend::Backend;
-pub use json::service_from_model::replicas;
-pub use router::router;
-pub use server::{Listener, serve};
+pub use backend::ApiBackend;
+pub use json::service_from_model::count_running_and_desired;
+pub use restricted_node_api::RestrictedNodeApi;
+pub use router::build_router;
+pub use server::{ApiListener, serve_api};
 pub use swarm_events::publish_swarm_events;
-pub use task_service::TaskService;
 pub use version::{API_VERSION, API_VERSION_MIN, SERVER_VERSION};

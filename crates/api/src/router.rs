@@ -1,72 +1,75 @@
 //! The API's route table.
 
-use crate::backend::Backend;
-use crate::reach::TaskForwarder;
+use crate::backend::ApiBackend;
+use crate::drain_request_body::drain_body_on_drop;
+use crate::node_forwarding::TaskRequestForwarder;
 use crate::request_log::log_request;
 use crate::route::{
-    build, buildkit, containers, disk, events, exec, files, images, live, networks, networks_trace, networks_verify,
-    nodes_health, orchestrate, plugins, secrets, service_backups, service_logs, services, streams, swarm, swarm_backup,
-    swarm_wide, system, volume_copies, volumes,
+    build, buildkit, container_files_and_stats, container_streams, containers, cross_node, disk_usage, events, exec,
+    images, live_monitoring, networks, networks_verify, nodes_health, packet_trace, plugins, rebalance_and_explain,
+    secrets, service_backups, service_logs, services, swarm, swarm_backup, system, volume_backup_and_move, volumes,
 };
-use crate::stale_warning::add_stale_warning;
-use crate::upload::drain_body_on_drop;
+use crate::stale_read_warning::add_stale_warning_header;
 use crate::version::{VersionMiddleware, page_not_found};
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::{from_fn, from_fn_with_state, map_request};
 use axum::routing::{any, delete, get, post};
 use axum::{Extension, Router};
-use skep_buildkit::BuildKit;
+use skep_buildkit::BuildKitServer;
 
 /// Builds the router for all endpoints, with or without the `/vX.Y` prefix.
-pub fn router(backend: Backend) -> Router {
+pub fn build_router(backend: ApiBackend) -> Router {
     let inner = Router::new()
         .merge(system_routes())
         .merge(container_routes())
         .merge(image_routes())
         .merge(volume_routes())
-        .merge(volume_copies::paths())
+        .merge(volume_backup_and_move::public_routes())
         .merge(
             network_routes()
                 .merge(swarm_routes())
                 .merge(service_routes())
-                .route_layer(from_fn_with_state(backend.clone(), add_stale_warning)),
+                .route_layer(from_fn_with_state(backend.clone(), add_stale_warning_header)),
         )
         .fallback(page_not_found)
         .method_not_allowed_fallback(page_not_found)
         // JSON bodies have a limit of their own; archives have none.
         .layer(DefaultBodyLimit::disable())
-        .layer(Extension(BuildKit::new(backend.engine.clone())))
+        .layer(Extension(BuildKitServer::new(backend.engine.clone())))
         .with_state(backend.clone());
-    let reaching = Router::new().fallback_service(TaskForwarder::new(inner, backend));
+    let reaching = Router::new().fallback_service(TaskRequestForwarder::new(inner, backend));
     Router::new()
         .fallback_service(VersionMiddleware::new(reaching))
         .layer(map_request(drain_body_on_drop))
         .layer(from_fn(log_request))
 }
 
-fn system_routes() -> Router<Backend> {
+fn system_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/_ping", get(system::ping))
-        .route("/version", get(system::version))
-        .route("/info", get(system::info))
-        .route("/auth", post(system::auth))
-        .route("/events", get(events::events))
-        .route("/skep/changes", get(live::changes))
-        .route(live::LOAD_PATH, get(live::load))
-        .route("/system/df", get(disk::usage))
+        .route("/version", get(system::get_version))
+        .route("/info", get(system::get_system_info))
+        .route("/auth", post(system::registry_login))
+        .route("/events", get(events::stream_events))
+        .route("/skep/changes", get(live_monitoring::stream_change_notifications))
+        .route(live_monitoring::LOAD_PATH, get(live_monitoring::get_resource_usage))
+        .route("/system/df", get(disk_usage::get_disk_usage))
         .route("/plugins", get(plugins::list))
-        .route("/plugins/{*rest}", get(plugins::get).post(plugins::post).delete(plugins::remove))
-        .route("/session", post(buildkit::session))
-        .route("/grpc", post(buildkit::grpc))
+        .route(
+            "/plugins/{*rest}",
+            get(plugins::dispatch_get_request).post(plugins::dispatch_post_request).delete(plugins::remove),
+        )
+        .route("/session", post(buildkit::serve_session))
+        .route("/grpc", post(buildkit::serve_grpc))
 }
 
-fn container_routes() -> Router<Backend> {
+fn container_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/containers/json", get(containers::list))
         .route("/containers/create", post(containers::create))
         .route("/containers/prune", post(containers::prune))
         .route("/containers/{name}", delete(containers::remove))
-        .route("/containers/{name}/{alias}", delete(containers::unlink))
+        .route("/containers/{name}/{alias}", delete(containers::remove_link))
         .route("/containers/{name}/json", get(containers::inspect))
         .route("/containers/{name}/start", post(containers::start))
         .route("/containers/{name}/stop", post(containers::stop))
@@ -75,52 +78,61 @@ fn container_routes() -> Router<Backend> {
         .route("/containers/{name}/pause", post(containers::pause))
         .route("/containers/{name}/unpause", post(containers::unpause))
         .route("/containers/{name}/rename", post(containers::rename))
-        .route("/containers/{name}/resize", post(containers::resize))
+        .route("/containers/{name}/resize", post(containers::resize_tty))
         .route("/containers/{name}/update", post(containers::update))
-        .route("/containers/{name}/top", get(containers::top))
-        .route("/containers/{name}/logs", get(streams::logs))
-        .route("/containers/{name}/attach", post(streams::attach))
-        .route("/containers/{name}/wait", post(streams::wait))
-        .route("/containers/{name}/archive", get(files::get).head(files::stat).put(files::put))
-        .route("/containers/{name}/events", get(events::container_events))
-        .route("/containers/{name}/changes", get(files::changes))
-        .route("/containers/{name}/export", get(files::export))
-        .route("/containers/{name}/stats", get(files::stats))
+        .route("/containers/{name}/top", get(containers::list_processes))
+        .route("/containers/{name}/logs", get(container_streams::stream_container_logs))
+        .route("/containers/{name}/attach", post(container_streams::attach_to_container))
+        .route("/containers/{name}/wait", post(container_streams::wait_for_container))
+        .route(
+            "/containers/{name}/archive",
+            get(container_files_and_stats::get_archive)
+                .head(container_files_and_stats::stat_path)
+                .put(container_files_and_stats::put_archive),
+        )
+        .route("/containers/{name}/events", get(events::list_container_events))
+        .route("/containers/{name}/changes", get(container_files_and_stats::list_filesystem_changes))
+        .route("/containers/{name}/export", get(container_files_and_stats::export_container))
+        .route("/containers/{name}/stats", get(container_files_and_stats::get_container_stats))
         .route("/containers/{name}/exec", post(exec::create))
         .route("/exec/{id}/start", post(exec::start))
         .route("/exec/{id}/json", get(exec::inspect))
-        .route("/exec/{id}/resize", post(exec::resize))
+        .route("/exec/{id}/resize", post(exec::resize_tty))
         .merge(unsupported_container_routes())
 }
 
 /// Routes for known endpoints that the engine does not implement, so that they return 501 instead of 404.
-fn unsupported_container_routes() -> Router<Backend> {
-    Router::new()
-        .route("/containers/{name}/attach/ws", get(containers::unsupported))
-        .route("/containers/{name}/checkpoints", get(containers::unsupported).post(containers::unsupported))
+fn unsupported_container_routes() -> Router<ApiBackend> {
+    Router::new().route("/containers/{name}/attach/ws", get(containers::respond_not_implemented)).route(
+        "/containers/{name}/checkpoints",
+        get(containers::respond_not_implemented).post(containers::respond_not_implemented),
+    )
 }
 
-fn image_routes() -> Router<Backend> {
+fn image_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/images/json", get(images::list))
-        .route("/images/create", post(images::create))
-        .route("/images/get", get(images::save_many))
+        .route("/images/create", post(images::pull_or_import))
+        .route("/images/get", get(images::save_multiple_images))
         .route("/images/load", post(images::load))
         .route("/images/prune", post(images::prune))
         .route("/images/search", get(images::search))
-        .route("/images/{*name}", get(images::get).post(images::post).delete(images::remove))
+        .route(
+            "/images/{*name}",
+            get(images::dispatch_get_request).post(images::dispatch_post_request).delete(images::remove),
+        )
         .route("/distribution/{*name}", get(images::inspect_distribution))
-        .route("/commit", post(images::commit))
-        .route("/build", post(build::build))
-        .route("/build/prune", post(build::prune))
-        .route("/build/cancel", post(build::cancel))
-        .route("/build/check", post(build::check))
+        .route("/commit", post(images::commit_container))
+        .route("/build", post(build::build_image))
+        .route("/build/prune", post(build::prune_build_cache))
+        .route("/build/cancel", post(build::cancel_build))
+        .route("/build/check", post(build::check_dockerfile))
 }
 
-fn network_routes() -> Router<Backend> {
+fn network_routes() -> Router<ApiBackend> {
     Router::new()
-        .route(networks_trace::PATH, get(networks_trace::trace))
-        .route(networks_verify::PATH, get(networks_verify::verify))
+        .route(packet_trace::PATH, get(packet_trace::trace_service))
+        .route(networks_verify::PATH, get(networks_verify::verify_network_state))
         .route("/networks", get(networks::list))
         .route("/networks/", get(networks::list))
         .route("/networks/create", post(networks::create))
@@ -130,15 +142,15 @@ fn network_routes() -> Router<Backend> {
         .route("/networks/{name}/disconnect", post(networks::disconnect))
 }
 
-fn volume_routes() -> Router<Backend> {
+fn volume_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/volumes", get(volumes::list))
         .route("/volumes/create", post(volumes::create))
         .route("/volumes/prune", post(volumes::prune))
-        .route("/volumes/{name}", get(volumes::inspect).delete(volumes::remove).put(volumes::update))
+        .route("/volumes/{name}", get(volumes::inspect).delete(volumes::remove).put(volumes::reject_volume_update))
 }
 
-fn swarm_routes() -> Router<Backend> {
+fn swarm_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/swarm", get(swarm::inspect))
         .route("/swarm/init", post(swarm::init))
@@ -149,31 +161,31 @@ fn swarm_routes() -> Router<Backend> {
         .route("/swarm/backup", post(swarm_backup::backup))
         .route("/swarm/restore", post(swarm_backup::restore))
         .route("/swarm/unlock", post(swarm::unlock))
-        .route("/swarm/unlockkey", get(swarm::unlock_key))
-        .route(nodes_health::PATH, get(nodes_health::health))
-        .route("/skep/nodes/{name}/{*rest}", any(swarm_wide::forward_to_node))
-        .route("/skep/images", get(swarm_wide::images))
-        .route("/skep/images/pin", get(swarm_wide::pin))
-        .merge(crate::route::volume_records::paths())
+        .route("/swarm/unlockkey", get(swarm::get_unlock_key))
+        .route(nodes_health::PATH, get(nodes_health::get_nodes_health))
+        .route("/skep/nodes/{name}/{*rest}", any(cross_node::forward_to_node))
+        .route("/skep/images", get(cross_node::list_images_on_all_nodes))
+        .route("/skep/images/pin", get(cross_node::preview_image_pin))
+        .merge(crate::route::swarm_volumes::routes())
         .route("/nodes", get(swarm::list_nodes))
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
         .route("/nodes/{name}/update", post(swarm::update_node))
-        .merge(secrets::paths())
+        .merge(secrets::routes())
 }
 
-fn service_routes() -> Router<Backend> {
+fn service_routes() -> Router<ApiBackend> {
     Router::new()
         .route("/services", get(services::list))
         .route("/services/create", post(services::create))
         .route("/services/{name}", get(services::inspect).delete(services::remove))
         .route("/services/{name}/update", post(services::update))
-        .route("/services/{name}/backup", post(service_backups::run))
-        .route("/services/{name}/logs", get(service_logs::of_service))
-        .route("/services/{name}/rebalance", post(orchestrate::rebalance))
-        .route("/services/{name}/run", post(swarm_wide::run_job))
-        .route("/services/{name}/why", get(orchestrate::explain_service))
+        .route("/services/{name}/backup", post(service_backups::run_backup_now))
+        .route("/services/{name}/logs", get(service_logs::service_logs))
+        .route("/services/{name}/rebalance", post(rebalance_and_explain::rebalance_service))
+        .route("/services/{name}/run", post(cross_node::run_job))
+        .route("/services/{name}/why", get(rebalance_and_explain::explain_service))
         .route("/tasks", get(services::list_tasks))
         .route("/tasks/{name}", get(services::inspect_task))
         .route("/tasks/{name}/logs", get(service_logs::task_logs))
-        .route("/tasks/{name}/why", get(orchestrate::explain_task))
+        .route("/tasks/{name}/why", get(rebalance_and_explain::explain_task))
 }

@@ -1,9 +1,9 @@
 //! The API server: listens on Unix and TCP sockets and serves HTTP on each connection.
 
-use crate::backend::Backend;
-use crate::connection::connection_builder;
-use crate::request_head::{HeadRewriter, RemovedQuery};
-use crate::router::router;
+use crate::backend::ApiBackend;
+use crate::http_settings::http1_connection_builder;
+use crate::request_rewriting::{QueryStringStash, RequestHeadRewriter};
+use crate::router::build_router;
 use http::Request;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
@@ -34,14 +34,14 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A socket on which the API listens.
-pub enum Listener {
+pub enum ApiListener {
     Unix(UnixListener),
     /// Plain TCP without TLS, for loopback and tests.
     Tcp(TcpListener),
     Tls(TcpListener, TlsAcceptor),
 }
 
-impl Listener {
+impl ApiListener {
     /// Binds a Unix socket with mode 0660, replacing a stale socket file.
     ///
     /// # Errors
@@ -71,8 +71,8 @@ impl Listener {
 ///
 /// # Errors
 /// Currently never fails: listener errors are retried.
-pub async fn serve<F: Future>(backend: Backend, listeners: Vec<Listener>, shutdown: F) -> Result<()> {
-    let app = router(backend);
+pub async fn serve_api<F: Future>(backend: ApiBackend, listeners: Vec<ApiListener>, shutdown: F) -> Result<()> {
+    let app = build_router(backend);
     let (stop, stopped) = watch::channel(false);
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut tasks = JoinSet::new();
@@ -85,7 +85,12 @@ pub async fn serve<F: Future>(backend: Backend, listeners: Vec<Listener>, shutdo
     Ok(())
 }
 
-async fn accept_loop(listener: Listener, app: axum::Router, slots: Arc<Semaphore>, mut stopped: watch::Receiver<bool>) {
+async fn accept_loop(
+    listener: ApiListener,
+    app: axum::Router,
+    slots: Arc<Semaphore>,
+    mut stopped: watch::Receiver<bool>,
+) {
     let mut connections = JoinSet::new();
     loop {
         let slot = tokio::select! {
@@ -94,7 +99,7 @@ async fn accept_loop(listener: Listener, app: axum::Router, slots: Arc<Semaphore
         };
         let accepted = tokio::select! {
             _ = stopped.wait_for(|stop| *stop) => break,
-            accepted = accept(&listener) => accepted,
+            accepted = accept_connection(&listener) => accepted,
         };
         // Reap finished tasks, so that the set only holds live connections.
         while connections.try_join_next().is_some() {}
@@ -110,7 +115,7 @@ async fn accept_loop(listener: Listener, app: axum::Router, slots: Arc<Semaphore
         let stopped = stopped.clone();
         connections.spawn(async move {
             let _slot = slot;
-            match accepted.into_stream().await {
+            match accepted.complete_handshake().await {
                 Ok(stream) => {
                     if let Err(error) = serve_connection(stream, app, stopped).await {
                         tracing::debug!(%error, "connection ended early");
@@ -129,15 +134,16 @@ async fn accept_loop(listener: Listener, app: axum::Router, slots: Arc<Semaphore
 }
 
 async fn serve_connection(
-    stream: Box<dyn Stream>,
+    stream: Box<dyn ClientConnection>,
     app: axum::Router,
     mut stopped: watch::Receiver<bool>,
 ) -> hyper::Result<()> {
-    let taken = RemovedQuery::default();
-    let stream = HeadRewriter::new(stream, taken.clone());
+    let taken = QueryStringStash::default();
+    let stream = RequestHeadRewriter::new(stream, taken.clone());
     let app = app.map_request(move |request: Request<Incoming>| taken.restore_query(request));
-    let connection =
-        connection_builder().serve_connection(TokioIo::new(stream), TowerToHyperService::new(app)).with_upgrades();
+    let connection = http1_connection_builder()
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(app))
+        .with_upgrades();
     let mut connection = pin!(connection);
     tokio::select! {
         result = connection.as_mut() => return result,
@@ -148,19 +154,19 @@ async fn serve_connection(
     connection.await
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+trait ClientConnection: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ClientConnection for T {}
 
 /// An accepted connection whose TLS handshake, if any, is still to be done. The handshake is deferred so that it cannot
 /// block the accept loop.
-enum Accepted {
-    Plain(Box<dyn Stream>),
+enum AcceptedConnection {
+    Plain(Box<dyn ClientConnection>),
     Tls(TcpStream, SocketAddr, TlsAcceptor),
 }
 
-impl Accepted {
+impl AcceptedConnection {
     /// Performs the TLS handshake if needed. The error names the rejected client and the reason.
-    async fn into_stream(self) -> std::result::Result<Box<dyn Stream>, String> {
+    async fn complete_handshake(self) -> std::result::Result<Box<dyn ClientConnection>, String> {
         let (stream, client, acceptor) = match self {
             Self::Plain(stream) => return Ok(stream),
             Self::Tls(stream, client, acceptor) => (stream, client, acceptor),
@@ -174,18 +180,18 @@ impl Accepted {
     }
 }
 
-async fn accept(listener: &Listener) -> std::io::Result<Accepted> {
+async fn accept_connection(listener: &ApiListener) -> std::io::Result<AcceptedConnection> {
     let accept_tcp = async |listener: &TcpListener| {
         let (stream, client) = listener.accept().await?;
         stream.set_nodelay(true)?;
         std::io::Result::Ok((stream, client))
     };
     Ok(match listener {
-        Listener::Unix(unix) => Accepted::Plain(Box::new(unix.accept().await?.0)),
-        Listener::Tcp(tcp) => Accepted::Plain(Box::new(accept_tcp(tcp).await?.0)),
-        Listener::Tls(tcp, acceptor) => {
+        ApiListener::Unix(unix) => AcceptedConnection::Plain(Box::new(unix.accept().await?.0)),
+        ApiListener::Tcp(tcp) => AcceptedConnection::Plain(Box::new(accept_tcp(tcp).await?.0)),
+        ApiListener::Tls(tcp, acceptor) => {
             let (stream, client) = accept_tcp(tcp).await?;
-            Accepted::Tls(stream, client, acceptor.clone())
+            AcceptedConnection::Tls(stream, client, acceptor.clone())
         }
     })
 }
@@ -198,11 +204,11 @@ mod tests {
     #[tokio::test]
     async fn the_socket_is_for_owner_and_group_and_replaces_a_stale_one() {
         let path = std::env::temp_dir().join(format!("skep-api-{}.sock", std::process::id()));
-        let first = Listener::bind_unix(&path).unwrap();
+        let first = ApiListener::bind_unix(&path).unwrap();
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o660);
-        assert!(Listener::bind_unix(&path).is_err(), "a living daemon keeps its socket");
+        assert!(ApiListener::bind_unix(&path).is_err(), "a living daemon keeps its socket");
         drop(first);
-        let second = Listener::bind_unix(&path);
+        let second = ApiListener::bind_unix(&path);
         std::fs::remove_file(&path).unwrap();
         assert!(second.is_ok());
     }

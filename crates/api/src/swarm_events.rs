@@ -1,30 +1,33 @@
 //! Publishes swarm changes to the engine's event bus, for both live subscribers and the event history.
 
-use crate::json::event::{ObjectSnapshot, event_between, snapshot_named_object, snapshot_node, snapshot_service};
+use crate::json::event::{
+    SwarmObjectSnapshot, event_from_snapshot_diff, snapshot_named_object, snapshot_node, snapshot_service,
+};
 use skep_engine::Engine;
-use skep_manager::Control;
-use skep_manager::control::{Changed, ObjectKind};
+use skep_manager::ControlApi;
+use skep_manager::control::{ChangedObjects, ObjectKind};
 use skep_os::now;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 /// Watches the manager's store and emits an event for each change. Never returns: the caller drops the future when the
 /// manager stops.
-pub async fn publish_swarm_events(engine: &Engine, control: &Control) -> Infallible {
-    let mut changes = control.changes();
-    let first = control.watched().into_iter().filter_map(|key| Some((key.clone(), snapshot_object(control, &key)?)));
-    let mut last: BTreeMap<Key, ObjectSnapshot> = first.collect();
+pub async fn publish_swarm_events(engine: &Engine, control: &ControlApi) -> Infallible {
+    let mut changes = control.subscribe_to_changes();
+    let first =
+        control.watchable_objects().into_iter().filter_map(|key| Some((key.clone(), snapshot_object(control, &key)?)));
+    let mut last: BTreeMap<SwarmObjectKey, SwarmObjectSnapshot> = first.collect();
     loop {
         let changed = match changes.next().await {
-            Changed::These(changed) => changed,
-            Changed::Anything => last.keys().cloned().chain(control.watched()).collect(),
+            ChangedObjects::These(changed) => changed,
+            ChangedObjects::Anything => last.keys().cloned().chain(control.watchable_objects()).collect(),
         };
         let mut changed = Vec::from_iter(changed);
         // Sorting by kind name puts a service after the configs, networks and secrets created for it.
         changed.sort_by_key(|(kind, _)| kind.name());
         for key in changed {
             let present = snapshot_object(control, &key);
-            let event = event_between(key.0.name(), &key.1, last.get(&key), present.as_ref(), now());
+            let event = event_from_snapshot_diff(key.0.name(), &key.1, last.get(&key), present.as_ref(), now());
             event.into_iter().for_each(|event| engine.events().emit(event));
             match present {
                 Some(seen) => {
@@ -38,10 +41,10 @@ pub async fn publish_swarm_events(engine: &Engine, control: &Control) -> Infalli
     }
 }
 
-type Key = (ObjectKind, String);
+type SwarmObjectKey = (ObjectKind, String);
 
 /// Takes a snapshot of a swarm object. Returns `None` if it no longer exists or its kind has no events.
-fn snapshot_object(control: &Control, (kind, id): &Key) -> Option<ObjectSnapshot> {
+fn snapshot_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> Option<SwarmObjectSnapshot> {
     match kind {
         ObjectKind::Cluster | ObjectKind::Task | ObjectKind::Volume | ObjectKind::Unknown => None,
         ObjectKind::Service => control.service(id).ok().map(|service| snapshot_service(&service)),

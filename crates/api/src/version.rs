@@ -39,7 +39,7 @@ impl fmt::Display for ApiVersion {
 
 impl ApiVersion {
     /// Whether this version is at least `1.minor`.
-    pub(crate) fn at_least(self, minor: u32) -> bool {
+    pub(crate) fn is_at_least(self, minor: u32) -> bool {
         self >= Self { major: 1, minor }
     }
 
@@ -48,7 +48,7 @@ impl ApiVersion {
         Some(Self { major: major.parse().ok()?, minor: minor.parse().ok()? })
     }
 
-    fn check(self) -> Result<Self, Error> {
+    fn require_supported(self) -> Result<Self, Error> {
         if self > API_VERSION {
             return Err(Error::invalid(format!(
                 "client version {self} is too new. Maximum supported API version is {API_VERSION}"
@@ -89,7 +89,7 @@ impl Service<Request> for VersionMiddleware {
     fn call(&mut self, mut request: Request) -> Self::Future {
         let inner = self.inner.clone();
         Box::pin(async move {
-            let mut response = match split_version(request.uri()) {
+            let mut response = match split_version_prefix(request.uri()) {
                 Ok((version, uri)) => {
                     *request.uri_mut() = uri;
                     request.extensions_mut().insert(version);
@@ -97,7 +97,7 @@ impl Service<Request> for VersionMiddleware {
                 }
                 Err(error) => ApiError(error).into_response(),
             };
-            put_common_headers(&mut response);
+            add_common_headers(&mut response);
             Ok(response)
         })
     }
@@ -105,14 +105,14 @@ impl Service<Request> for VersionMiddleware {
 
 /// Splits a URI into the requested API version and the remaining URI. Collapses double slashes, which clients produce
 /// from names such as `/web`.
-fn split_version(uri: &Uri) -> Result<(ApiVersion, Uri), Error> {
+fn split_version_prefix(uri: &Uri) -> Result<(ApiVersion, Uri), Error> {
     let path = uri.path();
     let mut version = API_VERSION;
     let mut rest = path;
     if let Some(tail) = path.strip_prefix("/v") {
         let (word, after) = tail.split_at(tail.find('/').unwrap_or(tail.len()));
         if let Some(asked) = ApiVersion::parse(word) {
-            version = asked.check()?;
+            version = asked.require_supported()?;
             rest = if after.is_empty() { "/" } else { after };
         }
     }
@@ -128,7 +128,7 @@ fn split_version(uri: &Uri) -> Result<(ApiVersion, Uri), Error> {
     Ok((version, uri))
 }
 
-fn put_common_headers(response: &mut Response<Body>) {
+fn add_common_headers(response: &mut Response<Body>) {
     let headers = response.headers_mut();
     headers.insert("Api-Version", HeaderValue::from_static("1.50"));
     headers.insert("Docker-Experimental", HeaderValue::from_static("false"));

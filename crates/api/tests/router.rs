@@ -7,14 +7,16 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
-use skep_api::backend::{InitRequest, JoinRequest, NodeNetwork, Swarm, SwarmStatus, SystemInfo};
-use skep_api::{Backend, Listener, router, serve};
-use skep_engine::netd::NoNetwork;
+use skep_api::backend::{
+    NetworkDiagnostics, SwarmInitRequest, SwarmJoinRequest, SwarmLifecycle, SwarmStatus, SystemInfo,
+};
+use skep_api::{ApiBackend, ApiListener, build_router, serve_api};
+use skep_engine::netd::NoopNetd;
 use skep_engine::{Engine, EngineConfig};
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::id::NodeId;
-use skep_model::net_trace::ServiceTrace;
-use skep_model::netstate::NetdStatus;
+use skep_model::network_state::NetdStatus;
+use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,17 +33,17 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 struct Alone;
 
 #[async_trait]
-impl Swarm for Alone {
-    async fn init(&self, _: InitRequest) -> Result<NodeId> {
+impl SwarmLifecycle for Alone {
+    async fn init(&self, _: SwarmInitRequest) -> Result<NodeId> {
         Ok("node1".into())
     }
-    async fn join(&self, _: JoinRequest) -> Result<()> {
+    async fn join(&self, _: SwarmJoinRequest) -> Result<()> {
         Ok(())
     }
     async fn leave(&self, _: bool) -> Result<()> {
         Err(Error::unavailable("This node is not part of a swarm"))
     }
-    fn control(&self) -> Result<Control> {
+    fn manager_handle(&self) -> Result<ControlApi> {
         Err(Error::unavailable(NOT_A_MANAGER))
     }
     fn status(&self) -> SwarmStatus {
@@ -50,20 +52,20 @@ impl Swarm for Alone {
 }
 
 #[async_trait]
-impl NodeNetwork for Alone {
-    async fn status(&self) -> Result<NetdStatus> {
+impl NetworkDiagnostics for Alone {
+    async fn netd_status(&self) -> Result<NetdStatus> {
         Ok(NetdStatus { balancer: "nftables".into(), ..NetdStatus::default() })
     }
-    async fn verify(&self) -> Result<Vec<String>> {
+    async fn verify_kernel_state(&self) -> Result<Vec<String>> {
         Ok(vec!["host: link br0 is missing".into()])
     }
-    async fn trace(&self, _: &str) -> Result<ServiceTrace> {
-        Ok(ServiceTrace::default())
+    async fn trace_service(&self, _: &str) -> Result<ServicePathTrace> {
+        Ok(ServicePathTrace::default())
     }
 }
 
 struct Daemon {
-    backend: Backend,
+    backend: ApiBackend,
     _root: tempfile::TempDir,
 }
 
@@ -84,15 +86,15 @@ impl Daemon {
             dns_search: vec![],
             dns_options: vec![],
             bridge_address: None,
-            defaults: skep_engine::Defaults::default(),
+            defaults: skep_engine::EngineDefaults::default(),
         };
-        let engine = Engine::open(config, Arc::new(NoNetwork)).await.unwrap();
+        let engine = Engine::open(config, Arc::new(NoopNetd)).await.unwrap();
         let (_, system) = watch::channel(SystemInfo { hostname: "host1".into(), ..SystemInfo::default() });
-        Self { backend: Backend { engine, swarm: Arc::new(Alone), network: Arc::new(Alone), system }, _root: root }
+        Self { backend: ApiBackend { engine, swarm: Arc::new(Alone), network: Arc::new(Alone), system }, _root: root }
     }
 
     async fn send(&self, request: Request<Body>) -> Response<Body> {
-        tokio::time::timeout(TIMEOUT, router(self.backend.clone()).oneshot(request)).await.unwrap().unwrap()
+        tokio::time::timeout(TIMEOUT, build_router(self.backend.clone()).oneshot(request)).await.unwrap().unwrap()
     }
 
     async fn get(&self, path: &str) -> (StatusCode, Value) {
@@ -249,9 +251,9 @@ async fn past_events_end_the_stream() {
 async fn the_listener_serves_its_socket_and_stops_on_shutdown() {
     let daemon = Daemon::new().await;
     let path = daemon._root.path().join("api.sock");
-    let listener = Listener::bind_unix(&path).unwrap();
+    let listener = ApiListener::bind_unix(&path).unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let serving = tokio::spawn(serve(daemon.backend.clone(), vec![listener], stopped));
+    let serving = tokio::spawn(serve_api(daemon.backend.clone(), vec![listener], stopped));
     let mut client = tokio::net::UnixStream::connect(&path).await.unwrap();
     // An event stream never ends by itself: shutdown has to cut it.
     let mut follower = tokio::net::UnixStream::connect(&path).await.unwrap();

@@ -4,7 +4,7 @@ use skep_model::{Error, ErrorKind};
 use tonic::{Code, Status};
 
 /// Converts an error to a gRPC status.
-pub(crate) fn status(error: Error) -> Status {
+pub(crate) fn error_to_grpc_status(error: Error) -> Status {
     let code = match error.kind {
         ErrorKind::InvalidArgument => Code::InvalidArgument,
         ErrorKind::NotFound => Code::NotFound,

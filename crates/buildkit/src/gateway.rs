@@ -2,9 +2,9 @@
 //! build with the `Solve` call. It then runs Dockerfile builds through gateway calls that carry this name, and finally
 //! says which result to keep.
 
-use crate::attrs::{DOCKERFILE_FRONTEND, Request as BuildRequest};
-use crate::error::status;
-use crate::gateway_builds::Gateway;
+use crate::error::error_to_grpc_status;
+use crate::frontend_attributes::{BuildKitRequest, DOCKERFILE_FRONTEND};
+use crate::gateway_builds::GatewayBuild;
 use crate::proto::control::SolveRequest;
 use crate::proto::gateway::llb_bridge_server::LlbBridge;
 use crate::proto::gateway::result::Result as Reference;
@@ -12,9 +12,9 @@ use crate::proto::gateway::{
     Capability, PingRequest, PongResponse, Ref, Result as BuildResult, ReturnRequest, ReturnResponse,
     SolveRequest as BridgeRequest, SolveResponse as BridgeResponse,
 };
-use crate::services::BuildKit;
-use crate::status::StatusLog;
-use skep_engine::build::Built;
+use crate::state::BuildKitServer;
+use crate::status_log::BuildStatusLog;
+use skep_engine::build::BuiltImages;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,42 +35,49 @@ const CAPABILITIES: [&str; 6] =
     ["solve.base", "solve.inlinereturn", "return", "returnmap", "proto.refarray", "importcaches"];
 
 /// Guard that unregisters a gateway build when dropped.
-struct GatewayGuard<'a>(&'a BuildKit, String);
+struct GatewayBuildGuard<'a>(&'a BuildKitServer, String);
 
-impl Drop for GatewayGuard<'_> {
+impl Drop for GatewayBuildGuard<'_> {
     fn drop(&mut self) {
-        self.0.0.gateways.open().remove(&self.1);
+        self.0.0.gateways.lock().remove(&self.1);
     }
 }
 
-impl BuildKit {
+impl BuildKitServer {
     /// Registers a build that the client controls through BuildKit's gateway API, and waits until the client names the
     /// final result.
-    pub(crate) async fn gateway_build(&self, request: &SolveRequest, status_log: &Arc<StatusLog>) -> Result<Built> {
+    pub(crate) async fn run_gateway_build(
+        &self,
+        request: &SolveRequest,
+        status_log: &Arc<BuildStatusLog>,
+    ) -> Result<BuiltImages> {
         let (sender, returned) = oneshot::channel();
-        let gateway = Gateway {
+        let gateway = GatewayBuild {
             session: request.session.clone(),
             status_log: Arc::clone(status_log),
             results: Mutex::default(),
             returned: Mutex::new(Some(sender)),
         };
-        let name = request.ref_name();
-        self.0.gateways.open().insert(name.clone(), Arc::new(gateway));
+        let name = request.build_ref();
+        self.0.gateways.lock().insert(name.clone(), Arc::new(gateway));
         self.0.gateways.changes.send_modify(|count| *count += 1);
-        let _closing = GatewayGuard(self, name);
-        let session = self.0.sessions.wait(&request.session).await?;
+        let _closing = GatewayBuildGuard(self, name);
+        let session = self.0.sessions.wait_for_session(&request.session).await?;
         tokio::select! {
             built = returned => built.map_err(|_| Error::internal("the build was cancelled by the client"))?,
             () = session.closed.cancelled() => Err(Error::internal("the client closed its session")),
         }
     }
 
-    async fn find_gateway(&self, metadata: &MetadataMap) -> std::result::Result<(String, Arc<Gateway>), Status> {
+    async fn find_gateway_build(
+        &self,
+        metadata: &MetadataMap,
+    ) -> std::result::Result<(String, Arc<GatewayBuild>), Status> {
         let name = metadata.get(BUILD_KEY).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
         let mut changes = self.0.gateways.changes.subscribe();
         let found = async {
             loop {
-                if let Some(gateway) = self.0.gateways.open().get(&name).cloned() {
+                if let Some(gateway) = self.0.gateways.lock().get(&name).cloned() {
                     return gateway;
                 }
                 if changes.changed().await.is_err() {
@@ -86,51 +93,53 @@ impl BuildKit {
 }
 
 /// Serves the gateway (`LlbBridge`) gRPC calls of one connection.
-pub(crate) struct GatewayService(pub(crate) BuildKit);
+pub(crate) struct GatewayService(pub(crate) BuildKitServer);
 
 #[tonic::async_trait]
 impl LlbBridge for GatewayService {
     async fn ping(&self, request: Request<PingRequest>) -> std::result::Result<Response<PongResponse>, Status> {
-        self.0.find_gateway(request.metadata()).await?;
+        self.0.find_gateway_build(request.metadata()).await?;
         let capability = |id: &&str| Capability { id: (*id).to_owned(), enabled: true };
         let frontend_api_caps = CAPABILITIES.iter().map(capability).collect();
         Ok(Response::new(PongResponse { frontend_api_caps, llb_caps: Vec::new() }))
     }
 
     async fn solve(&self, request: Request<BridgeRequest>) -> std::result::Result<Response<BridgeResponse>, Status> {
-        let (name, gateway) = self.0.find_gateway(request.metadata()).await?;
+        let (name, gateway) = self.0.find_gateway_build(request.metadata()).await?;
         let request = request.into_inner();
         match (request.frontend.as_str(), request.definition.as_ref().is_none_or(Vec::is_empty)) {
             (DOCKERFILE_FRONTEND, _) => {}
-            ("", true) => return Ok(Response::new(result_response(String::new()))),
+            ("", true) => return Ok(Response::new(response_with_result_id(String::new()))),
             ("", false) => return Err(Status::unimplemented("only Dockerfiles can be built: LLB is not supported")),
             (other, _) => return Err(Status::unimplemented(format!("the frontend {other} is not supported"))),
         }
-        let mut build = BuildRequest::from_attributes(&gateway.session, &request.frontend_opt).map_err(status)?;
+        let mut build =
+            BuildKitRequest::from_attributes(&gateway.session, &request.frontend_opt).map_err(error_to_grpc_status)?;
         if let Some(question) = build.question {
-            let metadata = self.0.serve_subrequest(question, &build).await.map_err(status)?;
+            let metadata = self.0.serve_subrequest(question, &build).await.map_err(error_to_grpc_status)?;
             let result = BuildResult { result: None, metadata };
             return Ok(Response::new(BridgeResponse { r#ref: String::new(), result: Some(result) }));
         }
         for import in &request.cache_imports {
-            build.import_cache(&import.r#type, import.attrs.get("ref"));
+            build.add_cache_import(&import.r#type, import.attrs.get("ref"));
         }
-        let built = self.0.build_with_status(build, &name, &gateway.status_log).await.map_err(status)?;
+        let built =
+            self.0.build_and_log_status(build, &name, &gateway.status_log).await.map_err(error_to_grpc_status)?;
         let id = hex::encode(rand::random::<[u8; 12]>());
         let mut results = gateway.results.lock().unwrap_or_else(PoisonError::into_inner);
         if results.len() >= RESULTS_MAX {
             return Err(Status::resource_exhausted("too many results of one build"));
         }
         results.insert(id.clone(), built);
-        Ok(Response::new(result_response(id)))
+        Ok(Response::new(response_with_result_id(id)))
     }
 
     async fn r#return(&self, request: Request<ReturnRequest>) -> std::result::Result<Response<ReturnResponse>, Status> {
-        let (_, gateway) = self.0.find_gateway(request.metadata()).await?;
+        let (_, gateway) = self.0.find_gateway_build(request.metadata()).await?;
         let request = request.into_inner();
         let outcome = match request.error {
             Some(error) => Err(Error::invalid(error.message)),
-            None => gateway.built(request.result),
+            None => gateway.images_for_result(request.result),
         };
         if let Some(sender) = gateway.returned.lock().unwrap_or_else(PoisonError::into_inner).take() {
             // The `Solve` call may have been cancelled.
@@ -140,7 +149,7 @@ impl LlbBridge for GatewayService {
     }
 }
 
-fn result_response(id: String) -> BridgeResponse {
+fn response_with_result_id(id: String) -> BridgeResponse {
     let result = BuildResult { result: Some(Reference::Ref(Ref { id })), metadata: HashMap::new() };
     BridgeResponse { r#ref: String::new(), result: Some(result) }
 }

@@ -2,8 +2,8 @@
 
 use crate::proto::gateway::Result as BuildResult;
 use crate::proto::gateway::result::Result as Reference;
-use crate::status::StatusLog;
-use skep_engine::build::Built;
+use crate::status_log::BuildStatusLog;
+use skep_engine::build::BuiltImages;
 use skep_model::{Error, Result};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,36 +11,36 @@ use tokio::sync::{oneshot, watch};
 
 /// Running gateway (client-driven) builds, by name.
 #[derive(Default)]
-pub(crate) struct Gateways {
-    open: Mutex<HashMap<String, Arc<Gateway>>>,
+pub(crate) struct GatewayBuilds {
+    open: Mutex<HashMap<String, Arc<GatewayBuild>>>,
     pub(crate) changes: watch::Sender<u64>,
 }
 
-pub(crate) struct Gateway {
+pub(crate) struct GatewayBuild {
     pub(crate) session: String,
-    pub(crate) status_log: Arc<StatusLog>,
+    pub(crate) status_log: Arc<BuildStatusLog>,
     /// Build results by their reference ids.
-    pub(crate) results: Mutex<HashMap<String, Built>>,
-    pub(crate) returned: Mutex<Option<oneshot::Sender<Result<Built>>>>,
+    pub(crate) results: Mutex<HashMap<String, BuiltImages>>,
+    pub(crate) returned: Mutex<Option<oneshot::Sender<Result<BuiltImages>>>>,
 }
 
-impl Gateways {
-    pub(crate) fn open(&self) -> MutexGuard<'_, HashMap<String, Arc<Gateway>>> {
+impl GatewayBuilds {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<GatewayBuild>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Gateway {
-    pub(crate) fn built(&self, result: Option<BuildResult>) -> Result<Built> {
+impl GatewayBuild {
+    pub(crate) fn images_for_result(&self, result: Option<BuildResult>) -> Result<BuiltImages> {
         let id = match result.and_then(|result| result.result) {
-            None => return Ok(Built::default()),
+            None => return Ok(BuiltImages::default()),
             Some(Reference::RefDeprecated(id)) => id,
             Some(Reference::Ref(reference)) => reference.id,
             Some(Reference::Refs(map)) => single_result_id(map.refs.into_values().map(|reference| reference.id))?,
             Some(Reference::RefsDeprecated(map)) => single_result_id(map.refs.into_values())?,
         };
         if id.is_empty() {
-            return Ok(Built::default());
+            return Ok(BuiltImages::default());
         }
         let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
         results.get(&id).cloned().ok_or_else(|| Error::invalid(format!("no such result {id}")))

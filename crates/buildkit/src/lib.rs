@@ -3,33 +3,33 @@
 //! Dockerfile.
 //!
 //! Two connections are upgraded to HTTP/2: `/session`, where the client is the server ([`session`]), and `/grpc`, where
-//! the daemon is ([`control`], [`gateway`]). Older clients request the build with `POST /build?version=2` instead
-//! ([`solve`] serves both). [`files`] converts a client directory to a tar stream, and [`trace`] reports progress in
+//! the daemon is ([`control_service`], [`gateway`]). Older clients request the build with `POST /build?version=2` instead
+//! ([`solve`] serves both). [`context_download`] converts a client directory to a tar stream, and [`status_encoder`] reports progress in
 //! BuildKit's format.
 
-mod attrs;
-mod client;
-mod control;
+mod context_download;
+mod context_uploads;
+mod control_service;
 mod error;
-mod files;
+mod export;
+mod frontend_attributes;
 mod gateway;
 mod gateway_builds;
-mod output;
 mod push;
 mod server;
-mod services;
 pub mod session;
+mod session_client;
+mod session_tunnel;
 mod solve;
-mod status;
+mod state;
+pub mod status_encoder;
+mod status_log;
 mod subrequest;
-pub mod trace;
-mod tunnel;
-mod uploads;
 
-pub use attrs::Request;
-pub use services::{BuildKit, RunningBuild};
-pub use subrequest::lint;
-pub use uploads::Upload;
+pub use context_uploads::UploadedContext;
+pub use frontend_attributes::BuildKitRequest;
+pub use state::{BuildKitServer, CancellableBuildGuard};
+pub use subrequest::lint_dockerfile_to_json;
 
 /// Generated protobuf messages and gRPC services.
 pub mod proto {

@@ -1,14 +1,14 @@
 //! Pushes the built image to registries, for `--push`.
 
-use crate::client::SessionClient;
-use crate::services::BuildKit;
-use crate::status::StatusLog;
-use crate::trace::StatusEncoder;
-use skep_engine::build::{BuildClient, BuildEvent, Built};
+use crate::session_client::SessionClient;
+use crate::state::BuildKitServer;
+use crate::status_encoder::StatusEncoder;
+use crate::status_log::BuildStatusLog;
+use skep_engine::build::{BuildClient, BuildEvent, BuiltImages};
 use skep_engine::image::RegistryAuth;
 use skep_engine::progress::Progress;
 use skep_model::Result;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_os::now;
 use tokio::sync::mpsc;
 
@@ -21,42 +21,46 @@ const REPORTS_MAX: usize = 64;
 const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 
-impl BuildKit {
+impl BuildKitServer {
     /// Pushes the built image under each name in turn, using the client's credentials. Returns the manifest digest.
     ///
     /// # Errors
     /// A push fails. Earlier names stay pushed.
-    pub(crate) async fn push(
+    pub(crate) async fn push_all_tags(
         &self,
         session: &str,
         build: &str,
-        (built, names): (&Built, &[String]),
-        status_log: &StatusLog,
+        (built, names): (&BuiltImages, &[String]),
+        status_log: &BuildStatusLog,
     ) -> Result<Option<String>> {
         // Multiple images are pushed as one multi-platform image.
         let images = if built.images.len() > 1 { built.images.as_slice() } else { &[] };
         let mut digest = None;
-        let client = SessionClient(self.0.sessions.wait(session).await?);
+        let client = SessionClient(self.0.sessions.wait_for_session(session).await?);
         let mut tracer = StatusEncoder::new(build);
         for (step, name) in (FIRST_STEP..).zip(names) {
-            status_log.push(tracer.message(&BuildEvent::Started { step, name: format!("pushing {name}"), at: now() }));
-            let pushed = self.push_one(&client, (name, images), step, &mut tracer, status_log).await;
+            status_log.push(tracer.event_to_status(&BuildEvent::Started {
+                step,
+                name: format!("pushing {name}"),
+                at: now(),
+            }));
+            let pushed = self.push_tag(&client, (name, images), step, &mut tracer, status_log).await;
             let error = pushed.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
-            status_log.push(tracer.message(&BuildEvent::Finished { step, cached: false, error, at: now() }));
+            status_log.push(tracer.event_to_status(&BuildEvent::Finished { step, cached: false, error, at: now() }));
             digest = pushed?;
         }
         Ok(digest)
     }
 
-    async fn push_one(
+    async fn push_tag(
         &self,
         client: &SessionClient,
         (name, images): (&str, &[String]),
         step: u32,
         tracer: &mut StatusEncoder,
-        status_log: &StatusLog,
+        status_log: &BuildStatusLog,
     ) -> Result<Option<String>> {
-        let auth = credentials(client, &Reference::parse(name)?.registry).await?;
+        let auth = fetch_registry_credentials(client, &ImageReference::parse(name)?.registry).await?;
         let (progress, mut reports) = mpsc::channel(REPORTS_MAX);
         let report_status = async {
             let mut digest = None;
@@ -65,7 +69,7 @@ impl BuildKit {
                     digest = Some(pushed);
                 } else if let Progress::Status { id: Some(id), status, current, total } = report {
                     let event = BuildEvent::Transfer { step, id, what: status, current, total, at: now() };
-                    status_log.push(tracer.message(&event));
+                    status_log.push(tracer.event_to_status(&event));
                 }
             }
             digest
@@ -76,6 +80,6 @@ impl BuildKit {
     }
 }
 
-async fn credentials(client: &SessionClient, registry: &str) -> Result<Option<RegistryAuth>> {
-    client.credentials(if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry }).await
+async fn fetch_registry_credentials(client: &SessionClient, registry: &str) -> Result<Option<RegistryAuth>> {
+    client.registry_credentials(if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry }).await
 }

@@ -1,11 +1,11 @@
 //! The gRPC server behind `/grpc`.
 
-use crate::control::ControlService;
+use crate::control_service::ControlService;
 use crate::gateway::GatewayService;
 use crate::proto::control::control_server::ControlServer;
 use crate::proto::gateway::llb_bridge_server::LlbBridgeServer;
-use crate::services::BuildKit;
-use crate::session::Connection;
+use crate::session::UpgradedConnection;
+use crate::state::BuildKitServer;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::time::Duration;
@@ -15,9 +15,9 @@ const KEEP_ALIVE: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent calls on one connection.
 const CALLS_MAX: u32 = 256;
 
-impl BuildKit {
+impl BuildKitServer {
     /// Serves gRPC calls on a connection until it closes.
-    pub async fn serve_calls(&self, connection: impl Connection) {
+    pub async fn serve_grpc(&self, connection: impl UpgradedConnection) {
         let routes = tonic::service::Routes::new(ControlServer::new(ControlService(self.clone())))
             .add_service(LlbBridgeServer::new(GatewayService(self.clone())));
         let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

@@ -26,8 +26,8 @@ const ID_HEADER: &str = "x-docker-expose-session-uuid";
 const METHOD_HEADER: &str = "x-docker-expose-session-grpc-method";
 
 /// A connection that was upgraded to HTTP/2.
-pub trait Connection: Read + Write + Send + Unpin + 'static {}
-impl<T: Read + Write + Send + Unpin + 'static> Connection for T {}
+pub trait UpgradedConnection: Read + Write + Send + Unpin + 'static {}
+impl<T: Read + Write + Send + Unpin + 'static> UpgradedConnection for T {}
 
 /// The session ID and gRPC methods that a client announces when it opens a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl SessionInfo {
     ///
     /// # Errors
     /// The session ID is missing.
-    pub fn of(headers: &HeaderMap) -> Result<Self> {
+    pub fn from_headers(headers: &HeaderMap) -> Result<Self> {
         let id = headers.get(ID_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
         if id.is_empty() {
             return Err(Error::invalid("the session has no id"));
@@ -75,17 +75,21 @@ impl Session {
 
 /// All open sessions.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions {
+pub(crate) struct SessionRegistry {
     open: Mutex<HashMap<String, Session>>,
     changes: watch::Sender<u64>,
 }
 
-impl Sessions {
+impl SessionRegistry {
     /// Registers the session and keeps it until its connection closes.
-    pub(crate) fn serve(&self, announced: SessionInfo, connection: Box<dyn Connection>) -> BoxFuture<'_, Result<()>> {
+    pub(crate) fn serve_session(
+        &self,
+        announced: SessionInfo,
+        connection: Box<dyn UpgradedConnection>,
+    ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let closed = CancellationToken::new();
-            let watched = NotifyOnDrop { connection, _closed: closed.clone().drop_guard() };
+            let watched = CancelTokenOnDrop { connection, _closed: closed.clone().drop_guard() };
             // There is only one connection, so a second connect attempt means that it broke.
             let slot = Arc::new(Mutex::new(Some(watched)));
             let connector = tower::service_fn(move |_: http::Uri| {
@@ -97,7 +101,7 @@ impl Sessions {
                 channel.map_err(|error| Error::internal(format!("cannot start the build session: {error}")))?;
             let session = Session { channel, methods: Arc::new(announced.methods), closed: closed.clone() };
             {
-                let mut open = self.open();
+                let mut open = self.lock();
                 if open.len() >= SESSIONS_MAX {
                     return Err(Error::unavailable("too many build sessions are open"));
                 }
@@ -108,17 +112,17 @@ impl Sessions {
             }
             self.changes.send_modify(|count| *count += 1);
             closed.cancelled().await;
-            self.open().remove(&announced.id);
+            self.lock().remove(&announced.id);
             Ok(())
         })
     }
 
     /// Returns the session with this ID, waiting briefly for it to open.
-    pub(crate) async fn wait(&self, id: &str) -> Result<Session> {
+    pub(crate) async fn wait_for_session(&self, id: &str) -> Result<Session> {
         let mut changes = self.changes.subscribe();
         let found = async {
             loop {
-                if let Some(session) = self.open().get(id).cloned() {
+                if let Some(session) = self.lock().get(id).cloned() {
                     return session;
                 }
                 if changes.changed().await.is_err() {
@@ -131,19 +135,19 @@ impl Sessions {
             .map_err(|_| Error::invalid(format!("no active session for {id}: the client must open one")))
     }
 
-    fn open(&self) -> MutexGuard<'_, HashMap<String, Session>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, Session>> {
         // Poisoning is harmless: entries are inserted and removed in one step.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Connection wrapper that cancels a token when dropped.
-struct NotifyOnDrop<C> {
+struct CancelTokenOnDrop<C> {
     connection: C,
     _closed: DropGuard,
 }
 
-impl<C: Connection> Read for NotifyOnDrop<C> {
+impl<C: UpgradedConnection> Read for CancelTokenOnDrop<C> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -153,7 +157,7 @@ impl<C: Connection> Read for NotifyOnDrop<C> {
     }
 }
 
-impl<C: Connection> Write for NotifyOnDrop<C> {
+impl<C: UpgradedConnection> Write for CancelTokenOnDrop<C> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.connection).poll_write(context, data)
     }
@@ -174,17 +178,17 @@ mod tests {
     #[test]
     fn a_session_says_who_it_is_and_what_it_serves() {
         let mut headers = HeaderMap::new();
-        assert!(SessionInfo::of(&headers).is_err());
+        assert!(SessionInfo::from_headers(&headers).is_err());
         headers.insert(ID_HEADER, "abc".parse().unwrap());
         headers.append(METHOD_HEADER, "/a.B/C".parse().unwrap());
         headers.append(METHOD_HEADER, "/a.B/D".parse().unwrap());
-        let announced = SessionInfo::of(&headers).unwrap();
+        let announced = SessionInfo::from_headers(&headers).unwrap();
         assert_eq!((announced.id.as_str(), announced.methods.len()), ("abc", 2));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_session_that_never_opens_is_said() {
-        let error = Sessions::default().wait("nope").await.unwrap_err();
+        let error = SessionRegistry::default().wait_for_session("nope").await.unwrap_err();
         assert_eq!(error.message, "no active session for nope: the client must open one");
     }
 }

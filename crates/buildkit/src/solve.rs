@@ -1,11 +1,14 @@
 //! Fetches the Dockerfile and context from a client's session and runs the engine's builder.
 
-use crate::attrs::Request;
-use crate::client::{self, SessionClient};
-use crate::files::{self, FileSelection};
-use crate::services::BuildKit;
+use crate::context_download::{self, FileSelection};
+use crate::frontend_attributes::BuildKitRequest;
 use crate::session::Session;
-use skep_engine::build::{BuildEvent, BuildInput, Built, Context, NamedContext, StaticClient, build, ignore_patterns};
+use crate::session_client::{self, SessionClient};
+use crate::state::BuildKitServer;
+use skep_engine::build::{
+    BuildEvent, BuildInput, BuiltImages, ContextSource, NamedContext, PreloadedBuildClient, build_image,
+    parse_dockerignore,
+};
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use skep_os::now;
@@ -18,17 +21,17 @@ const DOCKERFILE_BYTES_MAX: u64 = 4 << 20;
 /// that they cannot collide with the Dockerfile's steps, which are numbered from 1.
 const INTERNAL_STEPS: u32 = 1 << 20;
 
-impl BuildKit {
+impl BuildKitServer {
     /// Runs a build and sends its events to `progress`.
     ///
     /// # Errors
     /// The engine's `build` fails, or the session does not exist.
-    pub async fn solve(&self, request: Request, progress: ProgressSender) -> Result<Built> {
-        let session = self.0.sessions.wait(&request.session).await?;
+    pub async fn run_build(&self, request: BuildKitRequest, progress: ProgressSender) -> Result<BuiltImages> {
+        let session = self.0.sessions.wait_for_session(&request.session).await?;
         let closed = session.closed.clone();
         let work = async {
             let input = self.fetch_build_input(&request, &session, &progress).await?;
-            build(&self.0.engine, input, request.options, progress.clone()).await
+            build_image(&self.0.engine, input, request.options, progress.clone()).await
         };
         tokio::select! {
             built = work => built,
@@ -37,29 +40,35 @@ impl BuildKit {
         }
     }
 
-    /// Builds from a context that the client uploads in a separate request, supplied through [`BuildKit::upload`].
+    /// Builds from a context that the client uploads in a separate request, supplied through [`BuildKitServer::deliver_uploaded_context`].
     ///
     /// # Errors
     /// The engine's `build` fails, or the context does not arrive in time.
-    pub async fn solve_upload(&self, name: &str, request: Request, progress: ProgressSender) -> Result<Built> {
-        let context = self.0.uploads.take(name).await?;
-        let client: Arc<dyn skep_engine::build::BuildClient> = match self.0.sessions.wait(&request.session).await {
-            Ok(session) => Arc::new(SessionClient(session)),
-            Err(_) => Arc::new(StaticClient::default()),
-        };
-        let input = BuildInput::of_tar(context, client);
-        build(&self.0.engine, input, request.options, progress).await
+    pub async fn build_from_uploaded_context(
+        &self,
+        name: &str,
+        request: BuildKitRequest,
+        progress: ProgressSender,
+    ) -> Result<BuiltImages> {
+        let context = self.0.uploads.wait_for_context(name).await?;
+        let client: Arc<dyn skep_engine::build::BuildClient> =
+            match self.0.sessions.wait_for_session(&request.session).await {
+                Ok(session) => Arc::new(SessionClient(session)),
+                Err(_) => Arc::new(PreloadedBuildClient::default()),
+            };
+        let input = BuildInput::from_tar(context, client);
+        build_image(&self.0.engine, input, request.options, progress).await
     }
 
     /// Returns the session that serves the named client directory.
-    pub(crate) async fn session_for_dir(
+    pub(crate) async fn session_serving_directory(
         &self,
-        request: &Request,
+        request: &BuildKitRequest,
         directory: &str,
         session: &Session,
     ) -> Result<Session> {
         match request.directory_sessions.get(directory) {
-            Some(id) => self.0.sessions.wait(id).await,
+            Some(id) => self.0.sessions.wait_for_session(id).await,
             None => Ok(session.clone()),
         }
     }
@@ -67,71 +76,78 @@ impl BuildKit {
     /// Fetches the build input from the client: the Dockerfile and the context without its ignored files.
     async fn fetch_build_input(
         &self,
-        request: &Request,
+        request: &BuildKitRequest,
         session: &Session,
         progress: &ProgressSender,
     ) -> Result<BuildInput> {
-        let of_context = self.session_for_dir(request, &request.context_directory, session).await?;
-        let of_dockerfile = self.session_for_dir(request, &request.dockerfile_directory, session).await?;
-        let name = request.dockerfile();
-        let mut steps = InternalSteps { progress, number: INTERNAL_STEPS };
+        let of_context = self.session_serving_directory(request, &request.context_directory, session).await?;
+        let of_dockerfile = self.session_serving_directory(request, &request.dockerfile_directory, session).await?;
+        let name = request.dockerfile_name();
+        let mut steps = InternalStepReporter { progress, number: INTERNAL_STEPS };
         for warning in &request.warnings {
-            let number = steps.begin(&format!("[internal] warning: {warning}")).await?;
-            steps.end(number, Ok(())).await?;
+            let number = steps.report_step_started(&format!("[internal] warning: {warning}")).await?;
+            steps.report_step_finished(number, Ok(())).await?;
         }
         let client = Arc::new(SessionClient(session.clone()));
         let mut named = BTreeMap::new();
         for (name, value) in &request.named {
-            let number = steps.begin(&format!("[context {name}] load {value}")).await?;
+            let number = steps.report_step_started(&format!("[context {name}] load {value}")).await?;
             let found = self.resolve_named_context(request, session, value).await;
-            named.insert(name.clone(), steps.end(number, found).await?);
+            named.insert(name.clone(), steps.report_step_finished(number, found).await?);
         }
         if !request.address.is_empty() && !request.has_own_dockerfile {
-            let context = remote_context(session, &request.address).await?;
+            let context = open_remote_context(session, &request.address).await?;
             return Ok(BuildInput { context, dockerfile: None, named, client });
         }
-        let number = steps.begin(&format!("[internal] load build definition from {name}")).await?;
+        let number = steps.report_step_started(&format!("[internal] load build definition from {name}")).await?;
         let found = fetch_dockerfile(&of_dockerfile, &request.dockerfile_directory, name).await;
-        let (text, own_ignore) = steps.end(number, found).await?;
+        let (text, own_ignore) = steps.report_step_finished(number, found).await?;
         if !request.address.is_empty() {
-            let context = remote_context(session, &request.address).await?;
+            let context = open_remote_context(session, &request.address).await?;
             return Ok(BuildInput { context, dockerfile: Some(text), named, client });
         }
-        let number = steps.begin("[internal] load .dockerignore").await?;
+        let number = steps.report_step_started("[internal] load .dockerignore").await?;
         let found = fetch_ignore_patterns(&of_context, &request.context_directory, own_ignore).await;
-        let exclude = steps.end(number, found).await?;
-        let number = steps.begin("[internal] load build context").await?;
+        let exclude = steps.report_step_finished(number, found).await?;
+        let number = steps.report_step_started("[internal] load build context").await?;
         let wanted =
             FileSelection { directory: request.context_directory.clone(), exclude, ..FileSelection::default() };
         // The context streams in while it is unpacked, so later transfer errors fail the build itself.
-        let context = files::download_as_tar(&of_context, wanted).await;
-        let context = Context::Tar(Box::new(steps.end(number, context).await?));
+        let context = context_download::download_as_tar(&of_context, wanted).await;
+        let context = ContextSource::Tar(Box::new(steps.report_step_finished(number, context).await?));
         Ok(BuildInput { context, dockerfile: Some(text), named, client })
     }
 
     /// Resolves a named context: `docker-image://NAME`, `local:FOLDER` or a URL.
-    async fn resolve_named_context(&self, request: &Request, session: &Session, value: &str) -> Result<NamedContext> {
+    async fn resolve_named_context(
+        &self,
+        request: &BuildKitRequest,
+        session: &Session,
+        value: &str,
+    ) -> Result<NamedContext> {
         if let Some(image) = value.strip_prefix("docker-image://") {
             return Ok(NamedContext::Image(image.to_owned()));
         }
         let Some(directory) = value.strip_prefix("local:") else {
-            return Ok(NamedContext::Files(remote_context(session, value).await?));
+            return Ok(NamedContext::Files(open_remote_context(session, value).await?));
         };
-        let session_for_dir = self.session_for_dir(request, directory, session).await?;
+        let session_for_dir = self.session_serving_directory(request, directory, session).await?;
         let exclude = fetch_ignore_patterns(&session_for_dir, directory, None).await?;
         let wanted = FileSelection { directory: directory.to_owned(), exclude, ..FileSelection::default() };
-        Ok(NamedContext::Files(Context::Tar(Box::new(files::download_as_tar(&session_for_dir, wanted).await?))))
+        Ok(NamedContext::Files(ContextSource::Tar(Box::new(
+            context_download::download_as_tar(&session_for_dir, wanted).await?,
+        ))))
     }
 }
 
 /// Opens a context that is not a client directory: the client's standard input or a remote URL.
-async fn remote_context(session: &Session, address: &str) -> Result<Context> {
-    match address.strip_prefix(client::UPLOAD_ADDRESS) {
-        Some(path) => Ok(Context::Tar(Box::new(client::stream_client_stdin(session, path).await?))),
+async fn open_remote_context(session: &Session, address: &str) -> Result<ContextSource> {
+    match address.strip_prefix(session_client::UPLOAD_ADDRESS) {
+        Some(path) => Ok(ContextSource::Tar(Box::new(session_client::stream_client_stdin(session, path).await?))),
         None if address.contains("://") && !address.starts_with("http") && !address.starts_with("git") => {
             Err(Error::not_implemented(format!("building from {address} is not supported")))
         }
-        None => Ok(Context::Address(address.to_owned())),
+        None => Ok(ContextSource::Address(address.to_owned())),
     }
 }
 
@@ -144,7 +160,7 @@ pub(crate) async fn fetch_dockerfile(
     let own = format!("{name}.dockerignore");
     let include = vec![name.to_owned(), own.clone()];
     let wanted = FileSelection { directory: directory.to_owned(), include, ..FileSelection::default() };
-    let mut files = files::read_small_dir(session, wanted, DOCKERFILE_BYTES_MAX).await?;
+    let mut files = context_download::download_dir_to_memory(session, wanted, DOCKERFILE_BYTES_MAX).await?;
     let content = files
         .remove(name)
         .ok_or_else(|| Error::invalid(format!("failed to read dockerfile: open {name}: no such file or directory")))?;
@@ -165,11 +181,11 @@ async fn fetch_ignore_patterns(session: &Session, directory: &str, own: Option<S
                 include: vec![NAME.to_owned()],
                 ..FileSelection::default()
             };
-            let mut files = files::read_small_dir(session, wanted, DOCKERFILE_BYTES_MAX).await?;
+            let mut files = context_download::download_dir_to_memory(session, wanted, DOCKERFILE_BYTES_MAX).await?;
             files.remove(NAME).map(|content| decode_utf8_lossy(&content))
         }
     };
-    rules.map_or(Ok(Vec::new()), |rules| ignore_patterns(&rules))
+    rules.map_or(Ok(Vec::new()), |rules| parse_dockerignore(&rules))
 }
 
 /// Decodes UTF-8 lossily, because a comment or label may use a legacy encoding.
@@ -178,19 +194,19 @@ fn decode_utf8_lossy(content: &[u8]) -> String {
 }
 
 /// Reports the `[internal]` steps, which do not correspond to Dockerfile instructions.
-struct InternalSteps<'a> {
+struct InternalStepReporter<'a> {
     progress: &'a ProgressSender,
     number: u32,
 }
 
-impl InternalSteps<'_> {
-    async fn begin(&mut self, name: &str) -> Result<u32> {
+impl InternalStepReporter<'_> {
+    async fn report_step_started(&mut self, name: &str) -> Result<u32> {
         self.number += 1;
         self.send_event(BuildEvent::Started { step: self.number, name: name.to_owned(), at: now() }).await?;
         Ok(self.number)
     }
 
-    async fn end<T>(&self, step: u32, result: Result<T>) -> Result<T> {
+    async fn report_step_finished<T>(&self, step: u32, result: Result<T>) -> Result<T> {
         let error = result.as_ref().err().map(|error| error.message.clone()).unwrap_or_default();
         self.send_event(BuildEvent::Finished { step, cached: false, error, at: now() }).await?;
         result

@@ -1,12 +1,12 @@
 //! Frontend subrequests, which inspect a Dockerfile without building it (`docker build --check` and `--call`).
 
-use crate::attrs::{Request, Subrequest};
-use crate::services::BuildKit;
+use crate::frontend_attributes::{BuildKitRequest, FrontendSubrequest};
 use crate::solve::fetch_dockerfile;
+use crate::state::BuildKitServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use skep_engine::build::{LintResult, Target, check, targets};
+use skep_engine::build::{BuildTarget, LintResult, lint_dockerfile, list_build_targets};
 use skep_engine::image::ImageStore;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, HashMap};
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, HashMap};
 /// Version of the response format.
 const VERSION: &str = "1.0.0";
 
-impl BuildKit {
+impl BuildKitServer {
     /// Answers a query about a Dockerfile, such as a lint check, without building it. Returns the answer as the result
     /// metadata that BuildKit clients expect.
     ///
@@ -22,19 +22,21 @@ impl BuildKit {
     /// The Dockerfile is missing or is not on the client.
     pub(crate) async fn serve_subrequest(
         &self,
-        question: Subrequest,
-        request: &Request,
+        question: FrontendSubrequest,
+        request: &BuildKitRequest,
     ) -> Result<HashMap<String, Vec<u8>>> {
         if !request.address.is_empty() && !request.has_own_dockerfile {
             return Err(Error::not_implemented("only a Dockerfile of this machine can be looked at without a build"));
         }
-        let session = self.0.sessions.wait(&request.session).await?;
-        let session_for_dir = self.session_for_dir(request, &request.dockerfile_directory, &session).await?;
-        let name = request.dockerfile();
+        let session = self.0.sessions.wait_for_session(&request.session).await?;
+        let session_for_dir = self.session_serving_directory(request, &request.dockerfile_directory, &session).await?;
+        let name = request.dockerfile_name();
         let (text, _) = fetch_dockerfile(&session_for_dir, &request.dockerfile_directory, name).await?;
         let reply = match question {
-            Subrequest::Lint => lint(self.0.engine.images(), &text, name, &request.options.build_args),
-            Subrequest::Targets => targets_json(&targets(&text)?, &text),
+            FrontendSubrequest::Lint => {
+                lint_dockerfile_to_json(self.0.engine.images(), &text, name, &request.options.build_args)
+            }
+            FrontendSubrequest::Targets => build_targets_json(&list_build_targets(&text)?, &text),
         };
         // The client exits with this status code.
         let has_findings = reply["warnings"].as_array().is_some_and(|found| !found.is_empty());
@@ -52,42 +54,47 @@ impl BuildKit {
 
 /// Lints a Dockerfile and returns the warnings in BuildKit's JSON format.
 #[must_use]
-pub fn lint(images: &ImageStore, text: &str, name: &str, arguments: &BTreeMap<String, Option<String>>) -> Value {
+pub fn lint_dockerfile_to_json(
+    images: &ImageStore,
+    text: &str,
+    name: &str,
+    arguments: &BTreeMap<String, Option<String>>,
+) -> Value {
     let variables = |image: &str| images.resolve(image).ok().map(|image| image.config.env);
-    let LintResult { warnings, error, .. } = check(text, arguments, &variables);
+    let LintResult { warnings, error, .. } = lint_dockerfile(text, arguments, &variables);
     let warnings: Vec<Value> = warnings
         .iter()
         .map(|warning| {
             json!({
                 "ruleName": warning.rule,
                 "description": warning.description,
-                "url": warning.url(),
+                "url": warning.documentation_url(),
                 "detail": warning.detail,
-                "location": location_json(warning.line),
+                "location": source_location_json(warning.line),
             })
         })
         .collect();
     let source = json!({"filename": name, "language": "Dockerfile", "data": STANDARD.encode(text)});
     let mut found = json!({"warnings": warnings, "sources": [source]});
     if let Some((message, line)) = error {
-        found["buildError"] = json!({"message": message, "location": location_json(line)});
+        found["buildError"] = json!({"message": message, "location": source_location_json(line)});
     }
     found
 }
 
-fn targets_json(targets: &[Target], text: &str) -> Value {
-    let shown = |target: &Target| {
+fn build_targets_json(targets: &[BuildTarget], text: &str) -> Value {
+    let shown = |target: &BuildTarget| {
         json!({
             "name": target.name,
             "default": target.is_default,
             "base": target.base,
             "platform": target.platform,
-            "location": location_json(target.line),
+            "location": source_location_json(target.line),
         })
     };
     json!({"targets": targets.iter().map(shown).collect::<Vec<_>>(), "sources": [STANDARD.encode(text)]})
 }
 
-fn location_json(line: usize) -> Value {
+fn source_location_json(line: usize) -> Value {
     json!({"ranges": [{"start": {"line": line}, "end": {"line": line}}]})
 }

@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use futures_util::Stream;
 use hyper_util::rt::TokioIo;
-use skep_buildkit::BuildKit;
+use skep_buildkit::BuildKitServer;
 use skep_buildkit::proto::control::control_client::ControlClient;
 use skep_buildkit::proto::control::{
     DiskUsageRequest, InfoRequest, ListWorkersRequest, PruneRequest, SolveRequest, StatusRequest,
@@ -16,7 +16,7 @@ use skep_buildkit::proto::filesync::{Packet, Stat};
 use skep_buildkit::proto::gateway::llb_bridge_client::LlbBridgeClient;
 use skep_buildkit::proto::gateway::{self, PingRequest, ReturnRequest};
 use skep_buildkit::session::SessionInfo;
-use skep_engine::netd::NoNetwork;
+use skep_engine::netd::NoopNetd;
 use skep_engine::{Engine, EngineConfig};
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -87,7 +87,7 @@ impl FileSync for Directory {
 
 struct Lab {
     engine: Engine,
-    buildkit: BuildKit,
+    buildkit: BuildKitServer,
     calls: Channel,
     _dir: tempfile::TempDir,
 }
@@ -109,13 +109,13 @@ impl Lab {
             dns_search: Vec::new(),
             dns_options: Vec::new(),
             bridge_address: None,
-            defaults: skep_engine::Defaults::default(),
+            defaults: skep_engine::EngineDefaults::default(),
         };
-        let engine = Engine::open(config, Arc::new(NoNetwork)).await.unwrap();
-        let buildkit = BuildKit::new(engine.clone());
+        let engine = Engine::open(config, Arc::new(NoopNetd)).await.unwrap();
+        let buildkit = BuildKitServer::new(engine.clone());
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let server = buildkit.clone();
-        tokio::spawn(async move { server.serve_calls(TokioIo::new(ours)).await });
+        tokio::spawn(async move { server.serve_grpc(TokioIo::new(ours)).await });
         let calls = channel(theirs).await;
         Self { engine, buildkit, calls, _dir: dir }
     }

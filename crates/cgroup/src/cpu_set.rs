@@ -58,7 +58,7 @@ impl ProcessorSet {
     }
 
     #[must_use]
-    pub fn includes(&self, other: &Self) -> bool {
+    pub fn is_superset_of(&self, other: &Self) -> bool {
         self.0.is_superset(&other.0)
     }
 }
@@ -79,7 +79,7 @@ impl fmt::Display for ProcessorSet {
 ///
 /// # Errors
 /// `sched_setaffinity` fails.
-pub fn reset_affinity() -> nix::Result<()> {
+pub fn reset_cpu_affinity() -> nix::Result<()> {
     let mut all = CpuSet::new();
     (0..CpuSet::count()).try_for_each(|number| all.set(number))?;
     sched_setaffinity(Pid::from_raw(0), &all)
@@ -94,7 +94,8 @@ mod tests {
         let set = ProcessorSet::parse("8,0-3,2-4,1\n").unwrap();
         assert_eq!((set.to_string().as_str(), set.count()), ("0-4,8", 6));
         assert!(
-            set.includes(&ProcessorSet::parse("3,8").unwrap()) && !set.includes(&ProcessorSet::parse("4-5").unwrap())
+            set.is_superset_of(&ProcessorSet::parse("3,8").unwrap())
+                && !set.is_superset_of(&ProcessorSet::parse("4-5").unwrap())
         );
         for bad in ["x", "3-1", "1-", "-1", "0-99999999999"] {
             assert_eq!(ProcessorSet::parse(bad), None, "{bad}");

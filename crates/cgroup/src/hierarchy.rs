@@ -1,6 +1,6 @@
 //! The mounted cgroup hierarchies.
 
-use crate::{ROOT, relative_to_root};
+use crate::{ROOT, relative_to_cgroup_root};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -35,7 +35,7 @@ pub struct Hierarchy {
 impl Hierarchy {
     /// Returns the hierarchies mounted below `/sys/fs/cgroup`, without duplicates.
     #[must_use]
-    pub fn all() -> Vec<Self> {
+    pub fn list_mounted() -> Vec<Self> {
         // Without `/proc`, no hierarchy can be found. The paths of unrelated mounts need not be UTF-8.
         let mountinfo = fs::read("/proc/self/mountinfo").unwrap_or_default();
         Self::parse_mountinfo(&String::from_utf8_lossy(&mountinfo))
@@ -75,50 +75,50 @@ impl Hierarchy {
 
     /// Whether libcontainer creates a per-container cgroup in this hierarchy.
     #[must_use]
-    pub fn is_managed(&self) -> bool {
+    pub fn is_managed_by_libcontainer(&self) -> bool {
         self.point == Path::new(ROOT) || self.names.iter().any(|name| MANAGED.contains(&name.as_str()))
     }
 
     /// Returns the directory of the cgroup `path` in this hierarchy. Returns `None` if `path` is the root cgroup or
     /// contains `..`.
     #[must_use]
-    pub fn group(&self, path: &Path) -> Option<PathBuf> {
-        Some(self.point.join(relative_to_root(path)?))
+    pub fn cgroup_dir(&self, path: &Path) -> Option<PathBuf> {
+        Some(self.point.join(relative_to_cgroup_root(path)?))
     }
 
     /// Returns the last component of the mount point, such as `cpu,cpuacct`.
     #[must_use]
-    pub fn name(&self) -> Option<&Path> {
+    pub fn mount_dir_name(&self) -> Option<&Path> {
         self.point.file_name().map(Path::new)
     }
 
     /// Whether this is a cgroup v1 hierarchy.
     #[must_use]
-    pub fn is_version_1(&self) -> bool {
+    pub fn is_cgroup_v1(&self) -> bool {
         !self.names.is_empty()
     }
 
     /// Returns the individual controller names if several share this hierarchy, such as `cpu` and `cpuacct`. These are
     /// needed because programs also look for the hierarchy under each of these names.
-    pub fn aliases(&self) -> impl Iterator<Item = &str> {
-        let name = self.name().and_then(Path::to_str).filter(|name| name.contains(','));
+    pub fn co_mounted_controllers(&self) -> impl Iterator<Item = &str> {
+        let name = self.mount_dir_name().and_then(Path::to_str).filter(|name| name.contains(','));
         name.into_iter().flat_map(|name| name.split(','))
     }
 
     /// Returns the cgroup directory named by a line of `/proc/PID/cgroup`, or `None` if the line is about another
     /// hierarchy.
-    pub(crate) fn directory_of_line(&self, line: &str) -> Option<PathBuf> {
+    pub(crate) fn dir_from_proc_cgroup_line(&self, line: &str) -> Option<PathBuf> {
         let mut parts = line.splitn(3, ':');
         let _hierarchy_id = parts.next()?;
         let controllers = parts.next()?;
         let path = parts.next()?;
-        let matches_task_image = match controllers {
+        let is_this_hierarchy = match controllers {
             "" => self.names.is_empty(),
             controllers => controllers.split(',').all(|wanted| self.names.iter().any(|name| name == wanted)),
         };
         let path = Path::new(path);
         let below = path.strip_prefix(&self.root).or_else(|_| path.strip_prefix("/")).ok()?;
-        matches_task_image.then(|| self.point.join(below))
+        is_this_hierarchy.then(|| self.point.join(below))
     }
 }
 
@@ -138,11 +138,11 @@ mod tests {
     #[test]
     fn hierarchies_are_known_by_what_they_control() {
         let found = Hierarchy::parse_mountinfo(HYBRID);
-        let managed: Vec<bool> = found.iter().map(Hierarchy::is_managed).collect();
+        let managed: Vec<bool> = found.iter().map(Hierarchy::is_managed_by_libcontainer).collect();
         assert_eq!(managed, [true, false, false, false]);
-        assert_eq!(found[0].aliases().collect::<Vec<_>>(), ["cpu", "cpuacct"]);
-        assert_eq!(found[1].aliases().count(), 0);
-        let directory = |line: &str| found.iter().find_map(|hierarchy| hierarchy.directory_of_line(line));
+        assert_eq!(found[0].co_mounted_controllers().collect::<Vec<_>>(), ["cpu", "cpuacct"]);
+        assert_eq!(found[1].co_mounted_controllers().count(), 0);
+        let directory = |line: &str| found.iter().find_map(|hierarchy| hierarchy.dir_from_proc_cgroup_line(line));
         assert_eq!(directory("4:cpuacct,cpu:/a/b"), Some("/sys/fs/cgroup/cpu,cpuacct/a/b".into()));
         assert_eq!(directory("9:name=systemd:/a"), Some("/sys/fs/cgroup/systemd/a".into()));
         assert_eq!(directory("0::/a"), Some("/sys/fs/cgroup/unified/a".into()));
@@ -154,7 +154,7 @@ mod tests {
     fn version_2_alone_is_managed() {
         let found =
             Hierarchy::parse_mountinfo("30 23 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n");
-        assert!(found.len() == 1 && found[0].is_managed() && !found[0].is_version_1());
+        assert!(found.len() == 1 && found[0].is_managed_by_libcontainer() && !found[0].is_cgroup_v1());
     }
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
         let line = "33 32 0:30 /docker/x /sys/fs/cgroup/memory ro,relatime - cgroup cgroup rw,memory\n";
         let found = Hierarchy::parse_mountinfo(line);
         assert_eq!(
-            found[0].directory_of_line("3:memory:/docker/x/skep/y"),
+            found[0].dir_from_proc_cgroup_line("3:memory:/docker/x/skep/y"),
             Some("/sys/fs/cgroup/memory/skep/y".into())
         );
     }

@@ -8,13 +8,13 @@
 
 mod cpu_set;
 mod hierarchy;
-mod membership;
-mod out_of_memory;
+mod oom_watcher;
+mod temporary_membership;
 
-pub use cpu_set::{ProcessorSet, reset_affinity};
+pub use cpu_set::{ProcessorSet, reset_cpu_affinity};
 pub use hierarchy::Hierarchy;
-pub use membership::TemporaryMembership;
-pub use out_of_memory::OomWatcher;
+pub use oom_watcher::OomWatcher;
+pub use temporary_membership::TemporaryMembership;
 
 use nix::unistd::Pid;
 use std::fs;
@@ -39,15 +39,15 @@ const TASKS_FILE: &str = "tasks";
 /// On cgroup v1 this is the file that moves a single thread, because moving a whole process is slow: it takes a kernel
 /// lock that blocks all forks, and after an idle period acquiring that lock costs an RCU grace period (5 to 20 ms).
 #[derive(Debug)]
-pub struct Entry {
+pub struct CgroupJoinFile {
     pub file: PathBuf,
     pub is_version_2: bool,
 }
 
-impl Entry {
+impl CgroupJoinFile {
     /// Returns the file for joining the cgroup in the directory `group`.
     #[must_use]
-    pub fn of(group: &Path) -> Self {
+    pub fn for_cgroup_dir(group: &Path) -> Self {
         let threads = group.join(TASKS_FILE);
         let is_version_2 = !threads.exists();
         Self { file: if is_version_2 { group.join(PROCS_FILE) } else { threads }, is_version_2 }
@@ -55,14 +55,14 @@ impl Entry {
 }
 
 /// Makes the kernel take its cgroup migration lock once, without changing any process's cgroup. The first acquisition
-/// after an idle period is slow (see [`Entry`]), so this spares that delay for a process that changes cgroups within
+/// after an idle period is slow (see [`CgroupJoinFile`]), so this spares that delay for a process that changes cgroups within
 /// about the next 10 ms. Blocks until the lock was acquired.
 pub fn warm_up_migration_lock() {
     static TURN: Mutex<()> = Mutex::new(());
     // One concurrent warm-up serves all callers.
     let Ok(_turn) = TURN.try_lock() else { return };
     // Move this process into the cgroup it is already in.
-    if let Some(members) = CgroupDirs::of_process(std::process::id()).member_files().next() {
+    if let Some(members) = CgroupDirs::for_process(std::process::id()).cgroup_procs_files().next() {
         let _ = fs::write(members, "0");
     }
 }
@@ -75,25 +75,26 @@ pub struct CgroupDirs {
 
 impl CgroupDirs {
     /// Finds the directories of the cgroup `path` (absolute within the hierarchies, from the OCI spec).
-    pub fn of_path(path: &Path) -> Self {
-        let Some(relative) = relative_to_root(path) else { return Self { dirs: Vec::new() } };
-        let dirs = hierarchies().into_iter().map(|root| root.join(relative)).filter(|dir| dir.is_dir()).collect();
+    pub fn from_cgroup_path(path: &Path) -> Self {
+        let Some(relative) = relative_to_cgroup_root(path) else { return Self { dirs: Vec::new() } };
+        let dirs =
+            hierarchy_mount_points().into_iter().map(|root| root.join(relative)).filter(|dir| dir.is_dir()).collect();
         Self { dirs }
     }
 
     /// Finds the cgroups of a running process.
-    pub fn of_process(pid: u32) -> Self {
+    pub fn for_process(pid: u32) -> Self {
         // A process that has exited has no such file, and is in no cgroup.
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-        let all = Hierarchy::all();
-        let directory = |line| all.iter().find_map(|hierarchy| hierarchy.directory_of_line(line));
+        let all = Hierarchy::list_mounted();
+        let directory = |line| all.iter().find_map(|hierarchy| hierarchy.dir_from_proc_cgroup_line(line));
         let dirs = text.lines().filter_map(directory).filter(|dir| dir.is_dir()).collect();
         Self { dirs }
     }
 
     /// Returns the cgroup's only directory, or `None` unless the host uses pure cgroup v2.
-    pub fn unified(&self) -> Option<&Path> {
-        self.dirs.first().map(PathBuf::as_path).filter(|_| is_unified())
+    pub fn cgroup_v2_dir(&self) -> Option<&Path> {
+        self.dirs.first().map(PathBuf::as_path).filter(|_| is_cgroup_v2_host())
     }
 
     /// Returns the cgroup's directories, one per hierarchy.
@@ -101,30 +102,30 @@ impl CgroupDirs {
         self.dirs.iter().map(PathBuf::as_path)
     }
 
-    fn member_files(&self) -> impl Iterator<Item = PathBuf> {
+    fn cgroup_procs_files(&self) -> impl Iterator<Item = PathBuf> {
         self.dirs.iter().map(|dir| dir.join(PROCS_FILE))
     }
 
     /// Returns the number of OOM kills in the cgroup.
-    pub fn oom_kills(&self) -> u64 {
+    pub fn oom_kill_count(&self) -> u64 {
         let counters = self.dirs.iter().flat_map(|dir| {
             ["memory.oom_control", "memory.events"].map(|name| fs::read_to_string(dir.join(name)).unwrap_or_default())
         });
-        counters.filter_map(|text| parse_counter(&text, "oom_kill")).max().unwrap_or(0)
+        counters.filter_map(|text| parse_keyed_counter(&text, "oom_kill")).max().unwrap_or(0)
     }
 
     /// Kills every process left in the cgroup, including frozen ones.
     ///
     /// SIGKILL is sent in several rounds, to catch newly forked processes. `reap` is called after each round, so that
     /// the caller can reap its killed children.
-    pub fn kill_all(&self, reap: impl Fn()) {
+    pub fn kill_all_processes(&self, reap: impl Fn()) {
         for dir in &self.dirs {
             // cgroup v1 does not deliver signals to frozen processes. v2 has no such file.
             let _ = fs::write(dir.join("freezer.state"), "THAWED");
         }
         for _ in 0..KILL_ROUNDS_MAX {
             let members: Vec<i32> = self
-                .member_files()
+                .cgroup_procs_files()
                 .filter_map(|path| fs::read_to_string(path).ok())
                 .flat_map(|text| text.lines().filter_map(|line| line.parse().ok()).collect::<Vec<i32>>())
                 .collect();
@@ -144,16 +145,16 @@ impl CgroupDirs {
     /// left for the engine's cleanup at its next start.
     pub fn remove(&self) {
         for dir in &self.dirs {
-            remove_tree(dir);
+            remove_cgroup_tree(dir);
         }
     }
 }
 
 /// Removes a cgroup recursively, because a privileged container may have created child cgroups.
-fn remove_tree(dir: &Path) {
+fn remove_cgroup_tree(dir: &Path) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            remove_tree(&entry.path());
+            remove_cgroup_tree(&entry.path());
         }
     }
     for _ in 0..REMOVE_ATTEMPTS_MAX {
@@ -166,13 +167,13 @@ fn remove_tree(dir: &Path) {
     }
 }
 
-fn is_unified() -> bool {
+fn is_cgroup_v2_host() -> bool {
     Path::new(ROOT).join("cgroup.controllers").exists()
 }
 
 /// Returns the mount points of all cgroup hierarchies on the host.
-fn hierarchies() -> Vec<PathBuf> {
-    if is_unified() {
+fn hierarchy_mount_points() -> Vec<PathBuf> {
+    if is_cgroup_v2_host() {
         return vec![PathBuf::from(ROOT)];
     }
     let Ok(entries) = fs::read_dir(ROOT) else { return Vec::new() };
@@ -191,13 +192,13 @@ fn hierarchies() -> Vec<PathBuf> {
 
 /// Returns `path` relative to a hierarchy's root. Returns `None` for the root itself or a path with `..`, which would
 /// name other software's cgroups.
-fn relative_to_root(path: &Path) -> Option<&Path> {
+fn relative_to_cgroup_root(path: &Path) -> Option<&Path> {
     let relative = path.strip_prefix("/").unwrap_or(path);
     let is_safe = relative.components().all(|part| matches!(part, std::path::Component::Normal(_)));
     (is_safe && !relative.as_os_str().is_empty()).then_some(relative)
 }
 
-fn parse_counter(text: &str, name: &str) -> Option<u64> {
+fn parse_keyed_counter(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
@@ -208,13 +209,13 @@ mod tests {
     #[test]
     fn only_paths_below_the_root_name_a_group() {
         for bad in ["/", "", "/../x", "/a/../../b"] {
-            assert!(CgroupDirs::of_path(Path::new(bad)).dirs.is_empty(), "{bad}");
+            assert!(CgroupDirs::from_cgroup_path(Path::new(bad)).dirs.is_empty(), "{bad}");
         }
     }
 
     #[test]
     fn counters_are_read_by_their_whole_name() {
         let text = "oom_kill_disable 0\nunder_oom 0\noom_kill 3\n";
-        assert_eq!(parse_counter(text, "oom_kill"), Some(3));
+        assert_eq!(parse_keyed_counter(text, "oom_kill"), Some(3));
     }
 }

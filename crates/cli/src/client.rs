@@ -1,15 +1,15 @@
 //! The HTTP client for the daemon's API.
 
-mod address;
+mod daemon_address;
 pub(crate) mod error_hints;
 mod ssh;
 pub(crate) mod tls;
 
-use crate::long_query::{self, LongQueryWriter};
-use crate::response::{WithJson, decode};
-use address::{Address, Transport};
+use crate::long_query_string::{self, LongQueryWriter};
+use crate::response::{DecodedWithJson, decode};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
+use daemon_address::{DaemonAddress, Transport};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -47,7 +47,7 @@ pub struct ApiError {
 /// An API client for one daemon. Each request opens its own connection.
 #[derive(Clone)]
 pub struct Client {
-    address: Address,
+    address: DaemonAddress,
     host: String,
     /// The name by which error messages refer to the daemon.
     daemon: &'static str,
@@ -60,13 +60,13 @@ pub struct Client {
 }
 
 /// Body of a request.
-pub(crate) enum Payload {
+pub(crate) enum RequestPayload {
     Empty,
     Json(Value),
     Stream { reader: Box<dyn AsyncRead + Send + Sync + Unpin>, content_type: &'static str },
 }
 
-type Body = BoxBody<Bytes, std::io::Error>;
+type BoxedRequestBody = BoxBody<Bytes, std::io::Error>;
 
 impl Client {
     /// Creates a client for the address in `--host`, `SKEP_HOST` or `DOCKER_HOST`, in that order, or for the default
@@ -77,7 +77,7 @@ impl Client {
         };
         let host = host.map(str::to_owned).or_else(from_environment).unwrap_or_else(|| DEFAULT_HOST.to_owned());
         Ok(Self {
-            address: Address::parse(&host, tls)?,
+            address: DaemonAddress::parse(&host, tls)?,
             host,
             daemon: "the skep daemon",
             revision: API_VERSION,
@@ -93,9 +93,9 @@ impl Client {
 
     /// Negotiates the API version with a Docker daemon, which may be older than this client. The version request itself
     /// uses the oldest API version, which every daemon supports.
-    pub(crate) async fn negotiate_docker_version(self) -> crate::Outcome<Self> {
+    pub(crate) async fn negotiate_docker_version(self) -> crate::CommandResult<Self> {
         let oldest = Self { daemon: "Docker", revision: API_VERSION_OLDEST, ..self };
-        let version: VersionInfo = oldest.get_as("/version").await?;
+        let version: VersionInfo = oldest.get_decoded("/version").await?;
         let latest = version.api_version.strip_prefix("1.").and_then(|minor| minor.parse().ok());
         Ok(Self { revision: latest.unwrap_or(API_VERSION_OLDEST).min(API_VERSION), ..oldest })
     }
@@ -116,7 +116,7 @@ impl Client {
     }
 
     /// Proxies stdin to the daemon's socket and its responses to stdout, until the daemon closes the connection.
-    pub(crate) async fn dial_stdio(&self) -> crate::Outcome {
+    pub(crate) async fn dial_stdio(&self) -> crate::CommandResult {
         let (mut from_daemon, mut to_daemon) = tokio::io::split(self.connect().await?);
         let sending = tokio::spawn(async move {
             // A read error counts as the end of the input, and a closed connection also ends the copy to stdout.
@@ -137,9 +137,9 @@ impl Client {
         method: Method,
         path: &str,
         headers: &[(&str, String)],
-        payload: Payload,
-    ) -> crate::Outcome<Response<Incoming>> {
-        let (path, query) = long_query::split_long_query(path);
+        payload: RequestPayload,
+    ) -> crate::CommandResult<Response<Incoming>> {
+        let (path, query) = long_query_string::split_long_query(path);
         let transport = LongQueryWriter::new(self.connect().await?, query);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(transport)).await.map_err(anyhow::Error::from)?;
@@ -149,16 +149,16 @@ impl Client {
         for (name, value) in headers {
             request = request.header(*name, value);
         }
-        let body: Body = match payload {
-            Payload::Empty => {
+        let body: BoxedRequestBody = match payload {
+            RequestPayload::Empty => {
                 request = request.header("Content-Length", "0");
-                full_body(Bytes::new())
+                bytes_to_body(Bytes::new())
             }
-            Payload::Json(value) => {
+            RequestPayload::Json(value) => {
                 request = request.header("Content-Type", "application/json");
-                full_body(serde_json::to_vec(&value)?.into())
+                bytes_to_body(serde_json::to_vec(&value)?.into())
             }
-            Payload::Stream { reader, content_type } => {
+            RequestPayload::Stream { reader, content_type } => {
                 request = request.header("Content-Type", content_type);
                 let pieces = ReaderStream::with_capacity(reader, CHUNK_BYTES);
                 let frames = futures_util::StreamExt::map(pieces, |chunk| chunk.map(Frame::data));
@@ -166,7 +166,7 @@ impl Client {
             }
         };
         let request = request.body(body).map_err(anyhow::Error::from)?;
-        let response = sender.send_request(request).await.with_context(|| self.address.closed_message())?;
+        let response = sender.send_request(request).await.with_context(|| self.address.connection_closed_message())?;
         if let Some(text) = response.headers().get(WARNING).and_then(|value| parse_warning_header(value.as_bytes()))
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {
@@ -196,7 +196,12 @@ impl Client {
         message
     }
 
-    async fn value(&self, method: Method, path: &str, payload: Payload) -> crate::Outcome<Value> {
+    async fn request_without_headers(
+        &self,
+        method: Method,
+        path: &str,
+        payload: RequestPayload,
+    ) -> crate::CommandResult<Value> {
         self.request_json(method, path, &[], payload).await
     }
 
@@ -206,8 +211,8 @@ impl Client {
         method: Method,
         path: &str,
         headers: &[(&str, String)],
-        payload: Payload,
-    ) -> crate::Outcome<Value> {
+        payload: RequestPayload,
+    ) -> crate::CommandResult<Value> {
         if self.is_dry_run && method != Method::GET {
             return Ok(Value::Null);
         }
@@ -219,58 +224,65 @@ impl Client {
         Ok(serde_json::from_slice(&bytes).context("the daemon's response is not JSON")?)
     }
 
-    pub(crate) async fn get(&self, path: &str) -> crate::Outcome<Value> {
-        self.value(Method::GET, path, Payload::Empty).await
+    pub(crate) async fn get(&self, path: &str) -> crate::CommandResult<Value> {
+        self.request_without_headers(Method::GET, path, RequestPayload::Empty).await
     }
 
     /// Sends a GET request and decodes the response.
-    pub(crate) async fn get_as<T: DeserializeOwned + Default>(&self, path: &str) -> crate::Outcome<T> {
+    pub(crate) async fn get_decoded<T: DeserializeOwned + Default>(&self, path: &str) -> crate::CommandResult<T> {
         decode(&self.get(path).await?)
     }
 
-    /// Like [`Self::get_as`], but also keeps the response's JSON.
-    pub(crate) async fn get_with_json<T: DeserializeOwned + Default>(&self, path: &str) -> crate::Outcome<WithJson<T>> {
-        WithJson::decode(self.get(path).await?)
+    /// Like [`Self::get_decoded`], but also keeps the response's JSON.
+    pub(crate) async fn get_decoded_with_json<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+    ) -> crate::CommandResult<DecodedWithJson<T>> {
+        DecodedWithJson::decode(self.get(path).await?)
     }
 
     /// Fetches `/info`. The result is boxed because it is large, and callers hold it across `await`.
-    pub(crate) async fn info(&self) -> crate::Outcome<Box<Info>> {
-        self.get_as("/info").await
+    pub(crate) async fn fetch_system_info(&self) -> crate::CommandResult<Box<Info>> {
+        self.get_decoded("/info").await
     }
 
     /// Inspects a container by name or ID.
-    pub(crate) async fn container(&self, name: &str) -> crate::Outcome<ContainerDetails> {
-        self.get_as(&format!("/containers/{}/json", encode_segment(name))).await
+    pub(crate) async fn inspect_container(&self, name: &str) -> crate::CommandResult<ContainerDetails> {
+        self.get_decoded(&format!("/containers/{}/json", encode_path_segment(name))).await
     }
 
     /// Sends a GET request and returns the unparsed response body, for `inspect`.
-    pub(crate) async fn get_raw(&self, path: &str) -> crate::Outcome<Bytes> {
-        let response = self.send(Method::GET, path, &[], Payload::Empty).await?;
+    pub(crate) async fn get_raw(&self, path: &str) -> crate::CommandResult<Bytes> {
+        let response = self.send(Method::GET, path, &[], RequestPayload::Empty).await?;
         Ok(response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes())
     }
 
-    pub(crate) async fn post(&self, path: &str, body: Value) -> crate::Outcome<Value> {
-        let payload = if body.is_null() { Payload::Empty } else { Payload::Json(body) };
-        self.value(Method::POST, path, payload).await
+    pub(crate) async fn post(&self, path: &str, body: Value) -> crate::CommandResult<Value> {
+        let payload = if body.is_null() { RequestPayload::Empty } else { RequestPayload::Json(body) };
+        self.request_without_headers(Method::POST, path, payload).await
     }
 
     /// Sends a POST request and decodes the response.
-    pub(crate) async fn post_as<T: DeserializeOwned + Default>(&self, path: &str, body: Value) -> crate::Outcome<T> {
+    pub(crate) async fn post_decoded<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+        body: Value,
+    ) -> crate::CommandResult<T> {
         decode(&self.post(path, body).await?)
     }
 
-    pub(crate) async fn delete(&self, path: &str) -> crate::Outcome<Value> {
-        self.value(Method::DELETE, path, Payload::Empty).await
+    pub(crate) async fn delete(&self, path: &str) -> crate::CommandResult<Value> {
+        self.request_without_headers(Method::DELETE, path, RequestPayload::Empty).await
     }
 
     /// Sends a POST request that hijacks the connection. Returns the bidirectional stream and whether its output is
     /// multiplexed.
-    pub(crate) async fn hijack(
+    pub(crate) async fn post_and_hijack(
         &self,
         path: &str,
         body: Value,
-    ) -> crate::Outcome<(TokioIo<hyper::upgrade::Upgraded>, bool)> {
-        let payload = if body.is_null() { Payload::Empty } else { Payload::Json(body) };
+    ) -> crate::CommandResult<(TokioIo<hyper::upgrade::Upgraded>, bool)> {
+        let payload = if body.is_null() { RequestPayload::Empty } else { RequestPayload::Json(body) };
         let headers = [("Connection", "Upgrade".to_owned()), ("Upgrade", "tcp".to_owned())];
         let response = self.send(Method::POST, path, &headers, payload).await?;
         let multiplexed =
@@ -295,12 +307,12 @@ fn parse_warning_header(header: &[u8]) -> Option<String> {
     }
 }
 
-fn full_body(bytes: Bytes) -> Body {
+fn bytes_to_body(bytes: Bytes) -> BoxedRequestBody {
     Full::new(bytes).map_err(|never| match never {}).boxed()
 }
 
 /// Builds a percent-encoded query string like `?a=b&c=d`, omitting empty values.
-pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
+pub(crate) fn build_query_string(pairs: &[(&str, &str)]) -> String {
     let mut serializer = url::form_urlencoded::Serializer::new(String::new());
     for (key, value) in pairs.iter().filter(|(_, value)| !value.is_empty()) {
         serializer.append_pair(key, value);
@@ -309,8 +321,8 @@ pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
     if text.is_empty() { text } else { format!("?{text}") }
 }
 
-/// Appends a parameter to a non-empty [`query`] string, unless the value is empty.
-pub(crate) fn add_parameter(query: &mut String, key: &str, value: &str) {
+/// Appends a parameter to a non-empty [`build_query_string`] string, unless the value is empty.
+pub(crate) fn append_query_parameter(query: &mut String, key: &str, value: &str) {
     if value.is_empty() {
         return;
     }
@@ -342,7 +354,7 @@ pub(crate) fn encode_filters(given: &[String]) -> anyhow::Result<String> {
 }
 
 /// Percent-encodes one path segment.
-pub(crate) fn encode_segment(text: &str) -> String {
+pub(crate) fn encode_path_segment(text: &str) -> String {
     // Form encoding turns a space into `+`, which is a literal plus in a path.
     url::form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
@@ -361,7 +373,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_command_prints_a_warning_once() {
-        let (client, _) = crate::fake_daemon::daemon(|_| (200, "Warning: 110 - \"old\"\r\n", "{}".to_owned()));
+        let (client, _) =
+            crate::fake_daemon::start_fake_daemon(|_| (200, "Warning: 110 - \"old\"\r\n", "{}".to_owned()));
         assert!(!client.has_warned.load(Ordering::Relaxed));
         client.get("/nodes").await.unwrap();
         assert!(client.clone().has_warned.load(Ordering::Relaxed));
@@ -379,12 +392,12 @@ mod tests {
 
     #[test]
     fn queries_leave_empty_values_out() {
-        assert_eq!(query(&[("a", "1 2"), ("b", "")]), "?a=1+2");
-        assert_eq!(query(&[("a", "")]), "");
-        let mut more = query(&[("a", "1")]);
-        add_parameter(&mut more, "b", "x&y");
-        add_parameter(&mut more, "c", "");
+        assert_eq!(build_query_string(&[("a", "1 2"), ("b", "")]), "?a=1+2");
+        assert_eq!(build_query_string(&[("a", "")]), "");
+        let mut more = build_query_string(&[("a", "1")]);
+        append_query_parameter(&mut more, "b", "x&y");
+        append_query_parameter(&mut more, "c", "");
         assert_eq!(more, "?a=1&b=x%26y");
-        assert_eq!(encode_segment("a/b c"), "a%2Fb%20c");
+        assert_eq!(encode_path_segment("a/b c"), "a%2Fb%20c");
     }
 }

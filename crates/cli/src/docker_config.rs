@@ -35,7 +35,7 @@ pub(crate) enum LoginStorage {
 
 /// Normalizes a registry address to the `host[:port]` key under which its credentials are stored. Accepts the spellings
 /// that users type and that older Docker clients wrote to `config.json`.
-pub(crate) fn registry_key(address: &str) -> String {
+pub(crate) fn normalize_registry_address(address: &str) -> String {
     let address = address.trim();
     let bare = address.strip_prefix("https://").or_else(|| address.strip_prefix("http://")).unwrap_or(address);
     match bare.split('/').next().unwrap_or_default() {
@@ -76,28 +76,30 @@ impl DockerConfig {
     }
 
     /// Returns a string setting, such as `psFormat`.
-    pub(crate) fn setting(&self, name: &str) -> Option<String> {
-        Some(find_field(&self.content, name)?.as_str()?.to_owned())
+    pub(crate) fn string_setting(&self, name: &str) -> Option<String> {
+        Some(find_field_ignore_case(&self.content, name)?.as_str()?.to_owned())
     }
 
     /// Returns the stored credentials for `registry`.
     pub(crate) fn credentials(&self, registry: &str) -> Option<Value> {
-        self.credentials_with(registry, &run_helper)
+        self.credentials_using_helper(registry, &run_credential_helper)
     }
 
     /// Returns the stored credentials of every registry in the config.
     pub(crate) fn all_credentials(&self) -> Map<String, Value> {
-        let named =
-            ["auths", "credHelpers"].into_iter().filter_map(|name| find_field(&self.content, name)?.as_object());
-        let registries: BTreeSet<String> = named.flat_map(Map::keys).map(|address| registry_key(address)).collect();
+        let named = ["auths", "credHelpers"]
+            .into_iter()
+            .filter_map(|name| find_field_ignore_case(&self.content, name)?.as_object());
+        let registries: BTreeSet<String> =
+            named.flat_map(Map::keys).map(|address| normalize_registry_address(address)).collect();
         registries.into_iter().filter_map(|registry| Some((registry.clone(), self.credentials(&registry)?))).collect()
     }
 
-    fn credentials_with(&self, registry: &str, run: &CredentialHelper) -> Option<Value> {
-        let registry = registry_key(registry);
-        let own = self.entries(&registry).into_iter().find_map(|(_, entry)| parse_auth_entry(entry));
+    fn credentials_using_helper(&self, registry: &str, run: &CredentialHelper) -> Option<Value> {
+        let registry = normalize_registry_address(registry);
+        let own = self.auth_entries(&registry).into_iter().find_map(|(_, entry)| parse_auth_entry(entry));
         own.or_else(|| {
-            let program = self.helper(&registry)?;
+            let program = self.credential_helper_name(&registry)?;
             let said = run(&program, "get", &registry).and_then(|said| Ok(serde_json::from_str::<Value>(&said)?));
             match said {
                 Ok(response) => parse_helper_credentials(&response),
@@ -115,7 +117,7 @@ impl DockerConfig {
     /// # Errors
     /// The helper fails, or the file cannot be written. The login is not stored then.
     pub(crate) fn log_in(&mut self, registry: &str, username: &str, password: &str) -> anyhow::Result<LoginStorage> {
-        let kept = self.store_login(registry, username, password, &run_helper)?;
+        let kept = self.store_login(registry, username, password, &run_credential_helper)?;
         self.write()?;
         Ok(kept)
     }
@@ -127,13 +129,13 @@ impl DockerConfig {
         password: &str,
         run: &CredentialHelper,
     ) -> anyhow::Result<LoginStorage> {
-        let registry = registry_key(registry);
-        let helper = self.helper(&registry);
+        let registry = normalize_registry_address(registry);
+        let helper = self.credential_helper_name(&registry);
         if let Some(program) = &helper {
             let login = json!({"ServerURL": registry, "Username": username, "Secret": password});
             run(program, "store", &login.to_string()).with_context(|| program.clone())?;
         }
-        self.remove_entries(&registry);
+        self.remove_auth_entries(&registry);
         let entry = match &helper {
             Some(_) => json!({}),
             None => json!({"auth": STANDARD.encode(format!("{username}:{password}"))}),
@@ -148,10 +150,10 @@ impl DockerConfig {
     /// # Errors
     /// The helper fails, or the file cannot be written.
     pub(crate) fn log_out(&mut self, registry: &str) -> anyhow::Result<bool> {
-        let registry = registry_key(registry);
-        let was_known = self.remove_entries(&registry);
-        if let Some(program) = self.helper(&registry) {
-            match run_helper(&program, "erase", &registry) {
+        let registry = normalize_registry_address(registry);
+        let was_known = self.remove_auth_entries(&registry);
+        if let Some(program) = self.credential_helper_name(&registry) {
+            match run_credential_helper(&program, "erase", &registry) {
                 Err(error) if !error.to_string().contains("credentials not found") => {
                     return Err(error.context(program));
                 }
@@ -165,28 +167,35 @@ impl DockerConfig {
     }
 
     /// Returns the `auths` entries for a registry, under any form of its address.
-    fn entries(&self, registry: &str) -> Vec<(&String, &Value)> {
-        let entries = find_field(&self.content, "auths").and_then(Value::as_object);
-        let mut found: Vec<_> =
-            entries.into_iter().flatten().filter(|(address, _)| registry_key(address) == registry).collect();
+    fn auth_entries(&self, registry: &str) -> Vec<(&String, &Value)> {
+        let entries = find_field_ignore_case(&self.content, "auths").and_then(Value::as_object);
+        let mut found: Vec<_> = entries
+            .into_iter()
+            .flatten()
+            .filter(|(address, _)| normalize_registry_address(address) == registry)
+            .collect();
         found.sort_by_key(|(address, _)| *address != registry);
         found
     }
 
-    fn remove_entries(&mut self, registry: &str) -> bool {
-        let addresses: Vec<String> = self.entries(registry).into_iter().map(|(address, _)| address.clone()).collect();
-        let Some(entries) = find_field_mut(&mut self.content, "auths").and_then(Value::as_object_mut) else {
+    fn remove_auth_entries(&mut self, registry: &str) -> bool {
+        let addresses: Vec<String> =
+            self.auth_entries(registry).into_iter().map(|(address, _)| address.clone()).collect();
+        let Some(entries) = find_field_ignore_case_mut(&mut self.content, "auths").and_then(Value::as_object_mut)
+        else {
             return false;
         };
         addresses.iter().filter(|address| entries.remove(*address).is_some()).count() > 0
     }
 
     /// Returns the name of the credential helper for a registry, if one is configured.
-    fn helper(&self, registry: &str) -> Option<String> {
-        let own = find_field(&self.content, "credHelpers")
-            .and_then(Value::as_object)
-            .and_then(|helpers| helpers.iter().find(|(address, _)| registry_key(address) == registry)?.1.as_str());
-        let name = own.or_else(|| find_field(&self.content, "credsStore")?.as_str()).filter(|name| !name.is_empty())?;
+    fn credential_helper_name(&self, registry: &str) -> Option<String> {
+        let own = find_field_ignore_case(&self.content, "credHelpers").and_then(Value::as_object).and_then(|helpers| {
+            helpers.iter().find(|(address, _)| normalize_registry_address(address) == registry)?.1.as_str()
+        });
+        let name = own
+            .or_else(|| find_field_ignore_case(&self.content, "credsStore")?.as_str())
+            .filter(|name| !name.is_empty())?;
         Some(format!("docker-credential-{name}"))
     }
 
@@ -197,7 +206,7 @@ impl DockerConfig {
         let directory = path.parent().context("the client's configuration path has no parent directory")?;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
         let text = serde_json::to_string_pretty(&self.content)?;
-        let file = AtomicFile::new(&path).shared().durability(Durability::Whole);
+        let file = AtomicFile::new(&path).allow_concurrent_writers().durability(Durability::Whole);
         file.write(text.as_bytes()).with_context(|| path.display().to_string())
     }
 }
@@ -229,18 +238,19 @@ pub(crate) fn config_dir() -> anyhow::Result<PathBuf> {
 }
 
 /// Looks up a JSON field case-insensitively, as Docker clients do.
-fn find_field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+fn find_field_ignore_case<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     object.get(name).or_else(|| Some(object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?.1))
 }
 
-fn find_field_mut<'a>(object: &'a mut Value, name: &str) -> Option<&'a mut Value> {
+fn find_field_ignore_case_mut<'a>(object: &'a mut Value, name: &str) -> Option<&'a mut Value> {
     let key = object.as_object()?.keys().find(|key| key.eq_ignore_ascii_case(name))?.clone();
     object.get_mut(&key)
 }
 
 /// Extracts the credentials from an `auths` entry: an identity token, base64 `auth`, or a plain username and password.
 fn parse_auth_entry(entry: &Value) -> Option<Value> {
-    let text = |name: &str| find_field(entry, name)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
+    let text =
+        |name: &str| find_field_ignore_case(entry, name)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     if let Some(token) = text("identitytoken") {
         return Some(json!({"identitytoken": token}));
     }
@@ -267,7 +277,7 @@ fn parse_helper_credentials(response: &Value) -> Option<Value> {
 ///
 /// # Errors
 /// The helper cannot be started or fails, in which case its stdout is the message.
-fn run_helper(program: &str, verb: &str, input: &str) -> anyhow::Result<String> {
+fn run_credential_helper(program: &str, verb: &str, input: &str) -> anyhow::Result<String> {
     let mut command = Command::new(program);
     let mut helper = command.arg(verb).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     if let Some(mut stdin) = helper.stdin.take() {
@@ -291,16 +301,16 @@ mod tests {
         let run = |program: &str, verb: &str, registry: &str| {
             Ok(json!({"Username": format!("{program} {verb}"), "Secret": registry}).to_string())
         };
-        assert_eq!(config(text).credentials_with(registry, &run).unwrap_or_default(), expect, "{text}");
+        assert_eq!(config(text).credentials_using_helper(registry, &run).unwrap_or_default(), expect, "{text}");
     }
 
     #[test]
     fn a_registry_has_one_name_whatever_was_typed() {
         for typed in ["r.example:5000", "r.example:5000/", "http://r.example:5000", "https://r.example:5000/v2/"] {
-            assert_eq!(registry_key(typed), "r.example:5000");
+            assert_eq!(normalize_registry_address(typed), "r.example:5000");
         }
         for typed in ["", "docker.io", "index.docker.io", "https://index.docker.io/v1/"] {
-            assert_eq!(registry_key(typed), DOCKER_HUB);
+            assert_eq!(normalize_registry_address(typed), DOCKER_HUB);
         }
     }
 

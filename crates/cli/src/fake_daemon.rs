@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 /// Starts a fake daemon. `respond` maps each request (`GET /path`) to a status, headers and body. Returns a client and
 /// the log of requests.
-pub(crate) fn daemon(
+pub(crate) fn start_fake_daemon(
     respond: impl Fn(&str) -> (u16, &'static str, String) + Send + 'static,
 ) -> (Client, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,10 +1,10 @@
 //! Output formatting for lists and objects: tables, JSON and Go templates.
 
-use crate::cell::text;
 use crate::docker_config::DockerConfig;
-use crate::raw_format::Formats;
-use crate::template::Format;
-use crate::{Failure, Outcome};
+use crate::raw_format::ListFormats;
+use crate::table_cell::format_cell;
+use crate::template::FormatTemplate;
+use crate::{CommandError, CommandResult};
 use anyhow::Context;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -16,27 +16,27 @@ const COLUMN_WIDTH_MIN: usize = 10;
 const COLUMN_GAP: usize = 3;
 
 /// A printable list. Each row is a JSON object whose fields are available to templates.
-pub(crate) struct Listing<'a> {
+pub(crate) struct PrintableList<'a> {
     /// The columns of the default table, as (field, header) pairs.
     pub(crate) columns: &'a [(&'a str, &'a str)],
     pub(crate) rows: Vec<Value>,
     /// Field printed by `--quiet`.
     pub(crate) id: &'a str,
-    pub(crate) formats: Formats,
+    pub(crate) formats: ListFormats,
 }
 
-impl Listing<'_> {
+impl PrintableList<'_> {
     /// Prints the list in the given format. An empty format or `table` selects the default table.
     ///
     /// # Errors
     /// The template is malformed or uses a field that the rows lack.
-    pub(crate) fn print(&self, format: &str, quiet: bool) -> Outcome {
+    pub(crate) fn print(&self, format: &str, quiet: bool) -> CommandResult {
         let format = effective_format(format, &self.formats, quiet);
         match format.as_str() {
-            "" | "table" if quiet => self.rows.iter().for_each(|row| println!("{}", text(&row[self.id]))),
-            "" | "table" => print!("{}", self.table()),
+            "" | "table" if quiet => self.rows.iter().for_each(|row| println!("{}", format_cell(&row[self.id]))),
+            "" | "table" => print!("{}", self.render_default_table()),
             "json" | "{{json .}}" => self.rows.iter().for_each(|row| println!("{}", row_to_json(row))),
-            "raw" => self.print_rows(self.formats.raw(quiet))?,
+            "raw" => self.print_rows(self.formats.raw_template(quiet))?,
             template => match template.strip_prefix("table") {
                 Some(template) => self.print_table(template.trim_matches(' '))?,
                 None => self.print_rows(template)?,
@@ -46,20 +46,20 @@ impl Listing<'_> {
     }
 
     /// Renders the default table.
-    pub(crate) fn table(&self) -> String {
-        table(&self.headers(), &self.cells())
+    pub(crate) fn render_default_table(&self) -> String {
+        render_table(&self.headers(), &self.table_cells())
     }
 
     fn headers(&self) -> Vec<String> {
         self.columns.iter().map(|(_, header)| (*header).to_owned()).collect()
     }
 
-    fn cells(&self) -> Vec<Vec<String>> {
-        self.rows.iter().map(|row| self.columns.iter().map(|(field, _)| text(&row[*field])).collect()).collect()
+    fn table_cells(&self) -> Vec<Vec<String>> {
+        self.rows.iter().map(|row| self.columns.iter().map(|(field, _)| format_cell(&row[*field])).collect()).collect()
     }
 
-    fn print_rows(&self, template: &str) -> Outcome {
-        let template = Format::of_list(template)?;
+    fn print_rows(&self, template: &str) -> CommandResult {
+        let template = FormatTemplate::parse_for_list(template)?;
         for row in &self.rows {
             println!("{}", template.render_row(row)?);
         }
@@ -68,19 +68,19 @@ impl Listing<'_> {
 
     /// Prints a custom table such as `table {{.ID}}\t{{.Names}}`. The header line comes from applying the template to
     /// the column titles.
-    fn print_table(&self, template: &str) -> Outcome {
-        let template = Format::of_list(template)?;
+    fn print_table(&self, template: &str) -> CommandResult {
+        let template = FormatTemplate::parse_for_list(template)?;
         let split = |line: String| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
-        let headers = split(template.render_titles(self.columns, column_header)?);
+        let headers = split(template.render_header_row(self.columns, column_header)?);
         let cells = self.rows.iter().map(|row| template.render_row(row).map(split)).collect::<Result<Vec<_>, _>>()?;
-        print!("{}", table(&headers, &cells));
+        print!("{}", render_table(&headers, &cells));
         Ok(())
     }
 }
 
 /// Returns the `--format` value, falling back to the user's default for this list in `config.json`.
-pub(crate) fn effective_format(typed: &str, formats: &Formats, quiet: bool) -> String {
-    let own = || DockerConfig::read().ok()?.setting(formats.setting);
+pub(crate) fn effective_format(typed: &str, formats: &ListFormats, quiet: bool) -> String {
+    let own = || DockerConfig::read().ok()?.string_setting(formats.setting);
     match typed.trim_matches(' ') {
         "" if !quiet && !formats.setting.is_empty() => own().unwrap_or_default(),
         typed => typed.to_owned(),
@@ -119,12 +119,12 @@ fn column_header(field: &str) -> String {
 }
 
 /// Renders a table with Docker's column alignment. The last column is not padded.
-pub(crate) fn table(headers: &[String], rows: &[Vec<String>]) -> String {
-    table_with_min_width(headers, rows, COLUMN_WIDTH_MIN)
+pub(crate) fn render_table(headers: &[String], rows: &[Vec<String>]) -> String {
+    render_table_with_min_width(headers, rows, COLUMN_WIDTH_MIN)
 }
 
-/// Like [`table`], with a custom minimum column width.
-pub(crate) fn table_with_min_width(headers: &[String], rows: &[Vec<String>], width_min: usize) -> String {
+/// Like [`render_table`], with a custom minimum column width.
+pub(crate) fn render_table_with_min_width(headers: &[String], rows: &[Vec<String>], width_min: usize) -> String {
     let count = headers.len();
     let mut widths: Vec<usize> = headers.iter().map(|h| h.width()).collect();
     for row in rows {
@@ -151,9 +151,9 @@ pub(crate) fn table_with_min_width(headers: &[String], rows: &[Vec<String>], wid
 ///
 /// # Errors
 /// The template or the JSON is malformed, or the template uses a field that an object lacks.
-pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome {
+pub(crate) fn print_inspect_output(objects: &[(&str, bytes::Bytes)], format: &str) -> CommandResult {
     if !format.is_empty() && format != "json" {
-        let template = Format::parse(format).map_err(template_failure)?;
+        let template = FormatTemplate::parse(format).map_err(report_template_error)?;
         let mut outcome = Ok(());
         let mut shown = String::new();
         for (kind, bytes) in objects {
@@ -161,7 +161,7 @@ pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome
                 Ok(text) => shown.push_str(&(text + "\n")),
                 Err(error) => {
                     eprintln!("{error}");
-                    outcome = Err(Failure::Code(1));
+                    outcome = Err(CommandError::Code(1));
                 }
             }
         }
@@ -170,19 +170,19 @@ pub(crate) fn inspect(objects: &[(&str, bytes::Bytes)], format: &str) -> Outcome
     }
     let objects: Vec<&[u8]> = objects.iter().map(|(_, bytes)| &bytes[..]).collect();
     let list = [b"[", objects.join(&b","[..]).as_slice(), b"]"].concat();
-    println!("{}", if format == "json" { minify(&list)? } else { indent(&list)? });
+    println!("{}", if format == "json" { minify_json(&list)? } else { indent_json(&list)? });
     Ok(())
 }
 
 /// Prints a template error and returns the dedicated exit code for it.
-pub(crate) fn template_failure(error: anyhow::Error) -> Failure {
+pub(crate) fn report_template_error(error: anyhow::Error) -> CommandError {
     const EXIT_CODE: i32 = 64;
     eprintln!("{error}");
-    Failure::Code(EXIT_CODE)
+    CommandError::Code(EXIT_CODE)
 }
 
 /// Minifies JSON, preserving the field order.
-fn minify(json: &[u8]) -> anyhow::Result<String> {
+fn minify_json(json: &[u8]) -> anyhow::Result<String> {
     let mut out = Vec::new();
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     serde_transcode::transcode(&mut deserializer, &mut serde_json::Serializer::new(&mut out))
@@ -194,15 +194,15 @@ fn minify(json: &[u8]) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// Malformed JSON.
-pub(crate) fn indent(json: &[u8]) -> anyhow::Result<String> {
-    indent_with(json, b"    ")
+pub(crate) fn indent_json(json: &[u8]) -> anyhow::Result<String> {
+    indent_json_with(json, b"    ")
 }
 
 /// Indents JSON with the given string and keeps the order of its fields.
 ///
 /// # Errors
 /// Malformed JSON.
-pub(crate) fn indent_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> {
+pub(crate) fn indent_json_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> {
     let mut out = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(indent);
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, formatter);
@@ -212,7 +212,7 @@ pub(crate) fn indent_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> 
 }
 
 /// Formats a map as `key=value` strings in order. A key with an empty value is shown alone.
-pub(crate) fn format_pairs(map: &BTreeMap<String, String>) -> Vec<String> {
+pub(crate) fn format_key_value_pairs(map: &BTreeMap<String, String>) -> Vec<String> {
     map.iter().map(|(key, value)| if value.is_empty() { key.clone() } else { format!("{key}={value}") }).collect()
 }
 
@@ -231,12 +231,15 @@ mod tests {
     fn columns_align_like_dockers() {
         let headers = ["ID", "STATUS", "NAME"].map(str::to_owned);
         let rows = [vec!["0123456789ab".to_owned(), "Ready".into(), "x".into()]];
-        assert_eq!(table(&headers, &rows), "ID             STATUS    NAME\n0123456789ab   Ready     x\n");
+        assert_eq!(render_table(&headers, &rows), "ID             STATUS    NAME\n0123456789ab   Ready     x\n");
     }
 
     #[test]
     fn json_keeps_its_order() {
-        assert_eq!(indent(br#"[{"b":1,"a":[]}]"#).unwrap(), "[\n    {\n        \"b\": 1,\n        \"a\": []\n    }\n]");
+        assert_eq!(
+            indent_json(br#"[{"b":1,"a":[]}]"#).unwrap(),
+            "[\n    {\n        \"b\": 1,\n        \"a\": []\n    }\n]"
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::template::Format;
 
 /// Parses a template and renders it with a sample object.
-pub fn format(text: &str) {
+pub fn fuzz_format_template(text: &str) {
     let value = serde_json::json!({"Name": "web", "List": [1, "a", null], "Map": {"a": {"b": -1}}, "Null": null});
     if let Ok(format) = Format::parse(text) {
         let _ = format.render("container.InspectResponse", &value);

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 /// Formats an age in seconds in words. A negative age counts as zero.
 fn format_age(seconds: i64) -> String {
-    duration::human(Duration::from_secs(seconds.try_into().unwrap_or(0)))
+    duration::format_human_readable(Duration::from_secs(seconds.try_into().unwrap_or(0)))
 }
 
 /// Formats an RFC 3339 time like `2 minutes ago`. Returns an empty string for an unset time.
-pub(crate) fn ago(text: &str, now: DateTime<Utc>) -> String {
+pub(crate) fn format_time_ago(text: &str, now: DateTime<Utc>) -> String {
     match DateTime::parse_from_rfc3339(text) {
         Ok(at) if at.timestamp() > 0 => format!("{} ago", format_age((now - at.with_timezone(&Utc)).num_seconds())),
         _ => String::new(),
@@ -18,7 +18,7 @@ pub(crate) fn ago(text: &str, now: DateTime<Utc>) -> String {
 }
 
 /// Formats an RFC 3339 time like `2026-11-24 04:05:32.043089871 +0000 utc`.
-pub(crate) fn pretty_timestamp(text: &str) -> String {
+pub(crate) fn format_pretty_timestamp(text: &str) -> String {
     match DateTime::parse_from_rfc3339(text) {
         Ok(at) => at.with_timezone(&Utc).format("%Y-%m-%d %H:%M:%S%.f +0000 utc").to_string(),
         Err(_) => text.to_owned(),
@@ -26,18 +26,18 @@ pub(crate) fn pretty_timestamp(text: &str) -> String {
 }
 
 /// Formats an RFC 3339 time like `2026-11-24 04:05:32.5 +0000 UTC`, as lists show it.
-pub(crate) fn go_time(text: &str) -> String {
-    DateTime::parse_from_rfc3339(text).map_or_else(|_| text.to_owned(), |at| skep_gotemplate::go_time(&at))
+pub(crate) fn format_go_time(text: &str) -> String {
+    DateTime::parse_from_rfc3339(text).map_or_else(|_| text.to_owned(), |at| skep_gotemplate::format_go_time(&at))
 }
 
 /// Formats Unix seconds in Go's default time format, in the local time zone.
-pub(crate) fn go_time_of_seconds(at: i64) -> String {
+pub(crate) fn unix_seconds_to_go_time(at: i64) -> String {
     let at = DateTime::from_timestamp(at, 0).unwrap_or_default().with_timezone(&Local);
-    skep_gotemplate::go_time(&at.fixed_offset())
+    skep_gotemplate::format_go_time(&at.fixed_offset())
 }
 
 /// Formats Unix seconds like `2026-11-24T04:05:32Z`, in the local time zone.
-pub(crate) fn rfc3339_of_seconds(at: i64) -> String {
+pub(crate) fn unix_seconds_to_rfc3339(at: i64) -> String {
     let at = DateTime::from_timestamp(at, 0).unwrap_or_default().with_timezone(&Local);
     at.to_rfc3339_opts(SecondsFormat::Secs, true)
 }

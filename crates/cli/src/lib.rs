@@ -5,11 +5,10 @@
 #[macro_use]
 mod output;
 
-mod cell;
 mod client;
 mod cmd;
 mod context;
-mod detach;
+mod detach_keys;
 mod docker_config;
 mod doctor;
 #[cfg(test)]
@@ -18,26 +17,27 @@ mod flags;
 mod format;
 #[cfg(fuzzing)]
 pub mod fuzzing;
+mod go_template_types;
 mod humanize;
-mod long_query;
+mod long_query_string;
 mod manifest;
 mod output_file;
-mod pack;
 mod parse;
 mod raw_format;
 mod response;
 mod stream;
+mod table_cell;
+mod tar_packer;
 mod template;
 mod terminal;
-mod types;
 
 pub use client::Client;
-pub use parse::{bytes as parse_bytes, ulimit as parse_ulimit};
+pub use parse::{parse_byte_size as parse_bytes, parse_ulimit};
 use std::ffi::OsString;
 
 /// The failure of a subcommand: either a specific exit code or an error message.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum CommandError {
     /// Exit with this code without printing an error. `run`, `exec` and `wait` use this to pass on a container's exit
     /// code.
     #[error("exit code {0}")]
@@ -48,27 +48,27 @@ pub enum Failure {
     Other(#[from] anyhow::Error),
 }
 
-impl From<std::io::Error> for Failure {
+impl From<std::io::Error> for CommandError {
     fn from(error: std::io::Error) -> Self {
         Self::Other(error.into())
     }
 }
 
-impl From<serde_json::Error> for Failure {
+impl From<serde_json::Error> for CommandError {
     fn from(error: serde_json::Error) -> Self {
         Self::Other(error.into())
     }
 }
 
 /// The result of a subcommand.
-pub type Outcome<T = ()> = Result<T, Failure>;
+pub type CommandResult<T = ()> = Result<T, CommandError>;
 
 /// Docker's exit code for a usage error.
 const USAGE_ERROR: i32 = 125;
 
 /// Runs one command line (`args[0]` is the program) and returns the exit code.
 pub fn main(args: Vec<OsString>) -> i32 {
-    let parsed = match flags::Skep::read(args) {
+    let parsed = match flags::SkepCli::parse_command_line(args) {
         Ok(parsed) => parsed,
         Err(error) => {
             let code = if error.use_stderr() { USAGE_ERROR } else { 0 };
@@ -84,17 +84,17 @@ pub fn main(args: Vec<OsString>) -> i32 {
             return 1;
         }
     };
-    let result = runtime.block_on(cmd::dispatch(parsed)).and_then(|()| output::flush());
+    let result = runtime.block_on(cmd::dispatch(parsed)).and_then(|()| output::flush_stdout());
     // A blocked read of standard input must not keep the process alive.
     runtime.shutdown_background();
-    exit_code(result)
+    report_and_get_exit_code(result)
 }
 
 /// Prints an outcome's error message, if any, and returns its exit code.
-fn exit_code(outcome: Outcome) -> i32 {
+fn report_and_get_exit_code(outcome: CommandResult) -> i32 {
     match outcome {
         Ok(()) => 0,
-        Err(Failure::Code(code)) => code,
+        Err(CommandError::Code(code)) => code,
         Err(failure) => {
             eprintln!("{failure}");
             1
@@ -103,15 +103,15 @@ fn exit_code(outcome: Outcome) -> i32 {
 }
 
 /// Returns the full command definition, for completion scripts, man pages and the reference documentation.
-pub fn grammar() -> clap::Command {
-    flags::Skep::grammar()
+pub fn clap_command() -> clap::Command {
+    flags::SkepCli::command_for_help()
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn the_grammar_holds_together() {
-        super::grammar().debug_assert();
+        super::clap_command().debug_assert();
     }
 
     #[test]
@@ -119,7 +119,7 @@ mod tests {
         let daemon = |before: &[&str]| {
             let create = ["service", "create", "--host", "db:10.1.2.3", "image"];
             let words = [&["skep"], before, &create].concat();
-            super::flags::Skep::read(words).unwrap().host
+            super::flags::SkepCli::parse_command_line(words).unwrap().host
         };
         assert_eq!(daemon(&["-H", "tcp://a:1"]).as_deref(), Some("tcp://a:1"));
         assert_eq!(daemon(&[]), None);

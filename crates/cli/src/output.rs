@@ -2,7 +2,7 @@
 //! by SIGPIPE. The signal itself stays ignored, because otherwise a write to a connection that the daemon has closed
 //! would kill the command too.
 
-use crate::{Failure, Outcome};
+use crate::{CommandError, CommandResult};
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write};
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -12,13 +12,13 @@ const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
 
 /// Like the standard `print!`, but exits instead of panicking on a closed pipe.
 macro_rules! print {
-    ($($part:tt)*) => { $crate::output::text(format_args!($($part)*)) };
+    ($($part:tt)*) => { $crate::output::print_text(format_args!($($part)*)) };
 }
 
 /// Like the standard `println!`, but exits instead of panicking on a closed pipe.
 macro_rules! println {
-    () => { $crate::output::text(format_args!("\n")) };
-    ($($part:tt)*) => { $crate::output::line(format_args!($($part)*)) };
+    () => { $crate::output::print_text(format_args!("\n")) };
+    ($($part:tt)*) => { $crate::output::print_line(format_args!($($part)*)) };
 }
 
 /// Like the standard `eprint!`, but ignores write errors, which cannot be reported anywhere.
@@ -41,27 +41,27 @@ static DESTINATION: AtomicU8 = AtomicU8::new(STANDARD_OUTPUT);
 
 /// Guard that redirects printed output away from stdout until dropped. Used when a command runs another subcommand as a
 /// step and must keep its own stdout clean.
-pub(crate) struct RedirectGuard;
+pub(crate) struct StdoutRedirectGuard;
 
-impl RedirectGuard {
-    pub(crate) fn to_standard_error() -> Self {
+impl StdoutRedirectGuard {
+    pub(crate) fn to_stderr() -> Self {
         DESTINATION.store(STANDARD_ERROR, Ordering::Relaxed);
         Self
     }
 
-    pub(crate) fn to_nowhere() -> Self {
+    pub(crate) fn discard_output() -> Self {
         DESTINATION.store(NOWHERE, Ordering::Relaxed);
         Self
     }
 }
 
-impl Drop for RedirectGuard {
+impl Drop for StdoutRedirectGuard {
     fn drop(&mut self) {
         DESTINATION.store(STANDARD_OUTPUT, Ordering::Relaxed);
     }
 }
 
-pub(crate) fn text(text: Arguments<'_>) {
+pub(crate) fn print_text(text: Arguments<'_>) {
     match DESTINATION.load(Ordering::Relaxed) {
         STANDARD_OUTPUT => exit_on_write_error(io::stdout().write_fmt(text)),
         STANDARD_ERROR => write_stderr(text, ""),
@@ -69,7 +69,7 @@ pub(crate) fn text(text: Arguments<'_>) {
     }
 }
 
-pub(crate) fn line(text: Arguments<'_>) {
+pub(crate) fn print_line(text: Arguments<'_>) {
     match DESTINATION.load(Ordering::Relaxed) {
         STANDARD_OUTPUT => {
             let mut out = io::stdout().lock();
@@ -89,31 +89,31 @@ pub(crate) fn write_stderr(text: Arguments<'_>, end: &str) {
 ///
 /// # Errors
 /// The output is closed or full.
-pub(crate) fn write_stream(stream: u8, bytes: &[u8]) -> Outcome {
+pub(crate) fn write_stdout_or_stderr(stream: u8, bytes: &[u8]) -> CommandResult {
     if stream != 1 {
         return Ok(io::stderr().lock().write_all(bytes)?);
     }
     let mut out = io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| write_failure(&error))
+    out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| convert_write_error(&error))
 }
 
 /// Flushes stdout explicitly, because errors of the flush at process exit are ignored.
 ///
 /// # Errors
 /// Standard output is closed or full.
-pub(crate) fn flush() -> Outcome {
-    io::stdout().flush().map_err(|error| write_failure(&error))
+pub(crate) fn flush_stdout() -> CommandResult {
+    io::stdout().flush().map_err(|error| convert_write_error(&error))
 }
 
 #[expect(clippy::exit, reason = "hundreds of places print, and none has anything left to do without a reader")]
 fn exit_on_write_error(outcome: io::Result<()>) {
     let Err(error) = outcome else { return };
-    std::process::exit(crate::exit_code(Err(write_failure(&error))));
+    std::process::exit(crate::report_and_get_exit_code(Err(convert_write_error(&error))));
 }
 
-fn write_failure(error: &io::Error) -> Failure {
+fn convert_write_error(error: &io::Error) -> CommandError {
     match error.kind() {
-        ErrorKind::BrokenPipe => Failure::Code(SIGPIPE_EXIT_CODE),
+        ErrorKind::BrokenPipe => CommandError::Code(SIGPIPE_EXIT_CODE),
         _ => anyhow::anyhow!("cannot write to standard output: {error}").into(),
     }
 }

@@ -13,14 +13,14 @@ use tokio::io::AsyncWriteExt;
 /// Maximum number of symlinks followed, as in the kernel.
 const SYMLINKS_MAX: usize = 40;
 
-/// The destination of a download. Dropping it before [`OutputFile::finish`] leaves an existing regular file unchanged.
-pub(crate) struct OutputFile {
+/// The destination of a download. Dropping it before [`AtomicOutputFile::finish`] leaves an existing regular file unchanged.
+pub(crate) struct AtomicOutputFile {
     pub(crate) file: File,
     /// The temporary file and its final path. `None` for a pipe or device, which is written directly.
     rename: Option<(TempPath, PathBuf)>,
 }
 
-impl OutputFile {
+impl AtomicOutputFile {
     /// Opens the destination. `mode` applies to a new regular file, before the umask.
     pub(crate) async fn create(path: impl AsRef<Path>, mode: u32) -> Result<Self> {
         let given = path.as_ref();
@@ -34,14 +34,14 @@ impl OutputFile {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error).context(format!("open {path}")),
             Ok(_) | Err(_) => {}
         }
-        let target = link_target(given);
+        let target = resolve_symlinks(given);
         let name = target.file_name().with_context(|| format!("{path} is not the name of a file"))?;
         // Use a unique name, so that concurrent commands cannot mix their data.
         let temporary = tempfile::Builder::new()
             .prefix(&format!("{}.", name.to_string_lossy()))
             .suffix(".partial")
             .permissions(Permissions::from_mode(mode))
-            .tempfile_in(directory_of(&target))
+            .tempfile_in(parent_directory(&target))
             .with_context(|| format!("create {path}"))?;
         let (file, temporary) = temporary.into_parts();
         Ok(Self { file: File::from_std(file), rename: Some((temporary, target)) })
@@ -56,23 +56,23 @@ impl OutputFile {
         }
         temporary.persist(&target).with_context(|| format!("write {}", target.display()))?;
         if is_durable {
-            File::open(directory_of(&target)).await?.sync_all().await?;
+            File::open(parent_directory(&target)).await?.sync_all().await?;
         }
         Ok(())
     }
 }
 
 /// Resolves symlinks, even if the final target does not exist yet.
-fn link_target(path: &Path) -> PathBuf {
+fn resolve_symlinks(path: &Path) -> PathBuf {
     let mut path = path.to_owned();
     for _ in 0..SYMLINKS_MAX {
         let Ok(next) = std::fs::read_link(&path) else { break };
-        path = directory_of(&path).join(next);
+        path = parent_directory(&path).join(next);
     }
     path
 }
 
-fn directory_of(path: &Path) -> &Path {
+fn parent_directory(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."))
 }
 
@@ -81,8 +81,8 @@ mod tests {
     use super::*;
     use std::fs;
 
-    async fn begin(path: &Path, text: &str) -> OutputFile {
-        let mut output = OutputFile::create(path, 0o600).await.unwrap();
+    async fn begin(path: &Path, text: &str) -> AtomicOutputFile {
+        let mut output = AtomicOutputFile::create(path, 0o600).await.unwrap();
         output.file.write_all(text.as_bytes()).await.unwrap();
         output.file.flush().await.unwrap();
         output

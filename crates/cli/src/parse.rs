@@ -1,16 +1,16 @@
 //! Parsers for flag values with their own syntax: sizes, durations, ports and mounts.
 
 mod constraint;
-mod modes;
+mod key_value;
 mod mount;
-mod pairs;
+mod namespaces_and_dns;
 mod path;
 
-pub(crate) use constraint::check_constraint;
-pub(crate) use modes::{check_namespace_modes, search_domains};
-pub(crate) use mount::mount;
-pub(crate) use pairs::{environment, labels, merge_with_files, options};
-pub(crate) use path::mount_source;
+pub(crate) use constraint::validate_placement_constraint;
+pub(crate) use key_value::{collect_env_vars, key_values_to_json, merge_file_and_flag_values, parse_labels};
+pub(crate) use mount::parse_mount_flag;
+pub(crate) use namespaces_and_dns::{check_namespace_modes, validate_search_domains};
+pub(crate) use path::resolve_mount_source;
 
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Value, json};
@@ -20,17 +20,17 @@ use skep_units::{duration, size};
 ///
 /// # Errors
 /// The text is not a valid size.
-pub fn bytes(text: &str) -> Result<i64> {
+pub fn parse_byte_size(text: &str) -> Result<i64> {
     size::parse(text).ok_or_else(|| anyhow!("invalid size: '{text}'"))
 }
 
 /// Parses a memory plus swap limit: a size, or `-1` for unlimited.
-pub(crate) fn swap_bytes(text: &str) -> Result<i64> {
-    if text.trim() == "-1" { Ok(-1) } else { bytes(text) }
+pub(crate) fn parse_swap_limit(text: &str) -> Result<i64> {
+    if text.trim() == "-1" { Ok(-1) } else { parse_byte_size(text) }
 }
 
 /// Parses a Go duration such as `1h2m3.5s` or `100ms` into nanoseconds.
-pub(crate) fn duration_ns(text: &str) -> Result<i64> {
+pub(crate) fn parse_duration_ns(text: &str) -> Result<i64> {
     duration::parse_ns(text).ok_or_else(|| anyhow!("time: invalid duration \"{text}\""))
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn duration_ns(text: &str) -> Result<i64> {
 const NANO_CPUS_ERROR_MAX: f64 = 1e-3;
 
 /// Parses a CPU count such as `0.5` or `1/2` into billionths of a CPU.
-pub(crate) fn nano_cpus(text: &str) -> Result<i64> {
+pub(crate) fn parse_nano_cpus(text: &str) -> Result<i64> {
     let bad = || anyhow!("failed to parse {text} as a rational number");
     let (above, below) = text.split_once('/').unwrap_or((text, "1"));
     let cpus = above.parse::<f64>().map_err(|_| bad())? / below.parse::<f64>().map_err(|_| bad())?;
@@ -54,7 +54,7 @@ pub(crate) fn nano_cpus(text: &str) -> Result<i64> {
 }
 
 /// Parses an `--add-host` value: `NAME:ADDRESS` or `NAME=ADDRESS`.
-pub(crate) fn extra_host(text: &str) -> Result<(&str, &str)> {
+pub(crate) fn parse_extra_host(text: &str) -> Result<(&str, &str)> {
     let separator = if text.contains('=') { '=' } else { ':' };
     let (name, address) = text
         .split_once(separator)
@@ -68,15 +68,15 @@ pub(crate) fn extra_host(text: &str) -> Result<(&str, &str)> {
 }
 
 /// Parses `--sysctl NAME=VALUE` flags. The daemon validates the names.
-pub(crate) fn sysctls(given: &[String]) -> Result<Value> {
+pub(crate) fn parse_sysctls(given: &[String]) -> Result<Value> {
     if let Some(bad) = given.iter().find(|text| !text.contains('=')) {
         bail!("sysctl '{bad}' is not allowed: give NAME=VALUE");
     }
-    Ok(options(given))
+    Ok(key_values_to_json(given))
 }
 
 /// Checks that a MAC address is empty or six hexadecimal bytes separated by colons or dashes.
-pub(crate) fn mac_address(text: &str) -> Result<()> {
+pub(crate) fn validate_mac_address(text: &str) -> Result<()> {
     let bytes: Vec<&str> = text.split([':', '-']).collect();
     let is_byte = |byte: &&str| byte.len() == 2 && byte.chars().all(|c| c.is_ascii_hexdigit());
     if text.is_empty() || (bytes.len() == 6 && bytes.iter().all(is_byte)) {
@@ -96,9 +96,9 @@ pub(crate) struct PortMapping {
 }
 
 /// Parses `[[ip:]host:]container[/protocol]`, expanding port ranges.
-pub(crate) fn publish(text: &str) -> Result<Vec<PortMapping>> {
+pub(crate) fn parse_port_mappings(text: &str) -> Result<Vec<PortMapping>> {
     if text.contains('=') {
-        return parse_long_publish(text);
+        return parse_long_port_syntax(text);
     }
     let bad = || {
         anyhow!("invalid publish opts format (should be name=value but got '{text}')")
@@ -139,7 +139,7 @@ pub(crate) fn publish(text: &str) -> Result<Vec<PortMapping>> {
 }
 
 /// Parses the long form that services use, such as `published=8080,target=80`.
-fn parse_long_publish(text: &str) -> Result<Vec<PortMapping>> {
+fn parse_long_port_syntax(text: &str) -> Result<Vec<PortMapping>> {
     let port = |port: &Value| PortMapping {
         host_ip: String::new(),
         host_port: port["PublishedPort"]
@@ -149,7 +149,7 @@ fn parse_long_publish(text: &str) -> Result<Vec<PortMapping>> {
             .unwrap_or_default(),
         container: format!("{}/{}", port["TargetPort"], port["Protocol"].as_str().unwrap_or("tcp")),
     };
-    Ok(service_publish(text)?.iter().map(port).collect())
+    Ok(parse_service_ports(text)?.iter().map(port).collect())
 }
 
 fn parse_port_range(text: &str) -> Result<(u16, u16)> {
@@ -164,9 +164,9 @@ fn parse_port_range(text: &str) -> Result<(u16, u16)> {
 }
 
 /// Parses a `-p` value of `service create`, in short or long form, into `PortConfig` objects.
-pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
+pub(crate) fn parse_service_ports(text: &str) -> Result<Vec<Value>> {
     if !text.contains('=') {
-        let list = publish(text)?;
+        let list = parse_port_mappings(text)?;
         if list.iter().any(|p| !p.host_ip.is_empty()) {
             bail!("hostip is not supported");
         }
@@ -186,7 +186,7 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
     let mut published = 0_u16;
     let mut protocol = "tcp".to_owned();
     let mut mode = "ingress".to_owned();
-    for (key, value) in key_value_fields(text)? {
+    for (key, value) in split_key_value_fields(text)? {
         match key.as_str() {
             "target" => target = Some(value.parse::<u16>().map_err(|_| anyhow!("invalid target port ({value})"))?),
             "published" => published = value.parse().map_err(|_| anyhow!("invalid published port ({value})"))?,
@@ -202,7 +202,7 @@ pub(crate) fn service_publish(text: &str) -> Result<Vec<Value>> {
 }
 
 /// Splits `a=b,c,d=e` into key-value pairs. Values that contain commas must be quoted.
-pub(crate) fn key_value_fields(text: &str) -> Result<Vec<(String, String)>> {
+pub(crate) fn split_key_value_fields(text: &str) -> Result<Vec<(String, String)>> {
     let mut found = Vec::new();
     let mut field = String::new();
     let mut quoted = false;
@@ -227,7 +227,7 @@ pub(crate) fn key_value_fields(text: &str) -> Result<Vec<(String, String)>> {
 }
 
 /// Parses a boolean with the spellings that Go, and thus Docker, accepts.
-pub(crate) fn boolean(text: &str) -> Result<bool> {
+pub(crate) fn parse_go_bool(text: &str) -> Result<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
@@ -239,7 +239,7 @@ pub(crate) fn boolean(text: &str) -> Result<bool> {
 ///
 /// # Errors
 /// The text has another format.
-pub fn ulimit(text: &str) -> Result<Value> {
+pub fn parse_ulimit(text: &str) -> Result<Value> {
     let (name, values) = text.split_once('=').ok_or_else(|| anyhow!("invalid ulimit argument: {text}"))?;
     let (soft, hard) = values.split_once(':').unwrap_or((values, values));
     let number = |text: &str| text.parse::<i64>().map_err(|_| anyhow!("invalid ulimit argument: {text}"));
@@ -247,7 +247,7 @@ pub fn ulimit(text: &str) -> Result<Value> {
 }
 
 /// Parses `/dev/a[:/dev/b[:rwm]]` into a `DeviceMapping` object.
-pub(crate) fn device(text: &str) -> Value {
+pub(crate) fn parse_device_mapping(text: &str) -> Value {
     let mut parts = text.split(':');
     let host = parts.next().unwrap_or_default();
     let second = parts.next();
@@ -261,14 +261,14 @@ pub(crate) fn device(text: &str) -> Value {
 }
 
 /// Parses `/dev/sda:1mb` into a `ThrottleDevice` object.
-pub(crate) fn device_rate(text: &str) -> Result<Value> {
+pub(crate) fn parse_device_rate(text: &str) -> Result<Value> {
     let bad = || anyhow!("bad format for path {text:?}: use /dev/NAME:RATE");
     let (path, rate) = text.rsplit_once(':').filter(|(path, _)| path.starts_with("/dev/")).ok_or_else(bad)?;
-    Ok(json!({"Path": path, "Rate": bytes(rate).map_err(|_| bad())?}))
+    Ok(json!({"Path": path, "Rate": parse_byte_size(rate).map_err(|_| bad())?}))
 }
 
 /// Parses `/dev/sda:200` into a `WeightDevice` object.
-pub(crate) fn device_weight(text: &str) -> Result<Value> {
+pub(crate) fn parse_device_weight(text: &str) -> Result<Value> {
     let bad = || anyhow!("bad format for path {text:?}: use /dev/NAME:WEIGHT with a weight from 10 to 1000");
     let (path, weight) = text.rsplit_once(':').filter(|(path, _)| path.starts_with("/dev/")).ok_or_else(bad)?;
     let weight = weight.parse::<u16>().ok().filter(|weight| *weight == 0 || (10..=1000).contains(weight));
@@ -276,7 +276,7 @@ pub(crate) fn device_weight(text: &str) -> Result<Value> {
 }
 
 /// Parses a `--gpus` value (`all`, `2`, `device=0,1` or `count=2,driver=nvidia`) into a `DeviceRequest` object.
-pub(crate) fn gpus(text: &str) -> Result<Value> {
+pub(crate) fn parse_gpu_request(text: &str) -> Result<Value> {
     let mut request = json!({"Driver": "", "Count": 0, "DeviceIDs": [], "Capabilities": [["gpu"]], "Options": {}});
     let count = |text: &str| match text {
         "all" => Ok(-1),
@@ -298,7 +298,7 @@ pub(crate) fn gpus(text: &str) -> Result<Value> {
 }
 
 /// Parses a restart policy: `no`, `always`, `unless-stopped` or `on-failure[:N]`.
-pub(crate) fn restart_policy(text: &str) -> Result<Value> {
+pub(crate) fn parse_restart_policy(text: &str) -> Result<Value> {
     let (name, count) = text.split_once(':').unwrap_or((text, "0"));
     let count: u32 = count.parse().map_err(|_| anyhow!("maximum retry count must be an integer"))?;
     if count > 0 && name != "on-failure" {
@@ -313,25 +313,29 @@ mod tests {
 
     #[test]
     fn values_are_checked_before_they_are_sent() {
-        assert_eq!((nano_cpus("1/2").unwrap(), nano_cpus("0.5").unwrap()), (500_000_000, 500_000_000));
-        assert!(["1/0", "x", "1/3", "0.0000000001"].iter().all(|text| nano_cpus(text).is_err()));
-        assert_eq!(nano_cpus("0.7").unwrap(), 700_000_000);
-        assert_eq!(extra_host("db:10.0.0.1").unwrap(), ("db", "10.0.0.1"));
-        assert_eq!(extra_host("db=[::1]").unwrap(), ("db", "::1"));
-        assert_eq!(extra_host("db:::1").unwrap(), ("db", "::1"));
-        assert!(extra_host("db:host-gateway").is_ok() && extra_host("db:x").is_err() && extra_host("db").is_err());
-        assert!(mac_address("02:42:ac:11:00:02").is_ok() && mac_address("x").is_err());
-        assert!(sysctls(&["net.ipv4.ip_forward".into()]).is_err());
-        assert_eq!(service_publish("8080-8081:80").unwrap().len(), 2);
+        assert_eq!((parse_nano_cpus("1/2").unwrap(), parse_nano_cpus("0.5").unwrap()), (500_000_000, 500_000_000));
+        assert!(["1/0", "x", "1/3", "0.0000000001"].iter().all(|text| parse_nano_cpus(text).is_err()));
+        assert_eq!(parse_nano_cpus("0.7").unwrap(), 700_000_000);
+        assert_eq!(parse_extra_host("db:10.0.0.1").unwrap(), ("db", "10.0.0.1"));
+        assert_eq!(parse_extra_host("db=[::1]").unwrap(), ("db", "::1"));
+        assert_eq!(parse_extra_host("db:::1").unwrap(), ("db", "::1"));
+        assert!(
+            parse_extra_host("db:host-gateway").is_ok()
+                && parse_extra_host("db:x").is_err()
+                && parse_extra_host("db").is_err()
+        );
+        assert!(validate_mac_address("02:42:ac:11:00:02").is_ok() && validate_mac_address("x").is_err());
+        assert!(parse_sysctls(&["net.ipv4.ip_forward".into()]).is_err());
+        assert_eq!(parse_service_ports("8080-8081:80").unwrap().len(), 2);
     }
 
     #[test]
     fn sizes() {
         for (text, value) in [("64m", 67_108_864), ("1g", 1 << 30), ("512", 512), ("1.5k", 1536), ("2MiB", 2 << 20)] {
-            assert_eq!(bytes(text).unwrap(), value, "{text}");
+            assert_eq!(parse_byte_size(text).unwrap(), value, "{text}");
         }
-        assert!(bytes("lots").is_err() && bytes("-1").is_err() && bytes("").is_err());
-        assert_eq!(swap_bytes("-1").unwrap(), -1);
+        assert!(parse_byte_size("lots").is_err() && parse_byte_size("-1").is_err() && parse_byte_size("").is_err());
+        assert_eq!(parse_swap_limit("-1").unwrap(), -1);
     }
 
     #[test]
@@ -343,15 +347,15 @@ mod tests {
             ("1.5h", 5_400_000_000_000),
             ("0", 0),
         ] {
-            assert_eq!(duration_ns(text).unwrap(), value, "{text}");
+            assert_eq!(parse_duration_ns(text).unwrap(), value, "{text}");
         }
-        assert!(duration_ns("5").is_err() && duration_ns("").is_err() && duration_ns("5x").is_err());
+        assert!(parse_duration_ns("5").is_err() && parse_duration_ns("").is_err() && parse_duration_ns("5x").is_err());
     }
 
     #[test]
     fn ports() {
         let one = |text: &str| {
-            publish(text)
+            parse_port_mappings(text)
                 .unwrap()
                 .into_iter()
                 .map(|p| format!("{}|{}|{}", p.host_ip, p.host_port, p.container))
@@ -366,35 +370,38 @@ mod tests {
         assert_eq!(one("8000-8005:80"), ["|8000-8005|80/tcp"]);
         assert_eq!(one("published=8080,target=80,protocol=udp"), ["|8080|80/udp"]);
         for bad in ["x:80", "80:x", "8000-8001:80-82", "80/icmp", "99999"] {
-            assert!(publish(bad).is_err(), "{bad}");
+            assert!(parse_port_mappings(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn graphics_cards_and_disk_rates() {
-        let all = gpus("all").unwrap();
+        let all = parse_gpu_request("all").unwrap();
         assert_eq!((&all["Count"], &all["Capabilities"]), (&json!(-1), &json!([["gpu"]])));
-        assert_eq!(gpus("\"device=0,GPU-1\"").unwrap()["DeviceIDs"], json!(["0", "GPU-1"]));
-        assert_eq!(gpus("count=2,driver=nvidia").unwrap()["Driver"], "nvidia");
-        assert!(gpus("some").is_err() && gpus("colour=red").is_err());
-        assert_eq!(device_rate("/dev/sda:1mb").unwrap(), json!({"Path": "/dev/sda", "Rate": 1 << 20}));
-        assert_eq!(device_weight("/dev/sda:200").unwrap(), json!({"Path": "/dev/sda", "Weight": 200}));
-        assert!(device_weight("/dev/sda:5").is_err() && device_weight("sda:20").is_err());
-        assert!(device_rate("sda:1").is_err() && device_rate("/dev/sda").is_err());
+        assert_eq!(parse_gpu_request("\"device=0,GPU-1\"").unwrap()["DeviceIDs"], json!(["0", "GPU-1"]));
+        assert_eq!(parse_gpu_request("count=2,driver=nvidia").unwrap()["Driver"], "nvidia");
+        assert!(parse_gpu_request("some").is_err() && parse_gpu_request("colour=red").is_err());
+        assert_eq!(parse_device_rate("/dev/sda:1mb").unwrap(), json!({"Path": "/dev/sda", "Rate": 1 << 20}));
+        assert_eq!(parse_device_weight("/dev/sda:200").unwrap(), json!({"Path": "/dev/sda", "Weight": 200}));
+        assert!(parse_device_weight("/dev/sda:5").is_err() && parse_device_weight("sda:20").is_err());
+        assert!(parse_device_rate("sda:1").is_err() && parse_device_rate("/dev/sda").is_err());
     }
 
     #[test]
     fn service_ports() {
-        let short = service_publish("8080:80").unwrap();
+        let short = parse_service_ports("8080:80").unwrap();
         assert_eq!(short[0]["PublishedPort"], 8080);
-        let long = service_publish("published=8080,target=80,mode=host,protocol=udp").unwrap();
+        let long = parse_service_ports("published=8080,target=80,mode=host,protocol=udp").unwrap();
         assert_eq!((&long[0]["PublishMode"], &long[0]["Protocol"]), (&json!("host"), &json!("udp")));
-        assert!(service_publish("published=8080").is_err() && service_publish("127.0.0.1:80:80").is_err());
+        assert!(parse_service_ports("published=8080").is_err() && parse_service_ports("127.0.0.1:80:80").is_err());
     }
 
     #[test]
     fn restart_policies() {
-        assert_eq!(restart_policy("on-failure:3").unwrap(), json!({"Name": "on-failure", "MaximumRetryCount": 3}));
-        assert!(restart_policy("always:3").is_err());
+        assert_eq!(
+            parse_restart_policy("on-failure:3").unwrap(),
+            json!({"Name": "on-failure", "MaximumRetryCount": 3})
+        );
+        assert!(parse_restart_policy("always:3").is_err());
     }
 }

@@ -2,7 +2,7 @@
 
 /// A list command's templates for `--format raw`, and the name of the `config.json` setting that holds its default
 /// format.
-pub(crate) struct Formats {
+pub(crate) struct ListFormats {
     /// The template for `--format raw`.
     raw: &'static str,
     /// The template for `--format raw` with `--quiet`.
@@ -11,18 +11,18 @@ pub(crate) struct Formats {
     pub(crate) setting: &'static str,
 }
 
-impl Formats {
+impl ListFormats {
     /// The template for `--format raw`.
-    pub(crate) fn raw(&self, quiet: bool) -> &'static str {
+    pub(crate) fn raw_template(&self, quiet: bool) -> &'static str {
         if quiet { self.raw_quiet } else { self.raw }
     }
 }
 
 /// The formats of a list command that has neither a raw format nor a `config.json` setting. `--format raw` then prints
 /// the literal word "raw".
-pub(crate) const NONE: Formats = Formats { raw: "raw", raw_quiet: "raw", setting: "" };
+pub(crate) const NONE: ListFormats = ListFormats { raw: "raw", raw_quiet: "raw", setting: "" };
 
-pub(crate) const CONTAINERS: Formats = Formats {
+pub(crate) const CONTAINERS: ListFormats = ListFormats {
     raw: "container_id: {{.ID}}\nimage: {{.Image}}\ncommand: {{.Command}}\ncreated_at: {{.CreatedAt}}\n\
           state: {{- pad .State 1 0}}\nstatus: {{- pad .Status 1 0}}\nnames: {{.Names}}\n\
           labels: {{- pad .Labels 1 0}}\nports: {{- pad .Ports 1 0}}\n",
@@ -31,14 +31,14 @@ pub(crate) const CONTAINERS: Formats = Formats {
 };
 
 /// The formats of `ps --size`.
-pub(crate) const CONTAINERS_WITH_SIZE: Formats = Formats {
+pub(crate) const CONTAINERS_WITH_SIZE: ListFormats = ListFormats {
     raw: "container_id: {{.ID}}\nimage: {{.Image}}\ncommand: {{.Command}}\ncreated_at: {{.CreatedAt}}\n\
           state: {{- pad .State 1 0}}\nstatus: {{- pad .Status 1 0}}\nnames: {{.Names}}\n\
           labels: {{- pad .Labels 1 0}}\nports: {{- pad .Ports 1 0}}\nsize: {{.Size}}\n",
     ..CONTAINERS
 };
 
-pub(crate) const IMAGES: Formats = Formats {
+pub(crate) const IMAGES: ListFormats = ListFormats {
     raw: "repository: {{.Repository}}\ntag: {{.Tag}}\nimage_id: {{.ID}}\ncreated_at: {{.CreatedAt}}\n\
           virtual_size: {{.Size}}\n",
     raw_quiet: "image_id: {{.ID}}",
@@ -46,54 +46,57 @@ pub(crate) const IMAGES: Formats = Formats {
 };
 
 /// The formats of `images --digests`.
-pub(crate) const IMAGES_WITH_DIGEST: Formats = Formats {
+pub(crate) const IMAGES_WITH_DIGEST: ListFormats = ListFormats {
     raw: "repository: {{.Repository}}\ntag: {{.Tag}}\ndigest: {{.Digest}}\nimage_id: {{.ID}}\n\
           created_at: {{.CreatedAt}}\nvirtual_size: {{.Size}}\n",
     ..IMAGES
 };
 
-pub(crate) const NETWORKS: Formats = Formats {
+pub(crate) const NETWORKS: ListFormats = ListFormats {
     raw: "network_id: {{.ID}}\nname: {{.Name}}\ndriver: {{.Driver}}\nscope: {{.Scope}}\n",
     raw_quiet: "network_id: {{.ID}}",
     setting: "networksFormat",
 };
 
-pub(crate) const VOLUMES: Formats =
-    Formats { raw: "name: {{.Name}}\ndriver: {{.Driver}}\n", raw_quiet: "name: {{.Name}}", setting: "volumesFormat" };
+pub(crate) const VOLUMES: ListFormats = ListFormats {
+    raw: "name: {{.Name}}\ndriver: {{.Driver}}\n",
+    raw_quiet: "name: {{.Name}}",
+    setting: "volumesFormat",
+};
 
-pub(crate) const PLUGINS: Formats = Formats {
+pub(crate) const PLUGINS: ListFormats = ListFormats {
     raw: "plugin_id: {{.ID}}\nname: {{.Name}}\ndescription: {{.Description}}\nenabled: {{.Enabled}}\n",
     raw_quiet: "plugin_id: {{.ID}}",
     setting: "pluginsFormat",
 };
 
-pub(crate) const NODES: Formats = Formats {
+pub(crate) const NODES: ListFormats = ListFormats {
     raw: "node_id: {{.ID}}\nhostname: {{.Hostname}}\nstatus: {{.Status}}\navailability: {{.Availability}}\n\
           manager_status: {{.ManagerStatus}}\n",
     raw_quiet: "node_id: {{.ID}}",
     setting: "nodesFormat",
 };
 
-pub(crate) const SERVICES: Formats = Formats {
+pub(crate) const SERVICES: ListFormats = ListFormats {
     raw: "id: {{.ID}}\nname: {{.Name}}\nmode: {{.Mode}}\nreplicas: {{.Replicas}}\nimage: {{.Image}}\n\
           ports: {{.Ports}}\n",
     raw_quiet: "id: {{.ID}}",
     setting: "servicesFormat",
 };
 
-pub(crate) const TASKS: Formats = Formats {
+pub(crate) const TASKS: ListFormats = ListFormats {
     raw: "id: {{.ID}}\nname: {{.Name}}\nimage: {{.Image}}\nnode: {{.Node}}\ndesired_state: {{.DesiredState}}\n\
           current_state: {{.CurrentState}}\nerror: {{.Error}}\nports: {{.Ports}}\n",
     raw_quiet: "id: {{.ID}}",
     setting: "tasksFormat",
 };
 
-pub(crate) const DISK: Formats = Formats {
+pub(crate) const DISK: ListFormats = ListFormats {
     raw: "type: {{.Type}}\ntotal: {{.TotalCount}}\nactive: {{.Active}}\nsize: {{.Size}}\n\
           reclaimable: {{.Reclaimable}}\n",
     ..NONE
 };
 
-pub(crate) const SECRETS: Formats = Formats { setting: "secretFormat", ..NONE };
-pub(crate) const CONFIGS: Formats = Formats { setting: "configFormat", ..NONE };
-pub(crate) const STATS: Formats = Formats { setting: "statsFormat", ..NONE };
+pub(crate) const SECRETS: ListFormats = ListFormats { setting: "secretFormat", ..NONE };
+pub(crate) const CONFIGS: ListFormats = ListFormats { setting: "configFormat", ..NONE };
+pub(crate) const STATS: ListFormats = ListFormats { setting: "statsFormat", ..NONE };

@@ -1,6 +1,6 @@
 //! Decodes the daemon's JSON responses into the types of `skep_api_types`.
 
-use crate::Outcome;
+use crate::CommandResult;
 use anyhow::Context;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -10,36 +10,36 @@ use serde_json::Value;
 ///
 /// # Errors
 /// A field has another JSON type than expected.
-pub(crate) fn decode<T: DeserializeOwned + Default>(json: &Value) -> Outcome<T> {
+pub(crate) fn decode<T: DeserializeOwned + Default>(json: &Value) -> CommandResult<T> {
     let decoded = Option::<T>::deserialize(json).context("the daemon's response has an unexpected format")?;
     Ok(decoded.unwrap_or_default())
 }
 
 /// Returns `id`, taken from the daemon's response to a create request, or an error if it is empty. `kind` names the
 /// object type in the error.
-pub(crate) fn require_id(id: String, kind: &str) -> anyhow::Result<String> {
+pub(crate) fn require_created_id(id: String, kind: &str) -> anyhow::Result<String> {
     anyhow::ensure!(!id.is_empty(), "the daemon returned no {kind} ID");
     Ok(id)
 }
 
 /// A decoded API object together with its JSON, which keeps the fields that this version does not know. Dereferences to
 /// the decoded object.
-pub(crate) struct WithJson<T> {
+pub(crate) struct DecodedWithJson<T> {
     decoded: T,
     json: Value,
 }
 
-impl<T: DeserializeOwned + Default> WithJson<T> {
+impl<T: DeserializeOwned + Default> DecodedWithJson<T> {
     /// Decodes `json` and keeps the original next to the result.
     ///
     /// # Errors
     /// A field has a different JSON type than expected.
-    pub(crate) fn decode(json: Value) -> Outcome<Self> {
+    pub(crate) fn decode(json: Value) -> CommandResult<Self> {
         Ok(Self { decoded: decode(&json)?, json })
     }
 }
 
-impl<T> WithJson<T> {
+impl<T> DecodedWithJson<T> {
     /// The object as the daemon sent it.
     pub(crate) fn json(&self) -> &Value {
         &self.json
@@ -51,7 +51,7 @@ impl<T> WithJson<T> {
     }
 }
 
-impl<T> std::ops::Deref for WithJson<T> {
+impl<T> std::ops::Deref for DecodedWithJson<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -61,7 +61,7 @@ impl<T> std::ops::Deref for WithJson<T> {
 
 /// Decodes a test's JSON literal.
 #[cfg(test)]
-pub(crate) fn typed<T: DeserializeOwned>(json: Value) -> T {
+pub(crate) fn decode_test_json<T: DeserializeOwned>(json: Value) -> T {
     serde_json::from_value(json).unwrap()
 }
 
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn the_json_of_a_spec_keeps_unknown_fields() {
         let spec = json!({"Role": "worker", "Future": true});
-        let node = WithJson::<Node>::decode(json!({"Spec": spec})).unwrap();
+        let node = DecodedWithJson::<Node>::decode(json!({"Spec": spec})).unwrap();
         assert_eq!((node.spec.role.as_str(), node.spec_json()), ("worker", &spec));
     }
 }

@@ -1,9 +1,9 @@
 //! Client-side streaming: attached processes, logs and progress messages.
 
-use crate::Outcome;
-use crate::client::{ApiError, Client, query};
-use crate::detach::DetachKeys;
-use crate::output::write_stream;
+use crate::CommandResult;
+use crate::client::{ApiError, Client, build_query_string};
+use crate::detach_keys::DetachKeys;
+use crate::output::write_stdout_or_stderr;
 use crate::terminal;
 use anyhow::Context;
 use http_body_util::BodyExt;
@@ -28,7 +28,7 @@ const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 const LINE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The input for an attached process.
-pub(crate) enum Input {
+pub(crate) enum StdinMode {
     Nothing,
     /// Forward all of stdin.
     Piped,
@@ -38,7 +38,7 @@ pub(crate) enum Input {
 
 /// How an attach session ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum AttachEndReason {
     /// The process's output ended.
     Output,
     /// The user detached, and the process keeps running.
@@ -49,32 +49,36 @@ pub(crate) enum End {
 ///
 /// # Errors
 /// The connection or the local output fails.
-pub(crate) async fn connect<T>(stream: TokioIo<T>, multiplexed: bool, input: Input) -> Outcome<End>
+pub(crate) async fn attach_stdio<T>(
+    stream: TokioIo<T>,
+    multiplexed: bool,
+    input: StdinMode,
+) -> CommandResult<AttachEndReason>
 where
     T: hyper::rt::Read + hyper::rt::Write + Send + Unpin + 'static,
 {
     let (reader, writer) = tokio::io::split(stream);
     let output = copy_output(reader, multiplexed);
     let keys = match input {
-        Input::Nothing => return output.await.map(|()| End::Output),
-        Input::Piped => None,
-        Input::Typed(keys) => Some(keys),
+        StdinMode::Nothing => return output.await.map(|()| AttachEndReason::Output),
+        StdinMode::Piped => None,
+        StdinMode::Typed(keys) => Some(keys),
     };
     tokio::pin!(output);
     tokio::select! {
-        result = &mut output => result.map(|()| End::Output),
-        () = send_input(writer, keys) => Ok(End::Detached),
+        result = &mut output => result.map(|()| AttachEndReason::Output),
+        () = forward_stdin(writer, keys) => Ok(AttachEndReason::Detached),
     }
 }
 
 /// Forwards stdin to the process. Returns only when the detach keys are typed.
-async fn send_input(mut writer: impl AsyncWrite + Unpin, mut keys: Option<DetachKeys>) {
+async fn forward_stdin(mut writer: impl AsyncWrite + Unpin, mut keys: Option<DetachKeys>) {
     let mut pieces = spawn_stdin_reader();
     while let Some(piece) = pieces.recv().await {
         let (piece, is_complete) = match &mut keys {
             None => (piece, false),
             Some(keys) => {
-                let filtered = keys.filter(&piece);
+                let filtered = keys.filter_input(&piece);
                 (filtered.passed, filtered.is_complete)
             }
         };
@@ -110,13 +114,13 @@ fn spawn_stdin_reader() -> mpsc::Receiver<Vec<u8>> {
 ///
 /// # Errors
 /// The stream ends inside a frame, or writing the output fails.
-pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed: bool) -> Outcome {
+pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed: bool) -> CommandResult {
     let mut buffer = vec![0; CHUNK_BYTES];
     if !multiplexed {
         loop {
             match reader.read(&mut buffer).await {
                 Ok(0) | Err(_) => return Ok(()),
-                Ok(count) => write_stream(1, &buffer[..count])?,
+                Ok(count) => write_stdout_or_stderr(1, &buffer[..count])?,
             }
         }
     }
@@ -133,7 +137,7 @@ pub(crate) async fn copy_output(mut reader: impl AsyncRead + Unpin, multiplexed:
             if count == 0 {
                 return Err(anyhow::anyhow!("the log stream ended unexpectedly").into());
             }
-            write_stream(header[0], &buffer[..count])?;
+            write_stdout_or_stderr(header[0], &buffer[..count])?;
             left -= count;
         }
     }
@@ -154,7 +158,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     ///
     /// # Errors
     /// The stream ends inside a frame, or is not multiplexed.
-    pub(crate) async fn next(&mut self) -> Outcome<Option<(u8, Vec<u8>)>> {
+    pub(crate) async fn next_frame(&mut self) -> CommandResult<Option<(u8, Vec<u8>)>> {
         let mut header = [0; 8];
         if self.reader.read_exact(&mut header).await.is_err() {
             return Ok(None);
@@ -182,8 +186,8 @@ pub(crate) fn body_reader(response: Response<Incoming>) -> impl AsyncBufRead + S
 /// A line is not valid JSON, or `each` fails.
 pub(crate) async fn for_each_json_line(
     response: Response<Incoming>,
-    mut each: impl FnMut(Value) -> Outcome,
-) -> Outcome {
+    mut each: impl FnMut(Value) -> CommandResult,
+) -> CommandResult {
     let mut body = response.into_body();
     let mut pending = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -206,7 +210,7 @@ pub(crate) async fn for_each_json_line(
 }
 
 /// Returns an error if a progress message has an `error` field.
-pub(crate) fn check_progress_error(line: &Value) -> Outcome {
+pub(crate) fn check_progress_error(line: &Value) -> CommandResult {
     match line["errorDetail"]["message"].as_str().or_else(|| line["error"].as_str()) {
         Some(message) => Err(ProgressError(message.to_owned()).into()),
         None => Ok(()),
@@ -218,7 +222,7 @@ pub(crate) fn check_progress_error(line: &Value) -> Outcome {
 #[error("{0}")]
 struct ProgressError(String);
 
-impl From<ProgressError> for crate::Failure {
+impl From<ProgressError> for crate::CommandError {
     fn from(error: ProgressError) -> Self {
         Self::Other(error.into())
     }
@@ -230,7 +234,7 @@ pub(crate) fn sync_tty_size(client: Client, path: String) -> tokio::task::JoinHa
         let Ok(mut changed) = signal(SignalKind::window_change()) else { return };
         loop {
             if let Some((height, width)) = terminal::size() {
-                let query = query(&[("h", &height.to_string()), ("w", &width.to_string())]);
+                let query = build_query_string(&[("h", &height.to_string()), ("w", &width.to_string())]);
                 // This fails harmlessly if the process has exited.
                 let _ = client.post(&format!("{path}/resize{query}"), Value::Null).await;
             }
@@ -255,7 +259,7 @@ pub(crate) fn forward_signals(client: Client, id: String) -> tokio::task::JoinHa
         drop(sender);
         while let Some(name) = received.recv().await {
             let sent = client.post(&format!("/containers/{id}/kill?signal={name}"), Value::Null).await;
-            if matches!(sent, Err(crate::Failure::Api(ApiError { status: 404 | 409, .. }))) {
+            if matches!(sent, Err(crate::CommandError::Api(ApiError { status: 404 | 409, .. }))) {
                 return;
             }
         }
@@ -266,19 +270,19 @@ pub(crate) fn forward_signals(client: Client, id: String) -> tokio::task::JoinHa
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn get_stream(client: &Client, path: &str) -> Outcome<Response<Incoming>> {
-    client.send(Method::GET, path, &[], crate::client::Payload::Empty).await
+pub(crate) async fn get_stream(client: &Client, path: &str) -> CommandResult<Response<Incoming>> {
+    client.send(Method::GET, path, &[], crate::client::RequestPayload::Empty).await
 }
 
 /// Copies a response body to stdout.
 ///
 /// # Errors
 /// The body is cut off, or writing fails.
-pub(crate) async fn print_body(response: Response<Incoming>) -> Outcome {
+pub(crate) async fn print_body(response: Response<Incoming>) -> CommandResult {
     let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(anyhow::Error::from)?;
-        frame.data_ref().map_or(Ok(()), |data| write_stream(1, data))?;
+        frame.data_ref().map_or(Ok(()), |data| write_stdout_or_stderr(1, data))?;
     }
     Ok(())
 }
@@ -287,7 +291,10 @@ pub(crate) async fn print_body(response: Response<Incoming>) -> Outcome {
 ///
 /// # Errors
 /// Reading or writing fails.
-pub(crate) async fn download(response: Response<Incoming>, mut to: impl AsyncWrite + Unpin) -> Outcome<u64> {
+pub(crate) async fn copy_body_to_writer(
+    response: Response<Incoming>,
+    mut to: impl AsyncWrite + Unpin,
+) -> CommandResult<u64> {
     let mut reader = body_reader(response);
     let count = tokio::io::copy_buf(&mut reader, &mut to).await?;
     to.flush().await?;
@@ -298,9 +305,9 @@ pub(crate) async fn download(response: Response<Incoming>, mut to: impl AsyncWri
 ///
 /// # Errors
 /// The file cannot be written, or the body is cut off.
-pub(crate) async fn save(response: Response<Incoming>, path: &str) -> Outcome {
-    let mut output = crate::output_file::OutputFile::create(path, 0o666).await?;
-    download(response, &mut output.file).await?;
+pub(crate) async fn save_body_to_file(response: Response<Incoming>, path: &str) -> CommandResult {
+    let mut output = crate::output_file::AtomicOutputFile::create(path, 0o666).await?;
+    copy_body_to_writer(response, &mut output.file).await?;
     Ok(output.finish(false).await?)
 }
 
@@ -309,10 +316,10 @@ pub(crate) async fn save(response: Response<Incoming>, path: &str) -> Outcome {
 ///
 /// # Errors
 /// `read` fails, or the body is truncated. Truncation is an error even if `read` stopped before reaching it.
-pub(crate) async fn read_blocking(
+pub(crate) async fn read_body_on_thread(
     response: Response<Incoming>,
     read: impl FnOnce(&mut dyn Read) -> anyhow::Result<()> + Send + 'static,
-) -> Outcome<u64> {
+) -> CommandResult<u64> {
     // The pipe buffers data, so that the two sides do not wait for each other on every chunk.
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let reader = SyncIoBridge::new(reader);
@@ -321,7 +328,7 @@ pub(crate) async fn read_blocking(
         read(&mut reader)?;
         std::io::copy(&mut reader, &mut std::io::sink()).map(drop).map_err(anyhow::Error::from)
     });
-    let sent = download(response, writer).await;
+    let sent = copy_body_to_writer(response, writer).await;
     reading.await.map_err(anyhow::Error::from)??;
     sent
 }

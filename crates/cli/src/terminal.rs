@@ -4,9 +4,9 @@ use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{IsTerminal, stdin, stdout};
 
 /// Puts standard input into raw mode until dropped.
-pub(crate) struct RawMode(Termios);
+pub(crate) struct RawModeGuard(Termios);
 
-impl RawMode {
+impl RawModeGuard {
     /// Enables raw mode. Returns `None` if stdin is not a terminal.
     pub(crate) fn enter() -> Option<Self> {
         if !stdin().is_terminal() {
@@ -20,7 +20,7 @@ impl RawMode {
     }
 }
 
-impl Drop for RawMode {
+impl Drop for RawModeGuard {
     fn drop(&mut self) {
         // Nothing can be done if the terminal is gone.
         let _ = termios::tcsetattr(stdin(), SetArg::TCSANOW, &self.0);
@@ -28,9 +28,9 @@ impl Drop for RawMode {
 }
 
 /// Disables terminal echo until dropped.
-pub(crate) struct NoEcho(Termios);
+pub(crate) struct NoEchoGuard(Termios);
 
-impl NoEcho {
+impl NoEchoGuard {
     /// Disables echo. Returns `None` if stdin is not a terminal.
     pub(crate) fn enter() -> Option<Self> {
         if !stdin().is_terminal() {
@@ -44,7 +44,7 @@ impl NoEcho {
     }
 }
 
-impl Drop for NoEcho {
+impl Drop for NoEchoGuard {
     fn drop(&mut self) {
         // Nothing can be done if the terminal is gone.
         let _ = termios::tcsetattr(stdin(), SetArg::TCSANOW, &self.0);

@@ -5,8 +5,8 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr, reason = "a measurement, for people")]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "it reads the clock to measure")]
 
-use skep_cluster::command::{Key, Kind, WRITES_PER_COMMAND_MAX};
-use skep_cluster::ids::IdSource;
+use skep_cluster::id_source::IdSource;
+use skep_cluster::store_command::{ObjectKey, ObjectKind, WRITES_PER_COMMAND_MAX};
 use skep_cluster::{Command, Store, Write, edit, plan};
 use skep_model::Timestamp;
 use skep_model::cluster::Cluster;
@@ -22,10 +22,10 @@ const SERVICES: usize = 10;
 const BYTES_PER_TASK: u64 = 6_000;
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
-struct ScatteredIds(u128);
+struct PseudoRandomIds(u128);
 
-impl IdSource for ScatteredIds {
-    fn next(&mut self) -> u128 {
+impl IdSource for PseudoRandomIds {
+    fn next_u128(&mut self) -> u128 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835);
         self.0.wrapping_mul(0xD6E8_FEB8_6659_FD93_D6E8_FEB8_6659_FD93)
     }
@@ -37,11 +37,11 @@ fn main() {
     let sizes = if given.is_empty() { SIZES.to_vec() } else { given };
     let mut before: Option<(usize, Duration)> = None;
     for tasks in sizes {
-        if available_bytes() < tasks as u64 * BYTES_PER_TASK {
+        if available_memory_bytes() < tasks as u64 * BYTES_PER_TASK {
             eprintln!("{tasks} tasks: not measured, this machine has too little memory free");
             continue;
         }
-        let measured = measure(tasks);
+        let measured = measure_scheduling(tasks);
         if as_json {
             measured.print_json();
         } else {
@@ -51,7 +51,7 @@ fn main() {
     }
 }
 
-struct Measured {
+struct BenchmarkResult {
     tasks: usize,
     nodes: usize,
     planned: Duration,
@@ -61,7 +61,7 @@ struct Measured {
     memory_bytes_per_task: u64,
 }
 
-impl Measured {
+impl BenchmarkResult {
     /// Prints the result. `before` is the size and time of the previous measurement.
     fn print(&self, before: Option<(usize, Duration)>) {
         let Self { tasks, nodes, planned, applied, again, .. } = self;
@@ -93,53 +93,59 @@ impl Measured {
 }
 
 /// Measures how long the planners take to create `tasks` tasks for a few services and assign them to nodes.
-fn measure(tasks: usize) -> Measured {
-    let mut ids = ScatteredIds(7);
+fn measure_scheduling(tasks: usize) -> BenchmarkResult {
+    let mut ids = PseudoRandomIds(7);
     let nodes = tasks / TASKS_PER_NODE;
-    let mut store = swarm(nodes, &mut ids);
-    let keys: BTreeSet<Key> = (0..SERVICES).map(|n| create(&mut store, n, tasks / SERVICES, &mut ids)).collect();
-    let memory_before = resident_bytes();
+    let mut store = store_with_nodes(nodes, &mut ids);
+    let keys: BTreeSet<ObjectKey> =
+        (0..SERVICES).map(|n| create_replicated_service(&mut store, n, tasks / SERVICES, &mut ids)).collect();
+    let memory_before = resident_memory_bytes();
 
-    let started = Clock::now();
-    let plan = plan::plan(&store, &keys, NOW, &mut ids);
+    let started = CpuStopwatch::start();
+    let plan = plan::run_planners(&store, &keys, NOW, &mut ids);
     let planned = started.elapsed();
 
-    let placed = plan.writes.iter().filter(|write| write.key().kind == Kind::Task).count();
+    let placed = plan.writes.iter().filter(|write| write.key().kind == ObjectKind::Task).count();
     assert_eq!(placed, tasks);
-    let started = Clock::now();
-    apply_in_parts(&mut store, plan.writes);
+    let started = CpuStopwatch::start();
+    apply_writes_in_batches(&mut store, plan.writes);
     let applied = started.elapsed();
-    let memory_bytes_per_task = resident_bytes().saturating_sub(memory_before) / tasks as u64;
-    let started = Clock::now();
-    assert_eq!(plan::plan(&store, &keys, NOW, &mut ids).writes, []);
+    let memory_bytes_per_task = resident_memory_bytes().saturating_sub(memory_before) / tasks as u64;
+    let started = CpuStopwatch::start();
+    assert_eq!(plan::run_planners(&store, &keys, NOW, &mut ids).writes, []);
     let again = started.elapsed();
     let snapshot_bytes_per_task = store.to_bytes().len() / tasks;
-    Measured { tasks, nodes, planned, applied, again, snapshot_bytes_per_task, memory_bytes_per_task }
+    BenchmarkResult { tasks, nodes, planned, applied, again, snapshot_bytes_per_task, memory_bytes_per_task }
 }
 
-fn swarm(nodes: usize, ids: &mut ScatteredIds) -> Store {
+fn store_with_nodes(nodes: usize, ids: &mut PseudoRandomIds) -> Store {
     let mut store = Store::default();
     let mut manager = Node { id: "node0".into(), role: Role::Manager, ..Node::default() };
     manager.spec.role = Role::Manager;
     // A mesh with room for every node's address.
     let cluster = Cluster { subnet_size: 12, ..Cluster::default() };
-    apply(&mut store, edit::bootstrap(edit::Bootstrap { cluster, node: manager }, NOW, ids));
+    apply_writes(&mut store, edit::bootstrap_swarm(edit::SwarmInitParams { cluster, node: manager }, NOW, ids));
     for number in 0..nodes {
         let id = format!("node{number}");
         if number > 0 {
-            let writes = edit::join_node(&store, Node { id: id.as_str().into(), ..Node::default() }).unwrap();
-            apply(&mut store, writes);
+            let writes = edit::add_joining_node(&store, Node { id: id.as_str().into(), ..Node::default() }).unwrap();
+            apply_writes(&mut store, writes);
         }
         let description = NodeDescription { nano_cpus: 8_000_000_000, memory_bytes: 1 << 34, ..Default::default() };
-        let writes = edit::node_ready(&store, &id.as_str().into(), description, "192.0.2.1", "192.0.2.1").unwrap();
-        apply(&mut store, writes);
+        let writes = edit::mark_node_ready(&store, &id.as_str().into(), description, "192.0.2.1", "192.0.2.1").unwrap();
+        apply_writes(&mut store, writes);
     }
-    let planned = plan::plan(&store, &BTreeSet::new(), NOW, ids);
-    apply(&mut store, planned.writes);
+    let planned = plan::run_planners(&store, &BTreeSet::new(), NOW, ids);
+    apply_writes(&mut store, planned.writes);
     store
 }
 
-fn create(store: &mut Store, number: usize, replicas: usize, ids: &mut ScatteredIds) -> Key {
+fn create_replicated_service(
+    store: &mut Store,
+    number: usize,
+    replicas: usize,
+    ids: &mut PseudoRandomIds,
+) -> ObjectKey {
     let mode = ServiceMode::Replicated { replicas: replicas as u64 };
     let mut spec = ServiceSpec { name: format!("service{number}"), mode, ..ServiceSpec::default() };
     spec.task.container.image = "registry.example.com/shop/front:1.2.3".into();
@@ -147,33 +153,33 @@ fn create(store: &mut Store, number: usize, replicas: usize, ids: &mut Scattered
     spec.task.resources.reserve_memory_bytes = 64 << 20;
     spec.labels.insert("team".into(), "shop".into());
     let (id, writes) = edit::create_service(store, spec, NOW, ids).unwrap();
-    apply(store, writes);
-    Key::new(Kind::Service, id.as_str())
+    apply_writes(store, writes);
+    ObjectKey::new(ObjectKind::Service, id.as_str())
 }
 
-fn apply(store: &mut Store, writes: Vec<Write>) {
+fn apply_writes(store: &mut Store, writes: Vec<Write>) {
     let command = Command { id: String::new(), at: NOW, writes, independent: true, unknown: Default::default() };
-    let applied = store.apply(store.index() + 1, &command).unwrap();
+    let applied = store.apply(store.applied_index() + 1, &command).unwrap();
     assert!(applied.dropped.is_empty());
 }
 
 /// Applies the writes in many small commands, as the leader does, freeing each after it is applied.
-fn apply_in_parts(store: &mut Store, writes: Vec<Write>) {
+fn apply_writes_in_batches(store: &mut Store, writes: Vec<Write>) {
     let mut writes = writes.into_iter();
     loop {
         let part: Vec<Write> = writes.by_ref().take(WRITES_PER_COMMAND_MAX).collect();
         if part.is_empty() {
             return;
         }
-        apply(store, part);
+        apply_writes(store, part);
     }
 }
 
 /// Measures this thread's CPU time, so that load on the host does not affect the result.
-struct Clock(Instant, Option<Duration>);
+struct CpuStopwatch(Instant, Option<Duration>);
 
-impl Clock {
-    fn now() -> Self {
+impl CpuStopwatch {
+    fn start() -> Self {
         Self(Instant::now(), thread_cpu_time())
     }
 
@@ -189,7 +195,7 @@ fn thread_cpu_time() -> Option<Duration> {
 }
 
 /// Returns `MemAvailable`, or `u64::MAX` if it is unknown.
-fn available_bytes() -> u64 {
+fn available_memory_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
@@ -197,7 +203,7 @@ fn available_bytes() -> u64 {
 }
 
 /// Returns this process's resident memory, or 0 if it is unknown.
-fn resident_bytes() -> u64 {
+fn resident_memory_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages = text.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
     pages.unwrap_or(0) * 4096

@@ -1,31 +1,31 @@
 //! The deterministic core of the swarm: the replicated state ([`store`]), the writes for users' requests ([`edit`]),
-//! the planners that decide what changes next ([`plan`]), and each node's assignments ([`assign`]).
+//! the planners that decide what changes next ([`plan`]), and each node's assignments ([`assign_task_to_node`]).
 //!
 //! Invariants: no IO, no clock, no randomness, no hash maps; the same commands in the same order give the same bytes on
 //! every manager.
 
-pub mod assign;
-pub mod audience;
-pub mod backups;
-pub mod command;
+pub mod affected_nodes;
+pub mod backup_plan;
 pub mod edit;
-pub mod https;
-pub mod ids;
+pub mod feature_levels;
+pub mod https_routing_table;
+pub mod id_source;
 mod job_runs;
-pub mod labels;
-pub mod levels;
-mod object;
-mod overlay;
+pub mod node_assignments;
+mod overlay_network;
 pub mod plan;
-mod previous_versions;
+mod secret_config_history;
+pub mod service_label_parsing;
 pub mod store;
+pub mod store_command;
+mod stored_object;
 
+pub mod cron_schedule;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
-mod testing_volumes;
-pub mod timetable;
+mod volume_test_helpers;
 pub mod volumes;
 
-pub use command::{Command, Object, Write};
 pub use store::Store;
+pub use store_command::{Command, Object, Write};

@@ -1,10 +1,10 @@
 //! A store with a simulated leader, for tests. Commands are applied immediately and time is advanced manually.
 
-use crate::command::{Command, Write};
-use crate::ids::IdSource;
-use crate::plan::{Plan, plan};
-use crate::store::{Applied, Rejection, Store};
-use crate::{assign, edit};
+use crate::id_source::IdSource;
+use crate::plan::{ReconcilePlan, run_planners};
+use crate::store::{ApplyOutcome, CommandRejection, Store};
+use crate::store_command::{Command, Write};
+use crate::{edit, node_assignments};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::node::{AttachmentRequest, Availability, Node, NodeDescription, NodeState, Platform, Role};
 use skep_model::service::{ServiceMode, ServiceSpec};
@@ -19,7 +19,7 @@ use std::time::Duration;
 pub(crate) struct SeededIds(u64);
 
 impl IdSource for SeededIds {
-    fn next(&mut self) -> u128 {
+    fn next_u128(&mut self) -> u128 {
         self.0 += 1;
         u128::from(self.0).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
     }
@@ -41,37 +41,40 @@ impl TestCluster {
             ids: SeededIds::default(),
             commands: 0,
         };
-        let facts = edit::Bootstrap { cluster: Default::default(), node: node("n1", Role::Manager) };
-        let writes = edit::bootstrap(facts, world.now, &mut world.ids);
-        world.apply(writes).unwrap();
+        let facts = edit::SwarmInitParams { cluster: Default::default(), node: test_node("n1", Role::Manager) };
+        let writes = edit::bootstrap_swarm(facts, world.now, &mut world.ids);
+        world.apply_writes(writes).unwrap();
         for number in 2..=count {
-            let writes = edit::join_node(&world.store, node(&format!("n{number}"), Role::Worker)).unwrap();
-            world.apply(writes).unwrap();
+            let writes = edit::add_joining_node(&world.store, test_node(&format!("n{number}"), Role::Worker)).unwrap();
+            world.apply_writes(writes).unwrap();
         }
         for number in 1..=count {
-            world.ready(&format!("n{number}"));
+            world.mark_node_ready(&format!("n{number}"));
         }
-        world.settle();
+        world.plan_until_idle();
         world
     }
 
     /// Like [`Self::with_nodes`], with nodes that report the current version.
-    pub(crate) fn current(count: usize) -> Self {
+    pub(crate) fn with_current_version_nodes(count: usize) -> Self {
         let mut world = Self::with_nodes(count);
         for number in 1..=count {
-            world.describe(&format!("n{number}"), |node| node.engine_version = env!("CARGO_PKG_VERSION").into());
+            world.change_node_description(&format!("n{number}"), |node| {
+                node.engine_version = env!("CARGO_PKG_VERSION").into()
+            });
         }
         world
     }
 
-    pub(crate) fn describe(&mut self, node: &str, change: impl FnOnce(&mut NodeDescription)) {
+    pub(crate) fn change_node_description(&mut self, node: &str, change: impl FnOnce(&mut NodeDescription)) {
         let mut description = self.store.node(node).unwrap().description.clone();
         change(&mut description);
-        let writes = edit::node_ready(&self.store, &NodeId::from(node), description, "192.0.2.1", "192.0.2.1").unwrap();
-        self.apply(writes).unwrap();
+        let writes =
+            edit::mark_node_ready(&self.store, &NodeId::from(node), description, "192.0.2.1", "192.0.2.1").unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
-    pub(crate) fn apply(&mut self, writes: Vec<Write>) -> std::result::Result<Applied, Rejection> {
+    pub(crate) fn apply_writes(&mut self, writes: Vec<Write>) -> std::result::Result<ApplyOutcome, CommandRejection> {
         self.commands += 1;
         let command = Command {
             id: self.commands.to_string(),
@@ -80,10 +83,10 @@ impl TestCluster {
             independent: false,
             unknown: Default::default(),
         };
-        self.store.apply(self.store.index() + 1, &command)
+        self.store.apply(self.store.applied_index() + 1, &command)
     }
 
-    pub(crate) fn ready(&mut self, node: &str) {
+    pub(crate) fn mark_node_ready(&mut self, node: &str) {
         let description = NodeDescription {
             hostname: node.into(),
             platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },
@@ -91,43 +94,44 @@ impl TestCluster {
             memory_bytes: 4 << 30,
             ..NodeDescription::default()
         };
-        let writes = edit::node_ready(&self.store, &NodeId::from(node), description, "192.0.2.1", "192.0.2.1").unwrap();
-        self.apply(writes).unwrap();
+        let writes =
+            edit::mark_node_ready(&self.store, &NodeId::from(node), description, "192.0.2.1", "192.0.2.1").unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
-    pub(crate) fn node_state(&mut self, node: &str, state: NodeState) {
-        let writes = edit::node_state(&self.store, &NodeId::from(node), state, "").unwrap();
-        self.apply(writes).unwrap();
+    pub(crate) fn set_node_state(&mut self, node: &str, state: NodeState) {
+        let writes = edit::set_node_state(&self.store, &NodeId::from(node), state, "").unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
-    pub(crate) fn availability(&mut self, node: &str, availability: Availability) {
+    pub(crate) fn set_availability(&mut self, node: &str, availability: Availability) {
         let present = self.store.node(node).unwrap().clone();
         let spec = skep_model::node::NodeSpec { availability, ..present.spec.clone() };
         let writes = edit::update_node(&self.store, &present.id, present.meta.version, spec).unwrap();
-        self.apply(writes).unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
-    pub(crate) fn create(&mut self, spec: ServiceSpec) -> ServiceId {
-        self.try_create(spec).unwrap()
+    pub(crate) fn create_service(&mut self, spec: ServiceSpec) -> ServiceId {
+        self.try_create_service(spec).unwrap()
     }
 
-    pub(crate) fn try_create(&mut self, spec: ServiceSpec) -> Result<ServiceId> {
+    pub(crate) fn try_create_service(&mut self, spec: ServiceSpec) -> Result<ServiceId> {
         let (id, writes) = edit::create_service(&self.store, spec, self.now, &mut self.ids)?;
-        self.apply(writes).unwrap();
+        self.apply_writes(writes).unwrap();
         Ok(id)
     }
 
-    pub(crate) fn update(&mut self, id: &ServiceId, change: impl FnOnce(&mut ServiceSpec)) {
+    pub(crate) fn update_service(&mut self, id: &ServiceId, change: impl FnOnce(&mut ServiceSpec)) {
         let present = self.store.service(id.as_str()).unwrap().clone();
         let mut spec = present.spec.clone();
         change(&mut spec);
         let writes = edit::update_service(&self.store, id, present.meta.version, spec, false, self.now).unwrap();
-        self.apply(writes).unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
-    pub(crate) fn remove(&mut self, id: &ServiceId) {
+    pub(crate) fn remove_service(&mut self, id: &ServiceId) {
         let writes = edit::remove_service(&self.store, id, self.now).unwrap();
-        self.apply(writes).unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
     /// Attaches `count` standalone containers on a node to a network.
@@ -140,13 +144,13 @@ impl TestCluster {
             )
         };
         let requests = (0..count).map(request).collect();
-        let (attached, writes) = crate::edit::set_attachments(&self.store, &node.into(), &requests).unwrap();
+        let (attached, writes) = crate::edit::replace_node_attachments(&self.store, &node.into(), &requests).unwrap();
         assert!(attached.refused.is_empty(), "{attached:?}");
-        self.apply(writes).unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
-    pub(crate) fn plan(&mut self) -> Plan {
-        let plan = plan(&self.store, &BTreeSet::new(), self.now, &mut self.ids);
+    pub(crate) fn plan_once(&mut self) -> ReconcilePlan {
+        let plan = run_planners(&self.store, &BTreeSet::new(), self.now, &mut self.ids);
         if !plan.writes.is_empty() {
             self.commands += 1;
             let writes = plan.writes.clone();
@@ -157,16 +161,16 @@ impl TestCluster {
                 independent: true,
                 unknown: Default::default(),
             };
-            let applied = self.store.apply(self.store.index() + 1, &command).unwrap();
+            let applied = self.store.apply(self.store.applied_index() + 1, &command).unwrap();
             assert_eq!(applied.dropped, [], "a plan's writes must be acceptable");
         }
         plan
     }
 
     /// Plans until nothing is left to do; returns the last, empty plan.
-    pub(crate) fn settle(&mut self) -> Plan {
+    pub(crate) fn plan_until_idle(&mut self) -> ReconcilePlan {
         for _ in 0..5 {
-            let plan = self.plan();
+            let plan = self.plan_once();
             if plan.writes.is_empty() {
                 return plan;
             }
@@ -174,11 +178,11 @@ impl TestCluster {
         panic!("planning does not reach a fixed point");
     }
 
-    pub(crate) fn pass(&mut self, seconds: u64) {
-        self.now = self.now.plus(Duration::from_secs(seconds));
+    pub(crate) fn advance_clock(&mut self, seconds: u64) {
+        self.now = self.now.saturating_add(Duration::from_secs(seconds));
     }
 
-    pub(crate) fn report(&mut self, task: &Task, state: TaskState) {
+    pub(crate) fn report_task_state(&mut self, task: &Task, state: TaskState) {
         let container = TaskContainerStatus {
             awaits_ports: false,
             container_id: format!("c-{}", task.id).as_str().into(),
@@ -189,49 +193,50 @@ impl TestCluster {
             unknown: Default::default(),
         };
         let status = TaskStatus { state, timestamp: self.now, container: Some(container), ..TaskStatus::default() };
-        let writes = edit::task_status(&self.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
-        self.apply(writes).unwrap();
+        let writes = edit::record_task_statuses(&self.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
+        self.apply_writes(writes).unwrap();
     }
 
     /// Runs the nodes and the planners until both are idle.
-    pub(crate) fn work(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..100 {
-            self.settle();
-            let steps = self.steps();
+            self.plan_until_idle();
+            let steps = self.next_task_states();
             if steps.is_empty() {
                 return;
             }
             for (task, state) in steps {
-                self.report(&task, state);
+                self.report_task_state(&task, state);
             }
         }
         panic!("nodes and leader never rest");
     }
 
     /// Lists the next state of each task on a ready node, if nothing fails.
-    pub(crate) fn steps(&self) -> Vec<(Arc<Task>, TaskState)> {
+    pub(crate) fn next_task_states(&self) -> Vec<(Arc<Task>, TaskState)> {
         let ready = self.store.nodes().filter(|node| node.status.state == NodeState::Ready);
-        let assigned = ready.flat_map(|node| assign::assignments(&self.store, &node.id).tasks.into_values());
-        assigned.filter_map(|task| next(&task).map(|state| (task, state))).collect()
+        let assigned =
+            ready.flat_map(|node| node_assignments::derive_assignments(&self.store, &node.id).tasks.into_values());
+        assigned.filter_map(|task| next_task_state(&task).map(|state| (task, state))).collect()
     }
 
     /// Returns a service's running tasks that are not meant to stop.
-    pub(crate) fn running(&self, service: &ServiceId) -> Vec<Arc<Task>> {
+    pub(crate) fn running_tasks(&self, service: &ServiceId) -> Vec<Arc<Task>> {
         let tasks = self.store.tasks_of_service(service.as_str());
         let mut tasks: Vec<_> =
-            tasks.filter(|t| t.status.state == TaskState::Running && t.is_wanted()).cloned().collect();
+            tasks.filter(|t| t.status.state == TaskState::Running && t.is_active()).cloned().collect();
         tasks.sort_by_key(|task| (task.slot, task.node_id.clone()));
         tasks
     }
 
-    pub(crate) fn tasks(&self, service: &ServiceId) -> Vec<Arc<Task>> {
+    pub(crate) fn service_tasks(&self, service: &ServiceId) -> Vec<Arc<Task>> {
         let mut tasks: Vec<_> = self.store.tasks_of_service(service.as_str()).cloned().collect();
         tasks.sort_by_key(|task| (task.slot, task.created_index, task.id.clone()));
         tasks
     }
 }
 
-fn next(task: &Task) -> Option<TaskState> {
+fn next_task_state(task: &Task) -> Option<TaskState> {
     let state = task.status.state;
     if state.is_terminal() {
         return None;
@@ -245,13 +250,13 @@ fn next(task: &Task) -> Option<TaskState> {
     (task.desired_state >= TaskState::Running && state < TaskState::Running).then_some(TaskState::Running)
 }
 
-fn node(id: &str, role: Role) -> Node {
+fn test_node(id: &str, role: Role) -> Node {
     let mut node = Node { id: id.into(), role, ..Node::default() };
     node.spec.role = role;
     node
 }
 
-pub(crate) fn spec(name: &str, replicas: u64) -> ServiceSpec {
+pub(crate) fn replicated_spec(name: &str, replicas: u64) -> ServiceSpec {
     let mut spec =
         ServiceSpec { name: name.into(), mode: ServiceMode::Replicated { replicas }, ..ServiceSpec::default() };
     spec.task.container.image = "busybox".into();

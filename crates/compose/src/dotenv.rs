@@ -1,6 +1,6 @@
 //! Parses env files: `.env` next to the compose file, and a service's `env_file`.
 
-use crate::interpolate::substitute;
+use crate::interpolate::substitute_variables;
 use std::collections::BTreeMap;
 
 /// The backslash escapes that are recognized in double quotes.
@@ -24,16 +24,16 @@ type Result<T> = std::result::Result<T, (usize, String)>;
 ///
 /// # Errors
 /// The file is malformed. The error holds the line number and a message.
-pub fn variables(text: &str, outside: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
-    parse_with_fallback(text, outside, &BTreeMap::new())
+pub fn parse_dotenv(text: &str, outside: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>> {
+    parse_with_fallback_vars(text, outside, &BTreeMap::new())
 }
 
-/// Parses a `.env` file like [`variables`]. A referenced variable that is set neither in this file nor in the
+/// Parses a `.env` file like [`parse_dotenv`]. A referenced variable that is set neither in this file nor in the
 /// environment (`outside`) is looked up in `below`, the variables of earlier env files.
 ///
 /// # Errors
 /// The file is malformed. The error holds the line number and a message.
-pub(crate) fn parse_with_fallback(
+pub(crate) fn parse_with_fallback_vars(
     text: &str,
     outside: &BTreeMap<String, String>,
     below: &BTreeMap<String, String>,
@@ -46,7 +46,7 @@ pub(crate) fn parse_with_fallback(
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         if rest.starts_with('#') {
-            rest = next_line(rest);
+            rest = skip_to_next_line(rest);
             continue;
         }
         let exported = rest.strip_prefix("export").filter(|rest| rest.starts_with([' ', '\t']));
@@ -54,7 +54,7 @@ pub(crate) fn parse_with_fallback(
         // A colon is accepted as the separator too, as in YAML.
         let end = statement.find(['=', ':', '\n']).unwrap_or(statement.len());
         let name = statement[..end].trim();
-        check_name(name).map_err(|message| at(rest, message))?;
+        validate_variable_name(name).map_err(|message| at(rest, message))?;
         if !statement[end..].starts_with(['=', ':']) {
             // A bare name takes its value from the environment.
             found.extend(outside.get(name).map(|value| (name.to_owned(), value.clone())));
@@ -72,13 +72,13 @@ pub(crate) fn parse_with_fallback(
     Ok(found)
 }
 
-fn next_line(text: &str) -> &str {
+fn skip_to_next_line(text: &str) -> &str {
     text.split_once('\n').map_or("", |(_, below)| below.trim_start())
 }
 
 /// Validates a variable name in an env file. The error does not quote the name, because an invalid one may really be
 /// part of an unquoted multi-line private key or password.
-fn check_name(name: &str) -> std::result::Result<(), String> {
+fn validate_variable_name(name: &str) -> std::result::Result<(), String> {
     let known = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
     match name.chars().find(|c| !known(c)) {
         None if name.is_empty() => Err("a variable needs a name before its value".into()),
@@ -97,7 +97,7 @@ fn parse_value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::resu
     let Some(quote) = quote else {
         let line = text.lines().next().unwrap_or_default();
         let bare = line.split(" #").next().unwrap_or_default().trim_end();
-        return Ok((substitute(bare, known)?, &text[line.len()..]));
+        return Ok((substitute_variables(bare, known)?, &text[line.len()..]));
     };
     let mut value = String::new();
     let mut letters = text[1..].chars();
@@ -120,7 +120,7 @@ fn parse_value<'t>(text: &'t str, known: &BTreeMap<String, String>) -> std::resu
         }
     }
     if quote == '"' {
-        value = substitute(&value, known)?;
+        value = substitute_variables(&value, known)?;
     }
     Ok((value, letters.as_str()))
 }
@@ -142,9 +142,9 @@ fn parse_octal_escape(letters: &mut std::str::Chars<'_>, value: &mut String) {
 ///
 /// # Errors
 /// The file is malformed. The error holds the line number and a message.
-pub(crate) fn parse_literal(text: &str) -> Result<BTreeMap<String, Option<String>>> {
+pub(crate) fn parse_literal_env_file(text: &str) -> Result<BTreeMap<String, Option<String>>> {
     let mut found = BTreeMap::new();
-    for (number, line) in content_lines(text) {
+    for (number, line) in non_comment_lines(text) {
         let (name, value) = match line.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (line.trim_end(), None),
@@ -161,7 +161,7 @@ pub(crate) fn parse_literal(text: &str) -> Result<BTreeMap<String, Option<String
 }
 
 /// Yields the non-blank, non-comment lines without indentation, with 1-based line numbers.
-fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+fn non_comment_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let text = text.trim_start_matches('\u{feff}');
     let numbered = text.lines().enumerate().map(|(index, line)| (index + 1, line.trim_start()));
     numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
@@ -175,17 +175,17 @@ mod tests {
     fn dotenv_lines() {
         let text = "# c\nA=1\nexport B = two # no\nC=\"x $A\\n\"\nD='$A'\nE=${OUT}#\n\nF=\n";
         let outside = BTreeMap::from([("OUT".to_owned(), "o".to_owned())]);
-        let found = variables(text, &outside).unwrap();
+        let found = parse_dotenv(text, &outside).unwrap();
         let expect = [("A", "1"), ("B", "two"), ("C", "x 1\n"), ("D", "$A"), ("E", "o#"), ("F", "")];
         assert_eq!(found, expect.map(|(k, v)| (k.to_owned(), v.to_owned())).into());
-        let several = variables("A=\"1\n # \\\"2\n\" # c\nB='x\r\ny'\n# D=\"\nC=3", &outside).unwrap();
+        let several = parse_dotenv("A=\"1\n # \\\"2\n\" # c\nB='x\r\ny'\n# D=\"\nC=3", &outside).unwrap();
         assert_eq!(
             several,
             [("A", "1\n # \"2\n"), ("B", "x\r\ny"), ("C", "3")].map(|(k, v)| (k.to_owned(), v.to_owned())).into()
         );
-        let escaped = variables(r#"A="\x07\t\0101\u12\\\a""#, &outside).unwrap();
+        let escaped = parse_dotenv(r#"A="\x07\t\0101\u12\\\a""#, &outside).unwrap();
         assert_eq!(escaped["A"], "\\x07\tA\\u12\\\x07");
-        let check = |text: &str, expect: &str| assert_eq!(variables(text, &outside).unwrap()["V"], expect, "{text}");
+        let check = |text: &str, expect: &str| assert_eq!(parse_dotenv(text, &outside).unwrap()["V"], expect, "{text}");
         check(r"V='it\'s'", "it's");
         check(r"V='a\nb\\'", r"a\nb\\");
         check(r#"V="C:\Users\me""#, r"C:\Users\me");
@@ -198,23 +198,23 @@ mod tests {
         check("A=1\nA=2\nV=$A", "2");
         check("OUT=mine\nV=$OUT", "o");
         check("V='a' # b\nW=c", "a");
-        assert_eq!(variables("OUT\nNOWHERE", &outside).unwrap(), outside, "a name alone has the value from outside");
+        assert_eq!(parse_dotenv("OUT\nNOWHERE", &outside).unwrap(), outside, "a name alone has the value from outside");
         let below = BTreeMap::from([("A".to_owned(), "below".to_owned())]);
-        assert_eq!(parse_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["V"], "below");
-        assert_eq!(parse_with_fallback("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["W"], "own");
-        assert!(variables("hello world", &outside).unwrap_err().1.starts_with("key cannot contain a space"));
-        let said = variables("KEY=-----BEGIN\nc2VjcmV0/x==\n", &outside).unwrap_err();
+        assert_eq!(parse_with_fallback_vars("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["V"], "below");
+        assert_eq!(parse_with_fallback_vars("V=$A\nA=own\nW=$A", &outside, &below).unwrap()["W"], "own");
+        assert!(parse_dotenv("hello world", &outside).unwrap_err().1.starts_with("key cannot contain a space"));
+        let said = parse_dotenv("KEY=-----BEGIN\nc2VjcmV0/x==\n", &outside).unwrap_err();
         assert_eq!(said, (2, "unexpected character \"/\" in variable name".to_owned()), "the key itself is not shown");
-        assert_eq!(variables("A='1\n2'\nB=\"x\n", &outside).unwrap_err().0, 3);
-        assert_eq!(variables("A=\"x", &outside).unwrap_err().0, 1);
-        assert_eq!(variables("\nA B=x", &outside).unwrap_err().0, 2);
+        assert_eq!(parse_dotenv("A='1\n2'\nB=\"x\n", &outside).unwrap_err().0, 3);
+        assert_eq!(parse_dotenv("A=\"x", &outside).unwrap_err().0, 1);
+        assert_eq!(parse_dotenv("\nA B=x", &outside).unwrap_err().0, 2);
     }
 
     #[test]
     fn literal_lines_keep_quotes() {
-        let found = parse_literal("A=\"1\"\nB\n #c\nC= x\n").unwrap();
+        let found = parse_literal_env_file("A=\"1\"\nB\n #c\nC= x\n").unwrap();
         assert_eq!(found["A"].as_deref(), Some("\"1\""));
         assert_eq!((found["B"].as_deref(), found["C"].as_deref()), (None, Some(" x")));
-        assert!(parse_literal("A B=1").is_err() && parse_literal("=1").is_err());
+        assert!(parse_literal_env_file("A B=1").is_err() && parse_literal_env_file("=1").is_err());
     }
 }

@@ -8,13 +8,13 @@ const MESSAGE_CHARS_MAX: usize = 500;
 
 /// A position in a file, with 1-based line and column.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Position {
+pub struct SourcePosition {
     pub file: Arc<str>,
     pub line: usize,
     pub column: usize,
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}:{}", self.file, self.line, self.column)
     }
@@ -30,7 +30,7 @@ pub enum Error {
     TooLarge { path: String, limit: usize },
     /// An error at a specific position: bad syntax, an unknown key or a value of the wrong type.
     #[error("{position}: {message}")]
-    At { position: Position, message: String },
+    At { position: SourcePosition, message: String },
     /// A cycle in `extends`, `include` or `depends_on`.
     #[error("{what} forms a cycle: {}", chain.join(" -> "))]
     Loop { what: &'static str, chain: Vec<String> },
@@ -44,7 +44,7 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 impl Error {
     /// Creates an error at a position. Long messages are cut, since they may quote the file.
-    pub(crate) fn at(position: &Position, message: impl Into<String>) -> Self {
+    pub(crate) fn at_position(position: &SourcePosition, message: impl Into<String>) -> Self {
         let mut message = message.into();
         if let Some((end, _)) = message.char_indices().nth(MESSAGE_CHARS_MAX) {
             message.truncate(end);

@@ -2,7 +2,7 @@
 //! `${V+alternative}`, `${V:+alternative}` and `$$`.
 
 use crate::error::{Error, Result};
-use crate::tree::{Node, Value};
+use crate::yaml_tree::{Node, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum nesting depth of `${...}` references.
@@ -17,7 +17,7 @@ const SHOWN_CHARS_MAX: usize = 40;
 
 /// A variable that a file uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Variable {
+pub struct VariableReference {
     pub name: String,
     /// Whether the variable is required, as in `${V?error}`.
     pub required: bool,
@@ -30,7 +30,7 @@ pub struct Variable {
 #[derive(Default)]
 pub(crate) struct VariableUsage {
     /// Variables that were used.
-    pub(crate) used: BTreeSet<Variable>,
+    pub(crate) used: BTreeSet<VariableReference>,
     /// Variables that are not set and have no default.
     pub(crate) unset: BTreeSet<String>,
     bytes: usize,
@@ -38,7 +38,7 @@ pub(crate) struct VariableUsage {
 
 /// How variable references are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum InterpolationMode {
     /// Substitute the variables' values.
     Replace,
     /// Substitute, and reject a `$` that is neither a reference nor `$$`, as `docker stack` does.
@@ -55,22 +55,22 @@ pub(crate) fn interpolate_tree(
     node: &mut Node,
     variables: &BTreeMap<String, String>,
     findings: &mut VariableUsage,
-    mode: Mode,
+    mode: InterpolationMode,
 ) -> Result<()> {
     match &mut node.value {
         Value::Text(text) if text.contains('$') => {
-            let mut scope = Interpolator::new(variables, mode == Mode::ReplaceStrictly);
-            let found = scope.expand_all(text);
+            let mut scope = Interpolator::new(variables, mode == InterpolationMode::ReplaceStrictly);
+            let found = scope.expand_text(text);
             findings.used.append(&mut scope.used);
-            if mode == Mode::Find {
+            if mode == InterpolationMode::Find {
                 return Ok(());
             }
             findings.unset.append(&mut scope.unset);
-            *text = found.map_err(|message| Error::at(&node.at, message))?;
+            *text = found.map_err(|message| Error::at_position(&node.at, message))?;
             findings.bytes += text.len();
             if findings.bytes > TOTAL_BYTES_MAX {
                 let message = format!("the substituted texts exceed {TOTAL_BYTES_MAX} bytes together");
-                return Err(Error::at(&node.at, message));
+                return Err(Error::at_position(&node.at, message));
             }
         }
         Value::List(items) => {
@@ -92,8 +92,11 @@ pub(crate) fn interpolate_tree(
 ///
 /// # Errors
 /// A reference is malformed or cannot be expanded, for example because a required variable is not set.
-pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> std::result::Result<String, String> {
-    Interpolator::new(variables, false).expand_all(text)
+pub(crate) fn substitute_variables(
+    text: &str,
+    variables: &BTreeMap<String, String>,
+) -> std::result::Result<String, String> {
+    Interpolator::new(variables, false).expand_text(text)
 }
 
 struct Interpolator<'a> {
@@ -104,7 +107,7 @@ struct Interpolator<'a> {
     /// unused if `A` is set. While this is above zero, unset variables are not reported.
     unused: usize,
     unset: BTreeSet<String>,
-    used: BTreeSet<Variable>,
+    used: BTreeSet<VariableReference>,
 }
 
 impl<'a> Interpolator<'a> {
@@ -112,15 +115,20 @@ impl<'a> Interpolator<'a> {
         Self { variables, strict, unused: 0, unset: BTreeSet::new(), used: BTreeSet::new() }
     }
 
-    fn expand_all(&mut self, text: &str) -> std::result::Result<String, String> {
-        let (result, rest) = self.run(text, false, 0)?;
+    fn expand_text(&mut self, text: &str) -> std::result::Result<String, String> {
+        let (result, rest) = self.expand_until_end_or_brace(text, false, 0)?;
         debug_assert!(rest.is_empty(), "outside braces all is read");
         Ok(result)
     }
 
     /// Expands text up to its end, or up to the closing brace if `braced`. Returns the result and the remaining text,
     /// which starts with that brace.
-    fn run<'t>(&mut self, text: &'t str, braced: bool, depth: usize) -> std::result::Result<(String, &'t str), String> {
+    fn expand_until_end_or_brace<'t>(
+        &mut self,
+        text: &'t str,
+        braced: bool,
+        depth: usize,
+    ) -> std::result::Result<(String, &'t str), String> {
         if depth > DEPTH_MAX {
             return Err(format!("more than {DEPTH_MAX} nested variables"));
         }
@@ -136,42 +144,46 @@ impl<'a> Interpolator<'a> {
             if rest.is_empty() || rest.starts_with('}') {
                 return Ok((result, rest));
             }
-            let (value, after) = self.reference(&rest[1..], depth)?;
+            let (value, after) = self.expand_reference(&rest[1..], depth)?;
             result.push_str(&value);
             rest = after;
         }
     }
 
     /// Expands the reference after a dollar sign; returns its value and the remaining text.
-    fn reference<'t>(&mut self, text: &'t str, depth: usize) -> std::result::Result<(String, &'t str), String> {
+    fn expand_reference<'t>(&mut self, text: &'t str, depth: usize) -> std::result::Result<(String, &'t str), String> {
         if let Some(rest) = text.strip_prefix('$') {
             return Ok(("$".to_owned(), rest));
         }
         if let Some(inside) = text.strip_prefix('{') {
-            return self.expand_braces(inside, depth);
+            return self.expand_braced_reference(inside, depth);
         }
-        let (name, rest) = split_name(text);
+        let (name, rest) = split_variable_name(text);
         if name.is_empty() && self.strict {
             return Err(malformed_reference_error(text.get(..1).unwrap_or_default()));
         }
         if name.is_empty() {
             return Ok(("$".to_owned(), text));
         }
-        self.used.insert(Variable { name: name.to_owned(), ..Variable::default() });
-        Ok((self.value(name), rest))
+        self.used.insert(VariableReference { name: name.to_owned(), ..VariableReference::default() });
+        Ok((self.look_up_variable(name), rest))
     }
 
-    fn expand_braces<'t>(&mut self, text: &'t str, depth: usize) -> std::result::Result<(String, &'t str), String> {
-        let (name, rest) = split_name(text);
+    fn expand_braced_reference<'t>(
+        &mut self,
+        text: &'t str,
+        depth: usize,
+    ) -> std::result::Result<(String, &'t str), String> {
+        let (name, rest) = split_variable_name(text);
         let whole =
             || malformed_reference_error(&format!("{{{}", &text[..text.find('}').map_or(text.len(), |end| end + 1)]));
         if name.is_empty() {
             return Err(whole());
         }
-        let mut variable = Variable { name: name.to_owned(), ..Variable::default() };
+        let mut variable = VariableReference { name: name.to_owned(), ..VariableReference::default() };
         if let Some(rest) = rest.strip_prefix('}') {
             self.used.insert(variable);
-            return Ok((self.value(name), rest));
+            return Ok((self.look_up_variable(name), rest));
         }
         let (or_empty, rest) = rest.strip_prefix(':').map_or((false, rest), |rest| (true, rest));
         let mut letters = rest.chars();
@@ -182,7 +194,7 @@ impl<'a> Interpolator<'a> {
         // Do not report missing variables in a branch that is not taken.
         let unused = usize::from((operator == '+') != present.is_some());
         self.unused += unused;
-        let (word, after) = self.run(rest, true, depth + 1)?;
+        let (word, after) = self.expand_until_end_or_brace(rest, true, depth + 1)?;
         self.unused -= unused;
         let written = rest[..rest.len() - after.len()].to_owned();
         let rest = after.strip_prefix('}').ok_or_else(whole)?;
@@ -204,7 +216,7 @@ impl<'a> Interpolator<'a> {
         }
     }
 
-    fn value(&mut self, name: &str) -> String {
+    fn look_up_variable(&mut self, name: &str) -> String {
         match self.variables.get(name) {
             Some(value) => value.clone(),
             None => {
@@ -227,7 +239,7 @@ fn malformed_reference_error(behind_dollar: &str) -> String {
     format!("invalid interpolation format: \"${shown}\": you may need to escape any $ with another $")
 }
 
-fn split_name(text: &str) -> (&str, &str) {
+fn split_variable_name(text: &str) -> (&str, &str) {
     let begins = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     if begins { text.split_at(end) } else { ("", text) }
@@ -243,7 +255,7 @@ mod tests {
     }
 
     fn run(text: &str) -> std::result::Result<String, String> {
-        scope(false, |scope| scope.expand_all(text))
+        scope(false, |scope| scope.expand_text(text))
     }
 
     fn check(text: &str, expect: &str) {
@@ -272,7 +284,7 @@ mod tests {
     fn a_dollar_that_begins_no_variable_is_itself() {
         for text in ["pa$", "a$ b", "$5,00", "100$.", "grep 'x$' f; echo $1 $(date)", "$-$?$!"] {
             check(text, text);
-            let said = scope(true, |scope| scope.expand_all(text)).unwrap_err();
+            let said = scope(true, |scope| scope.expand_text(text)).unwrap_err();
             assert!(said.contains("escape any $") && !said.contains("pa"), "{text}: {said}");
         }
         check("$$$FULL$$$", "$f$$");
@@ -292,7 +304,7 @@ mod tests {
     #[test]
     fn unset_variables_are_noted_where_they_count() {
         scope(false, |scope| {
-            scope.expand_all("$A ${B} ${C-} ${FULL+$D} ${FULL-$E}").unwrap();
+            scope.expand_text("$A ${B} ${C-} ${FULL+$D} ${FULL-$E}").unwrap();
             assert_eq!(scope.unset.iter().collect::<Vec<_>>(), ["A", "B", "D"]);
         });
     }
@@ -300,7 +312,7 @@ mod tests {
     #[test]
     fn variables_are_listed_with_what_stands_for_them() {
         scope(false, |scope| {
-            scope.expand_all("${A:-x$B} ${C:?why} ${D+y}").unwrap_err();
+            scope.expand_text("${A:-x$B} ${C:?why} ${D+y}").unwrap_err();
             let all: Vec<_> =
                 scope.used.iter().map(|v| (v.name.as_str(), v.required, &*v.default, &*v.alternate)).collect();
             assert_eq!(all, [("A", false, "x$B", ""), ("B", false, "", ""), ("C", true, "", "")]);

@@ -1,42 +1,42 @@
-//! Converts compose files to Docker API objects. The crate does no I/O: it reads files through [`Files`] and takes the
+//! Converts compose files to Docker API objects. The crate does no I/O: it reads files through [`FileReader`] and takes the
 //! environment as an argument.
 //!
 //! [`load`] parses the YAML, interpolates variables, validates the schema, expands the short syntax, resolves `extends`
 //! and `include`, and merges the files into a project. [`Project::to_stack`] converts that to the networks, secrets,
-//! configs and services (in start order) that `docker stack deploy` would create. [`Project::to_local`] converts it to
+//! configs and services (in start order) that `docker stack deploy` would create. [`Project::to_single_host`] converts it to
 //! the containers, networks and volumes that `docker compose` would create on one host.
 
-mod canonical;
-mod coerce;
+mod command_splitting;
 mod convert;
+mod dependency_order;
 mod dotenv;
 mod error;
-mod files;
+mod file_reader;
 mod interpolate;
 mod load;
+mod long_syntax;
 mod merge;
-mod naming;
-mod order;
 mod project;
+mod project_name;
 mod schema;
 mod schema_keys;
+mod schema_types;
 mod service_env;
-mod shape;
 mod short_syntax;
-mod tree;
+mod type_coercion;
 mod units;
-mod words;
 mod yaml;
+mod yaml_tree;
 mod yaml_writer;
 
 pub use convert::{
-    Action, Build, FileObject, Hook, IMAGE_LABEL, Local, LocalNetwork, LocalService, LocalVolume, NAMESPACE_LABEL,
-    PlacedFile, Service, Stack, Watch,
+    BuildSpec, FileToCopy, IMAGE_LABEL, LifecycleHook, LocalNetwork, LocalService, LocalVolume, NAMESPACE_LABEL,
+    SecretOrConfigSpec, SingleHostProject, Stack, StackService, WatchAction, WatchRule,
 };
-pub use dotenv::variables;
-pub use error::{Error, Position, Result};
-pub use files::{Files, Input};
-pub use interpolate::Variable;
-pub use load::{LocalRequest, Request, load};
-pub use project::{Condition, Dependency, Project};
+pub use dotenv::parse_dotenv;
+pub use error::{Error, Result, SourcePosition};
+pub use file_reader::{ComposeFileInput, FileReader};
+pub use interpolate::VariableReference;
+pub use load::{LoadRequest, SingleHostLoadOptions, load};
+pub use project::{Dependency, DependsOnCondition, Project};
 pub use yaml::FILE_BYTES_MAX;

@@ -2,16 +2,18 @@
 
 mod extends;
 
-use crate::canonical::{RewriteContext, check_service, resolve_path, rewrite, set_default_build_contexts};
 use crate::error::{Error, Result};
-use crate::files::{Files, Input, read_text};
-use crate::interpolate::{self, Mode, VariableUsage};
-use crate::merge::{merge, remove_resets};
-use crate::project::{LocalContext, Project};
-use crate::shape::DeploymentKind;
-use crate::tree::Node;
+use crate::file_reader::{ComposeFileInput, FileReader, read_text};
+use crate::interpolate::{self, InterpolationMode, VariableUsage};
+use crate::long_syntax::{
+    RewriteContext, resolve_path, rewrite_to_long_syntax, set_default_build_contexts, validate_service_values,
+};
+use crate::merge::{merge, remove_reset_entries};
+use crate::project::{Project, SingleHostContext};
+use crate::schema_types::DeploymentKind;
 use crate::yaml::{self, FILE_BYTES_MAX};
-use crate::{dotenv, naming, order, schema, service_env};
+use crate::yaml_tree::Node;
+use crate::{dependency_order, dotenv, project_name, schema, service_env};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,8 +24,8 @@ const FILES_MAX: usize = 256;
 const VARIABLES_BYTES_MAX: usize = 1 << 20;
 
 /// The compose files to load and the environment to load them in.
-pub struct Request {
-    pub inputs: Vec<Input>,
+pub struct LoadRequest {
+    pub inputs: Vec<ComposeFileInput>,
     /// The base of relative paths: the absolute directory of the first file.
     pub directory: PathBuf,
     pub environment: BTreeMap<String, String>,
@@ -32,12 +34,12 @@ pub struct Request {
     /// Whether to substitute variables. `false` leaves `$V` unchanged.
     pub interpolate: bool,
     /// Set to load the project for containers on this host instead of a swarm stack.
-    pub local: Option<LocalRequest>,
+    pub local: Option<SingleHostLoadOptions>,
 }
 
 /// Load options that apply only to `skep compose` on a single host, and not to swarm stacks.
 #[derive(Debug, Clone, Default)]
-pub struct LocalRequest {
+pub struct SingleHostLoadOptions {
     /// The project name. Takes precedence over the environment, the files and the directory name.
     pub name: Option<String>,
     /// Env files to read instead of `.env`. Later files override earlier ones.
@@ -56,9 +58,9 @@ pub struct LocalRequest {
 ///
 /// # Errors
 /// The first problem found, with its file position if it has one.
-pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
+pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
     let purpose = if request.local.is_some() { DeploymentKind::Local } else { DeploymentKind::Stack };
-    let mut loader = Loader {
+    let mut loader = ProjectLoader {
         files,
         purpose,
         interpolate: request.interpolate,
@@ -79,31 +81,31 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
     for input in &request.inputs {
         texts.push(match &input.text {
             Some(text) => text.clone(),
-            None => loader.read(&input.path, FILE_BYTES_MAX)?,
+            None => loader.read_file(&input.path, FILE_BYTES_MAX)?,
         });
     }
     let mut name = String::new();
     if let Some(local) = &request.local {
-        name = naming::choose_project_name(
+        name = project_name::choose_project_name(
             local.name.as_deref(),
             &request.inputs,
             &texts,
             &environment,
             &request.directory,
         )?;
-        environment.insert(naming::VARIABLE.into(), name.clone());
+        environment.insert(project_name::VARIABLE.into(), name.clone());
     }
     let mut root: Option<Node> = None;
     for (input, text) in request.inputs.iter().zip(&texts) {
-        let scope = LoadScope { directory: &request.directory, environment: &environment };
-        let node = loader.file(&input.path, text, &scope, &mut Vec::new())?;
+        let scope = FileLoadContext { directory: &request.directory, environment: &environment };
+        let node = loader.load_file(&input.path, text, &scope, &mut Vec::new())?;
         root = Some(match root {
             Some(base) => merge(base, node)?,
             None => node,
         });
     }
     let mut root = root.ok_or_else(|| Error::Whole("no compose file was given".into()))?;
-    remove_resets(&mut root);
+    remove_reset_entries(&mut root);
     let mut project = Project::new(root, environment, loader.ignored, loader.findings);
     finalize_project(&mut project, name, request, files)?;
     Ok(project)
@@ -111,43 +113,43 @@ pub fn load(request: &Request, files: &dyn Files) -> Result<Project> {
 
 /// Selects services by profile, fills in their labels and environment from external files and variables, and validates
 /// the project.
-fn finalize_project(project: &mut Project, name: String, request: &Request, files: &dyn Files) -> Result<()> {
+fn finalize_project(project: &mut Project, name: String, request: &LoadRequest, files: &dyn FileReader) -> Result<()> {
     if let Some(local) = &request.local {
-        project.make_local(LocalContext {
+        project.set_single_host_context(SingleHostContext {
             name,
             directory: request.directory.clone(),
             unchecked: local.unchecked,
             interpolated: request.interpolate,
         });
-        project.choose_profiles(&project.profiles_with(&request.profiles, &local.enabled));
-        project.for_services(|service| check_service(service, request.interpolate))?;
+        project.filter_services_by_profile(&project.effective_profiles(&request.profiles, &local.enabled));
+        project.try_for_each_service(|service| validate_service_values(service, request.interpolate))?;
         if request.interpolate {
-            project.for_services(|service| service_env::merge_label_files(service, files))?;
+            project.try_for_each_service(|service| service_env::merge_label_files(service, files))?;
         }
     } else {
-        let listed = project.variable("COMPOSE_PROFILES").map(String::as_str).unwrap_or_default();
+        let listed = project.env_variable("COMPOSE_PROFILES").map(String::as_str).unwrap_or_default();
         let listed = listed.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned);
         let asked: Vec<String> = request.profiles.iter().cloned().chain(listed).collect();
-        project.choose_profiles(&asked);
+        project.filter_services_by_profile(&asked);
         project.ignore_undefined_dependencies();
     }
     // Without interpolation, `env_file` entries stay unresolved too.
     if request.interpolate || request.local.is_none() {
         let outside = project.environment().clone();
         let taken = request.local.as_ref().map(|local| !local.keep_env_files);
-        project.for_services(|service| service_env::resolve_environment(service, files, &outside, taken))?;
+        project.try_for_each_service(|service| service_env::resolve_environment(service, files, &outside, taken))?;
     }
-    project.check()?;
-    order::check(project)
+    project.validate_stack_services()?;
+    dependency_order::check_no_dependency_cycle(project)
 }
 
-struct LoadScope<'a> {
+struct FileLoadContext<'a> {
     directory: &'a Path,
     environment: &'a BTreeMap<String, String>,
 }
 
-pub(crate) struct Loader<'a> {
-    files: &'a dyn Files,
+pub(crate) struct ProjectLoader<'a> {
+    files: &'a dyn FileReader,
     purpose: DeploymentKind,
     interpolate: bool,
     keep_paths: bool,
@@ -162,24 +164,30 @@ pub(crate) struct Loader<'a> {
     documents: BTreeMap<PathBuf, Node>,
 }
 
-impl Loader<'_> {
+impl ProjectLoader<'_> {
     /// Loads one file and resolves its `include` and `extends` references.
-    fn file(&mut self, path: &Path, text: &str, scope: &LoadScope<'_>, chain: &mut Vec<String>) -> Result<Node> {
+    fn load_file(
+        &mut self,
+        path: &Path,
+        text: &str,
+        scope: &FileLoadContext<'_>,
+        chain: &mut Vec<String>,
+    ) -> Result<Node> {
         let shown = path.to_string_lossy().into_owned();
         if chain.contains(&shown) {
             chain.push(shown);
             return Err(Error::Loop { what: "include", chain: chain.clone() });
         }
         chain.push(shown);
-        let mut root = self.document(path, text, scope)?;
-        extends::resolve(&mut root, self, path, &mut |loader, file| {
+        let mut root = self.parse_document(path, text, scope)?;
+        extends::resolve_extends(&mut root, self, path, &mut |loader, file| {
             loader.load_extended_file(file, scope.environment)
         })?;
-        let included = root.map_mut().and_then(|map| map.remove("include"));
+        let included = root.as_map_mut().and_then(|map| map.remove("include"));
         // This file overrides the files that it includes. Among those, earlier files take precedence.
         let mut below: Option<Node> = None;
-        for item in included.iter().flat_map(|list| list.node.items()) {
-            let node = self.include(item, scope, chain)?;
+        for item in included.iter().flat_map(|list| list.node.list_items()) {
+            let node = self.load_included_project(item, scope, chain)?;
             below = Some(match below {
                 Some(first) => merge(node, first)?,
                 None => node,
@@ -193,7 +201,7 @@ impl Loader<'_> {
     }
 
     /// Parses a compose file, substitutes its variables, validates it and rewrites it to the long syntax.
-    fn document(&mut self, path: &Path, text: &str, scope: &LoadScope<'_>) -> Result<Node> {
+    fn parse_document(&mut self, path: &Path, text: &str, scope: &FileLoadContext<'_>) -> Result<Node> {
         let shown = path.to_string_lossy();
         let home = self.home.clone();
         let mut around = RewriteContext::new(scope.directory, home.as_deref(), self.purpose);
@@ -203,13 +211,13 @@ impl Loader<'_> {
         let mut whole: Option<Node> = None;
         for mut node in yaml::parse(&shown, text)?.into_iter().filter(|node| !node.is_null()) {
             let mode = match self.purpose {
-                _ if !self.interpolate => Mode::Find,
-                DeploymentKind::Stack => Mode::ReplaceStrictly,
-                DeploymentKind::Local => Mode::Replace,
+                _ if !self.interpolate => InterpolationMode::Find,
+                DeploymentKind::Stack => InterpolationMode::ReplaceStrictly,
+                DeploymentKind::Local => InterpolationMode::Replace,
             };
             interpolate::interpolate_tree(&mut node, scope.environment, &mut self.findings, mode)?;
-            schema::check(&node, self.purpose, &mut self.ignored)?;
-            rewrite(&mut node, &around)?;
+            schema::validate_against_schema(&node, self.purpose, &mut self.ignored)?;
+            rewrite_to_long_syntax(&mut node, &around)?;
             whole = Some(match whole {
                 Some(base) => merge(base, node)?,
                 None => node,
@@ -224,18 +232,23 @@ impl Loader<'_> {
         if let Some(known) = self.documents.get(path) {
             return Ok(known.clone());
         }
-        let text = self.read(path, FILE_BYTES_MAX)?;
+        let text = self.read_file(path, FILE_BYTES_MAX)?;
         let directory = path.parent().unwrap_or_else(|| Path::new("/"));
-        let node = self.document(path, &text, &LoadScope { directory, environment })?;
+        let node = self.parse_document(path, &text, &FileLoadContext { directory, environment })?;
         self.documents.insert(path.to_owned(), node.clone());
         Ok(node)
     }
 
     /// Loads the definitions of an included project.
-    fn include(&mut self, item: &Node, scope: &LoadScope<'_>, chain: &mut Vec<String>) -> Result<Node> {
+    fn load_included_project(
+        &mut self,
+        item: &Node,
+        scope: &FileLoadContext<'_>,
+        chain: &mut Vec<String>,
+    ) -> Result<Node> {
         let words = |key: &str| match item.get(key) {
             Some(node) if node.is_scalar() => vec![node.as_text().unwrap_or_default()],
-            Some(node) => node.items().iter().filter_map(Node::as_text).collect(),
+            Some(node) => node.list_items().iter().filter_map(Node::as_text).collect(),
             None => Vec::new(),
         };
         let paths = if item.is_scalar() { vec![item.as_text().unwrap_or_default()] } else { words("path") };
@@ -244,9 +257,9 @@ impl Loader<'_> {
         let absolute = |path: &String| PathBuf::from(resolve_path(&base, path));
         let paths: Vec<PathBuf> = paths.iter().map(absolute).collect();
         let Some(first) = paths.first().filter(|path| !path.as_os_str().is_empty()) else {
-            return Err(item.error_here("include needs a path"));
+            return Err(item.error_at_node("include needs a path"));
         };
-        let directory = match item.text_of("project_directory").as_str() {
+        let directory = match item.get_string_or_empty("project_directory").as_str() {
             "" => first.parent().unwrap_or_else(|| Path::new("/")).to_owned(),
             given => resolve_path(&base, given).into(),
         };
@@ -254,20 +267,20 @@ impl Loader<'_> {
         let required = !named.is_empty();
         let variables = if required { named } else { vec![directory.join(".env")] };
         let environment = self.load_environment(scope.environment, &variables, required)?;
-        let scope = LoadScope { directory: &directory, environment: &environment };
+        let scope = FileLoadContext { directory: &directory, environment: &environment };
         let mut whole: Option<Node> = None;
         for path in &paths {
-            let text = self.read(path, FILE_BYTES_MAX)?;
-            let node = self.file(path, &text, &scope, chain)?;
+            let text = self.read_file(path, FILE_BYTES_MAX)?;
+            let node = self.load_file(path, &text, &scope, chain)?;
             whole = Some(match whole {
                 Some(base) => merge(base, node)?,
                 None => node,
             });
         }
-        let mut included = whole.ok_or_else(|| item.error_here("include needs a path"))?;
-        remove_resets(&mut included);
+        let mut included = whole.ok_or_else(|| item.error_at_node("include needs a path"))?;
+        remove_reset_entries(&mut included);
         set_default_build_contexts(&mut included, &directory)?;
-        if let Some(map) = included.map_mut() {
+        if let Some(map) = included.as_map_mut() {
             map.retain(|section, _| !section.starts_with("x-") && !matches!(section.as_str(), "version" | "name"));
         }
         Ok(included)
@@ -283,11 +296,11 @@ impl Loader<'_> {
     ) -> Result<BTreeMap<String, String>> {
         let mut all = BTreeMap::new();
         for path in paths {
-            let text = match self.read(path, VARIABLES_BYTES_MAX) {
+            let text = match self.read_file(path, VARIABLES_BYTES_MAX) {
                 Err(Error::Read { cause, .. }) if !required && cause.kind() == io::ErrorKind::NotFound => continue,
                 other => other?,
             };
-            let found = dotenv::parse_with_fallback(&text, outside, &all)
+            let found = dotenv::parse_with_fallback_vars(&text, outside, &all)
                 .map_err(|(line, message)| Error::Whole(format!("{}:{line}: {message}", path.display())))?;
             all.extend(found);
         }
@@ -295,7 +308,7 @@ impl Loader<'_> {
         Ok(all)
     }
 
-    fn read(&mut self, path: &Path, limit: usize) -> Result<String> {
+    fn read_file(&mut self, path: &Path, limit: usize) -> Result<String> {
         self.opened += 1;
         if self.opened > FILES_MAX {
             return Err(Error::Whole(format!("{}: more than {FILES_MAX} files in one project", path.display())));

@@ -1,7 +1,7 @@
 //! Merges compose files according to the Compose Specification.
 
 use crate::error::{Error, Result};
-use crate::tree::{Map, Merge, Node, Value};
+use crate::yaml_tree::{Map, MergeMode, Node, Value};
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 /// Merges the compose file `over` onto the earlier file `base`. Both must already be rewritten to the long syntax.
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 /// # Errors
 /// A value overrides one of a different kind (scalar, list or mapping).
 pub(crate) fn merge(base: Node, over: Node) -> Result<Node> {
-    merge_at(base, over, &mut Vec::new())
+    merge_at_path(base, over, &mut Vec::new())
 }
 
 /// Merges the service `over` onto the service `base`, for `extends`.
@@ -17,44 +17,47 @@ pub(crate) fn merge(base: Node, over: Node) -> Result<Node> {
 /// # Errors
 /// A value overrides one of a different kind (scalar, list or mapping).
 pub(crate) fn merge_service(base: Node, over: Node) -> Result<Node> {
-    merge_at(base, over, &mut vec!["services".into(), "*".into()])
+    merge_at_path(base, over, &mut vec!["services".into(), "*".into()])
 }
 
 /// Removes the `!reset` entries that remain after merging because they had no earlier value to reset.
-pub(crate) fn remove_resets(node: &mut Node) {
+pub(crate) fn remove_reset_entries(node: &mut Node) {
     match &mut node.value {
         Value::Map(map) => {
-            map.retain(|_, entry| entry.node.merge != Merge::Reset);
-            map.values_mut().for_each(|entry| remove_resets(&mut entry.node));
+            map.retain(|_, entry| entry.node.merge != MergeMode::Reset);
+            map.values_mut().for_each(|entry| remove_reset_entries(&mut entry.node));
         }
-        Value::List(items) => items.iter_mut().for_each(remove_resets),
+        Value::List(items) => items.iter_mut().for_each(remove_reset_entries),
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Text(_) => {}
     }
 }
 
-fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
-    if over.merge != Merge::Together || over.is_null() && !null_overrides(path) {
+fn merge_at_path(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
+    if over.merge != MergeMode::Together || over.is_null() && !can_null_override(path) {
         // A null does not override the base value, but it may be the only value that a mapping key has.
-        return Ok(if over.is_null() && over.merge == Merge::Together { base } else { over });
+        return Ok(if over.is_null() && over.merge == MergeMode::Together { base } else { over });
     }
     let at = over.at.clone();
     let value = match (base.value, over.value) {
-        (Value::Map(below), Value::Map(above)) if is_logging_path(path) && drivers_differ(&below, &above) => {
+        (Value::Map(below), Value::Map(above)) if is_logging_section(path) && log_drivers_differ(&below, &above) => {
             Value::Map(above)
         }
         (Value::Map(below), Value::Map(above)) => Value::Map(merge_maps(below, above, path)?),
-        (_, above) if is_command_path(path) => above,
-        (Value::List(below), Value::List(above)) if is_subnets_path(path) => {
+        (_, above) if is_command_field(path) => above,
+        (Value::List(below), Value::List(above)) if is_ipam_subnets_field(path) => {
             Value::List(merge_subnets(&below, above, path)?)
         }
         (Value::List(below), Value::List(above)) => Value::List(merge_lists(below, above, path)),
         (Value::Null, above) => above,
         (below, above) if value_kind(&below) != value_kind(&above) => {
-            return Err(Error::at(&at, format!("cannot override {}: the values have different types", path.join("."))));
+            return Err(Error::at_position(
+                &at,
+                format!("cannot override {}: the values have different types", path.join(".")),
+            ));
         }
         (_, above) => above,
     };
-    Ok(Node { at, value, merge: Merge::Together })
+    Ok(Node { at, value, merge: MergeMode::Together })
 }
 
 fn value_kind(value: &Value) -> u8 {
@@ -67,7 +70,7 @@ fn value_kind(value: &Value) -> u8 {
 
 fn merge_maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map> {
     for (key, mut entry) in above {
-        if entry.node.merge == Merge::Reset {
+        if entry.node.merge == MergeMode::Reset {
             below.remove(&key);
             continue;
         }
@@ -75,7 +78,7 @@ fn merge_maps(mut below: Map, above: Map, path: &mut Vec<String>) -> Result<Map>
             // An `x-` extension may have a different kind of value in each file.
             Some(old) if !key.starts_with("x-") || value_kind(&old.node.value) == value_kind(&entry.node.value) => {
                 path.push(key.clone());
-                entry.node = merge_at(old.node, entry.node, path)?;
+                entry.node = merge_at_path(old.node, entry.node, path)?;
                 path.pop();
             }
             _ => {}
@@ -92,8 +95,8 @@ fn merge_lists(below: Vec<Node>, above: Vec<Node>, path: &[String]) -> Vec<Node>
         if path.first().is_some_and(|first| first == "services") { path.get(2..).unwrap_or(&[]) } else { path };
     let within: Vec<&str> = within.iter().map(String::as_str).collect();
     let identity = match within.as_slice() {
-        [key] => identity(key),
-        _ => whole,
+        [key] => dedup_key_fn_for_list(key),
+        _ => whole_value_dedup_key,
     };
     let mut places: BTreeMap<String, usize> = below.iter().enumerate().map(|(i, node)| (identity(node), i)).collect();
     let mut merged = below;
@@ -118,50 +121,51 @@ pub(crate) fn deduplicate(key: &str, items: Vec<Node>) -> Vec<Node> {
 /// Returns the first entry of `items` that duplicates an earlier one. `key` names the service's list, such as `ports`,
 /// and determines which entries count as duplicates.
 pub(crate) fn first_duplicate<'n>(key: &str, items: &'n [Node]) -> Option<&'n Node> {
-    let identity = identity(key);
+    let identity = dedup_key_fn_for_list(key);
     let mut seen = BTreeSet::new();
     items.iter().find(|item| !seen.insert(identity(item)))
 }
 
 /// Returns a function that maps a list entry to the string by which duplicates are detected, such as a mount's target
 /// path. `key` names the service's list, such as `volumes`.
-fn identity(key: &str) -> fn(&Node) -> String {
+fn dedup_key_fn_for_list(key: &str) -> fn(&Node) -> String {
     match key {
-        "ports" => |node| identity_or_value(node, port_identity),
-        "volumes" => |node| identity_or_value(node, |node| normalize_path(&node.text_of("target"))),
-        "devices" => |node| identity_or_value(node, |node| node.text_of("target")),
-        "secrets" => |node| identity_or_value(node, |node| file_identity(node, "/run/secrets")),
-        "configs" => |node| identity_or_value(node, |node| file_identity(node, "")),
-        "env_file" => |node| identity_or_value(node, |node| node.text_of("path")),
-        _ => whole,
+        "ports" => |node| list_entry_dedup_key(node, port_dedup_key),
+        "volumes" => |node| list_entry_dedup_key(node, |node| normalize_path(&node.get_string_or_empty("target"))),
+        "devices" => |node| list_entry_dedup_key(node, |node| node.get_string_or_empty("target")),
+        "secrets" => |node| list_entry_dedup_key(node, |node| secret_or_config_dedup_key(node, "/run/secrets")),
+        "configs" => |node| list_entry_dedup_key(node, |node| secret_or_config_dedup_key(node, "")),
+        "env_file" => |node| list_entry_dedup_key(node, |node| node.get_string_or_empty("path")),
+        _ => whole_value_dedup_key,
     }
 }
 
 /// Returns a list entry's whole value as the string by which duplicates are detected, so `80` and `"80"` are the same
 /// entry.
-fn whole(node: &Node) -> String {
+fn whole_value_dedup_key(node: &Node) -> String {
     node.as_text().unwrap_or_else(|| node.to_json().to_string())
 }
 
 /// Returns the string by which duplicates of a list entry are detected: the result of `identity` for the long syntax,
 /// and the whole value for the short syntax. An entry is still in short syntax if it is invalid or its variables are
 /// not substituted yet.
-fn identity_or_value(node: &Node, identity: fn(&Node) -> String) -> String {
-    if node.is_scalar() { whole(node) } else { identity(node) }
+fn list_entry_dedup_key(node: &Node, identity: fn(&Node) -> String) -> String {
+    if node.is_scalar() { whole_value_dedup_key(node) } else { identity(node) }
 }
 
-fn port_identity(node: &Node) -> String {
-    let part =
-        |key: &str, default: &str| Some(node.text_of(key)).filter(|t| !t.is_empty()).unwrap_or_else(|| default.into());
+fn port_dedup_key(node: &Node) -> String {
+    let part = |key: &str, default: &str| {
+        Some(node.get_string_or_empty(key)).filter(|t| !t.is_empty()).unwrap_or_else(|| default.into())
+    };
     let address = part("host_ip", "0.0.0.0");
     let protocol = part("protocol", "tcp");
     format!("{address}:{}:{}/{protocol}", part("published", ""), part("target", ""))
 }
 
 /// Returns the mount path of a secret or config. A relative name is resolved against `directory`.
-fn file_identity(node: &Node, directory: &str) -> String {
-    let target = node.text_of("target");
-    let name = if target.is_empty() { node.text_of("source") } else { target };
+fn secret_or_config_dedup_key(node: &Node, directory: &str) -> String {
+    let target = node.get_string_or_empty("target");
+    let name = if target.is_empty() { node.get_string_or_empty("source") } else { target };
     normalize_path(&if name.starts_with('/') { name } else { format!("{directory}/{name}") })
 }
 
@@ -171,21 +175,22 @@ fn normalize_path(path: &str) -> String {
 }
 
 /// Returns whether the value at `path` is a command, which is replaced rather than merged.
-fn is_command_path(path: &[String]) -> bool {
+fn is_command_field(path: &[String]) -> bool {
     let within: Vec<&str> = path.iter().skip(2).map(String::as_str).collect();
     matches!(within.as_slice(), ["command" | "entrypoint"] | ["healthcheck", "test"])
 }
 
-fn is_subnets_path(path: &[String]) -> bool {
+fn is_ipam_subnets_field(path: &[String]) -> bool {
     path.len() == 4 && path[0] == "networks" && path[2] == "ipam" && path[3] == "config"
 }
 
 /// Merges the IPAM subnets of an earlier compose file (`below`) and an overriding one (`above`). Only the subnets in
 /// `above` are kept, and each inherits unset options from the same subnet in `below`.
 fn merge_subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Result<Vec<Node>> {
-    let mut known: BTreeMap<String, &Node> = below.iter().map(|node| (node.text_of("subnet"), node)).collect();
-    let one = |node: Node| match known.remove(&node.text_of("subnet")) {
-        Some(old) => merge_at(old.clone(), node, path),
+    let mut known: BTreeMap<String, &Node> =
+        below.iter().map(|node| (node.get_string_or_empty("subnet"), node)).collect();
+    let one = |node: Node| match known.remove(&node.get_string_or_empty("subnet")) {
+        Some(old) => merge_at_path(old.clone(), node, path),
         None => Ok(node),
     };
     above.into_iter().map(one).collect()
@@ -193,11 +198,11 @@ fn merge_subnets(below: &[Node], above: Vec<Node>, path: &mut Vec<String>) -> Re
 
 /// Returns whether `path` is a `logging` section. That section is a special case when merging files, because its
 /// options are not merged if the log drivers differ.
-fn is_logging_path(path: &[String]) -> bool {
+fn is_logging_section(path: &[String]) -> bool {
     path.len() == 3 && path[2] == "logging"
 }
 
-fn drivers_differ(below: &Map, above: &Map) -> bool {
+fn log_drivers_differ(below: &Map, above: &Map) -> bool {
     match (below.get("driver"), above.get("driver")) {
         (Some(below), Some(above)) => below != above,
         _ => false,
@@ -206,29 +211,29 @@ fn drivers_differ(below: &Map, above: &Map) -> bool {
 
 /// Returns whether a null at `path` overrides the earlier file's value. This holds only for environment variables,
 /// where null means "take the value from the caller's environment".
-fn null_overrides(path: &[String]) -> bool {
+fn can_null_override(path: &[String]) -> bool {
     path.len() == 4 && path[2] == "environment"
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::canonical::{RewriteContext, rewrite};
+    use crate::long_syntax::{RewriteContext, rewrite_to_long_syntax};
     use serde_json::Value as Json;
     use serde_json::json;
 
     fn merged(base: &str, over: &str) -> std::result::Result<Json, String> {
         let load = |text: &str| {
             let mut node = crate::yaml::parse("f.yml", text).unwrap().remove(0);
-            rewrite(
+            rewrite_to_long_syntax(
                 &mut node,
-                &RewriteContext::new(std::path::Path::new("/p"), None, crate::shape::DeploymentKind::Stack),
+                &RewriteContext::new(std::path::Path::new("/p"), None, crate::schema_types::DeploymentKind::Stack),
             )
             .unwrap();
             node
         };
         let mut node = merge(load(base), load(over)).map_err(|error| error.to_string())?;
-        remove_resets(&mut node);
+        remove_reset_entries(&mut node);
         Ok(node.to_json()["services"]["a"].clone())
     }
 

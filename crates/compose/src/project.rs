@@ -1,15 +1,15 @@
 //! A loaded compose project, with its files merged, variables substituted and short syntax expanded.
 
 use crate::error::{Error, Result};
-use crate::interpolate::{Variable, VariableUsage};
-use crate::tree::{Map, Node};
+use crate::interpolate::{VariableReference, VariableUsage};
+use crate::yaml_tree::{Map, Node};
 use crate::yaml_writer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// The condition of a `depends_on` entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
+pub enum DependsOnCondition {
     /// The dependency's tasks are running.
     Started,
     /// The dependency's tasks are running and pass their health checks.
@@ -23,7 +23,7 @@ pub enum Condition {
 pub struct Dependency {
     /// The service's key in the file.
     pub service: String,
-    pub condition: Condition,
+    pub condition: DependsOnCondition,
     /// Whether the dependent service restarts when this dependency does.
     pub restart: bool,
     /// `false` if the dependent service can start without this dependency.
@@ -37,8 +37,8 @@ pub struct Project {
     environment: BTreeMap<String, String>,
     ignored: BTreeSet<String>,
     unset: BTreeSet<String>,
-    used: BTreeSet<Variable>,
-    local: Option<LocalContext>,
+    used: BTreeSet<VariableReference>,
+    local: Option<SingleHostContext>,
     /// Services that are disabled because none of their profiles is enabled.
     left_out: BTreeSet<String>,
     /// The error message for each invalid or unsupported service of a single-host project, by service name. These
@@ -47,7 +47,7 @@ pub struct Project {
 }
 
 /// A local project's name, base directory and loading options.
-pub(crate) struct LocalContext {
+pub(crate) struct SingleHostContext {
     pub(crate) name: String,
     pub(crate) directory: PathBuf,
     /// Whether services may refer to networks, volumes and other objects that the compose files do not define.
@@ -69,16 +69,16 @@ impl Project {
         Self { root, environment, ignored, unset, used, local: None, left_out, refused }
     }
 
-    pub(crate) fn make_local(&mut self, surroundings: LocalContext) {
+    pub(crate) fn set_single_host_context(&mut self, surroundings: SingleHostContext) {
         self.local = Some(surroundings);
     }
 
-    pub(crate) fn is_local(&self) -> bool {
+    pub(crate) fn is_single_host(&self) -> bool {
         self.local.is_some()
     }
 
     /// Returns whether services may refer to networks, volumes and other objects that the compose files do not define.
-    pub(crate) fn is_unchecked(&self) -> bool {
+    pub(crate) fn allows_undefined_references(&self) -> bool {
         self.local.as_ref().is_some_and(|local| local.unchecked)
     }
 
@@ -92,8 +92,9 @@ impl Project {
     ///
     /// # Errors
     /// The project is a stack and `work` fails.
-    pub(crate) fn for_services(&mut self, mut work: impl FnMut(&mut Node) -> Result<()>) -> Result<()> {
-        let services = self.root.map_mut().and_then(|map| map.get_mut("services")).and_then(|all| all.node.map_mut());
+    pub(crate) fn try_for_each_service(&mut self, mut work: impl FnMut(&mut Node) -> Result<()>) -> Result<()> {
+        let services =
+            self.root.as_map_mut().and_then(|map| map.get_mut("services")).and_then(|all| all.node.as_map_mut());
         for (name, entry) in services.into_iter().flatten() {
             if self.refused.contains_key(name) {
                 continue;
@@ -112,7 +113,7 @@ impl Project {
     ///
     /// # Errors
     /// The recorded reason why the service cannot be created.
-    pub(crate) fn check_service_error(&self, service: &str) -> Result<()> {
+    pub(crate) fn ensure_service_is_valid(&self, service: &str) -> Result<()> {
         self.refused.get(service).map_or(Ok(()), |reason| Err(Error::Whole(reason.clone())))
     }
 
@@ -123,7 +124,7 @@ impl Project {
     }
 
     /// Returns the services that are disabled because none of their profiles is enabled.
-    pub fn left_out(&self) -> impl Iterator<Item = &str> {
+    pub fn services_disabled_by_profile(&self) -> impl Iterator<Item = &str> {
         self.left_out.iter().map(String::as_str)
     }
 
@@ -131,27 +132,27 @@ impl Project {
         self.local.as_ref().map_or_else(|| Path::new("/"), |local| local.directory.as_path())
     }
 
-    pub(crate) fn root(&self) -> &Node {
+    pub(crate) fn root_node(&self) -> &Node {
         &self.root
     }
 
     /// Looks up a variable in the project's environment, which includes `.env`.
-    pub(crate) fn variable(&self, name: &str) -> Option<&String> {
+    pub(crate) fn env_variable(&self, name: &str) -> Option<&String> {
         self.environment.get(name)
     }
 
     /// Returns the compose file keys that have no effect in this project, such as `build` in a swarm stack.
-    pub fn ignored(&self) -> impl Iterator<Item = &str> {
+    pub fn ignored_keys(&self) -> impl Iterator<Item = &str> {
         self.ignored.iter().map(String::as_str)
     }
 
     /// Returns the variables that the files use but that are not set.
-    pub fn unset(&self) -> impl Iterator<Item = &str> {
+    pub fn unset_variables(&self) -> impl Iterator<Item = &str> {
         self.unset.iter().map(String::as_str)
     }
 
     /// Variables that the files use.
-    pub fn variables(&self) -> impl Iterator<Item = &Variable> {
+    pub fn used_variables(&self) -> impl Iterator<Item = &VariableReference> {
         self.used.iter()
     }
 
@@ -164,16 +165,16 @@ impl Project {
     /// The merged project as a compose file.
     #[must_use]
     pub fn to_yaml(&self) -> String {
-        yaml_writer::yaml(&self.root)
+        yaml_writer::serialize_yaml(&self.root)
     }
 
-    pub(crate) fn section(&self, name: &str) -> impl Iterator<Item = (&String, &Node)> {
-        self.root.get(name).and_then(Node::map).into_iter().flatten().map(|(name, entry)| (name, &entry.node))
+    pub(crate) fn section_entries(&self, name: &str) -> impl Iterator<Item = (&String, &Node)> {
+        self.root.get(name).and_then(Node::as_map).into_iter().flatten().map(|(name, entry)| (name, &entry.node))
     }
 
-    pub(crate) fn object(&self, section: &str, name: &str) -> Option<&Node> {
+    pub(crate) fn find_definition(&self, section: &str, name: &str) -> Option<&Node> {
         // A network or volume may be defined by its name alone, so a null value counts as a definition.
-        self.root.get(section)?.map()?.get(name).map(|entry| &entry.node)
+        self.root.get(section)?.as_map()?.get(name).map(|entry| &entry.node)
     }
 
     /// Looks up a network, volume, secret or config that a service refers to. Returns `None` if it is undefined and the
@@ -181,35 +182,37 @@ impl Project {
     ///
     /// # Errors
     /// The object is undefined and the project does not allow that.
-    pub(crate) fn defined(&self, section: &str, name: &str, user: &Node) -> Result<Option<&Node>> {
-        let found = self.object(section, name);
-        if found.is_none() && !self.is_unchecked() {
+    pub(crate) fn require_definition(&self, section: &str, name: &str, user: &Node) -> Result<Option<&Node>> {
+        let found = self.find_definition(section, name);
+        if found.is_none() && !self.allows_undefined_references() {
             let what = section.trim_end_matches('s');
             let message = format!("service refers to undefined {what} {name}: define it below {section}");
-            return Err(user.error_here(&message));
+            return Err(user.error_at_node(&message));
         }
         Ok(found)
     }
 
     /// Returns the profiles to activate: those that the user requested (`asked`), plus those of the services that the
     /// user named (`enabled`).
-    pub(crate) fn profiles_with(&self, asked: &[String], enabled: &[String]) -> Vec<String> {
-        let named = self.section("services").filter(|(name, _)| enabled.contains(name));
-        let theirs = named.flat_map(|(_, service)| service.get("profiles").map_or(&[][..], Node::items));
+    pub(crate) fn effective_profiles(&self, asked: &[String], enabled: &[String]) -> Vec<String> {
+        let named = self.section_entries("services").filter(|(name, _)| enabled.contains(name));
+        let theirs = named.flat_map(|(_, service)| service.get("profiles").map_or(&[][..], Node::list_items));
         asked.iter().cloned().chain(theirs.filter_map(Node::as_text)).collect()
     }
 
     /// Returns all profiles that the services declare.
     #[must_use]
     pub fn profiles(&self) -> BTreeSet<String> {
-        let all = self.section("services").flat_map(|(_, node)| node.get("profiles").map_or(&[][..], Node::items));
+        let all = self
+            .section_entries("services")
+            .flat_map(|(_, node)| node.get("profiles").map_or(&[][..], Node::list_items));
         all.filter_map(Node::as_text).collect()
     }
 
     /// Removes each service that declares profiles, unless one of them is among the enabled profiles in `asked`.
-    pub(crate) fn choose_profiles(&mut self, asked: &[String]) {
+    pub(crate) fn filter_services_by_profile(&mut self, asked: &[String]) {
         let wanted = |node: &Node| {
-            let profiles = node.get("profiles").map_or(&[][..], Node::items);
+            let profiles = node.get("profiles").map_or(&[][..], Node::list_items);
             let named = |profile: &Node| profile.as_text().is_some_and(|name| asked.contains(&name));
             profiles.is_empty() || asked.iter().any(|name| name == "*") || profiles.iter().any(named)
         };
@@ -225,21 +228,21 @@ impl Project {
     /// instead of an error. In a stack, the dependent service then starts without waiting for it.
     pub(crate) fn ignore_undefined_dependencies(&mut self) {
         let is_absent = |name: &String, node: &Node| {
-            self.object("services", name).is_none()
+            self.find_definition("services", name).is_none()
                 && node.get("required").is_none_or(|flag| flag.as_bool().unwrap_or(true))
         };
-        let dependencies = self.section("services").flat_map(|(_, service)| service.get("depends_on"));
+        let dependencies = self.section_entries("services").flat_map(|(_, service)| service.get("depends_on"));
         let absent = dependencies.flat_map(Node::entries).filter(|(name, node)| is_absent(name, node));
         let absent: Vec<String> = absent.map(|(name, _)| format!("depends_on.{name}")).collect();
         self.ignored.extend(absent);
     }
 
     /// Checks that every service of a stack has an image and valid dependencies.
-    pub(crate) fn check(&self) -> Result<()> {
-        for (name, service) in self.section("services").filter(|_| !self.is_local()) {
-            if service.text_of("image").is_empty() {
+    pub(crate) fn validate_stack_services(&self) -> Result<()> {
+        for (name, service) in self.section_entries("services").filter(|_| !self.is_single_host()) {
+            if service.get_string_or_empty("image").is_empty() {
                 let message = format!("invalid image reference for service {name}: no image specified");
-                return Err(Error::at(&service.at, message));
+                return Err(Error::at_position(&service.at, message));
             }
             self.dependencies(name)?;
         }
@@ -251,44 +254,44 @@ impl Project {
     /// # Errors
     /// A required service is undefined, or a condition is unknown.
     pub(crate) fn dependencies(&self, name: &str) -> Result<Vec<Dependency>> {
-        self.each_dependency(name).into_iter().collect()
+        self.parse_dependencies(name).into_iter().collect()
     }
 
     /// Returns a service's valid dependencies and skips the invalid ones.
     pub(crate) fn valid_dependencies(&self, name: &str) -> Vec<Dependency> {
-        self.each_dependency(name).into_iter().flatten().collect()
+        self.parse_dependencies(name).into_iter().flatten().collect()
     }
 
-    fn each_dependency(&self, name: &str) -> Vec<Result<Dependency>> {
-        let Some(node) = self.object("services", name) else { return Vec::new() };
+    fn parse_dependencies(&self, name: &str) -> Vec<Result<Dependency>> {
+        let Some(node) = self.find_definition("services", name) else { return Vec::new() };
         let undefined = |at: &Node, service: &str| {
             let message = format!("service \"{name}\" depends on undefined service \"{service}\"");
             let instead = match self.left_out.contains(service) {
                 true => "none of its profiles is enabled: enable one with --profile, or set required: false",
                 false => "define it, or remove it from depends_on",
             };
-            at.error_here(&format!("{message}: {instead}"))
+            at.error_at_node(&format!("{message}: {instead}"))
         };
         let mut all = Vec::new();
         let mut named = BTreeSet::new();
         for (service, node) in node.get("depends_on").into_iter().flat_map(Node::entries) {
             named.insert(service.clone());
             match parse_dependency(service, node) {
-                Ok(dependency) if self.object("services", service).is_none() => {
-                    if dependency.required && self.is_local() && !self.is_unchecked() {
+                Ok(dependency) if self.find_definition("services", service).is_none() => {
+                    if dependency.required && self.is_single_host() && !self.allows_undefined_references() {
                         all.push(Err(undefined(node, service)));
                     }
                 }
                 dependency => all.push(dependency),
             }
         }
-        for (service, restart) in if self.is_local() { implicit_dependencies(node) } else { Vec::new() } {
+        for (service, restart) in if self.is_single_host() { implicit_dependencies(node) } else { Vec::new() } {
             if !named.insert(service.clone()) {
                 continue;
             }
-            if self.object("services", &service).is_some() {
-                all.push(Ok(Dependency { service, condition: Condition::Started, restart, required: true }));
-            } else if !self.is_unchecked() {
+            if self.find_definition("services", &service).is_some() {
+                all.push(Ok(Dependency { service, condition: DependsOnCondition::Started, restart, required: true }));
+            } else if !self.allows_undefined_references() {
                 all.push(Err(undefined(node, &service)));
             }
         }
@@ -296,22 +299,22 @@ impl Project {
     }
 
     fn services_mut(&mut self) -> Option<&mut Map> {
-        self.root.map_mut()?.get_mut("services")?.node.map_mut()
+        self.root.as_map_mut()?.get_mut("services")?.node.as_map_mut()
     }
 }
 
 fn parse_dependency(service: &str, node: &Node) -> Result<Dependency> {
-    let condition = match node.text_of("condition").as_str() {
-        "service_started" => Condition::Started,
-        "service_healthy" => Condition::Healthy,
-        "service_completed_successfully" => Condition::Completed,
+    let condition = match node.get_string_or_empty("condition").as_str() {
+        "service_started" => DependsOnCondition::Started,
+        "service_healthy" => DependsOnCondition::Healthy,
+        "service_completed_successfully" => DependsOnCondition::Completed,
         other => {
             let known = "service_started, service_healthy or service_completed_successfully";
-            return Err(node.error_here(&format!("depends_on condition \"{other}\" is not known: {known}")));
+            return Err(node.error_at_node(&format!("depends_on condition \"{other}\" is not known: {known}")));
         }
     };
     let required = node.get("required").map_or(Ok(true), Node::as_bool)?;
-    Ok(Dependency { service: service.to_owned(), condition, restart: node.flag("restart")?, required })
+    Ok(Dependency { service: service.to_owned(), condition, restart: node.get_bool_or_false("restart")?, required })
 }
 
 /// Returns the services that a service implicitly depends on through shared namespaces, `volumes_from` or links. Each
@@ -319,11 +322,11 @@ fn parse_dependency(service: &str, node: &Node) -> Result<Dependency> {
 /// because volumes outlive their container.
 fn implicit_dependencies(service: &Node) -> Vec<(String, bool)> {
     let spaces = ["network_mode", "ipc", "pid"].into_iter().filter_map(|key| {
-        let text = service.text_of(key);
+        let text = service.get_string_or_empty(key);
         text.strip_prefix("service:").map(|name| (name.to_owned(), true))
     });
     let first = |text: String| text.split(':').next().unwrap_or_default().to_owned();
-    let words = |key: &str| service.get(key).map_or(&[][..], Node::items).iter().filter_map(Node::as_text);
+    let words = |key: &str| service.get(key).map_or(&[][..], Node::list_items).iter().filter_map(Node::as_text);
     let volumes = words("volumes_from").filter(|text| !text.starts_with("container:")).map(|text| (first(text), false));
     spaces.chain(volumes).chain(words("links").map(|text| (first(text), true))).collect()
 }

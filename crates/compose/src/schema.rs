@@ -3,8 +3,8 @@
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
-use crate::shape::{DeploymentKind, Key, KeySupport, Shape};
-use crate::tree::{Node, Value};
+use crate::schema_types::{DeploymentKind, KeySupport, SchemaKey, ValueShape};
+use crate::yaml_tree::{Node, Value};
 use std::collections::BTreeSet;
 
 /// Minimum Jaro-Winkler similarity for a spelling suggestion.
@@ -18,11 +18,18 @@ const SUGGESTION_KEY_BYTES_MAX: usize = 64;
 ///
 /// # Errors
 /// The first unknown key or value of the wrong type.
-pub(crate) fn check(root: &Node, purpose: DeploymentKind, ignored: &mut BTreeSet<String>) -> Result<()> {
-    if root.map().is_none() {
-        return Err(Error::at(&root.at, format!("top-level object must be a mapping, not {}", root.kind())));
+pub(crate) fn validate_against_schema(
+    root: &Node,
+    purpose: DeploymentKind,
+    ignored: &mut BTreeSet<String>,
+) -> Result<()> {
+    if root.as_map().is_none() {
+        return Err(Error::at_position(
+            &root.at,
+            format!("top-level object must be a mapping, not {}", root.type_name()),
+        ));
     }
-    check_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
+    validate_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
 }
 
 /// Collects the compose file keys that are valid but have no effect, so that the user can be warned about them.
@@ -31,65 +38,77 @@ struct IgnoredKeys<'a> {
     ignored: &'a mut BTreeSet<String>,
 }
 
-fn check_node(node: &Node, shape: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
+fn validate_node(node: &Node, shape: &ValueShape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
     if node.is_null() {
         return Ok(());
     }
     match shape {
-        Shape::Any => Ok(()),
-        Shape::Scalar | Shape::Typed(_) if node.is_scalar() => Ok(()),
-        Shape::Words if node.is_scalar() => Ok(()),
-        Shape::Words => check_items(node, &Shape::Scalar, path, ignored, shape),
-        Shape::List(of) => check_items(node, of, path, ignored, shape),
-        Shape::Pairs if node.map().is_some() => check_named_entries(node, &Shape::Scalar, path, ignored),
-        Shape::Pairs => check_items(node, &Shape::Scalar, path, ignored, shape),
-        Shape::Table(keys) if node.map().is_some() => check_mapping(node, keys, path, ignored),
-        Shape::Names(of) if node.map().is_some() => check_named_entries(node, of, path, ignored),
-        Shape::Either(shapes) => match shapes.iter().find(|shape| matches_shape(node, shape)) {
-            Some(shape) => check_node(node, shape, path, ignored),
+        ValueShape::Any => Ok(()),
+        ValueShape::Scalar | ValueShape::Typed(_) if node.is_scalar() => Ok(()),
+        ValueShape::Words if node.is_scalar() => Ok(()),
+        ValueShape::Words => validate_list_items(node, &ValueShape::Scalar, path, ignored, shape),
+        ValueShape::List(of) => validate_list_items(node, of, path, ignored, shape),
+        ValueShape::Pairs if node.as_map().is_some() => {
+            validate_named_entries(node, &ValueShape::Scalar, path, ignored)
+        }
+        ValueShape::Pairs => validate_list_items(node, &ValueShape::Scalar, path, ignored, shape),
+        ValueShape::Table(keys) if node.as_map().is_some() => validate_mapping(node, keys, path, ignored),
+        ValueShape::Names(of) if node.as_map().is_some() => validate_named_entries(node, of, path, ignored),
+        ValueShape::Either(shapes) => match shapes.iter().find(|shape| matches_shape(node, shape)) {
+            Some(shape) => validate_node(node, shape, path, ignored),
             None => Err(type_mismatch_error(node, shape, path)),
         },
-        Shape::Scalar | Shape::Typed(_) | Shape::Table(_) | Shape::Names(_) => {
+        ValueShape::Scalar | ValueShape::Typed(_) | ValueShape::Table(_) | ValueShape::Names(_) => {
             Err(type_mismatch_error(node, shape, path))
         }
     }
 }
 
-fn check_items(
+fn validate_list_items(
     node: &Node,
-    of: &Shape,
+    of: &ValueShape,
     path: &mut Vec<String>,
     ignored: &mut IgnoredKeys<'_>,
-    shape: &Shape,
+    shape: &ValueShape,
 ) -> Result<()> {
     let Value::List(items) = &node.value else { return Err(type_mismatch_error(node, shape, path)) };
-    items.iter().try_for_each(|item| check_node(item, of, path, ignored))
+    items.iter().try_for_each(|item| validate_node(item, of, path, ignored))
 }
 
-fn check_named_entries(node: &Node, of: &Shape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
+fn validate_named_entries(
+    node: &Node,
+    of: &ValueShape,
+    path: &mut Vec<String>,
+    ignored: &mut IgnoredKeys<'_>,
+) -> Result<()> {
     for (key, child) in node.entries() {
         path.push(key.clone());
-        check_node(child, of, path, ignored)?;
+        validate_node(child, of, path, ignored)?;
         path.pop();
     }
     Ok(())
 }
 
-fn check_mapping(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut IgnoredKeys<'_>) -> Result<()> {
-    for (key, entry) in node.map().into_iter().flatten().filter(|(key, _)| !key.starts_with("x-")) {
+fn validate_mapping(
+    node: &Node,
+    keys: &[SchemaKey],
+    path: &mut Vec<String>,
+    found: &mut IgnoredKeys<'_>,
+) -> Result<()> {
+    for (key, entry) in node.as_map().into_iter().flatten().filter(|(key, _)| !key.starts_with("x-")) {
         let Some(known) = keys.iter().find(|known| known.name == key) else {
-            return Err(Error::at(&entry.key_at, unknown_key_message(key, keys, path)));
+            return Err(Error::at_position(&entry.key_at, unknown_key_message(key, keys, path)));
         };
         path.push(key.clone());
-        if known.used.ignored_by(found.purpose) && !entry.node.is_null() {
-            found.ignored.insert(display_path(path));
+        if known.used.is_ignored_by(found.purpose) && !entry.node.is_null() {
+            found.ignored.insert(format_key_path(path));
             if known.used != KeySupport::Unread {
                 // Keys nested under an ignored key are not reported separately.
                 let mut below = IgnoredKeys { purpose: found.purpose, ignored: &mut BTreeSet::new() };
-                check_node(&entry.node, &known.shape, path, &mut below)?;
+                validate_node(&entry.node, &known.shape, path, &mut below)?;
             }
         } else {
-            check_node(&entry.node, &known.shape, path, found)?;
+            validate_node(&entry.node, &known.shape, path, found)?;
         }
         path.pop();
     }
@@ -97,15 +116,15 @@ fn check_mapping(node: &Node, keys: &[Key], path: &mut Vec<String>, found: &mut 
 }
 
 /// Formats a key path for the user, without the `services.NAME` prefix.
-fn display_path(path: &[String]) -> String {
+fn format_key_path(path: &[String]) -> String {
     let from = if path.first().is_some_and(|first| first == "services") { 2 } else { 0 };
     path.get(from..).unwrap_or_default().join(".")
 }
 
-fn unknown_key_message(key: &str, keys: &[Key], path: &[String]) -> String {
+fn unknown_key_message(key: &str, keys: &[SchemaKey], path: &[String]) -> String {
     let within = if path.is_empty() { "(root)".to_owned() } else { path.join(".") };
     let likeness = |name: &str| strsim::jaro_winkler(&key.to_ascii_lowercase(), name);
-    let guessable: &[Key] = if key.len() <= SUGGESTION_KEY_BYTES_MAX { keys } else { &[] };
+    let guessable: &[SchemaKey] = if key.len() <= SUGGESTION_KEY_BYTES_MAX { keys } else { &[] };
     let best = guessable.iter().map(|known| (likeness(known.name), known.name)).max_by(|a, b| a.0.total_cmp(&b.0));
     match best.filter(|(likeness, _)| *likeness >= SIMILARITY_MIN) {
         Some((_, name)) => format!("{within} Additional property {key} is not allowed; did you mean \"{name}\"?"),
@@ -113,32 +132,32 @@ fn unknown_key_message(key: &str, keys: &[Key], path: &[String]) -> String {
     }
 }
 
-pub(crate) fn matches_shape(node: &Node, shape: &Shape) -> bool {
+pub(crate) fn matches_shape(node: &Node, shape: &ValueShape) -> bool {
     match shape {
-        Shape::Any => true,
-        Shape::Scalar | Shape::Typed(_) => node.is_scalar(),
-        Shape::Words => node.is_scalar() || matches!(node.value, Value::List(_)),
-        Shape::List(_) => matches!(node.value, Value::List(_)),
-        Shape::Pairs => !node.is_scalar(),
-        Shape::Table(_) | Shape::Names(_) => node.map().is_some(),
-        Shape::Either(shapes) => shapes.iter().any(|shape| matches_shape(node, shape)),
+        ValueShape::Any => true,
+        ValueShape::Scalar | ValueShape::Typed(_) => node.is_scalar(),
+        ValueShape::Words => node.is_scalar() || matches!(node.value, Value::List(_)),
+        ValueShape::List(_) => matches!(node.value, Value::List(_)),
+        ValueShape::Pairs => !node.is_scalar(),
+        ValueShape::Table(_) | ValueShape::Names(_) => node.as_map().is_some(),
+        ValueShape::Either(shapes) => shapes.iter().any(|shape| matches_shape(node, shape)),
     }
 }
 
-fn type_mismatch_error(node: &Node, shape: &Shape, path: &[String]) -> Error {
+fn type_mismatch_error(node: &Node, shape: &ValueShape, path: &[String]) -> Error {
     let place = if path.is_empty() { "the file".to_owned() } else { path.join(".") };
-    Error::at(&node.at, format!("{place} must be {}, not {}", describe_shape(shape), node.kind()))
+    Error::at_position(&node.at, format!("{place} must be {}, not {}", describe_shape(shape), node.type_name()))
 }
 
-fn describe_shape(shape: &Shape) -> String {
+fn describe_shape(shape: &ValueShape) -> String {
     match shape {
-        Shape::Any => "anything".into(),
-        Shape::Scalar | Shape::Typed(_) => "a text or a number".into(),
-        Shape::Words => "a text or a list".into(),
-        Shape::List(_) => "a list".into(),
-        Shape::Pairs => "a mapping or a list of key=value".into(),
-        Shape::Table(_) | Shape::Names(_) => "a mapping".into(),
-        Shape::Either(shapes) => shapes.iter().map(describe_shape).collect::<Vec<_>>().join(" or "),
+        ValueShape::Any => "anything".into(),
+        ValueShape::Scalar | ValueShape::Typed(_) => "a text or a number".into(),
+        ValueShape::Words => "a text or a list".into(),
+        ValueShape::List(_) => "a list".into(),
+        ValueShape::Pairs => "a mapping or a list of key=value".into(),
+        ValueShape::Table(_) | ValueShape::Names(_) => "a mapping".into(),
+        ValueShape::Either(shapes) => shapes.iter().map(describe_shape).collect::<Vec<_>>().join(" or "),
     }
 }
 
@@ -149,7 +168,7 @@ mod tests {
     fn run(text: &str) -> std::result::Result<Vec<String>, String> {
         let document = crate::yaml::parse("f.yml", text).unwrap().remove(0);
         let mut ignored = BTreeSet::new();
-        check(&document, DeploymentKind::Stack, &mut ignored).map_err(|error| error.to_string())?;
+        validate_against_schema(&document, DeploymentKind::Stack, &mut ignored).map_err(|error| error.to_string())?;
         Ok(ignored.into_iter().collect())
     }
 
@@ -182,7 +201,7 @@ mod tests {
         let document =
             crate::yaml::parse("f.yml", "services: {a: {build: {sbom: true}, tty: true, models: [m]}}").unwrap();
         let mut ignored = BTreeSet::new();
-        check(&document[0], DeploymentKind::Local, &mut ignored).unwrap();
+        validate_against_schema(&document[0], DeploymentKind::Local, &mut ignored).unwrap();
         assert_eq!(ignored.into_iter().collect::<Vec<_>>(), ["build.sbom", "models"]);
     }
 }

@@ -1,8 +1,8 @@
 //! Expands the short syntax of ports, mounts and hosts into the long syntax.
 
-use crate::error::{Position, Result};
-use crate::shape::DeploymentKind;
-use crate::tree::{Entry, Map, Node, Value};
+use crate::error::{Result, SourcePosition};
+use crate::schema_types::DeploymentKind;
+use crate::yaml_tree::{Map, MappingEntry, Node, Value};
 
 /// Maximum number of ports that one short-syntax range can expand to. This is the number of possible port numbers.
 const PORTS_MAX: u32 = 65_536;
@@ -11,9 +11,9 @@ const PORTS_MAX: u32 = 65_536;
 ///
 /// # Errors
 /// The port specification is invalid.
-pub(crate) fn ports(node: &Node, purpose: DeploymentKind) -> Result<Vec<Node>> {
+pub(crate) fn expand_port_spec(node: &Node, purpose: DeploymentKind) -> Result<Vec<Node>> {
     let text = node.as_text().unwrap_or_default();
-    let invalid = |why: &str| node.error_here(&format!("invalid port \"{text}\": {why}"));
+    let invalid = |why: &str| node.error_at_node(&format!("invalid port \"{text}\": {why}"));
     if let Some(route) = text.strip_suffix("/https") {
         if purpose != DeploymentKind::Stack {
             return Err(invalid("only a swarm routes by host name: use skep stack deploy"));
@@ -96,7 +96,7 @@ pub(crate) fn expand_published_range(node: &Node) -> Result<Vec<Node>> {
     };
     let one = |port: u32| {
         let mut node = node.clone();
-        if let Some(entry) = node.map_mut().and_then(|map| map.get_mut("published")) {
+        if let Some(entry) = node.as_map_mut().and_then(|map| map.get_mut("published")) {
             entry.node.value = Value::Int(port.into());
         }
         node
@@ -110,7 +110,7 @@ pub(crate) fn expand_published_range(node: &Node) -> Result<Vec<Node>> {
 /// A part is empty, or there are too many parts.
 pub(crate) fn expand_mount(node: &Node) -> Result<Node> {
     let text = node.as_text().unwrap_or_default();
-    let invalid = |why: &str| node.error_here(&format!("invalid spec: {text}: {why}"));
+    let invalid = |why: &str| node.error_at_node(&format!("invalid spec: {text}: {why}"));
     let parts: Vec<&str> = text.split(':').collect();
     if parts.iter().any(|part| part.is_empty()) {
         return Err(invalid("empty section between colons"));
@@ -164,7 +164,7 @@ pub(crate) fn expand_device(node: &Node) -> Node {
 }
 
 /// Normalizes `extra_hosts` in any syntax to `name:address` strings, one per address.
-pub(crate) fn normalize_hosts(node: &Node) -> Vec<Node> {
+pub(crate) fn normalize_extra_hosts(node: &Node) -> Vec<Node> {
     match &node.value {
         Value::List(items) => items
             .iter()
@@ -176,24 +176,25 @@ pub(crate) fn normalize_hosts(node: &Node) -> Vec<Node> {
                 };
                 let Some((name, addresses)) = split else { return vec![item.clone()] };
                 // An unsubstituted variable may have a comma in its default value.
-                let one = |address: &str| Node::text(&item.at, format!("{name}:{}", address.trim_matches(['[', ']'])));
+                let one =
+                    |address: &str| Node::new_string(&item.at, format!("{name}:{}", address.trim_matches(['[', ']'])));
                 if text.contains('$') { vec![one(addresses)] } else { addresses.split(',').map(one).collect() }
             })
             .collect(),
         _ => node
             .entries()
             .flat_map(|(name, addresses)| {
-                let list = if addresses.is_scalar() { std::slice::from_ref(addresses) } else { addresses.items() };
+                let list = if addresses.is_scalar() { std::slice::from_ref(addresses) } else { addresses.list_items() };
                 let line = |address: &Node| format!("{name}:{}", address.as_text().unwrap_or_default());
-                list.iter().map(|address| Node::text(&address.at, line(address))).collect::<Vec<_>>()
+                list.iter().map(|address| Node::new_string(&address.at, line(address))).collect::<Vec<_>>()
             })
             .collect(),
     }
 }
 
 /// Builds a mapping node from key-value pairs.
-pub(crate) fn mapping_node(at: &Position, fields: Vec<(&str, Value)>) -> Node {
-    let entry = |value| Entry { key_at: at.clone(), node: Node::new(at, value) };
+pub(crate) fn mapping_node(at: &SourcePosition, fields: Vec<(&str, Value)>) -> Node {
+    let entry = |value| MappingEntry { key_at: at.clone(), node: Node::new(at, value) };
     let map: Map = fields.into_iter().map(|(key, value)| (key.to_owned(), entry(value))).collect();
     Node::new(at, Value::Map(map))
 }
@@ -205,14 +206,14 @@ mod tests {
     use serde_json::json;
 
     fn node(text: &str) -> Node {
-        Node::text(&Position { file: "f".into(), line: 1, column: 1 }, text)
+        Node::new_string(&SourcePosition { file: "f".into(), line: 1, column: 1 }, text)
     }
 
     #[test]
     fn ports_in_every_form() {
         let check = |text: &str, expect: &[(u32, u32)]| {
             let found: Vec<Json> =
-                ports(&node(text), DeploymentKind::Stack).unwrap().iter().map(Node::to_json).collect();
+                expand_port_spec(&node(text), DeploymentKind::Stack).unwrap().iter().map(Node::to_json).collect();
             let pairs: Vec<(u32, u32)> = found
                 .iter()
                 .map(|p| (p["published"].as_u64().unwrap_or(0) as u32, p["target"].as_u64().unwrap() as u32))
@@ -229,23 +230,23 @@ mod tests {
         check("9000-9001:80-81", &[(9000, 80), (9001, 81)]);
         check("9000-9002:80", &[(9000, 80), (9001, 80), (9002, 80)]);
         for bad in ["", "x", "80:x", "0", "70000", "80/icmp", "1-2:1-3", "5-3", "::"] {
-            assert!(ports(&node(bad), DeploymentKind::Stack).is_err(), "{bad}");
+            assert!(expand_port_spec(&node(bad), DeploymentKind::Stack).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn one_of_a_range_is_chosen_on_one_machine() {
         let found: Vec<Json> =
-            ports(&node("9000-9002:80"), DeploymentKind::Local).unwrap().iter().map(Node::to_json).collect();
+            expand_port_spec(&node("9000-9002:80"), DeploymentKind::Local).unwrap().iter().map(Node::to_json).collect();
         assert_eq!((found.len(), &found[0]["published"]), (1, &json!("9000-9002")));
-        assert_eq!(ports(&node("9000-9001:80-81"), DeploymentKind::Local).unwrap().len(), 2);
+        assert_eq!(expand_port_spec(&node("9000-9001:80-81"), DeploymentKind::Local).unwrap().len(), 2);
     }
 
     #[test]
     fn hosts_have_a_line_for_each_address() {
         let list = |texts: &[&str]| Node::new(&node("").at, Value::List(texts.iter().map(|text| node(text)).collect()));
         let lines = ["db=10.0.0.1,10.0.0.2", "a:::1", "b=[::2]", "${H:-b=1,2}"];
-        let found: Vec<Json> = normalize_hosts(&list(&lines)).iter().map(Node::to_json).collect();
+        let found: Vec<Json> = normalize_extra_hosts(&list(&lines)).iter().map(Node::to_json).collect();
         assert_eq!(found, ["db:10.0.0.1", "db:10.0.0.2", "a:::1", "b:::2", "${H:-b=1,2}"]);
     }
 

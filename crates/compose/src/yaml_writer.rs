@@ -1,11 +1,11 @@
 //! Serializes a tree as YAML that any parser reads back as the same tree.
 
-use crate::tree::parse_plain_scalar;
-use crate::tree::{Node, Value};
+use crate::yaml_tree::parse_unquoted_scalar;
+use crate::yaml_tree::{Node, Value};
 use std::fmt::Write as _;
 
 /// Serializes a document with sorted keys and two-space indentation.
-pub(crate) fn yaml(root: &Node) -> String {
+pub(crate) fn serialize_yaml(root: &Node) -> String {
     let mut text = String::new();
     write_block(root, 0, &mut text);
     text
@@ -25,7 +25,7 @@ fn write_block(node: &Node, level: usize, text: &mut String) {
             for item in items {
                 write_indent(level, text);
                 text.push('-');
-                if item.map().is_some_and(|map| !map.is_empty()) {
+                if item.as_map().is_some_and(|map| !map.is_empty()) {
                     // The first key goes on the same line as the dash.
                     let mut inner = String::new();
                     write_block(item, level + 1, &mut inner);
@@ -81,7 +81,7 @@ fn quote_if_needed(text: &str) -> String {
     // Other parsers may read text that starts with a digit, dot or sign as a number, date or infinity.
     let plain_word = (text.starts_with(|c: char| c.is_ascii_alphabetic() || matches!(c, '_' | '/')) || text.starts_with("./"))
         && text.chars().all(safe)
-        && matches!(parse_plain_scalar(text), Value::Text(_))
+        && matches!(parse_unquoted_scalar(text), Value::Text(_))
         // YAML 1.1 parsers read these as booleans.
         && !matches!(text.to_ascii_lowercase().as_str(), "yes" | "no" | "on" | "off" | "y" | "n");
     if plain_word {

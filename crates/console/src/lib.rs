@@ -3,17 +3,17 @@
 //! A session is a token that the page sends in a header. Without a cookie, cross-site request forgery is impossible and
 //! other ports of the same host never see the token.
 
-mod commands;
-mod daemon;
-mod files;
-mod listen;
-mod policy;
+mod access_policy;
+mod cli_commands;
+mod daemon_client;
+mod listener;
 mod response;
 mod routes;
 mod sessions;
+mod static_files;
 mod terminals;
 pub mod users;
 
-pub use commands::Program;
-pub use daemon::{Dial, Stream};
-pub use listen::{Access, Console};
+pub use cli_commands::CliRunner;
+pub use daemon_client::{DaemonConnector, DaemonStream};
+pub use listener::{AccessMode, ConsoleListener};

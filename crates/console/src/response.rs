@@ -15,29 +15,29 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub(crate) type HttpResponse = Response<Body>;
-pub(crate) type Reply<T = HttpResponse> = Result<T, HttpError>;
+pub(crate) type HttpResult<T = HttpResponse> = Result<T, HttpError>;
 
 #[derive(Debug)]
 pub(crate) struct HttpError(pub(crate) StatusCode, pub(crate) String);
 
-pub(crate) fn http_error<T>(status: StatusCode, message: &str) -> Reply<T> {
+pub(crate) fn http_error<T>(status: StatusCode, message: &str) -> HttpResult<T> {
     Err(HttpError(status, message.to_owned()))
 }
 
 impl HttpError {
     /// Creates a 502 error for a failure to reach the daemon or to run a command.
-    pub(crate) fn gateway(error: impl std::fmt::Display) -> Self {
+    pub(crate) fn bad_gateway(error: impl std::fmt::Display) -> Self {
         Self(StatusCode::BAD_GATEWAY, format!("{error:#}"))
     }
 
-    pub(crate) fn answer(self) -> HttpResponse {
+    pub(crate) fn into_response(self) -> HttpResponse {
         let mut answer = json_response(&json!({"message": self.1}));
         *answer.status_mut() = self.0;
         answer
     }
 }
 
-pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
+pub(crate) fn bytes_to_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
@@ -45,21 +45,21 @@ pub(crate) fn streaming_body(chunks: impl Stream<Item = io::Result<Bytes>> + Sen
     StreamBody::new(chunks.map(|piece| piece.map(Frame::data))).boxed_unsync()
 }
 
-pub(crate) fn chunks(body: Incoming) -> impl Stream<Item = io::Result<Bytes>> {
+pub(crate) fn body_to_chunk_stream(body: Incoming) -> impl Stream<Item = io::Result<Bytes>> {
     body.map_err(io::Error::other).into_data_stream()
 }
 
-pub(crate) fn response_with_type(kind: &'static str, body: Body) -> HttpResponse {
+pub(crate) fn response_with_content_type(kind: &'static str, body: Body) -> HttpResponse {
     let mut answer = Response::new(body);
     answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     answer
 }
 
 pub(crate) fn json_response(value: &Value) -> HttpResponse {
-    response_with_type("application/json", full_body(value.to_string()))
+    response_with_content_type("application/json", bytes_to_body(value.to_string()))
 }
 
-pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Reply<Bytes> {
+pub(crate) async fn read_body_with_limit(body: Incoming, bytes_max: usize) -> HttpResult<Bytes> {
     match tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
         _ => http_error(

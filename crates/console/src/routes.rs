@@ -1,12 +1,14 @@
 //! Routes and handles the browser's requests.
 
-use crate::commands::Program;
-use crate::daemon::{self, Daemon};
-use crate::response::{self, HttpError, HttpResponse, Reply, chunks, full_body, http_error, streaming_body};
-use crate::sessions::{Session, Sessions, digest};
-use crate::terminals::Terminals;
-use crate::users::{self, Role};
-use crate::{files, policy};
+use crate::cli_commands::CliRunner;
+use crate::daemon_client::{self, DaemonClient};
+use crate::response::{
+    self, HttpError, HttpResponse, HttpResult, body_to_chunk_stream, bytes_to_body, http_error, streaming_body,
+};
+use crate::sessions::{Session, SessionStore, hash_token};
+use crate::terminals::OpenTerminals;
+use crate::users::{self, UserRole};
+use crate::{access_policy, static_files};
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::{Body as _, Incoming};
@@ -33,50 +35,51 @@ const HEADERS: [(&str, &str); 6] = [
 ];
 
 pub(crate) struct ConsoleServer {
-    pub(crate) daemon: Daemon,
-    pub(crate) program: Program,
+    pub(crate) daemon: DaemonClient,
+    pub(crate) program: CliRunner,
     /// The path of the users file. `None` if the console listens only on loopback and uses a one-time login link
     /// instead of accounts.
     pub(crate) users: Option<PathBuf>,
     /// The SHA-256 digest of the secret key in the one-time login link. `None` once the link has been used.
     pub(crate) key: Mutex<Option<[u8; 32]>>,
-    pub(crate) sessions: Mutex<Sessions>,
-    pub(crate) terminals: Terminals,
+    pub(crate) sessions: Mutex<SessionStore>,
+    pub(crate) terminals: OpenTerminals,
     /// Writes a log line.
     pub(crate) log_line: fn(&str),
 }
 
 impl ConsoleServer {
-    pub(crate) fn sessions(&self) -> MutexGuard<'_, Sessions> {
+    pub(crate) fn lock_sessions(&self) -> MutexGuard<'_, SessionStore> {
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn session(&self, headers: &HeaderMap) -> Option<Session> {
-        self.sessions().find(headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?)
+    pub(crate) fn find_session(&self, headers: &HeaderMap) -> Option<Session> {
+        self.lock_sessions().find(headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?)
     }
 
-    pub(crate) async fn answer(&self, from: IpAddr, request: Request<Incoming>) -> HttpResponse {
-        let mut answer = self.route(from, request).await.unwrap_or_else(HttpError::answer);
+    pub(crate) async fn handle_request(&self, from: IpAddr, request: Request<Incoming>) -> HttpResponse {
+        let mut answer = self.route_request(from, request).await.unwrap_or_else(HttpError::into_response);
         for (name, value) in HEADERS {
             answer.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
         answer
     }
 
-    async fn route(&self, from: IpAddr, request: Request<Incoming>) -> Reply {
+    async fn route_request(&self, from: IpAddr, request: Request<Incoming>) -> HttpResult {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
         let text = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host =
             request.uri().authority().map(|host| host.as_str()).or_else(|| text(header::HOST)).unwrap_or_default();
-        if policy::is_cross_site(request.headers(), host, &path) || (self.users.is_none() && !policy::is_loopback(host))
+        if access_policy::is_cross_site(request.headers(), host, &path)
+            || (self.users.is_none() && !access_policy::is_loopback_host(host))
         {
             return http_error(StatusCode::FORBIDDEN, "requests from other sites are refused");
         }
-        if let Some(file) = files::find(&path).filter(|_| method == Method::GET) {
+        if let Some(file) = static_files::static_file_response(&path).filter(|_| method == Method::GET) {
             return Ok(file);
         }
-        let session = self.session(request.headers());
+        let session = self.find_session(request.headers());
         let (verb, rest) =
             path.trim_start_matches('/').split_once('/').unwrap_or_else(|| (path.trim_start_matches('/'), ""));
         let session = match (&method, verb, session) {
@@ -85,7 +88,7 @@ impl ConsoleServer {
             }
             (&Method::GET, "session", session) => {
                 let name = session.as_ref().and_then(|session| Some(session.user.as_ref()?.name.as_str()));
-                let role = session.as_ref().map(|session| session.role().word());
+                let role = session.as_ref().map(|session| session.role().as_str());
                 return Ok(response::json_response(
                     &json!({"role": role, "user": name, "hasUsers": self.users.is_some()}),
                 ));
@@ -93,7 +96,7 @@ impl ConsoleServer {
             (_, _, Some(session)) => session,
             (_, _, None) => return http_error(StatusCode::UNAUTHORIZED, "log in first"),
         };
-        let looks = verb == "api" && policy::is_read_only(&method, rest);
+        let looks = verb == "api" && access_policy::is_read_only_request(&method, rest);
         if let Some(user) = session.user.as_ref().filter(|_| !looks && verb != "keys" && rest != "doctor") {
             (self.log_line)(&format!("{} from {from}: {method} {path}", user.name));
         }
@@ -103,40 +106,43 @@ impl ConsoleServer {
                 let given = read_json_body(request, BODY_BYTES_MAX).await?;
                 return Ok(response::json_response(&self.program.run(rest, &given, session.role()).await?));
             }
-            _ if !looks && session.role() != Role::Change => {
+            _ if !looks && session.role() != UserRole::Change => {
                 return http_error(StatusCode::FORBIDDEN, "the role look may not do this");
             }
             (_, "api") => return self.proxy_to_daemon(&session, rest, request).await,
-            (&Method::POST, "terminal") => return self.terminals.open(&self.daemon, rest, &session.ended).await,
+            (&Method::POST, "terminal") => return self.terminals.open_shell(&self.daemon, rest, &session.ended).await,
             (&Method::POST, "keys") => {
-                self.terminals.send_input(rest, response::read(request.into_body(), BODY_BYTES_MAX).await?).await?
+                self.terminals
+                    .send_input(rest, response::read_body_with_limit(request.into_body(), BODY_BYTES_MAX).await?)
+                    .await?
             }
-            (&Method::PUT, "upload") => self.upload(rest, request).await?,
+            (&Method::PUT, "upload") => self.upload_to_container(rest, request).await?,
             _ => return http_error(StatusCode::NOT_FOUND, "page not found"),
         }
         Ok(response::json_response(&Value::Null))
     }
 
-    async fn log_in(&self, from: IpAddr, given: &Value) -> Reply {
+    async fn log_in(&self, from: IpAddr, given: &Value) -> HttpResult {
         let [key, name, password] =
             ["key", "user", "password"].map(|key| given[key].as_str().unwrap_or_default().to_owned());
         let user = match self.users.clone() {
             None => {
                 let mut unused = self.key.lock().unwrap_or_else(PoisonError::into_inner);
-                if unused.take_if(|wanted| *wanted == digest(&key)).is_none() {
+                if unused.take_if(|wanted| *wanted == hash_token(&key)).is_none() {
                     return http_error(StatusCode::FORBIDDEN, "this link was used already: run skep console again");
                 }
                 None
             }
             Some(path) => {
-                if !self.sessions().allow_login_attempt(from, Instant::now()) {
+                if !self.lock_sessions().allow_login_attempt(from, Instant::now()) {
                     return http_error(StatusCode::TOO_MANY_REQUESTS, "too many wrong passwords: wait five minutes");
                 }
                 let turn = HASHING.acquire().await;
-                let verify =
-                    move || (users::authenticate(users::read(&path).unwrap_or_default(), &name, &password), turn).0;
+                let verify = move || {
+                    (users::authenticate(users::read_users_file(&path).unwrap_or_default(), &name, &password), turn).0
+                };
                 // An unknown user name may be a password typed in the wrong field, so it is not logged.
-                let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(HttpError::gateway)? else {
+                let Some(user) = tokio::task::spawn_blocking(verify).await.map_err(HttpError::bad_gateway)? else {
                     (self.log_line)(&format!("a login from {from} failed"));
                     return http_error(StatusCode::FORBIDDEN, "the name or the password is wrong");
                 };
@@ -144,25 +150,33 @@ impl ConsoleServer {
                 Some(user)
             }
         };
-        Ok(response::json_response(&json!({"token": self.sessions().begin(user, from, Instant::now())})))
+        Ok(response::json_response(&json!({"token": self.lock_sessions().start_session(user, from, Instant::now())})))
     }
 
-    async fn proxy_to_daemon(&self, session: &Session, path: &str, request: Request<Incoming>) -> Reply {
+    async fn proxy_to_daemon(&self, session: &Session, path: &str, request: Request<Incoming>) -> HttpResult {
         let (head, body) = request.into_parts();
         let target = format!("/{path}?{}", head.uri.query().unwrap_or_default());
         let answer = self
             .daemon
-            .send(head.method, &target, full_body(response::read(body, BODY_BYTES_MAX).await?), false)
+            .send(
+                head.method,
+                &target,
+                bytes_to_body(response::read_body_with_limit(body, BODY_BYTES_MAX).await?),
+                false,
+            )
             .await?;
-        if (session.role() == Role::Look || head.headers.contains_key("skep-hide")) && !policy::is_stream(path) {
-            let mut value = daemon::json(answer).await?;
-            policy::redact(&mut value);
+        if (session.role() == UserRole::Look || head.headers.contains_key("skep-hide"))
+            && !access_policy::is_streaming_endpoint(path)
+        {
+            let mut value = daemon_client::read_json_response(answer).await?;
+            access_policy::redact_secrets(&mut value);
             return Ok(response::json_response(&value));
         }
         let (theirs, body) = answer.into_parts();
-        let mut answer =
-            Response::new(streaming_body(chunks(body).take_until(session.ended.clone().cancelled_owned())));
-        *answer.status_mut() = daemon::console_status(theirs.status);
+        let mut answer = Response::new(streaming_body(
+            body_to_chunk_stream(body).take_until(session.ended.clone().cancelled_owned()),
+        ));
+        *answer.status_mut() = daemon_client::map_unauthorized_to_forbidden(theirs.status);
         answer
             .headers_mut()
             .extend(theirs.headers.get(header::CONTENT_TYPE).map(|kind| (header::CONTENT_TYPE, kind.clone())));
@@ -170,7 +184,7 @@ impl ConsoleServer {
     }
 
     /// Writes the request body to a container. The query gives the directory (`path`) and the file name (`name`).
-    async fn upload(&self, container: &str, request: Request<Incoming>) -> Reply<()> {
+    async fn upload_to_container(&self, container: &str, request: Request<Incoming>) -> HttpResult<()> {
         let query = request.uri().query().unwrap_or_default().to_owned();
         let name = url::form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == "name").unwrap_or_default().1;
         let Some(size) = request.body().size_hint().exact().filter(|_| !name.contains('/')) else {
@@ -184,16 +198,16 @@ impl ConsoleServer {
         header.set_gid(0);
         header.set_mtime(skep_os::now().as_secs().unsigned_abs());
         // Only the tar header is built here; the content is streamed.
-        start.append_data(&mut header, &*name, std::io::empty()).map_err(HttpError::gateway)?;
+        start.append_data(&mut header, &*name, std::io::empty()).map_err(HttpError::bad_gateway)?;
         let end = vec![0; (size.next_multiple_of(TAR_BLOCK) - size + 2 * TAR_BLOCK) as usize];
         let [start, end] = [start.get_ref().clone(), end].map(|bytes| stream::iter([Ok(bytes.into())]));
-        let tar = streaming_body(start.chain(chunks(request.into_body())).chain(end));
+        let tar = streaming_body(start.chain(body_to_chunk_stream(request.into_body())).chain(end));
         let target = format!("/containers/{container}/archive?noOverwriteDirNonDir=1&{query}");
-        daemon::json(self.daemon.send(Method::PUT, &target, tar, false).await?).await.map(drop)
+        daemon_client::read_json_response(self.daemon.send(Method::PUT, &target, tar, false).await?).await.map(drop)
     }
 }
 
-async fn read_json_body(request: Request<Incoming>, bytes_max: usize) -> Reply<Value> {
-    let bytes = response::read(request.into_body(), bytes_max).await?;
+async fn read_json_body(request: Request<Incoming>, bytes_max: usize) -> HttpResult<Value> {
+    let bytes = response::read_body_with_limit(request.into_body(), bytes_max).await?;
     serde_json::from_slice(&bytes).or_else(|_| http_error(StatusCode::BAD_REQUEST, "the request is not JSON"))
 }

@@ -1,6 +1,6 @@
 //! Login sessions and rate limiting of failed logins. The current time is passed in as an argument.
 
-use crate::users::{Role, User};
+use crate::users::{User, UserRole};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -19,7 +19,7 @@ pub(crate) fn random_token() -> String {
 }
 
 /// Returns the SHA-256 digest of a token. Tokens are compared by digest to prevent timing attacks.
-pub(crate) fn digest(token: &str) -> [u8; 32] {
+pub(crate) fn hash_token(token: &str) -> [u8; 32] {
     Sha256::digest(token).into()
 }
 
@@ -33,13 +33,13 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn role(&self) -> Role {
-        self.user.as_ref().map_or(Role::Change, |user| user.role)
+    pub(crate) fn role(&self) -> UserRole {
+        self.user.as_ref().map_or(UserRole::Change, |user| user.role)
     }
 }
 
 #[derive(Default)]
-pub(crate) struct Sessions {
+pub(crate) struct SessionStore {
     open: BTreeMap<[u8; 32], Session>,
     /// For each client address, the number of login attempts and the time of the first.
     failures: BTreeMap<IpAddr, (u32, Instant)>,
@@ -53,9 +53,9 @@ fn rate_limit_key(address: IpAddr) -> IpAddr {
     }
 }
 
-impl Sessions {
+impl SessionStore {
     /// Returns whether the rate limit allows a login attempt from this address. The attempt counts as a failure unless
-    /// [`Sessions::begin`] then starts a session.
+    /// [`SessionStore::start_session`] then starts a session.
     pub(crate) fn allow_login_attempt(&mut self, from: IpAddr, now: Instant) -> bool {
         let (tries, _) = self.failures.entry(rate_limit_key(from)).or_insert((0, now));
         *tries = tries.saturating_add(1);
@@ -63,32 +63,32 @@ impl Sessions {
     }
 
     /// Starts a session and returns its token.
-    pub(crate) fn begin(&mut self, user: Option<User>, from: IpAddr, now: Instant) -> String {
+    pub(crate) fn start_session(&mut self, user: Option<User>, from: IpAddr, now: Instant) -> String {
         // Refund only this attempt, so that a valid login does not earn more guesses at another user's password.
         self.failures.entry(rate_limit_key(from)).and_modify(|(tries, _)| *tries = tries.saturating_sub(1));
         if self.open.len() >= SESSIONS_MAX {
             let oldest = self.open.values().map(|session| session.began).min();
-            self.keep(|session| Some(session.began) != oldest);
+            self.retain(|session| Some(session.began) != oldest);
         }
         let token = random_token();
-        self.open.insert(digest(&token), Session { user, ended: CancellationToken::new(), began: now });
+        self.open.insert(hash_token(&token), Session { user, ended: CancellationToken::new(), began: now });
         token
     }
 
     pub(crate) fn find(&self, token: &str) -> Option<Session> {
-        self.open.get(&digest(token)).filter(|session| !session.ended.is_cancelled()).cloned()
+        self.open.get(&hash_token(token)).filter(|session| !session.ended.is_cancelled()).cloned()
     }
 
     /// Ends sessions that have expired, or whose user has been removed from `users` or changed. Sessions started with
     /// the one-time login link are kept until the console exits.
-    pub(crate) fn sweep(&mut self, users: &[User], now: Instant) {
+    pub(crate) fn end_invalid_sessions(&mut self, users: &[User], now: Instant) {
         self.failures.retain(|_, (_, first)| now < *first + FAILURE_WINDOW);
-        self.keep(|session| {
+        self.retain(|session| {
             session.user.as_ref().is_none_or(|user| users.contains(user) && now < session.began + SESSION_LIFETIME)
         });
     }
 
-    fn keep(&mut self, stays: impl Fn(&Session) -> bool) {
+    fn retain(&mut self, stays: impl Fn(&Session) -> bool) {
         self.open.values().filter(|session| !stays(session)).for_each(|session| session.ended.cancel());
         self.open.retain(|_, session| !session.ended.is_cancelled());
     }
@@ -100,28 +100,28 @@ mod tests {
 
     #[test]
     fn guessing_stops_after_ten_tries_of_a_network_for_five_minutes() {
-        let mut sessions = Sessions::default();
+        let mut sessions = SessionStore::default();
         let now = Instant::now();
         let address = |last: u16| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, last]);
         assert_eq!((0..20).filter(|last| sessions.allow_login_attempt(address(*last), now)).count(), 10);
         assert!(sessions.allow_login_attempt([192, 0, 2, 1].into(), now));
-        sessions.sweep(&[], now + FAILURE_WINDOW);
+        sessions.end_invalid_sessions(&[], now + FAILURE_WINDOW);
         assert!(sessions.allow_login_attempt(address(1), now + FAILURE_WINDOW));
     }
 
     #[test]
     fn a_session_ends_with_its_user_or_its_time() {
-        let users = [User::new("ops", Role::Look, "twelve chars").unwrap()];
-        let mut sessions = Sessions::default();
+        let users = [User::new("ops", UserRole::Look, "twelve chars").unwrap()];
+        let mut sessions = SessionStore::default();
         let now = Instant::now();
         for (left, after, stays) in [
             (&users[..], SESSION_LIFETIME / 2, true),
             (&users[..], SESSION_LIFETIME, false),
             (&[], SESSION_LIFETIME / 2, false),
         ] {
-            let token = sessions.begin(Some(users[0].clone()), [192, 0, 2, 1].into(), now);
+            let token = sessions.start_session(Some(users[0].clone()), [192, 0, 2, 1].into(), now);
             let ended = sessions.find(&token).unwrap().ended;
-            sessions.sweep(left, now + after);
+            sessions.end_invalid_sessions(left, now + after);
             assert_eq!((sessions.find(&token).is_some(), !ended.is_cancelled()), (stays, stays));
         }
     }

@@ -1,8 +1,10 @@
 //! Interactive shells in containers. One streaming response carries the output, and short requests carry the
 //! keystrokes.
 
-use crate::daemon::{self, Daemon};
-use crate::response::{HttpError, HttpResponse, Reply, full_body, http_error, response_with_type, streaming_body};
+use crate::daemon_client::{self, DaemonClient};
+use crate::response::{
+    HttpError, HttpResponse, HttpResult, bytes_to_body, http_error, response_with_content_type, streaming_body,
+};
 use crate::sessions::random_token;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -24,16 +26,16 @@ const SHELL_EXIT_DELAY: Duration = Duration::from_millis(500);
 
 /// The input channels of open terminals, indexed by a random key that only the page that opened the terminal knows.
 #[derive(Default)]
-pub(crate) struct Terminals(Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>);
+pub(crate) struct OpenTerminals(Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>);
 
-impl Terminals {
+impl OpenTerminals {
     /// Starts a shell in a container and returns its output stream. `container` must already be escaped for a URL path.
-    pub(crate) async fn open(
+    pub(crate) async fn open_shell(
         &self,
-        daemon: &Daemon,
+        daemon: &DaemonClient,
         container: &str,
         ended: &CancellationToken,
-    ) -> Reply<HttpResponse> {
+    ) -> HttpResult<HttpResponse> {
         let exec_config = json!({
             "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
             "Env": ["TERM=xterm-256color"], "Cmd": ["sh", "-c", SHELL],
@@ -41,13 +43,13 @@ impl Terminals {
         let created = daemon.post(&format!("/containers/{container}/exec"), &exec_config).await?;
         let exec = created["Id"].as_str().unwrap_or_default();
         let started =
-            daemon.send(Method::POST, &format!("/exec/{exec}/start"), full_body(r#"{"Tty": true}"#), true).await?;
+            daemon.send(Method::POST, &format!("/exec/{exec}/start"), bytes_to_body(r#"{"Tty": true}"#), true).await?;
         if started.status() != StatusCode::SWITCHING_PROTOCOLS {
-            daemon::json(started).await?;
+            daemon_client::read_json_response(started).await?;
             return http_error(StatusCode::BAD_GATEWAY, "the daemon did not open a terminal");
         }
         let (screen, mut input) =
-            tokio::io::split(TokioIo::new(hyper::upgrade::on(started).await.map_err(HttpError::gateway)?));
+            tokio::io::split(TokioIo::new(hyper::upgrade::on(started).await.map_err(HttpError::bad_gateway)?));
         let (keyboard, mut keys) = mpsc::channel::<Bytes>(KEYS_QUEUED_MAX);
         let key = random_token();
         let closed = ended.child_token();
@@ -70,15 +72,17 @@ impl Terminals {
         });
         let guard = closed.clone().drop_guard();
         let until = async move { (closed.cancelled().await, guard) };
-        let mut reply =
-            response_with_type("application/octet-stream", streaming_body(ReaderStream::new(screen).take_until(until)));
+        let mut reply = response_with_content_type(
+            "application/octet-stream",
+            streaming_body(ReaderStream::new(screen).take_until(until)),
+        );
         for (name, value) in [("skep-keyboard", key.as_str()), ("skep-exec", exec)] {
-            reply.headers_mut().insert(name, HeaderValue::from_str(value).map_err(HttpError::gateway)?);
+            reply.headers_mut().insert(name, HeaderValue::from_str(value).map_err(HttpError::bad_gateway)?);
         }
         Ok(reply)
     }
 
-    pub(crate) async fn send_input(&self, key: &str, typed: Bytes) -> Reply<()> {
+    pub(crate) async fn send_input(&self, key: &str, typed: Bytes) -> HttpResult<()> {
         let keyboard = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
         match keyboard {
             Some(keyboard) if keyboard.send(typed).await.is_ok() => Ok(()),

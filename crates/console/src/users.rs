@@ -10,21 +10,21 @@ use std::path::Path;
 const PASSWORD_LENGTH_MIN: usize = 12;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum UserRole {
     Look,
     Change,
 }
 
-impl Role {
+impl UserRole {
     /// Parses a role name.
     ///
     /// # Errors
     /// The name is neither `look` nor `change`.
     pub fn parse(word: &str) -> Result<Self> {
-        [Self::Look, Self::Change].into_iter().find(|role| role.word() == word).context("the role is look or change")
+        [Self::Look, Self::Change].into_iter().find(|role| role.as_str() == word).context("the role is look or change")
     }
 
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Look => "look",
             Self::Change => "change",
@@ -35,7 +35,7 @@ impl Role {
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
     pub name: String,
-    pub role: Role,
+    pub role: UserRole,
     hash: String,
 }
 
@@ -44,7 +44,7 @@ impl User {
     ///
     /// # Errors
     /// The name is invalid or the password is too short.
-    pub fn new(name: &str, role: Role, password: &str) -> Result<Self> {
+    pub fn new(name: &str, role: UserRole, password: &str) -> Result<Self> {
         let is_plain = |letter: char| letter.is_alphanumeric() || "_.@+-".contains(letter);
         ensure!(!name.is_empty() && name.chars().all(is_plain), "user {name:?}: a name has letters, digits and _.@+-");
         ensure!(
@@ -75,19 +75,19 @@ pub(crate) fn authenticate(users: Vec<User>, name: &str, password: &str) -> Opti
 ///
 /// # Errors
 /// The file cannot be read, or a line is malformed.
-pub fn read(path: &Path) -> Result<Vec<User>> {
+pub fn read_users_file(path: &Path) -> Result<Vec<User>> {
     let users = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         Err(error) if error.kind() == ErrorKind::InvalidData => Err(anyhow!("it is not UTF-8: save it as such")),
-        text => text.map_err(Into::into).and_then(|text| parse(&text)),
+        text => text.map_err(Into::into).and_then(|text| parse_users_file(&text)),
     };
     users.with_context(|| path.display().to_string())
 }
 
-fn parse(text: &str) -> Result<Vec<User>> {
+fn parse_users_file(text: &str) -> Result<Vec<User>> {
     let user = |line: &str| match line.split(':').map(str::trim).collect::<Vec<_>>()[..] {
         [name, role, hash] if hash.starts_with("$argon2") && PasswordHash::new(hash).is_ok() => {
-            Ok(User { name: name.to_owned(), role: Role::parse(role)?, hash: hash.to_owned() })
+            Ok(User { name: name.to_owned(), role: UserRole::parse(role)?, hash: hash.to_owned() })
         }
         _ => bail!("it is not NAME:ROLE:HASH, as skep console adduser writes it"),
     };
@@ -100,9 +100,9 @@ fn parse(text: &str) -> Result<Vec<User>> {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn write(path: &Path, users: &[User]) -> Result<()> {
+pub fn write_users_file(path: &Path, users: &[User]) -> Result<()> {
     let lines: Vec<String> =
-        users.iter().map(|user| format!("{}:{}:{}\n", user.name, user.role.word(), user.hash)).collect();
+        users.iter().map(|user| format!("{}:{}:{}\n", user.name, user.role.as_str(), user.hash)).collect();
     let written = path.parent().map_or(Ok(()), std::fs::create_dir_all);
     written
         .and_then(|()| AtomicFile::new(path).mode(0o600).write(lines.concat().as_bytes()))
@@ -115,17 +115,20 @@ mod tests {
 
     #[test]
     fn only_the_password_opens_and_any_editor_may_save_the_file() {
-        let user = User::new("ops", Role::Look, "twelve chars").unwrap();
+        let user = User::new("ops", UserRole::Look, "twelve chars").unwrap();
         assert!(user.hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"));
-        let users = parse(&format!("\u{feff}# ours\r\n\r\nops : look : {} \r\n", user.hash)).unwrap();
+        let users = parse_users_file(&format!("\u{feff}# ours\r\n\r\nops : look : {} \r\n", user.hash)).unwrap();
         assert!(authenticate(users.clone(), "ops", "twelve chars") == Some(user));
         assert!(
             authenticate(users.clone(), "ops", "twelve charS").is_none()
                 && authenticate(users, "other", "twelve chars").is_none()
         );
-        assert!(format!("{:#}", parse("\nops:look:clear").err().unwrap()).starts_with("line 2: it is not NAME"));
         assert!(
-            User::new("a:change", Role::Look, "twelve chars").is_err() && User::new("a", Role::Look, "short").is_err()
+            format!("{:#}", parse_users_file("\nops:look:clear").err().unwrap()).starts_with("line 2: it is not NAME")
+        );
+        assert!(
+            User::new("a:change", UserRole::Look, "twelve chars").is_err()
+                && User::new("a", UserRole::Look, "short").is_err()
         );
     }
 }

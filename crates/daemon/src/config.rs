@@ -1,14 +1,14 @@
 //! Builds the daemon's validated configuration from the command line and the configuration file.
 
-mod defaults;
-mod hosts;
-mod upkeep;
+mod api_listeners;
+mod container_defaults;
+mod extension_options;
 
 use crate::options::{self, OPTIONS, OptionValues, SupportLevel};
 use anyhow::{Context, Result, anyhow, bail};
-pub(crate) use hosts::{Host, Tls};
+pub(crate) use api_listeners::{ApiListenAddress, ApiTlsSettings};
 use ipnet::IpNet;
-use skep_engine::{Defaults, TransferLimits};
+use skep_engine::{EngineDefaults, TransferLimits};
 use skep_netd::BalancerChoice;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -38,9 +38,9 @@ pub(crate) struct Config {
     pub(crate) data_root: PathBuf,
     pub(crate) exec_root: PathBuf,
     pub(crate) pidfile: PathBuf,
-    pub(crate) hosts: Vec<Host>,
+    pub(crate) hosts: Vec<ApiListenAddress>,
     /// TLS settings for the TCP listeners.
-    pub(crate) tls: Option<Tls>,
+    pub(crate) tls: Option<ApiTlsSettings>,
     /// The group that owns the socket. `None` means [`DEFAULT_GROUP`], if that group exists.
     pub(crate) group: Option<String>,
     pub(crate) debug: bool,
@@ -69,7 +69,7 @@ pub(crate) struct Config {
     pub(crate) acme: skep_upkeep::AcmeSettings,
     pub(crate) swarm_default_advertise_addr: String,
     pub(crate) bridge_address: Option<IpNet>,
-    pub(crate) defaults: Defaults,
+    pub(crate) defaults: EngineDefaults,
     pub(crate) dns: Vec<IpAddr>,
     pub(crate) dns_search: Vec<String>,
     pub(crate) dns_options: Vec<String>,
@@ -88,13 +88,13 @@ pub(crate) struct Config {
 /// # Errors
 /// An option or the file is invalid. A request for `--help` is also returned as a clap error.
 pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
-    let matches = options::command().try_get_matches_from(args)?;
-    let flags = options::from_matches(&matches);
+    let matches = options::build_clap_command().try_get_matches_from(args)?;
+    let flags = options::values_from_command_line(&matches);
     let path = flags.get("config-file").and_then(|values| values.last());
     let file = match path {
-        Some(path) => read_file(Path::new(path)).with_context(|| format!("configuration file {path}"))?,
+        Some(path) => read_config_file(Path::new(path)).with_context(|| format!("configuration file {path}"))?,
         None if Path::new(CONFIG_FILE).exists() => {
-            read_file(Path::new(CONFIG_FILE)).with_context(|| format!("configuration file {CONFIG_FILE}"))?
+            read_config_file(Path::new(CONFIG_FILE)).with_context(|| format!("configuration file {CONFIG_FILE}"))?
         }
         None => OptionValues::new(),
     };
@@ -107,16 +107,16 @@ pub(crate) fn load(args: Vec<OsString>) -> Result<Config> {
     Ok(config)
 }
 
-fn read_file(path: &Path) -> Result<OptionValues> {
-    let text = decode_text(&std::fs::read(path)?)?;
+fn read_config_file(path: &Path) -> Result<OptionValues> {
+    let text = decode_utf8_or_utf16(&std::fs::read(path)?)?;
     if text.trim().is_empty() {
         return Ok(OptionValues::new());
     }
-    options::from_json(&text).map_err(|e| anyhow!(e))
+    options::values_from_config_json(&text).map_err(|e| anyhow!(e))
 }
 
 /// Decodes a text file as UTF-8 or UTF-16 according to its byte-order mark, which Windows editors write.
-pub(crate) fn decode_text(file: &[u8]) -> Result<String> {
+pub(crate) fn decode_utf8_or_utf16(file: &[u8]) -> Result<String> {
     let units = |bytes: &[u8], read: fn([u8; 2]) -> u16| -> Vec<u16> {
         bytes.chunks_exact(2).map(|pair| read([pair[0], pair[1]])).collect()
     };
@@ -147,19 +147,19 @@ fn merge_options(mut flags: OptionValues, file: OptionValues) -> Result<OptionVa
 }
 
 fn build_config(values: OptionValues) -> Result<Config> {
-    let mut warnings = check_support(&values)?;
-    let defaults = defaults::read(&values, &mut warnings)?;
+    let mut warnings = check_unsupported_options(&values)?;
+    let defaults = container_defaults::read_defaults(&values, &mut warnings)?;
     let text = |name: &str| values.get(name).and_then(|given| given.last()).map(String::as_str);
     let list = |name: &str| values.get(name).cloned().unwrap_or_default();
     let flag = |name: &str| text(name) == Some("true");
-    let exec_root = absolute("exec-root", text("exec-root").unwrap_or(EXEC_ROOT))?;
-    let (hosts, tls) = hosts::read(&values, &exec_root)?;
+    let exec_root = absolute_option_path("exec-root", text("exec-root").unwrap_or(EXEC_ROOT))?;
+    let (hosts, tls) = api_listeners::read_listener_options(&values, &exec_root)?;
     let debug = flag("debug");
-    let resources = parse_resources(&list("node-generic-resource"))?;
+    let resources = parse_generic_resources(&list("node-generic-resource"))?;
     let config = Config {
-        data_root: absolute("data-root", text("data-root").unwrap_or(DATA_ROOT))?,
+        data_root: absolute_option_path("data-root", text("data-root").unwrap_or(DATA_ROOT))?,
         pidfile: match text("pidfile") {
-            Some(path) => absolute("pidfile", path)?,
+            Some(path) => absolute_option_path("pidfile", path)?,
             None => exec_root.join("skep.pid"),
         },
         exec_root,
@@ -167,22 +167,22 @@ fn build_config(values: OptionValues) -> Result<Config> {
         tls,
         group: text("group").map(str::to_owned),
         debug,
-        log_level: if debug { Level::DEBUG } else { parse_level(text("log-level").unwrap_or("info"))? },
-        log_format: parse_format(text("log-format").unwrap_or("text"))?,
+        log_level: if debug { Level::DEBUG } else { parse_log_level(text("log-level").unwrap_or("info"))? },
+        log_format: parse_log_format(text("log-format").unwrap_or("text"))?,
         insecure_registries: list("insecure-registry"),
         registry_mirrors: list("registry-mirror"),
-        transfers: read_transfers(text)?,
-        proxies: read_proxies(text),
+        transfers: read_transfer_limits(text)?,
+        proxies: read_proxy_env_vars(text),
         users: text("userns-remap").filter(|name| !name.is_empty()).map(str::to_owned),
-        oom_score_adj: text("oom-score-adjust").map(parse_score).transpose()?,
+        oom_score_adj: text("oom-score-adjust").map(parse_oom_score).transpose()?,
         counted_resources: resources.0,
         named_resources: resources.1,
-        allowed: upkeep::parse_allowed_grants(&list("allow-service"))?,
-        prune_images_at: text("prune-images-at").map(upkeep::parse_percentage).transpose()?,
+        allowed: extension_options::parse_allowed_host_access(&list("allow-service"))?,
+        prune_images_at: text("prune-images-at").map(extension_options::parse_percentage).transpose()?,
         metrics_addr: text("metrics-addr").filter(|text| !text.is_empty()).map(str::to_owned),
         console: text("console").filter(|text| !text.is_empty()).map(str::to_owned),
         console_cert: text("console-cert").map(PathBuf::from),
-        acme: upkeep::parse_acme_settings(text)?,
+        acme: extension_options::parse_acme_settings(text)?,
         labels: parse_labels(&list("label"))?,
         swarm_default_advertise_addr: text("swarm-default-advertise-addr").unwrap_or_default().to_owned(),
         bridge_address: text("bip")
@@ -204,7 +204,7 @@ fn build_config(values: OptionValues) -> Result<Config> {
     Ok(config)
 }
 
-fn read_transfers<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<TransferLimits> {
+fn read_transfer_limits<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<TransferLimits> {
     let usual = TransferLimits::default();
     let number = |name: &str, usual: usize| match text(name).map(str::parse) {
         None => Ok(usual),
@@ -219,7 +219,7 @@ fn read_transfers<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<Transfer
 }
 
 /// Returns the proxy environment variables in both upper and lower case, because programs differ in which they read.
-fn read_proxies<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Vec<(String, String)> {
+fn read_proxy_env_vars<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Vec<(String, String)> {
     let given = ["http-proxy", "https-proxy", "no-proxy"].into_iter().filter_map(|name| Some((name, text(name)?)));
     let variables = given.flat_map(|(name, value)| {
         let name = name.replace('-', "_");
@@ -228,13 +228,13 @@ fn read_proxies<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Vec<(String, Stri
     variables.collect()
 }
 
-fn parse_score(text: &str) -> Result<i32> {
+fn parse_oom_score(text: &str) -> Result<i32> {
     let score = text.parse().ok().filter(|score| (-1000..=1000).contains(score));
     score.with_context(|| format!("invalid oom-score-adjust \"{text}\": want a number from -1000 to 1000"))
 }
 
 /// Returns warnings for unsupported options, or an error if ignoring one would be unsafe.
-fn check_support(values: &OptionValues) -> Result<Vec<String>> {
+fn check_unsupported_options(values: &OptionValues) -> Result<Vec<String>> {
     let mut warnings = Vec::new();
     for option in OPTIONS.iter().filter(|option| values.contains_key(option.name)) {
         let is_off = values[option.name].iter().all(|value| value == "false");
@@ -261,14 +261,14 @@ fn check_support(values: &OptionValues) -> Result<Vec<String>> {
     Ok(warnings)
 }
 
-fn absolute(option: &str, path: &str) -> Result<PathBuf> {
+fn absolute_option_path(option: &str, path: &str) -> Result<PathBuf> {
     if path.is_empty() {
         bail!("--{option} must not be empty");
     }
     std::path::absolute(path).with_context(|| format!("--{option} {path}"))
 }
 
-pub(crate) fn parse_level(text: &str) -> Result<Level> {
+pub(crate) fn parse_log_level(text: &str) -> Result<Level> {
     Ok(match text.to_ascii_lowercase().as_str() {
         "trace" => Level::TRACE,
         "debug" => Level::DEBUG,
@@ -279,7 +279,7 @@ pub(crate) fn parse_level(text: &str) -> Result<Level> {
     })
 }
 
-pub(crate) fn parse_format(text: &str) -> Result<LogFormat> {
+pub(crate) fn parse_log_format(text: &str) -> Result<LogFormat> {
     match text {
         "text" => Ok(LogFormat::Text),
         "json" => Ok(LogFormat::Json),
@@ -299,12 +299,12 @@ fn parse_labels(given: &[String]) -> Result<BTreeMap<String, String>> {
     Ok(labels)
 }
 
-type Resources = (BTreeMap<String, i64>, BTreeMap<String, BTreeSet<String>>);
+type GenericResources = (BTreeMap<String, i64>, BTreeMap<String, BTreeSet<String>>);
 
 /// Parses comma-separated generic resources. `ssd=3` is a discrete resource and `gpu=UUID` a named one; a kind cannot
 /// be both.
-fn parse_resources(given: &[String]) -> Result<Resources> {
-    let (mut counted, mut named) = Resources::default();
+fn parse_generic_resources(given: &[String]) -> Result<GenericResources> {
+    let (mut counted, mut named) = GenericResources::default();
     for text in given.iter().flat_map(|text| text.split(',')) {
         let malformed = || format!("invalid node-generic-resource {text:?}: kind=count or kind=name is expected");
         let (kind, value) = text.split_once('=').with_context(malformed)?;
@@ -338,8 +338,8 @@ mod tests {
     use super::*;
 
     fn parse(line: &str) -> Result<Config> {
-        let matches = options::command().try_get_matches_from(line.split_whitespace())?;
-        build_config(options::from_matches(&matches))
+        let matches = options::build_clap_command().try_get_matches_from(line.split_whitespace())?;
+        build_config(options::values_from_command_line(&matches))
     }
 
     fn refused(line: &str, expect: &str) {
@@ -351,7 +351,7 @@ mod tests {
     fn defaults() {
         let config = parse("").unwrap();
         assert_eq!(config.data_root, Path::new("/var/lib/skep"));
-        assert_eq!(config.hosts, [Host::Unix("/run/skep/skep.sock".into())]);
+        assert_eq!(config.hosts, [ApiListenAddress::Unix("/run/skep/skep.sock".into())]);
         assert_eq!(config.pidfile, Path::new("/run/skep/skep.pid"));
         assert_eq!(config.log_level, Level::INFO);
         assert!(config.warnings.is_empty());
@@ -369,7 +369,7 @@ mod tests {
     #[test]
     fn the_exec_root_moves_socket_and_pid_file() {
         let config = parse("--exec-root /tmp/x -H unix://").unwrap();
-        assert_eq!(config.hosts, [Host::Unix("/tmp/x/skep.sock".into())]);
+        assert_eq!(config.hosts, [ApiListenAddress::Unix("/tmp/x/skep.sock".into())]);
         assert_eq!(config.pidfile, Path::new("/tmp/x/skep.pid"));
     }
 
@@ -415,14 +415,14 @@ mod tests {
             utf16(0xfeff, u16::to_le_bytes),
             utf16(0xfeff, u16::to_be_bytes),
         ] {
-            assert_eq!(decode_text(&file).unwrap(), text);
+            assert_eq!(decode_utf8_or_utf16(&file).unwrap(), text);
         }
-        assert!(decode_text(b"\xfc").is_err());
+        assert!(decode_utf8_or_utf16(b"\xfc").is_err());
     }
 
     #[test]
     fn an_option_is_given_in_one_place() {
-        let file = options::from_json(r#"{"debug": true, "labels": ["a=b"]}"#).unwrap();
+        let file = options::values_from_config_json(r#"{"debug": true, "labels": ["a=b"]}"#).unwrap();
         let merged = merge_options(OptionValues::new(), file.clone()).unwrap();
         assert!(build_config(merged).unwrap().debug);
         let flags = OptionValues::from([("debug", vec!["true".to_owned()])]);

@@ -8,7 +8,7 @@ use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
 use skep_model::host_access::{GPU_RESOURCE, GPUS_GRANT};
 use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_os::{AtomicFile, Durability};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -36,9 +36,9 @@ const PLUGINS: [(&str, &str); 10] = [
 ///
 /// # Errors
 /// The engine ID can be neither read nor created.
-pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
+pub(crate) fn collect_system_info(config: &Config) -> Result<SystemInfo> {
     Ok(SystemInfo {
-        id: engine_id(&config.data_root)?,
+        id: load_or_create_engine_id(&config.data_root)?,
         hostname: hostname(),
         data_root: config.data_root.clone(),
         labels: config.labels.clone(),
@@ -56,7 +56,7 @@ pub(crate) fn system_info(config: &Config) -> Result<SystemInfo> {
 
 /// Updates `system`, the information that the daemon reports about itself, with those settings of a reloaded
 /// configuration that take effect without a restart.
-pub(crate) fn reload(system: &mut SystemInfo, config: &Config) {
+pub(crate) fn apply_reloaded_config(system: &mut SystemInfo, config: &Config) {
     system.labels.clone_from(&config.labels);
     system.insecure_registries.clone_from(&config.insecure_registries);
     system.registry_mirrors.clone_from(&config.registry_mirrors);
@@ -69,7 +69,7 @@ pub(crate) async fn watch_node_description(
     mut system: watch::Receiver<SystemInfo>,
     engine: Engine,
 ) -> watch::Receiver<NodeDescription> {
-    let describe = async move |system: SystemInfo| node_description(system, &engine.volume_plugins()).await;
+    let describe = async move |system: SystemInfo| build_node_description(system, &engine.volume_plugin_names()).await;
     let first = system.borrow_and_update().clone();
     let (sender, receiver) = watch::channel(describe(first).await);
     tokio::spawn(async move {
@@ -88,18 +88,18 @@ pub(crate) async fn watch_node_description(
 }
 
 /// Builds this node's description, including the given volume plugins.
-pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[String]) -> NodeDescription {
+pub(crate) async fn build_node_description(system: SystemInfo, volume_plugins: &[String]) -> NodeDescription {
     // The probe loads kernel modules, which can be slow. If it fails, this node gets no work that needs encryption.
     static ENCRYPTS: OnceCell<bool> = OnceCell::const_new();
-    let ask = || async { tokio::task::spawn_blocking(skep_netd::kernel::xfrm::is_usable).await.unwrap_or(false) };
+    let ask = || async { tokio::task::spawn_blocking(skep_netd::kernel::xfrm::is_ipsec_usable).await.unwrap_or(false) };
     let encrypts = *ENCRYPTS.get_or_init(ask).await;
-    let cpus = skep_engine::sys::kernel::processor_count();
+    let cpus = skep_engine::sys::kernel_features::processor_count();
     let log_drivers = LOG_DRIVERS.into_iter().map(|name| ("Log", name));
     // The `:latest` tag may be omitted from a plugin's name.
     let names = volume_plugins.iter().flat_map(|name| [Some(name.as_str()), name.strip_suffix(":latest")]);
     let volume_drivers = names.flatten().map(|name| ("Volume", name));
     let plugins = log_drivers.chain(PLUGINS).chain(encrypts.then_some(ENCRYPTION_PLUGIN)).chain(volume_drivers);
-    let (grants, gpus) = available_grants(system.allowed, &system.cdi_directories);
+    let (grants, gpus) = available_host_access(system.allowed, &system.cdi_directories);
     let gpus = (!gpus.is_empty()).then(|| (GPU_RESOURCE.to_owned(), gpus));
     NodeDescription {
         grants,
@@ -107,11 +107,11 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
         hostname: system.hostname,
         platform: platform(),
         nano_cpus: i64::try_from(cpus).unwrap_or(1).saturating_mul(1_000_000_000),
-        memory_bytes: memory_bytes(),
-        oldest_peer: skep_model::level::Level::OLDEST_PEER,
+        memory_bytes: total_memory_bytes(),
+        oldest_peer: skep_model::feature_level::FeatureLevel::OLDEST_PEER,
         engine_version: skep_api::SERVER_VERSION.to_owned(),
-        addresses: crate::address::node_addresses(),
-        subnets: crate::address::node_subnets(),
+        addresses: crate::advertise_address::node_addresses(),
+        subnets: crate::advertise_address::node_subnets(),
         engine_labels: system.labels,
         generic_resources: system.counted_resources,
         named_resources: system.named_resources.into_iter().chain(gpus).collect(),
@@ -123,7 +123,7 @@ pub(crate) async fn node_description(system: SystemInfo, volume_plugins: &[Strin
 /// Filters `allowed`, the host privileges that `--allow-service` grants to services, by removing devices that this host
 /// does not have. Returns the remaining privileges and the GPUs that services may use. `cdi` holds the paths to search
 /// for CDI device specs.
-fn available_grants(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
+fn available_host_access(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
     let (described, gpus) =
         if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };
     allowed.retain(|grant| match grant.as_str() {
@@ -136,7 +136,11 @@ fn available_grants(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet
 }
 
 pub(crate) fn platform() -> Platform {
-    Platform { architecture: std::env::consts::ARCH.into(), os: std::env::consts::OS.into(), unknown: Unknown::NONE }
+    Platform {
+        architecture: std::env::consts::ARCH.into(),
+        os: std::env::consts::OS.into(),
+        unknown: UnknownFields::NONE,
+    }
 }
 
 fn hostname() -> String {
@@ -144,7 +148,7 @@ fn hostname() -> String {
 }
 
 /// Returns the host's total memory, or 0 if it is unknown.
-fn memory_bytes() -> i64 {
+fn total_memory_bytes() -> i64 {
     match Meminfo::current() {
         Ok(memory) => i64::try_from(memory.mem_total).unwrap_or(i64::MAX),
         Err(error) => {
@@ -155,7 +159,7 @@ fn memory_bytes() -> i64 {
 }
 
 /// Returns the engine ID, which is generated randomly once per data root.
-fn engine_id(data_root: &Path) -> Result<String> {
+fn load_or_create_engine_id(data_root: &Path) -> Result<String> {
     let path = data_root.join(ID_FILE);
     if let Ok(id) = std::fs::read_to_string(&path)
         && !id.trim().is_empty()
@@ -176,22 +180,22 @@ mod tests {
     fn the_engine_keeps_its_id() {
         let directory = std::env::temp_dir().join(format!("skep-facts-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
-        let id = engine_id(&directory).unwrap();
+        let id = load_or_create_engine_id(&directory).unwrap();
         assert_eq!(id.len(), 36);
-        assert_eq!(engine_id(&directory).unwrap(), id);
+        assert_eq!(load_or_create_engine_id(&directory).unwrap(), id);
         std::fs::remove_dir_all(directory).unwrap();
     }
 
     #[tokio::test]
     async fn this_machine_has_memory() {
-        assert!(memory_bytes() > 0);
-        assert!(node_description(SystemInfo::default(), &[]).await.nano_cpus >= 1_000_000_000);
+        assert!(total_memory_bytes() > 0);
+        assert!(build_node_description(SystemInfo::default(), &[]).await.nano_cpus >= 1_000_000_000);
     }
 
     #[tokio::test]
     async fn installed_plugins_are_reported_by_every_name_that_a_mount_may_use() {
         let installed = ["acme/vol:latest".to_owned(), "acme/vol:2".to_owned()];
-        let reported = node_description(SystemInfo::default(), &installed).await.plugins;
+        let reported = build_node_description(SystemInfo::default(), &installed).await.plugins;
         for name in ["local", "acme/vol", "acme/vol:latest", "acme/vol:2"] {
             assert!(reported.contains(&("Volume".to_owned(), name.to_owned())), "{name}");
         }

@@ -4,7 +4,7 @@
 //! A daemon that is told to exit asks systemd whether the host is shutting down. If no daemon is running at that time,
 //! `skep host-shutdown` starts one with the previous daemon's arguments, only to stop the containers.
 
-use crate::role::Roles;
+use crate::membership::SwarmMembership;
 use crate::watchdog;
 use anyhow::{Context, Result};
 use sd_notify::NotifyState;
@@ -46,16 +46,16 @@ pub(crate) async fn is_host_shutting_down() -> Option<bool> {
 }
 
 /// Removes the node's tasks from the load balancers, then stops all containers.
-pub(crate) async fn stop_containers(engine: &Engine, roles: &Roles, facts: &watch::Sender<SystemInfo>) {
+pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, facts: &watch::Sender<SystemInfo>) {
     tracing::info!("the host is shutting down: stopping all containers");
     engine.begin_host_shutdown();
     facts.send_modify(|facts| facts.shutting_down = true);
     let stop = async {
-        let tasks = roles.host_shutdown().await.unwrap_or_default();
-        tasks.drain().await;
+        let tasks = roles.announce_host_shutdown().await.unwrap_or_default();
+        tasks.drain_tasks().await;
         let standalone = engine
             .stop_for_host_shutdown(|info| info.plugin.is_empty() && !info.config.labels.contains_key(TASK_LABEL));
-        tokio::join!(tasks.stopped(), standalone);
+        tokio::join!(tasks.wait_until_tasks_stopped(), standalone);
         // Task containers are still running if no agent runs, as on a locked manager.
         engine.stop_for_host_shutdown(|info| info.plugin.is_empty()).await;
         // Plugins stop last, because they serve the other containers' volumes.
@@ -79,12 +79,12 @@ async fn extend_stop_timeout() {
 
 /// The file that stores the daemon's arguments, so that `skep host-shutdown` can start an identical daemon to stop the
 /// containers. It exists as long as containers may be running.
-pub(crate) struct SavedArguments(PathBuf);
+pub(crate) struct DaemonArgumentsFile(PathBuf);
 
-impl SavedArguments {
+impl DaemonArgumentsFile {
     /// Chooses where the daemon's arguments are saved. Prefers the systemd unit's runtime directory, because
     /// `skep-shutdown.service` can find that without knowing the daemon's configuration. Otherwise uses `exec_root`.
-    pub(crate) fn for_daemon(exec_root: &Path) -> Self {
+    pub(crate) fn locate(exec_root: &Path) -> Self {
         Self::in_directory(std::env::var_os("RUNTIME_DIRECTORY").as_ref().map_or(exec_root, Path::new))
     }
 
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn arguments_are_read_as_they_were_written() {
         let directory = tempfile::tempdir().unwrap();
-        let saved = SavedArguments::in_directory(directory.path());
+        let saved = DaemonArgumentsFile::in_directory(directory.path());
         for arguments in [vec![], vec!["--label".into(), "a b".into(), OsString::new()]] {
             saved.write(&arguments);
             assert_eq!(saved.read().unwrap(), Some((std::env::current_dir().unwrap(), arguments)));

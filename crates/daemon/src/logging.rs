@@ -19,12 +19,12 @@ const RAFT: &str = "openraft";
 static SET_LEVEL: OnceLock<Box<dyn Fn(Level) + Send + Sync>> = OnceLock::new();
 
 /// Initializes logging for this process.
-pub(crate) fn start(config: &Config) {
-    start_at(config.log_level, config.log_format);
+pub(crate) fn init_from_config(config: &Config) {
+    init_with_level(config.log_level, config.log_format);
 }
 
 /// Initializes logging with an explicit level and format, for helper processes that have no configuration file.
-pub(crate) fn start_at(level: Level, format: LogFormat) {
+pub(crate) fn init_with_level(level: Level, format: LogFormat) {
     let (filter, handle) = reload::Layer::new(log_filter(level));
     let layer = match format {
         LogFormat::Json => fmt::layer().json().with_writer(std::io::stderr).boxed(),

@@ -1,34 +1,34 @@
 //! The `skep` binary, which acts as CLI, daemon, network daemon, HTTPS proxy or shim. This is the only crate that wires
 //! the others together.
 //!
-//! [`startup`] starts the daemon's components in order and stops them in reverse, [`role`] manages this node's swarm
+//! [`startup`] starts the daemon's components in order and stops them in reverse, [`membership`] manages this node's swarm
 //! membership, and [`netd_process`] supervises the network daemon.
 
-mod address;
+mod advertise_address;
 mod config;
-mod format;
+mod data_root_lock;
+mod data_root_version;
 mod host_info;
 mod host_shutdown;
 #[cfg(test)]
 mod identity_tests;
-mod lock;
 mod logging;
 mod manager_supervisor;
+mod membership;
+mod membership_api;
 mod netd_adapter;
 mod netd_process;
 mod optional_components;
 mod options;
 mod raft_dump;
-mod role;
-mod role_api;
 mod signals;
 mod socket_activation;
 mod startup;
 mod swarm_settings;
 #[cfg(test)]
 mod swarm_tests;
-mod threads;
-mod users;
+mod tokio_runtimes;
+mod userns_remap;
 mod watchdog;
 
 use anyhow::{Context, Result};
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         Some("proxy") => report_outcome(run_proxy(args[2..].to_vec())),
         Some("daemon") => report_outcome(run_daemon(args[2..].to_vec(), StartReason::Serve)),
         Some("host-shutdown") => report_outcome(run_host_shutdown(args[2..].to_vec())),
-        Some("raft") => report_outcome(raft_dump::run(args[2..].to_vec())),
+        Some("raft") => report_outcome(raft_dump::run_raft_dump(args[2..].to_vec())),
         _ => run_cli(args),
     }
 }
@@ -94,7 +94,10 @@ fn run_netd(args: Vec<OsString>) -> Result<()> {
         .try_get_matches_from(args)?;
     let text = |name: &str| matches.get_one::<String>(name).map_or("", String::as_str);
     let path = |name: &str| matches.get_one::<PathBuf>(name).cloned().unwrap_or_default();
-    logging::start_at(config::parse_level(text("log-level"))?, config::parse_format(text("log-format"))?);
+    logging::init_with_level(
+        config::parse_log_level(text("log-level"))?,
+        config::parse_log_format(text("log-format"))?,
+    );
     let balancer: BalancerChoice = text("balancer").parse()?;
     Ok(skep_netd::main(NetdConfig { socket: path("socket"), state: path("state"), balancer })?)
 }
@@ -111,7 +114,10 @@ fn run_proxy(args: Vec<OsString>) -> Result<()> {
         .arg(option("log-format").default_value("text"))
         .try_get_matches_from(args)?;
     let text = |name: &str| matches.get_one::<String>(name).map_or("", String::as_str);
-    logging::start_at(config::parse_level(text("log-level"))?, config::parse_format(text("log-format"))?);
+    logging::init_with_level(
+        config::parse_log_level(text("log-level"))?,
+        config::parse_log_format(text("log-format"))?,
+    );
     Ok(skep_proxy::main(Path::new(text("socket")), matches.get_flag("replace"))?)
 }
 
@@ -130,7 +136,7 @@ fn run_host_shutdown(args: Vec<OsString>) -> Result<()> {
         return Ok(());
     }
     drop(runtime);
-    let Some((directory, args)) = host_shutdown::SavedArguments::in_directory(&directory).read()? else {
+    let Some((directory, args)) = host_shutdown::DaemonArgumentsFile::in_directory(&directory).read()? else {
         let shown = directory.display();
         print_error(&format!(
             "skep: nothing to stop: no daemon with the exec root {shown} has left containers running"
@@ -149,19 +155,20 @@ fn run_daemon(args: Vec<OsString>, purpose: StartReason) -> Result<()> {
     if config.validate {
         return Ok(writeln!(std::io::stdout(), "configuration OK")?);
     }
-    skep_engine::sys::kernel::check_release()?;
-    reexec_with_proxies(&config.proxies)?;
-    logging::start(&config);
-    let runtimes = threads::Runtimes::start()?;
-    let others = startup::Runtimes { api: runtimes.api.handle().clone(), manager: runtimes.manager.handle().clone() };
-    let outcome = runtimes.containers.block_on(startup::run(config, others, args, purpose));
-    runtimes.end();
+    skep_engine::sys::kernel_features::require_supported_kernel()?;
+    reexec_with_proxy_env(&config.proxies)?;
+    logging::init_from_config(&config);
+    let runtimes = tokio_runtimes::DaemonRuntimes::start()?;
+    let others =
+        startup::RuntimeHandles { api: runtimes.api.handle().clone(), manager: runtimes.manager.handle().clone() };
+    let outcome = runtimes.containers.block_on(startup::run_until_shutdown(config, others, args, purpose));
+    runtimes.shut_down();
     outcome
 }
 
 /// Re-executes the process with the configured HTTP proxy environment variables, unless they are already set. This is
 /// needed because HTTP libraries take their proxy from the environment, which a running process cannot safely change.
-fn reexec_with_proxies(proxies: &[(String, String)]) -> Result<()> {
+fn reexec_with_proxy_env(proxies: &[(String, String)]) -> Result<()> {
     if proxies.iter().all(|(name, value)| std::env::var(name).as_ref() == Ok(value)) {
         return Ok(());
     }
@@ -172,7 +179,7 @@ fn reexec_with_proxies(proxies: &[(String, String)]) -> Result<()> {
 }
 
 fn run_cli(args: Vec<OsString>) -> ExitCode {
-    exit_code(skep_cli::main(args))
+    to_exit_code(skep_cli::main(args))
 }
 
 /// Reports an error and returns the exit code. clap prints its own messages, including help; other errors go to
@@ -182,13 +189,13 @@ fn report_outcome(outcome: Result<()>) -> ExitCode {
     if let Some(usage) = error.downcast_ref::<clap::Error>() {
         // A write error cannot be reported if the terminal is closed.
         let _ = usage.print();
-        return exit_code(usage.exit_code());
+        return to_exit_code(usage.exit_code());
     }
     print_error(&format!("skep: {error:#}"));
     ExitCode::FAILURE
 }
 
-fn exit_code(code: i32) -> ExitCode {
+fn to_exit_code(code: i32) -> ExitCode {
     u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 

@@ -1,12 +1,12 @@
 //! Supervises this node's manager. Runs it while the node's certificate has the manager role, restarts it after a
 //! failure, and stops it when the node is demoted. The node's agent keeps running throughout.
 
-use crate::address::source_address_towards;
+use crate::advertise_address::source_ip_towards_managers;
 use futures_util::FutureExt;
 use skep_agent::SwarmView;
 use skep_engine::Engine;
 use skep_identity::Identity;
-use skep_manager::{Control, Manager, ManagerConfig};
+use skep_manager::{ControlApi, Manager, ManagerConfig};
 use skep_model::node::Role;
 use skep_model::{Error, Result};
 use skep_recurring::Backoff;
@@ -27,7 +27,7 @@ pub(crate) struct ManagerState {
     /// Whether this node has the manager role, even if its manager is down.
     pub(crate) wanted: bool,
     /// The handle to the running manager. `None` while the manager is down.
-    pub(crate) control: Option<Control>,
+    pub(crate) control: Option<ControlApi>,
     /// The reason why the manager is down.
     pub(crate) error: String,
 }
@@ -61,14 +61,14 @@ impl ManagerSupervisor {
     /// if there is one. Otherwise the task starts one as soon as the node has the manager role.
     pub(crate) fn start(params: ManagerParams, manager: Option<Manager>, runtime: &Handle) -> Self {
         let stop = CancellationToken::new();
-        let control = manager.as_ref().map(Manager::control);
+        let control = manager.as_ref().map(Manager::control_api);
         let wanted = params.identity.role() == Role::Manager;
         let (sender, state) = watch::channel(ManagerState { wanted, control, error: String::new() });
-        let task = runtime.spawn(supervise(params, manager, sender, stop.clone()));
+        let task = runtime.spawn(supervise_manager(params, manager, sender, stop.clone()));
         Self { state, stop, task }
     }
 
-    pub(crate) fn state(&self) -> watch::Receiver<ManagerState> {
+    pub(crate) fn watch_state(&self) -> watch::Receiver<ManagerState> {
         self.state.clone()
     }
 
@@ -81,13 +81,13 @@ impl ManagerSupervisor {
     }
 }
 
-async fn supervise(
+async fn supervise_manager(
     params: ManagerParams,
     mut manager: Option<Manager>,
     state: watch::Sender<ManagerState>,
     stop: CancellationToken,
 ) {
-    let mut renewed = params.identity.changed();
+    let mut renewed = params.identity.subscribe_to_changes();
     let mut backoff = RETRY_BACKOFF;
     loop {
         renewed.borrow_and_update();
@@ -104,7 +104,7 @@ async fn supervise(
                 Err(error) => error,
             }
         } else if let Some(running) = manager.take() {
-            let ended = run(&running, &params, &mut renewed, &stop).await;
+            let ended = wait_for_stop_reason(&running, &params, &mut renewed, &stop).await;
             let wanted = !matches!(ended, StopReason::Demoted);
             state.send_replace(ManagerState { wanted, ..ManagerState::default() });
             running.shutdown().await;
@@ -114,10 +114,10 @@ async fn supervise(
                 StopReason::Failed(error) => error,
             }
         } else {
-            let opened = AssertUnwindSafe(open(&params, &stop)).catch_unwind().await;
+            let opened = AssertUnwindSafe(open_or_join_manager(&params, &stop)).catch_unwind().await;
             match opened.unwrap_or_else(|_| Err(Error::internal("it panicked during startup"))) {
                 Ok(opened) => {
-                    let control = Some(opened.control());
+                    let control = Some(opened.control_api());
                     state.send_replace(ManagerState { wanted: true, control, error: String::new() });
                     manager = Some(opened);
                     backoff.reset();
@@ -140,7 +140,7 @@ async fn supervise(
 
 /// While this node's manager is up, publishes swarm events to the engine's event stream and runs the background jobs
 /// for certificates, image tags, backups and volume moves.
-pub(crate) async fn run_alongside_manager(
+pub(crate) async fn run_manager_background_jobs(
     engine: Engine,
     acme: skep_upkeep::AcmeSettings,
     mut state: watch::Receiver<ManagerState>,
@@ -150,7 +150,7 @@ pub(crate) async fn run_alongside_manager(
         let background = async {
             match &control {
                 Some(control) => {
-                    let upkeep = Box::pin(skep_upkeep::run(engine.clone(), control.clone(), acme.clone()));
+                    let upkeep = Box::pin(skep_upkeep::run_leader_jobs(engine.clone(), control.clone(), acme.clone()));
                     tokio::join!(skep_api::publish_swarm_events(&engine, control), upkeep).0
                 }
                 None => pending().await,
@@ -164,7 +164,7 @@ pub(crate) async fn run_alongside_manager(
 }
 
 /// Waits until the manager fails, the node is demoted or a stop is requested.
-async fn run(
+async fn wait_for_stop_reason(
     manager: &Manager,
     params: &ManagerParams,
     renewed: &mut watch::Receiver<u64>,
@@ -172,7 +172,7 @@ async fn run(
 ) -> StopReason {
     loop {
         tokio::select! {
-            error = manager.failed() => return StopReason::Failed(error),
+            error = manager.wait_for_failure() => return StopReason::Failed(error),
             () = stop.cancelled() => return StopReason::Stop,
             changed = renewed.changed() => {
                 if changed.is_ok() && params.identity.role() == Role::Worker {
@@ -189,19 +189,19 @@ async fn remove_demoted_manager(params: &ManagerParams, manager: Option<Manager>
     if let Some(manager) = manager {
         manager.shutdown().await;
     }
-    Manager::forget(&params.config)
+    Manager::delete_raft_state(&params.config)
 }
 
 /// Opens this node's existing manager state, or joins the swarm as a new manager.
-async fn open(params: &ManagerParams, stop: &CancellationToken) -> Result<Manager> {
+async fn open_or_join_manager(params: &ManagerParams, stop: &CancellationToken) -> Result<Manager> {
     let mut managers: Vec<String> = params.view.borrow().managers.iter().map(|(_, address)| address.clone()).collect();
     managers.extend(params.managers.iter().filter(|known| !managers.contains(known)).cloned().collect::<Vec<_>>());
     let config =
         ManagerConfig { advertise_addr: advertise_address(&params.config, &managers).await, ..params.config.clone() };
-    if Manager::exists(&config) {
-        return Manager::open(config, params.identity.clone()).await;
+    if Manager::has_resumable_state(&config) {
+        return Manager::open_existing(config, params.identity.clone()).await;
     }
-    Manager::join_until(stop, config, params.identity.clone(), &managers).await
+    Manager::join_raft_cancellable(stop, config, params.identity.clone(), &managers).await
 }
 
 /// Returns the address that this node's manager advertises. A node that joined as a worker may have none configured,
@@ -211,7 +211,7 @@ async fn advertise_address(config: &ManagerConfig, managers: &[String]) -> Strin
     if !known.is_empty() || !config.listen_addr.ip().is_unspecified() {
         return known.clone();
     }
-    source_address_towards(managers)
+    source_ip_towards_managers(managers)
         .await
         .map_or_else(String::new, |ip| SocketAddr::new(ip, config.listen_addr.port()).to_string())
 }

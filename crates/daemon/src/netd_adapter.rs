@@ -2,13 +2,15 @@
 
 use async_trait::async_trait;
 use skep_agent::ProxyCommand;
-use skep_api::backend::NodeNetwork;
+use skep_api::backend::NetworkDiagnostics;
 use skep_engine::Netd;
 use skep_model::Result;
-use skep_model::https::{ProxyStatus, RequestCounts};
+use skep_model::https_routing::{ProxyStatus, RequestCounts};
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::net_trace::ServiceTrace;
-use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
+use skep_model::network_state::{
+    ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
+};
+use skep_model::packet_path_trace::ServicePathTrace;
 use skep_netd::client::NetdClient;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +18,13 @@ use tokio::net::UnixStream;
 
 const PROXY_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Implements [`Netd`] and [`NodeNetwork`] with [`NetdClient`] and the proxy's control socket.
+/// Implements [`Netd`] and [`NetworkDiagnostics`] with [`NetdClient`] and the proxy's control socket.
 pub(crate) struct NetdAdapter(pub(crate) NetdClient, pub(crate) ProxyCommand);
 
 #[async_trait]
 impl Netd for NetdAdapter {
-    async fn sync(&self, state: LocalNetState) -> Result<()> {
-        self.0.sync_local(state).await?;
+    async fn replace_local_state(&self, state: LocalNetState) -> Result<()> {
+        self.0.replace_local_state(state).await?;
         // netd has a separate log, so repeat here the failures that it cannot repair.
         for what in self.0.status().await.unwrap_or_default().failing {
             tracing::warn!("network: {what}");
@@ -30,7 +32,7 @@ impl Netd for NetdAdapter {
         Ok(())
     }
 
-    async fn put_network(&self, network: DesiredNetwork) -> Result<()> {
+    async fn upsert_network(&self, network: DesiredNetwork) -> Result<()> {
         self.0.put_network(network).await
     }
 
@@ -38,16 +40,16 @@ impl Netd for NetdAdapter {
         self.0.remove_network(id).await
     }
 
-    async fn connect(&self, request: ConnectRequest) -> Result<()> {
-        self.0.connect(request).await
+    async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()> {
+        self.0.connect_container(request).await
     }
 
-    async fn disconnect(&self, container: &ContainerId) -> Result<()> {
-        self.0.disconnect(container).await
+    async fn disconnect_container(&self, container: &ContainerId) -> Result<()> {
+        self.0.disconnect_container(container).await
     }
 
-    async fn rename(&self, names: EndpointNames) -> Result<()> {
-        self.0.rename_endpoints(&names).await
+    async fn set_endpoint_dns_names(&self, names: DnsNamesByEndpoint) -> Result<()> {
+        self.0.set_endpoint_dns_names(&names).await
     }
 
     async fn disconnect_endpoint(&self, endpoint: &EndpointId) -> Result<()> {
@@ -56,22 +58,24 @@ impl Netd for NetdAdapter {
 }
 
 #[async_trait]
-impl NodeNetwork for NetdAdapter {
-    async fn status(&self) -> Result<NetdStatus> {
+impl NetworkDiagnostics for NetdAdapter {
+    async fn netd_status(&self) -> Result<NetdStatus> {
         self.0.status().await
     }
 
-    async fn verify(&self) -> Result<Vec<String>> {
-        self.0.verify().await
+    async fn verify_kernel_state(&self) -> Result<Vec<String>> {
+        self.0.verify_kernel_state().await
     }
 
-    async fn trace(&self, service: &str) -> Result<ServiceTrace> {
-        self.0.trace(service).await
+    async fn trace_service(&self, service: &str) -> Result<ServicePathTrace> {
+        self.0.trace_service(service).await
     }
 
-    async fn requests(&self) -> BTreeMap<String, RequestCounts> {
-        let read =
-            async { skep_proxy::control::read::<ProxyStatus>(&mut UnixStream::connect(self.1.socket()).await?).await };
+    async fn proxy_request_counts(&self) -> BTreeMap<String, RequestCounts> {
+        let read = async {
+            skep_proxy::control_protocol::read_message::<ProxyStatus>(&mut UnixStream::connect(self.1.socket()).await?)
+                .await
+        };
         tokio::time::timeout(PROXY_STATUS_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default().requests
     }
 }

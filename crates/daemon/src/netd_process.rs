@@ -78,11 +78,11 @@ impl NetdCommand {
         }
     }
 
-    fn socket(&self) -> PathBuf {
+    fn socket_path(&self) -> PathBuf {
         self.directory.join("netd.sock")
     }
 
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.directory.join("netd.log")
     }
 
@@ -91,7 +91,7 @@ impl NetdCommand {
     ///
     /// The locked file is passed to a new netd as its standard input, so that netd holds the lock for its entire
     /// lifetime.
-    fn lock(&self) -> Result<Option<File>> {
+    fn try_acquire_lock_file(&self) -> Result<Option<File>> {
         let path = self.directory.join("netd.lock");
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -108,8 +108,8 @@ impl NetdCommand {
     async fn is_listening(&self) -> bool {
         let becomes_ready = async {
             // A killed netd leaves a socket file without a listener, which the client would retry until its deadline.
-            while std::os::unix::net::UnixStream::connect(self.socket()).is_err() {
-                if !matches!(self.lock(), Ok(None)) {
+            while std::os::unix::net::UnixStream::connect(self.socket_path()).is_err() {
+                if !matches!(self.try_acquire_lock_file(), Ok(None)) {
                     return false;
                 }
                 tokio::time::sleep(READY_POLL).await;
@@ -133,12 +133,12 @@ impl NetdCommand {
         let mut command = Command::new(&self.program);
         command
             .args(["netd", "--log-level", &self.log_level, "--log-format", format, "--socket"])
-            .arg(self.socket())
+            .arg(self.socket_path())
             .arg("--state")
             .arg(self.directory.join("state.mpk"))
             .args(["--balancer", self.balancer.as_str()])
             // An earlier netd that never responded may still hold the lock.
-            .stdin(self.lock()?.map_or_else(Stdio::null, Stdio::from))
+            .stdin(self.try_acquire_lock_file()?.map_or_else(Stdio::null, Stdio::from))
             .process_group(0)
             .kill_on_drop(false);
         // netd outlives this process, so it must not hold open a pipe that a reader waits on for EOF. Sharing the
@@ -151,7 +151,7 @@ impl NetdCommand {
     }
 
     fn open_log(&self) -> Result<File> {
-        let path = self.log();
+        let path = self.log_path();
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         options.open(&path).with_context(|| path.display().to_string())
@@ -159,7 +159,7 @@ impl NetdCommand {
 
     /// Returns the last line of netd's log, for an error message.
     fn last_log_line(&self) -> String {
-        let text = std::fs::read_to_string(self.log()).unwrap_or_default();
+        let text = std::fs::read_to_string(self.log_path()).unwrap_or_default();
         text.lines().next_back().unwrap_or("no output").to_owned()
     }
 }
@@ -170,15 +170,16 @@ impl NetdProcess {
     /// # Errors
     /// netd cannot be started or does not respond in time.
     pub(crate) async fn start(command: NetdCommand) -> Result<Self> {
-        let client = NetdClient::new(&command.socket());
-        let running = match adopt(&client, &command).await {
+        let client = NetdClient::new(&command.socket_path());
+        let running = match adopt_running_netd(&client, &command).await {
             Some(running) => running,
-            None => launch(&client, &command).await?,
+            None => launch_netd(&client, &command).await?,
         };
         let started_here = matches!(running, NetdHandle::Child(_));
         let stop = CancellationToken::new();
         let restarted = Arc::new(Notify::new());
-        let supervisor = tokio::spawn(supervise(running, client.clone(), command, restarted.clone(), stop.clone()));
+        let supervisor =
+            tokio::spawn(supervise_netd(running, client.clone(), command, restarted.clone(), stop.clone()));
         Ok(Self { client, started_here, stop, restarted, supervisor })
     }
 
@@ -191,13 +192,13 @@ impl NetdProcess {
         self.client.clone()
     }
 
-    pub(crate) fn started_here(&self) -> bool {
+    pub(crate) fn was_started_by_this_daemon(&self) -> bool {
         self.started_here
     }
 
     /// Stops supervising the network daemon but leaves it running, because containers still need its DNS server. The
     /// next skep daemon takes it over.
-    pub(crate) async fn release(self) {
+    pub(crate) async fn leave_running(self) {
         self.stop.cancel();
         if let Ok(NetdHandle::Child(child)) = self.supervisor.await {
             // Dropping a child neither kills nor waits for it.
@@ -206,10 +207,10 @@ impl NetdProcess {
     }
 
     /// Stops netd. The kernel objects that it created remain.
-    pub(crate) async fn end(self) {
+    pub(crate) async fn stop(self) {
         self.stop.cancel();
         let Ok(mut running) = self.supervisor.await else { return };
-        if let Err(error) = end(&mut running).await {
+        if let Err(error) = terminate_netd(&mut running).await {
             tracing::warn!(%error, "cannot stop the network daemon");
         }
     }
@@ -218,7 +219,7 @@ impl NetdProcess {
 /// Takes over a network daemon that a previous daemon left running, if it runs the same binary as this process. If the
 /// binary differs, stops it and returns `None`, so that the caller starts a new one, which reuses the existing kernel
 /// state.
-async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle> {
+async fn adopt_running_netd(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle> {
     if !command.is_listening().await {
         return None;
     }
@@ -227,12 +228,12 @@ async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle>
     let pid = Pid::from_raw(i32::try_from(status.pid).ok()?)?;
     // If the process has exited in the meantime (ESRCH), there is nothing to adopt.
     let mut adopted = NetdHandle::Adopted(pidfd_open(pid, PidfdFlags::empty()).ok()?);
-    if is_same_program(status.pid) && command.balancer.is_met_by(&status.balancer) {
+    if runs_same_binary(status.pid) && command.balancer.is_satisfied_by(&status.balancer) {
         tracing::info!(pid = status.pid, "adopting the running network daemon");
         return Some(adopted);
     }
     tracing::info!(pid = status.pid, "replacing a network daemon of another version or with another balancer");
-    if let Err(error) = end(&mut adopted).await {
+    if let Err(error) = terminate_netd(&mut adopted).await {
         tracing::warn!(%error, "cannot stop the old network daemon");
     }
     None
@@ -240,13 +241,13 @@ async fn adopt(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle>
 
 /// Returns whether process `pid` runs the same binary as this one. Compares inodes rather than paths, because an
 /// upgrade replaces the file.
-fn is_same_program(pid: u32) -> bool {
+fn runs_same_binary(pid: u32) -> bool {
     let file = |path: &Path| std::fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let theirs = file(Path::new(&format!("/proc/{pid}/exe")));
     theirs.is_some() && theirs == file(Path::new("/proc/self/exe"))
 }
 
-async fn launch(client: &NetdClient, command: &NetdCommand) -> Result<NetdHandle> {
+async fn launch_netd(client: &NetdClient, command: &NetdCommand) -> Result<NetdHandle> {
     let mut child = command.spawn()?;
     let ready = async {
         while client.status().await.is_err() {
@@ -271,7 +272,7 @@ fn describe_exit(ended: std::io::Result<std::process::ExitStatus>) -> String {
 }
 
 /// Restarts netd whenever it exits or stops responding, until `stop` is cancelled.
-async fn supervise(
+async fn supervise_netd(
     mut running: NetdHandle,
     client: NetdClient,
     command: NetdCommand,
@@ -286,7 +287,7 @@ async fn supervise(
             how = wait_for_exit(&mut running) => how,
             () = wait_until_unresponsive(&client) => {
                 tracing::error!("the network daemon does not respond");
-                let killed = end(&mut running).await;
+                let killed = terminate_netd(&mut running).await;
                 killed.map_or_else(|error| format!("cannot be killed: {error:#}"), |()| "ended by force".into())
             }
         };
@@ -299,7 +300,7 @@ async fn supervise(
                 () = stop.cancelled() => return running,
                 () = tokio::time::sleep(backoff.next_delay()) => {}
             }
-            match launch(&client, &command).await {
+            match launch_netd(&client, &command).await {
                 Ok(again) => {
                     running = again;
                     restarted.notify_one();
@@ -339,7 +340,7 @@ fn has_exited(pidfd: &OwnedFd) -> bool {
 }
 
 /// Stops netd with SIGTERM, then with SIGKILL after a timeout.
-async fn end(running: &mut NetdHandle) -> Result<()> {
+async fn terminate_netd(running: &mut NetdHandle) -> Result<()> {
     let opened;
     let pidfd = match &*running {
         NetdHandle::Adopted(pidfd) => pidfd,
@@ -374,11 +375,11 @@ mod tests {
             log_format: LogFormat::Text,
             balancer: BalancerChoice::Auto,
         };
-        let lock = command.lock().unwrap().unwrap();
+        let lock = command.try_acquire_lock_file().unwrap().unwrap();
         let mut netd = std::process::Command::new("sleep").arg("1000").stdin(lock).spawn().unwrap();
-        assert!(command.lock().unwrap().is_none());
+        assert!(command.try_acquire_lock_file().unwrap().is_none());
         netd.kill().unwrap();
         netd.wait().unwrap();
-        assert!(command.lock().unwrap().is_some());
+        assert!(command.try_acquire_lock_file().unwrap().is_some());
     }
 }

@@ -1,9 +1,9 @@
 //! Starts the optional components that the configuration enables: image pruning, metrics and the console.
 
-use crate::config::{Config, Host};
+use crate::config::{ApiListenAddress, Config};
 use anyhow::{Context, Result};
 use skep_api::backend::LocalNodeState;
-use skep_api::{Backend, Listener};
+use skep_api::{ApiBackend, ApiListener};
 use skep_recurring::{Backoff, LogLimiter};
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -15,11 +15,11 @@ use tokio::task::JoinSet;
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 /// Starts the enabled components. They stop when the returned set is dropped.
-pub(crate) fn start(
+pub(crate) fn start_enabled_components(
     config: &Config,
     program: PathBuf,
-    backend: &Backend,
-    listeners: &[Listener],
+    backend: &ApiBackend,
+    listeners: &[ApiListener],
 ) -> Result<JoinSet<Infallible>> {
     let mut extras = JoinSet::new();
     if let Some(percent) = config.prune_images_at {
@@ -34,13 +34,15 @@ pub(crate) fn start(
         extras.spawn(skep_metrics::serve(address.clone(), backend.clone()));
     }
     if let Some(address) = &config.console {
-        let path = |listener: &Listener| match listener {
-            Listener::Unix(unix) => Some(unix.local_addr().ok()?.as_pathname()?.display().to_string()),
-            Listener::Tcp(_) | Listener::Tls(..) => None,
+        let path = |listener: &ApiListener| match listener {
+            ApiListener::Unix(unix) => Some(unix.local_addr().ok()?.as_pathname()?.display().to_string()),
+            ApiListener::Tcp(_) | ApiListener::Tls(..) => None,
         };
         // Only systemd's sockets report their real path. The daemon binds its own under a temporary name and renames
         // them.
-        let own = |host: &Host| if let Host::Unix(path) = host { Some(path.display().to_string()) } else { None };
+        let own = |host: &ApiListenAddress| {
+            if let ApiListenAddress::Unix(path) = host { Some(path.display().to_string()) } else { None }
+        };
         let socket = config
             .hosts
             .iter()
@@ -68,7 +70,7 @@ async fn supervise_console(mut command: Command) -> Infallible {
             console.wait().await
         };
         let reason = run.await.map_or_else(|error| error.to_string(), |status| status.to_string());
-        if ends.failed(&reason, Instant::now()).is_some() {
+        if ends.record_failure(&reason, Instant::now()).is_some() {
             tracing::warn!(reason, "the console exited; restarting it");
         }
         tokio::time::sleep(backoff.next_delay()).await;

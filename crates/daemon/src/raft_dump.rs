@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 
 const KEY_BYTES_MAX: u64 = 1024;
 
-pub(crate) fn run(args: Vec<OsString>) -> Result<()> {
-    let matches = command().try_get_matches_from(args)?;
+pub(crate) fn run_raft_dump(args: Vec<OsString>) -> Result<()> {
+    let matches = build_clap_command().try_get_matches_from(args)?;
     let Some(("dump", dump)) = matches.subcommand() else { bail!("a subcommand is required: skep raft dump") };
     let path = |name: &str| dump.get_one::<PathBuf>(name).cloned();
     let data_root = path("data-root").unwrap_or_default();
-    crate::format::check_version(&data_root)?;
+    crate::data_root_version::check_version(&data_root)?;
     let state_dir = data_root.join("swarm");
-    let vault = ManagerConfig::vault_of(&state_dir);
+    let vault = ManagerConfig::vault_for_state_dir(&state_dir);
     if let Some(file) = path("unlock-key-file") {
-        vault.unlock(&read_key(&file)?.parse()?)?;
+        vault.unlock(&read_unlock_key(&file)?.parse()?)?;
     }
     if vault.needs_unlocking()? {
         bail!("this manager is locked: --unlock-key-file is needed");
@@ -28,7 +28,7 @@ pub(crate) fn run(args: Vec<OsString>) -> Result<()> {
     let config = ManagerConfig { state_dir, listen_addr, advertise_addr: String::new(), vault };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut out = BufWriter::new(std::io::stdout());
-    let summary = runtime.block_on(Manager::dump(&config, &mut out))?;
+    let summary = runtime.block_on(Manager::dump_raft_state(&config, &mut out))?;
     out.flush()?;
     print_summary(&summary)?;
     if summary.damaged > 0 {
@@ -37,7 +37,7 @@ pub(crate) fn run(args: Vec<OsString>) -> Result<()> {
     Ok(())
 }
 
-fn command() -> Command {
+fn build_clap_command() -> Command {
     let path = |name: &'static str| Arg::new(name).long(name).num_args(1).value_parser(value_parser!(PathBuf));
     let dump = Command::new("dump")
         .about("Prints the replicated state and log of a stopped manager as JSON lines, without secrets")
@@ -51,7 +51,7 @@ fn command() -> Command {
         .subcommand(dump)
 }
 
-fn read_key(path: &Path) -> Result<String> {
+fn read_unlock_key(path: &Path) -> Result<String> {
     let mut text = String::new();
     if path == Path::new("-") {
         std::io::stdin().take(KEY_BYTES_MAX).read_to_string(&mut text)?;

@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Callback that reloads the configuration the same way as at startup.
-pub(crate) type Reload = Box<dyn Fn() -> Result<Config> + Send>;
+pub(crate) type ConfigReloader = Box<dyn Fn() -> Result<Config> + Send>;
 
 /// The daemon's signal handlers, installed at the very start.
-pub(crate) struct Signals {
+pub(crate) struct SignalHandlers {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
@@ -19,11 +19,11 @@ pub(crate) struct Signals {
     unused: Signal,
     /// SIGCHLD is caught to override an inherited `SIG_IGN`, which would discard the exit status of child processes.
     _child: Signal,
-    reload: Reload,
+    reload: ConfigReloader,
 }
 
-impl Signals {
-    pub(crate) fn listen(reload: Reload) -> Result<Self> {
+impl SignalHandlers {
+    pub(crate) fn install(reload: ConfigReloader) -> Result<Self> {
         let listen = |kind| signal(kind).context("cannot listen for signals");
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
@@ -37,13 +37,13 @@ impl Signals {
     }
 
     /// Handles signals until SIGTERM or SIGINT arrives. Calls `reloaded` with each reloaded configuration.
-    pub(crate) async fn until_shutdown(mut self, reloaded: impl Fn(&Config)) {
+    pub(crate) async fn handle_until_shutdown(mut self, reloaded: impl Fn(&Config)) {
         let name = loop {
             tokio::select! {
                 _ = self.terminate.recv() => break "SIGTERM",
                 _ = self.interrupt.recv() => break "SIGINT",
                 _ = self.hangup.recv() => self.reload_configuration(&reloaded),
-                _ = self.dump.recv() => watchdog::log_threads(),
+                _ = self.dump.recv() => watchdog::log_thread_wait_states(),
                 _ = self.unused.recv() => {}
             }
         };

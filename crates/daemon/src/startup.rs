@@ -1,26 +1,26 @@
 //! Starts the daemon's components in order, serves requests, and stops them in reverse order.
 
-use crate::address;
-use crate::config::{Config, DEFAULT_GROUP, Host, Tls};
+use crate::advertise_address;
+use crate::config::{ApiListenAddress, ApiTlsSettings, Config, DEFAULT_GROUP};
+use crate::data_root_lock::{DataRootLock, PidFile};
 use crate::host_info;
-use crate::host_shutdown::{self, SavedArguments};
-use crate::lock::{DataRootLock, PidFile};
+use crate::host_shutdown::{self, DaemonArgumentsFile};
+use crate::membership::{MembershipContext, SwarmMembership};
 use crate::netd_adapter::NetdAdapter;
 use crate::netd_process::{NetdCommand, NetdProcess};
 use crate::optional_components;
-use crate::role::{RoleContext, Roles};
-use crate::signals::Signals;
-use crate::socket_activation::{self, Socket};
+use crate::signals::SignalHandlers;
+use crate::socket_activation::{self, ActivatedSocket};
 use crate::swarm_settings::SwarmDirectory;
-use crate::users;
-use crate::watchdog::{self, Component, ShutdownRequest};
+use crate::userns_remap;
+use crate::watchdog::{self, ShutdownRequest, WatchedComponent};
 use anyhow::{Context, Result};
 use nix::unistd::{Gid, Group};
 use sd_notify::NotifyState;
-use skep_api::backend::Swarm;
-use skep_api::{Backend, Listener};
-use skep_engine::{Defaults, Engine, EngineConfig};
-use skep_model::netstate::LocalNetState;
+use skep_api::backend::SwarmLifecycle;
+use skep_api::{ApiBackend, ApiListener};
+use skep_engine::{Engine, EngineConfig, EngineDefaults};
+use skep_model::network_state::LocalNetState;
 use skep_netd::client::NetdClient;
 use std::ffi::OsString;
 use std::fs::{DirBuilder, Permissions};
@@ -45,7 +45,7 @@ const EXEC_ROOT_MODE: u32 = 0o711;
 
 /// Handles to the dedicated tokio runtimes of the API and the swarm manager, which keep container operations from
 /// delaying those two.
-pub(crate) struct Runtimes {
+pub(crate) struct RuntimeHandles {
     pub(crate) api: Handle,
     pub(crate) manager: Handle,
 }
@@ -62,18 +62,23 @@ pub(crate) enum StartReason {
 /// The state that determines when and how the daemon shuts down.
 struct ShutdownControl {
     purpose: StartReason,
-    signals: Signals,
+    signals: SignalHandlers,
     asked: ShutdownRequest,
-    arguments: SavedArguments,
+    arguments: DaemonArgumentsFile,
 }
 
 /// Runs the daemon until it is told to shut down.
 ///
 /// # Errors
 /// A component cannot be started. The components started before it are stopped again.
-pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>, purpose: StartReason) -> Result<()> {
+pub(crate) async fn run_until_shutdown(
+    config: Config,
+    runtimes: RuntimeHandles,
+    args: Vec<OsString>,
+    purpose: StartReason,
+) -> Result<()> {
     let started = Instant::now();
-    let asked = ShutdownRequest::listen()?;
+    let asked = ShutdownRequest::install_signal_handler()?;
     watchdog::enforce_shutdown_timeout(asked.clone(), config.shutdown_timeout.max(SHUTDOWN_TIMEOUT_MIN))?;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
@@ -84,33 +89,33 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
         std::fs::write("/proc/self/oom_score_adj", score.to_string()).context("cannot apply --oom-score-adjust")?;
     }
     let reloaded_args = args.clone();
-    let signals = Signals::listen(Box::new(move || crate::config::load(reloaded_args.clone())))?;
-    crate::format::check_version(&config.data_root)?;
-    make_directory(&config.data_root, DATA_ROOT_MODE)?;
-    make_directory(&config.exec_root, EXEC_ROOT_MODE)?;
-    let _lock = DataRootLock::take(&config.data_root)?;
+    let signals = SignalHandlers::install(Box::new(move || crate::config::load(reloaded_args.clone())))?;
+    crate::data_root_version::check_version(&config.data_root)?;
+    ensure_directory_with_mode(&config.data_root, DATA_ROOT_MODE)?;
+    ensure_directory_with_mode(&config.exec_root, EXEC_ROOT_MODE)?;
+    let _lock = DataRootLock::acquire(&config.data_root)?;
     // A full disk must not prevent startup, because the daemon is needed to free space.
-    if let Err(error) = crate::format::write_version(&config.data_root) {
+    if let Err(error) = crate::data_root_version::write_version(&config.data_root) {
         tracing::warn!(%error, "cannot write the data root's format stamp");
     }
     let _pidfile = PidFile::create(&config.pidfile)?;
-    let arguments = SavedArguments::for_daemon(&config.exec_root);
+    let arguments = DaemonArgumentsFile::locate(&config.exec_root);
     if purpose == StartReason::Serve {
         arguments.write(&args);
     }
     let hosts = if purpose == StartReason::Serve { config.hosts.clone() } else { Vec::new() };
     // Bind on the API runtime, because a socket's readiness events go to the runtime that registered it.
-    let listeners = runtimes.api.spawn(bind(hosts, config.tls.clone(), config.group.clone())).await??;
+    let listeners = runtimes.api.spawn(bind_api_listeners(hosts, config.tls.clone(), config.group.clone())).await??;
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let netd = NetdProcess::start(NetdCommand::new(&config, program.clone())).await?;
     let ending = ShutdownControl { purpose, signals, asked, arguments };
-    let served = serve(&config, program, &netd, listeners, ending, runtimes, started).await;
+    let served = serve_until_shutdown(&config, program, &netd, listeners, ending, runtimes, started).await;
     // After a failed start, stop netd unless it was already running before.
-    let leave_netd = served.as_ref().copied().unwrap_or_else(|_| !netd.started_here());
+    let leave_netd = served.as_ref().copied().unwrap_or_else(|_| !netd.was_started_by_this_daemon());
     if leave_netd {
-        netd.release().await;
+        netd.leave_running().await;
     } else {
-        netd.end().await;
+        netd.stop().await;
     }
     remove_sockets(&config);
     served.map(|_| ())
@@ -118,26 +123,26 @@ pub(crate) async fn run(config: Config, runtimes: Runtimes, args: Vec<OsString>,
 
 /// Serves the API until a shutdown signal arrives. Returns whether the network daemon must be left running for
 /// containers or the swarm.
-async fn serve(
+async fn serve_until_shutdown(
     config: &Config,
     program: PathBuf,
     netd: &NetdProcess,
-    listeners: Vec<Listener>,
+    listeners: Vec<ApiListener>,
     ending: ShutdownControl,
-    runtimes: Runtimes,
+    runtimes: RuntimeHandles,
     started: Instant,
 ) -> Result<bool> {
-    let proxy = proxy_command(config, program.clone());
+    let proxy = https_proxy_command(config, program.clone());
     let network = Arc::new(NetdAdapter(netd.client(), proxy.clone()));
     let serves = ending.purpose == StartReason::Serve;
     let open = if serves { Engine::open } else { Engine::open_for_host_shutdown };
     let engine =
-        open(engine_config(config, program.clone())?, network.clone()).await.context("cannot open the engine")?;
-    engine.remount_sockets(&socket_paths(config)).await;
+        open(build_engine_config(config, program.clone())?, network.clone()).await.context("cannot open the engine")?;
+    engine.remount_api_sockets(&socket_paths(config)).await;
     // Do this after the engine has read the original limit, which containers inherit.
     raise_descriptor_limit();
-    let (facts, system) = watch::channel(host_info::system_info(config)?);
-    let roles = Roles::new(RoleContext {
+    let (facts, system) = watch::channel(host_info::collect_system_info(config)?);
+    let roles = SwarmMembership::new(MembershipContext {
         engine: engine.clone(),
         netd: netd.client(),
         system: system.clone(),
@@ -148,26 +153,28 @@ async fn serve(
         manager_runtime: runtimes.manager,
         agent_runtime: Handle::current(),
     });
-    roles.resume();
-    let backend = Backend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
-    let extras = serves.then(|| optional_components::start(config, program, &backend, &listeners)).transpose()?;
-    watchdog::watch(watched_components(&runtimes.api, &engine, &roles))?;
+    roles.resume_in_background();
+    let backend = ApiBackend { engine: engine.clone(), swarm: Arc::new(roles.clone()), network, system };
+    let extras = serves
+        .then(|| optional_components::start_enabled_components(config, program, &backend, &listeners))
+        .transpose()?;
+    watchdog::spawn_watchdog_thread(watchdog_components(&runtimes.api, &engine, &roles))?;
     tracing::info!(after = ?started.elapsed(), "the daemon is ready");
     watchdog::notify_systemd(&[NotifyState::Ready]);
     let (end, ended) = oneshot::channel::<()>();
-    let serving = runtimes.api.spawn(skep_api::serve(backend, listeners, ended));
+    let serving = runtimes.api.spawn(skep_api::serve_api(backend, listeners, ended));
     let reloaded = |config: &Config| {
-        engine.images().set_registries(&config.insecure_registries, &config.registry_mirrors);
-        facts.send_modify(|facts| host_info::reload(facts, config));
+        engine.images().set_registry_config(&config.insecure_registries, &config.registry_mirrors);
+        facts.send_modify(|facts| host_info::apply_reloaded_config(facts, config));
     };
     if serves {
         tokio::select! {
-            () = ending.signals.until_shutdown(reloaded) => {}
-            () = resync_after_restarts(netd, &roles) => {}
+            () = ending.signals.handle_until_shutdown(reloaded) => {}
+            () = resync_after_netd_restarts(netd, &roles) => {}
         }
     }
     // Containers have their own stop timeouts, which the daemon's shutdown timeout must not cut short.
-    let postponed = ending.asked.postpone();
+    let postponed = ending.asked.pause_timeout();
     let host_goes_down = !serves || host_shutdown::is_host_shutting_down().await == Some(true);
     if host_goes_down {
         host_shutdown::stop_containers(&engine, &roles, &facts).await;
@@ -188,7 +195,7 @@ async fn serve(
 
 /// Sends the swarm's network state to netd after each of its restarts, because the state that netd saved may be
 /// unreadable. Never returns.
-async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
+async fn resync_after_netd_restarts(netd: &NetdProcess, roles: &SwarmMembership) {
     loop {
         netd.wait_for_restart().await;
         roles.resync_network().await;
@@ -199,25 +206,25 @@ async fn resync_after_restarts(netd: &NetdProcess, roles: &Roles) {
 /// case if containers still run or the node is in a swarm.
 async fn shut_down(
     engine: &Engine,
-    roles: &Roles,
+    roles: &SwarmMembership,
     netd: &NetdProcess,
-    arguments: &SavedArguments,
+    arguments: &DaemonArgumentsFile,
     deadline: Instant,
 ) -> bool {
     stop_by_deadline(deadline, "the swarm's part", roles.shutdown()).await;
     stop_by_deadline(deadline, "the engine", engine.shutdown()).await;
-    let runs = engine.list().iter().any(|container| container.state.status.is_running());
+    let runs = engine.list_containers().iter().any(|container| container.state.status.is_running());
     if !runs {
         arguments.remove();
     }
     let needs_network = runs || roles.is_in_swarm();
-    if !needs_network && let Err(error) = clear_network(&netd.client()).await {
+    if !needs_network && let Err(error) = remove_bridges_and_rules(&netd.client()).await {
         tracing::warn!(%error, "the network's kernel objects stay until the next start");
     }
     needs_network
 }
 
-fn proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {
+fn https_proxy_command(config: &Config, program: PathBuf) -> skep_agent::ProxyCommand {
     let format = if config.log_format == crate::config::LogFormat::Json { "json" } else { "text" };
     let options = ["--log-level", &config.log_level.to_string(), "--log-format", format].map(str::to_owned).into();
     skep_agent::ProxyCommand { program, directory: config.exec_root.join("proxy"), options }
@@ -234,9 +241,9 @@ fn raise_descriptor_limit() {
 }
 
 /// Removes all bridges and rules, so that an idle daemon leaves no kernel state behind when it exits.
-async fn clear_network(netd: &NetdClient) -> skep_model::Result<()> {
-    netd.clear_cluster().await?;
-    netd.sync_local(LocalNetState::default()).await
+async fn remove_bridges_and_rules(netd: &NetdClient) -> skep_model::Result<()> {
+    netd.clear_cluster_state().await?;
+    netd.replace_local_state(LocalNetState::default()).await
 }
 
 async fn stop_by_deadline(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
@@ -245,8 +252,8 @@ async fn stop_by_deadline(deadline: Instant, what: &str, end: impl Future<Output
     }
 }
 
-fn engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
-    let users = config.users.as_deref().map(users::range).transpose()?;
+fn build_engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
+    let users = config.users.as_deref().map(userns_remap::resolve_subid_range).transpose()?;
     Ok(EngineConfig {
         data_root: config.data_root.clone(),
         exec_root: config.exec_root.clone(),
@@ -261,42 +268,46 @@ fn engine_config(config: &Config, program: PathBuf) -> Result<EngineConfig> {
         dns_search: config.dns_search.clone(),
         dns_options: config.dns_options.clone(),
         bridge_address: match (&config.defaults.bridge.link, config.bridge_address) {
-            (Some(link), None) => Some(address::bridge_subnet(link)?),
+            (Some(link), None) => Some(advertise_address::existing_bridge_subnet(link)?),
             (_, given) => given,
         },
-        defaults: Defaults { users, ..config.defaults.clone() },
+        defaults: EngineDefaults { users, ..config.defaults.clone() },
     })
 }
 
 /// Creates a directory with the permissions `mode`. An existing directory is set to `mode` too, because an older skep
 /// version or the user may have left it too permissive.
-fn make_directory(path: &Path, mode: u32) -> Result<()> {
+fn ensure_directory_with_mode(path: &Path, mode: u32) -> Result<()> {
     let made = DirBuilder::new().recursive(true).mode(mode).create(path);
     let closed = made.and_then(|()| std::fs::set_permissions(path, Permissions::from_mode(mode)));
     closed.with_context(|| path.display().to_string())
 }
 
-async fn bind(hosts: Vec<Host>, tls: Option<Tls>, group: Option<String>) -> Result<Vec<Listener>> {
+async fn bind_api_listeners(
+    hosts: Vec<ApiListenAddress>,
+    tls: Option<ApiTlsSettings>,
+    group: Option<String>,
+) -> Result<Vec<ApiListener>> {
     let over_tcp = |listener: TcpListener| match &tls {
-        Some(tls) => Listener::Tls(listener, tls.server.clone().into()),
-        None => Listener::Tcp(listener),
+        Some(tls) => ApiListener::Tls(listener, tls.server.clone().into()),
+        None => ApiListener::Tcp(listener),
     };
     let mut listeners = Vec::new();
     for host in hosts {
         match host {
-            Host::Unix(path) => listeners.push(bind_unix(&path, group.as_deref())?),
-            Host::Tcp(address) => {
+            ApiListenAddress::Unix(path) => listeners.push(bind_unix_socket(&path, group.as_deref())?),
+            ApiListenAddress::Tcp(address) => {
                 if tls.is_none() {
                     tracing::warn!(%address, "serving the API without TLS: every user of this machine can become root");
                 }
                 let bound = TcpListener::bind(address).await;
                 listeners.push(over_tcp(bound.with_context(|| format!("cannot listen on {address}"))?));
             }
-            Host::Systemd(name) => {
-                for socket in socket_activation::take(&name)? {
+            ApiListenAddress::Systemd(name) => {
+                for socket in socket_activation::take_activated_sockets(&name)? {
                     listeners.push(match socket {
-                        Socket::Unix(unix) => Listener::Unix(UnixListener::from_std(unix)?),
-                        Socket::Tcp(tcp) => over_tcp(TcpListener::from_std(tcp)?),
+                        ActivatedSocket::Unix(unix) => ApiListener::Unix(UnixListener::from_std(unix)?),
+                        ActivatedSocket::Tcp(tcp) => over_tcp(TcpListener::from_std(tcp)?),
                     });
                 }
             }
@@ -305,12 +316,12 @@ async fn bind(hosts: Vec<Host>, tls: Option<Tls>, group: Option<String>) -> Resu
     Ok(listeners)
 }
 
-fn bind_unix(path: &Path, group: Option<&str>) -> Result<Listener> {
+fn bind_unix_socket(path: &Path, group: Option<&str>) -> Result<ApiListener> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).with_context(|| parent.display().to_string())?;
     }
-    let group = find_group(group)?;
-    let listener = Listener::bind_unix(path)?;
+    let group = find_socket_group(group)?;
+    let listener = ApiListener::bind_unix(path)?;
     if let Some(group) = group {
         nix::unistd::chown(path, None, Some(group))
             .with_context(|| format!("cannot give {} to group {group}", path.display()))?;
@@ -319,7 +330,7 @@ fn bind_unix(path: &Path, group: Option<&str>) -> Result<Listener> {
 }
 
 /// Looks up the socket's group. An explicitly named group must exist; the default group is optional.
-fn find_group(wanted: Option<&str>) -> Result<Option<Gid>> {
+fn find_socket_group(wanted: Option<&str>) -> Result<Option<Gid>> {
     let name = wanted.unwrap_or(DEFAULT_GROUP);
     if let Ok(number) = name.parse::<u32>() {
         anyhow::ensure!(number != u32::MAX, "invalid group {number}: the kernel reserves that id");
@@ -333,7 +344,8 @@ fn find_group(wanted: Option<&str>) -> Result<Option<Gid>> {
 }
 
 fn socket_paths(config: &Config) -> Vec<PathBuf> {
-    let paths = config.hosts.iter().filter_map(|host| if let Host::Unix(path) = host { Some(path) } else { None });
+    let paths =
+        config.hosts.iter().filter_map(|host| if let ApiListenAddress::Unix(path) = host { Some(path) } else { None });
     paths.cloned().collect()
 }
 
@@ -345,8 +357,8 @@ fn remove_sockets(config: &Config) {
 }
 
 /// Returns the essential components that the watchdog probes.
-fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Component> {
-    let acknowledge = |flag: watchdog::ProbeFlag| flag.store(true, Ordering::Relaxed);
+fn watchdog_components(api: &Handle, engine: &Engine, roles: &SwarmMembership) -> Vec<WatchedComponent> {
+    let acknowledge = |flag: watchdog::ProbeAnsweredFlag| flag.store(true, Ordering::Relaxed);
     let api = api.clone();
     let containers = Handle::current();
     let engine = engine.clone();
@@ -354,20 +366,20 @@ fn watched_components(api: &Handle, engine: &Engine, roles: &Roles) -> Vec<Compo
     let manager = roles.manager_runtime();
     let roles = roles.clone();
     vec![
-        Component::new("the API's threads", move |flag| {
+        WatchedComponent::new("the API's threads", move |flag| {
             api.spawn(async move { acknowledge(flag) });
         }),
-        Component::new("the containers", move |flag| {
+        WatchedComponent::new("the containers", move |flag| {
             let engine = engine.clone();
             containers.spawn(async move {
-                engine.list();
+                engine.list_containers();
                 acknowledge(flag);
             });
         }),
-        Component::new("the manager's threads", move |flag| {
+        WatchedComponent::new("the manager's threads", move |flag| {
             manager.spawn(async move { acknowledge(flag) });
         }),
-        Component::new("this node's part in the swarm", move |flag| {
+        WatchedComponent::new("this node's part in the swarm", move |flag| {
             let roles = roles.clone();
             swarm.spawn(async move {
                 roles.status();

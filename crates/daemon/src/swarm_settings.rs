@@ -41,7 +41,7 @@ pub(crate) struct SwarmSettings {
 
 impl SwarmSettings {
     /// Sets the advertised address and remembers the previous one.
-    pub(crate) fn advertise(&mut self, address: String) {
+    pub(crate) fn set_advertise_address(&mut self, address: String) {
         if address != self.advertise_addr {
             self.moved_from = Some(std::mem::replace(&mut self.advertise_addr, address));
         }
@@ -67,7 +67,7 @@ pub(crate) struct SwarmDirectory {
 impl SwarmDirectory {
     pub(crate) fn new(directory: PathBuf) -> Self {
         // Remove what a crash during `clear` left behind. If this fails, the next `clear` tries again.
-        let _ = fs::remove_dir_all(removal_path(&directory));
+        let _ = fs::remove_dir_all(temp_path_for_removal(&directory));
         Self { directory }
     }
 
@@ -76,7 +76,7 @@ impl SwarmDirectory {
     }
 
     /// Loads the settings. Returns `None` if this node is not in a swarm.
-    pub(crate) fn load(&self) -> Result<Option<SwarmSettings>> {
+    pub(crate) fn load_settings(&self) -> Result<Option<SwarmSettings>> {
         let path = self.directory.join(FILE);
         match fs::read(&path) {
             Ok(bytes) => {
@@ -91,7 +91,7 @@ impl SwarmDirectory {
     }
 
     /// Writes the settings atomically and durably.
-    pub(crate) fn save(&self, settings: &SwarmSettings) -> Result<()> {
+    pub(crate) fn save_settings(&self, settings: &SwarmSettings) -> Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
         let text = serde_json::to_vec_pretty(settings).map_err(|e| Error::internal(e.to_string()))?;
         Ok(AtomicFile::new(&self.directory.join(FILE)).mode(0o666).write(&text)?)
@@ -100,7 +100,7 @@ impl SwarmDirectory {
     /// Deletes the swarm directory with all its contents.
     pub(crate) fn clear(&self) -> Result<()> {
         let present = &self.directory;
-        let removal_path = removal_path(&self.directory);
+        let removal_path = temp_path_for_removal(&self.directory);
         // Rename first to make the removal atomic. A partly deleted directory would look corrupt.
         for step in
             [fs::remove_dir_all(&removal_path), fs::rename(present, &removal_path), fs::remove_dir_all(&removal_path)]
@@ -117,7 +117,7 @@ impl SwarmDirectory {
 }
 
 /// Returns the temporary path that the swarm directory has while it is being removed.
-fn removal_path(directory: &Path) -> PathBuf {
+fn temp_path_for_removal(directory: &Path) -> PathBuf {
     directory.with_extension("removing")
 }
 
@@ -138,7 +138,7 @@ mod tests {
     fn a_membership_is_remembered_until_cleared() {
         let directory = std::env::temp_dir().join(format!("skep-membership-{}", std::process::id()));
         let store = SwarmDirectory::new(directory.join("swarm"));
-        assert_eq!(store.load().unwrap(), None);
+        assert_eq!(store.load_settings().unwrap(), None);
         let settings = SwarmSettings {
             listen_addr: "0.0.0.0:2377".parse().unwrap(),
             advertise_addr: "10.0.0.1:2377".into(),
@@ -148,11 +148,11 @@ mod tests {
             moved_from: None,
             leaving: false,
         };
-        store.save(&settings).unwrap();
-        assert_eq!(store.load().unwrap(), Some(settings));
+        store.save_settings(&settings).unwrap();
+        assert_eq!(store.load_settings().unwrap(), Some(settings));
         store.clear().unwrap();
         store.clear().unwrap();
-        assert_eq!(store.load().unwrap(), None);
+        assert_eq!(store.load_settings().unwrap(), None);
         fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -2,15 +2,15 @@
 
 use crate::manager_supervisor::{ManagerParams, ManagerSupervisor};
 use async_trait::async_trait;
-use skep_agent::{Agent, AgentConfig, Executor, Started, TaskApi, WatchEvent, WatchUntil};
+use skep_agent::{Agent, AgentConfig, Executor, StartedContainer, TaskApi, WatchCondition, WatchOutcome};
 use skep_identity::{CertStore, Identity};
-use skep_manager::{Control, Manager, ManagerConfig, SwarmInit};
+use skep_manager::{ControlApi, Manager, ManagerConfig, SwarmInitOptions};
 use skep_model::container::InjectedFile;
 use skep_model::id::{NodeId, TaskId};
-use skep_model::netstate::ClusterNetState;
+use skep_model::network_state::ClusterNetState;
 use skep_model::node::{Availability, NodeDescription, NodeSpec, NodeState, Platform, Role};
 use skep_model::secret::SecretSpec;
-use skep_model::service::{FileTarget, SecretReference, ServiceMode, ServiceSpec};
+use skep_model::service::{SecretOrConfigTarget, SecretReference, ServiceMode, ServiceSpec};
 use skep_model::task::{Task, TaskContainerStatus, TaskState};
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,19 +63,19 @@ impl Executor for Machine {
         Ok(())
     }
 
-    async fn start(&self, task: &Task, _: Vec<InjectedFile>) -> Result<Started> {
+    async fn start(&self, task: &Task, _: Vec<InjectedFile>) -> Result<StartedContainer> {
         self.containers.lock().unwrap().entry(task.id.clone()).or_insert(None);
-        Ok(Started { container: status(&task.id, 0), ports: Vec::new(), healthy: true })
+        Ok(StartedContainer { container: status(&task.id, 0), ports: Vec::new(), healthy: true })
     }
 
-    async fn watch(&self, task: &Task, _: WatchUntil) -> Result<WatchEvent> {
+    async fn watch(&self, task: &Task, _: WatchCondition) -> Result<WatchOutcome> {
         let mut changed = self.changed.subscribe();
         loop {
             let exit = self.containers.lock().unwrap().get(&task.id).copied();
             match exit {
                 None => return Err(Error::not_found("No such container")),
                 Some(Some(code)) => {
-                    return Ok(WatchEvent::Exited { container: status(&task.id, code), cause: String::new() });
+                    return Ok(WatchOutcome::Exited { container: status(&task.id, code), cause: String::new() });
                 }
                 Some(None) => changed.changed().await.unwrap(),
             }
@@ -95,16 +95,16 @@ impl Executor for Machine {
         Ok(())
     }
 
-    async fn tasks(&self) -> Result<BTreeSet<TaskId>> {
+    async fn tasks_with_containers(&self) -> Result<BTreeSet<TaskId>> {
         Ok(self.containers.lock().unwrap().keys().cloned().collect())
     }
 
-    async fn apply_network(&self, state: &ClusterNetState) -> Result<()> {
+    async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()> {
         self.generations.lock().unwrap().push(state.generation);
         Ok(())
     }
 
-    async fn clear_network(&self) -> Result<()> {
+    async fn clear_network_state(&self) -> Result<()> {
         Ok(())
     }
 }
@@ -126,7 +126,7 @@ pub(crate) fn config(dir: &Path) -> ManagerConfig {
         state_dir: dir.join("swarm"),
         listen_addr: "127.0.0.1:0".parse().unwrap(),
         advertise_addr: String::new(),
-        vault: ManagerConfig::vault_of(&dir.join("swarm")),
+        vault: ManagerConfig::vault_for_state_dir(&dir.join("swarm")),
     }
 }
 
@@ -168,8 +168,8 @@ pub(crate) fn service(name: &str, replicas: u64) -> ServiceSpec {
     spec
 }
 
-pub(crate) async fn until(control: &Control, what: &str, check: impl Fn(&Control) -> bool) {
-    let mut version = control.version();
+pub(crate) async fn until(control: &ControlApi, what: &str, check: impl Fn(&ControlApi) -> bool) {
+    let mut version = control.watch_store_version();
     let waiting = async {
         while !check(control) {
             // Leadership can change without a change in the store.
@@ -184,27 +184,28 @@ pub(crate) async fn until(control: &Control, what: &str, check: impl Fn(&Control
     }
 }
 
-pub(crate) fn count(control: &Control, state: TaskState) -> usize {
+pub(crate) fn count(control: &ControlApi, state: TaskState) -> usize {
     control.tasks().iter().filter(|task| task.status.state == state).count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
     let dir = tempfile::tempdir().unwrap();
-    let init = SwarmInit { description: description("m"), ..SwarmInit::default() };
-    let manager = Manager::bootstrap(config(dir.path()), init).await.unwrap();
-    let control = manager.control();
+    let init = SwarmInitOptions { description: description("m"), ..SwarmInitOptions::default() };
+    let manager = Manager::bootstrap_swarm(config(dir.path()), init).await.unwrap();
+    let control = manager.control_api();
     let identity = manager.identity().clone();
     let address = manager.local_addr().to_string();
     let machine = Arc::new(Machine::default());
     let agent = agent(dir.path(), identity.clone(), &address, machine.clone()).await;
-    let kept = ManagerParams { config: config(dir.path()), identity, view: agent.watch(), managers: Vec::new() };
+    let kept =
+        ManagerParams { config: config(dir.path()), identity, view: agent.watch_swarm_view(), managers: Vec::new() };
     let supervisor = ManagerSupervisor::start(kept, Some(manager), &Handle::current());
 
     let secret = SecretSpec { name: "pw".into(), data: b"hush".to_vec(), ..SecretSpec::default() };
     let secret_id = control.create_secret(secret).await.unwrap();
     let mut spec = service("web", 3);
-    let file = FileTarget { name: "pw".into(), mode: 0o444, ..FileTarget::default() };
+    let file = SecretOrConfigTarget { name: "pw".into(), mode: 0o444, ..SecretOrConfigTarget::default() };
     spec.task.container.secrets =
         vec![SecretReference { secret_id, secret_name: "pw".into(), file, unknown: Default::default() }];
     control.create_service(spec).await.unwrap();
@@ -228,7 +229,7 @@ async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
 
     control.remove_service("web").await.unwrap();
     until(&control, "no task", |control| control.tasks().is_empty()).await;
-    agent.leave().await.unwrap();
+    agent.leave_swarm().await.unwrap();
     supervisor.shutdown().await;
     assert!(machine.containers.lock().unwrap().is_empty());
 }
@@ -236,18 +237,18 @@ async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_worker_joins_runs_tasks_and_keeps_them_over_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let manager = Manager::bootstrap(config(dir.path()), SwarmInit::default()).await.unwrap();
-    let control = manager.control();
+    let manager = Manager::bootstrap_swarm(config(dir.path()), SwarmInitOptions::default()).await.unwrap();
+    let control = manager.control_api();
     let address = manager.local_addr().to_string();
-    let token = control.tokens().unwrap().worker;
+    let token = control.join_tokens().unwrap().worker;
 
     let home = dir.path().join("w1");
     let store = CertStore::new(home.join("swarm/certificates"));
     let managers = [address.clone()];
     let wrong = token.replace("SWMTKN-1-", "SWMTKN-1-x");
-    assert!(skep_agent::join(&store, &managers, &wrong, Availability::Active).await.is_err());
+    assert!(skep_agent::join_swarm(&store, &managers, &wrong, Availability::Active).await.is_err());
     assert!(store.load().unwrap().is_none());
-    let identity = skep_agent::join(&store, &managers, &token, Availability::Active).await.unwrap();
+    let identity = skep_agent::join_swarm(&store, &managers, &token, Availability::Active).await.unwrap();
     let machine = Arc::new(Machine::default());
     let worker = agent(&home, identity, &address, machine.clone()).await;
 
@@ -290,7 +291,7 @@ impl Node {
         let kept = ManagerParams {
             config,
             identity: identity.clone(),
-            view: agent.watch(),
+            view: agent.watch_swarm_view(),
             managers: vec![manager.to_owned()],
         };
         let supervisor = ManagerSupervisor::start(kept, running, &Handle::current());
@@ -302,7 +303,7 @@ impl Node {
     }
 
     async fn until_manager(&self, wanted: bool) {
-        let mut state = self.supervisor.state();
+        let mut state = self.supervisor.watch_state();
         let reached = state.wait_for(|state| state.wanted == wanted && state.control.is_some() == wanted);
         tokio::time::timeout(DEADLINE, reached).await.expect("the node's role never changes").unwrap();
     }
@@ -313,7 +314,7 @@ impl Node {
     }
 }
 
-async fn set_role(control: &Control, node: &Identity, role: Role) {
+async fn set_role(control: &ControlApi, node: &Identity, role: Role) {
     loop {
         let present = control.node(node.node_id().as_str()).unwrap();
         let spec = NodeSpec { role, ..present.spec.clone() };
@@ -324,7 +325,7 @@ async fn set_role(control: &Control, node: &Identity, role: Role) {
     }
 }
 
-fn managers(control: &Control) -> usize {
+fn managers(control: &ControlApi) -> usize {
     control.nodes().iter().filter(|n| n.manager_status.as_ref().is_some_and(|status| status.reachable)).count()
 }
 
@@ -332,15 +333,15 @@ fn managers(control: &Control) -> usize {
 async fn nodes_become_managers_and_workers_again_under_their_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let homes = ["a", "b"].map(|name| dir.path().join(name));
-    let init = SwarmInit { description: description("a"), ..SwarmInit::default() };
-    let manager = Manager::bootstrap(config(&homes[0]), init).await.unwrap();
-    let control = manager.control();
+    let init = SwarmInitOptions { description: description("a"), ..SwarmInitOptions::default() };
+    let manager = Manager::bootstrap_swarm(config(&homes[0]), init).await.unwrap();
+    let control = manager.control_api();
     let address = manager.local_addr().to_string();
     let a = Node::start(&homes[0], manager.identity().clone(), &address, Some(manager)).await;
     let store = CertStore::new(homes[1].join("swarm/certificates"));
-    let token = control.tokens().unwrap().worker;
+    let token = control.join_tokens().unwrap().worker;
     let identity =
-        skep_agent::join(&store, std::slice::from_ref(&address), &token, Availability::Active).await.unwrap();
+        skep_agent::join_swarm(&store, std::slice::from_ref(&address), &token, Availability::Active).await.unwrap();
     let b = Node::start(&homes[1], identity, &address, None).await;
     until(&control, "two nodes are ready", |control| {
         control.nodes().iter().filter(|node| node.status.state == NodeState::Ready).count() == 2
@@ -357,17 +358,17 @@ async fn nodes_become_managers_and_workers_again_under_their_tasks() {
     until(&control, "two managers", |control| managers(control) == 2).await;
 
     // The second manager demotes the first, which is the leader.
-    let second = b.supervisor.state().borrow().control.clone().unwrap();
+    let second = b.supervisor.watch_state().borrow().control.clone().unwrap();
     until(&second, "the second knows both", |control| managers(control) == 2).await;
     drop(control);
     set_role(&second, &a.identity, Role::Worker).await;
     a.until_manager(false).await;
     assert_eq!(a.identity.role(), Role::Worker);
     until(&second, "one manager, who leads", |control| {
-        managers(control) == 1 && control.leader().as_ref() == Some(control.node_id())
+        managers(control) == 1 && control.leader_id().as_ref() == Some(control.node_id())
     })
     .await;
-    let mut view = a.agent.watch();
+    let mut view = a.agent.watch_swarm_view();
     let connected = view.wait_for(|view| view.connected && view.managers.len() == 1);
     tokio::time::timeout(DEADLINE, connected).await.expect("the agent finds the new leader").unwrap();
 
@@ -386,8 +387,8 @@ async fn nodes_become_managers_and_workers_again_under_their_tasks() {
 }
 
 /// Sends a request to a node through a tunnel and returns the response.
-async fn ask(control: &Control, node: &NodeId, question: &str) -> Result<String> {
-    let mut tunnel = control.reach(node).await?;
+async fn ask(control: &ControlApi, node: &NodeId, question: &str) -> Result<String> {
+    let mut tunnel = control.open_tunnel_to_node(node).await?;
     tunnel.write_all(question.as_bytes()).await?;
     tunnel.shutdown().await?;
     let mut response = String::new();
@@ -398,21 +399,21 @@ async fn ask(control: &Control, node: &NodeId, question: &str) -> Result<String>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_manager_reaches_every_node_through_the_nodes_own_connections() {
     let dir = tempfile::tempdir().unwrap();
-    let leader = Manager::bootstrap(config(dir.path()), SwarmInit::default()).await.unwrap();
-    let control = leader.control();
+    let leader = Manager::bootstrap_swarm(config(dir.path()), SwarmInitOptions::default()).await.unwrap();
+    let control = leader.control_api();
     let managers = [leader.local_addr().to_string()];
-    let tokens = control.tokens().unwrap();
+    let tokens = control.join_tokens().unwrap();
 
     let home = dir.path().join("w1");
     let store = CertStore::new(home.join("swarm/certificates"));
-    let identity = skep_agent::join(&store, &managers, &tokens.worker, Availability::Active).await.unwrap();
+    let identity = skep_agent::join_swarm(&store, &managers, &tokens.worker, Availability::Active).await.unwrap();
     let node = identity.node_id();
     let worker = agent(&home, identity, &managers[0], Arc::default()).await;
-    worker.watch().wait_for(|view| view.connected).await.unwrap();
+    worker.watch_swarm_view().wait_for(|view| view.connected).await.unwrap();
     let second_home = dir.path().join("m2");
     let store = CertStore::new(second_home.join("swarm/certificates"));
-    let identity = skep_agent::join(&store, &managers, &tokens.manager, Availability::Active).await.unwrap();
-    let follower = Manager::join_through(config(&second_home), identity, &managers).await.unwrap();
+    let identity = skep_agent::join_swarm(&store, &managers, &tokens.manager, Availability::Active).await.unwrap();
+    let follower = Manager::join_raft(config(&second_home), identity, &managers).await.unwrap();
 
     let mut reached = ask(&control, &node, "hello").await;
     let until = tokio::time::Instant::now() + DEADLINE;
@@ -422,13 +423,13 @@ async fn every_manager_reaches_every_node_through_the_nodes_own_connections() {
         reached = ask(&control, &node, "hello").await;
     }
     assert_eq!(reached.unwrap(), "hello yourself");
-    assert_eq!(ask(&follower.control(), &node, "hi").await.unwrap(), "hi yourself");
+    assert_eq!(ask(&follower.control_api(), &node, "hi").await.unwrap(), "hi yourself");
     let long = "x".repeat(1 << 20);
-    let from_follower = follower.control();
+    let from_follower = follower.control_api();
     let both = tokio::join!(ask(&control, &node, &long), ask(&from_follower, &node, &long));
     assert_eq!((both.0.unwrap().len(), both.1.unwrap().len()), ((1 << 20) + 9, (1 << 20) + 9));
 
-    for control in [&control, &follower.control()] {
+    for control in [&control, &follower.control_api()] {
         let error = ask(control, &"nosuch".into(), "hello").await.unwrap_err();
         assert!(error.message.contains("is not connected to the leader"), "{error}");
     }

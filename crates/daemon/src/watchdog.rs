@@ -22,26 +22,26 @@ const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 const TICKS_BETWEEN_PROBES: u32 = 5;
 
 /// A flag that a component sets when it has handled a liveness probe.
-pub(crate) type ProbeFlag = Arc<AtomicBool>;
+pub(crate) type ProbeAnsweredFlag = Arc<AtomicBool>;
 
 /// A component of the daemon and its liveness probe.
-pub(crate) struct Component {
+pub(crate) struct WatchedComponent {
     name: &'static str,
-    ask: Box<dyn Fn(ProbeFlag) + Send>,
-    responded: ProbeFlag,
+    ask: Box<dyn Fn(ProbeAnsweredFlag) + Send>,
+    responded: ProbeAnsweredFlag,
     looks: u32,
 }
 
-impl Component {
+impl WatchedComponent {
     /// Creates a component for the watchdog to monitor. The watchdog calls `ask` with a flag to probe it. `ask` must
     /// return without blocking, and have one of the component's own threads set the flag to prove that it is
     /// responsive.
-    pub(crate) fn new(name: &'static str, ask: impl Fn(ProbeFlag) + Send + 'static) -> Self {
+    pub(crate) fn new(name: &'static str, ask: impl Fn(ProbeAnsweredFlag) + Send + 'static) -> Self {
         Self { name, ask: Box::new(ask), responded: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
     }
 
     /// Advances by one tick and sends a probe if one is due. Returns `true` if the component is stuck.
-    fn tick(&mut self) -> bool {
+    fn tick_and_check_stuck(&mut self) -> bool {
         self.looks += 1;
         if !self.responded.load(Ordering::Relaxed) {
             return self.looks > SILENT_TICKS_MAX;
@@ -64,10 +64,10 @@ pub(crate) struct ShutdownRequest {
 }
 
 /// Guard that suspends the shutdown timeout. The timeout restarts when the guard is dropped.
-pub(crate) struct PostponeGuard(Arc<AtomicBool>);
+pub(crate) struct ShutdownTimeoutPauseGuard(Arc<AtomicBool>);
 
 impl ShutdownRequest {
-    pub(crate) fn listen() -> io::Result<Self> {
+    pub(crate) fn install_signal_handler() -> io::Result<Self> {
         let asked = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
             signal_hook::flag::register(signal, asked.clone())?;
@@ -77,14 +77,14 @@ impl ShutdownRequest {
 
     /// Marks the daemon as shutting down, even if no signal was received, and pauses the shutdown timeout until the
     /// returned guard is dropped. Use this for shutdown work that has its own timeouts.
-    pub(crate) fn postpone(&self) -> PostponeGuard {
+    pub(crate) fn pause_timeout(&self) -> ShutdownTimeoutPauseGuard {
         self.postponed.store(true, Ordering::Relaxed);
         self.asked.store(true, Ordering::Relaxed);
-        PostponeGuard(self.postponed.clone())
+        ShutdownTimeoutPauseGuard(self.postponed.clone())
     }
 }
 
-impl Drop for PostponeGuard {
+impl Drop for ShutdownTimeoutPauseGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -105,11 +105,12 @@ pub(crate) fn enforce_shutdown_timeout(end_asked: ShutdownRequest, limit: Durati
 }
 
 /// Starts a thread that probes `parts` and sends systemd watchdog pings while they all respond.
-pub(crate) fn watch(mut parts: Vec<Component>) -> io::Result<()> {
+pub(crate) fn spawn_watchdog_thread(mut parts: Vec<WatchedComponent>) -> io::Result<()> {
     let run = move || {
         loop {
             std::thread::sleep(TICK_INTERVAL);
-            let stuck: Vec<&str> = parts.iter_mut().filter_map(|part| part.tick().then_some(part.name)).collect();
+            let stuck: Vec<&str> =
+                parts.iter_mut().filter_map(|part| part.tick_and_check_stuck().then_some(part.name)).collect();
             if !stuck.is_empty() {
                 let looks = SILENT_TICKS_MAX;
                 force_exit(&format!("no response for {looks} s from: {}", stuck.join(", ")));
@@ -133,7 +134,7 @@ fn force_exit(reason: &str) {
     let (logged_sender, logged) = mpsc::channel();
     let log_reason = move || {
         tracing::error!(reason, "exiting by force; containers keep running, and the next start adopts them");
-        log_threads();
+        log_thread_wait_states();
         // Fails only after the timeout below.
         let _ = logged_sender.send(());
     };
@@ -146,7 +147,7 @@ fn force_exit(reason: &str) {
 }
 
 /// Logs what each thread of this process waits for in the kernel.
-pub(crate) fn log_threads() {
+pub(crate) fn log_thread_wait_states() {
     let Ok(threads) = fs::read_dir("/proc/self/task") else { return };
     for thread in threads.flatten() {
         let read = |file: &str| fs::read_to_string(thread.path().join(file)).unwrap_or_default().trim().to_owned();
@@ -168,9 +169,9 @@ mod tests {
 
     #[test]
     fn a_part_is_stuck_when_it_stays_silent_and_not_before() {
-        let mut responds = Component::new("answers", |responded| responded.store(true, Ordering::Relaxed));
-        let mut silent = Component::new("silent", |_| {});
-        let stuck = |part: &mut Component| (0..SILENT_TICKS_MAX * 3).position(|_| part.tick());
+        let mut responds = WatchedComponent::new("answers", |responded| responded.store(true, Ordering::Relaxed));
+        let mut silent = WatchedComponent::new("silent", |_| {});
+        let stuck = |part: &mut WatchedComponent| (0..SILENT_TICKS_MAX * 3).position(|_| part.tick_and_check_stuck());
         assert_eq!(stuck(&mut responds), None);
         assert_eq!(stuck(&mut silent), Some(SILENT_TICKS_MAX as usize + 1));
     }

@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use skep_model::container::{HostConfig, LogConfig, Ulimit};
-use skep_model::shim::UserRange;
+use skep_model::shim_protocol::UserNamespaceIdRange;
 pub use skep_registry::TransferLimits;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -35,12 +35,12 @@ pub struct EngineConfig {
     pub dns_options: Vec<String>,
     /// Address range of the default bridge, `172.17.0.1/16` unless set.
     pub bridge_address: Option<IpNet>,
-    pub defaults: Defaults,
+    pub defaults: EngineDefaults,
 }
 
 /// Default settings of containers and networks.
 #[derive(Debug, Clone, Default)]
-pub struct Defaults {
+pub struct EngineDefaults {
     pub no_new_privileges: bool,
     pub init: bool,
     /// Size of `/dev/shm` in bytes; 0 means 64 MiB.
@@ -54,7 +54,7 @@ pub struct Defaults {
     /// The default seccomp profile: `unconfined` or a JSON profile. Empty uses the built-in one.
     pub seccomp_profile: String,
     /// The host UID and GID range for user namespace remapping; `None` disables remapping.
-    pub users: Option<UserRange>,
+    pub users: Option<UserNamespaceIdRange>,
     /// The addresses that `host-gateway` resolves to. If empty, the default bridge's address is used.
     pub host_gateways: Vec<IpAddr>,
     /// Directories with CDI device specifications. If empty, the standard ones are used.
@@ -63,7 +63,7 @@ pub struct Defaults {
     pub address_pools: Vec<AddressPool>,
     /// Default options of networks with the driver `bridge`, except the default bridge.
     pub network_options: BTreeMap<String, String>,
-    pub bridge: DefaultBridge,
+    pub bridge: DefaultBridgeConfig,
     /// Whether to leave the host's IP forwarding setting unchanged.
     pub leaves_forwarding: bool,
     /// Whether to allow forwarding between the host's own interfaces, and not just for containers. This matters only if
@@ -84,7 +84,7 @@ pub struct AddressPool {
 
 /// Settings of the default bridge network, used by containers that name no network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DefaultBridge {
+pub struct DefaultBridgeConfig {
     pub is_wanted: bool,
     /// The name of an existing host bridge to use, along with its address. `None` creates a bridge.
     pub link: Option<String>,
@@ -101,7 +101,7 @@ pub struct DefaultBridge {
     pub ipv6_address: Option<IpNet>,
 }
 
-impl Default for DefaultBridge {
+impl Default for DefaultBridgeConfig {
     fn default() -> Self {
         Self {
             is_wanted: true,
@@ -117,14 +117,14 @@ impl Default for DefaultBridge {
     }
 }
 
-impl Defaults {
+impl EngineDefaults {
     /// Returns the container's user namespace range, or `None` if it uses the host's users.
-    pub(crate) fn user_range(&self, host: &HostConfig) -> Option<UserRange> {
+    pub(crate) fn userns_range(&self, host: &HostConfig) -> Option<UserNamespaceIdRange> {
         self.users.filter(|_| host.userns_mode != "host")
     }
 
     /// Applies these defaults to the settings that a new container leaves unset.
-    pub(crate) fn complete(&self, host: &mut HostConfig) {
+    pub(crate) fn apply_to_host_config(&self, host: &mut HostConfig) {
         let says = |option: &String| option.starts_with("no-new-privileges");
         if self.no_new_privileges && !host.security_opt.iter().any(says) {
             host.security_opt.push("no-new-privileges".into());
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn a_container_gets_what_it_leaves_open_and_keeps_what_it_says() {
         let options = [("max-size".to_owned(), "1m".to_owned())];
-        let defaults = Defaults {
+        let defaults = EngineDefaults {
             no_new_privileges: true,
             init: true,
             shm_size: 1 << 20,
@@ -183,10 +183,10 @@ mod tests {
             cgroupns_mode: "private".into(),
             ipc_mode: "shareable".into(),
             seccomp_profile: "unconfined".into(),
-            ..Defaults::default()
+            ..EngineDefaults::default()
         };
         let mut open = HostConfig::default();
-        defaults.complete(&mut open);
+        defaults.apply_to_host_config(&mut open);
         assert_eq!(open.security_opt, ["no-new-privileges", "seccomp=unconfined"]);
         assert_eq!((open.cgroupns_mode.as_str(), open.ipc_mode.as_str()), ("private", "shareable"));
         assert_eq!((open.init, open.shm_size, open.ulimits.len()), (Some(true), 1 << 20, 2));
@@ -202,7 +202,7 @@ mod tests {
             ..HostConfig::default()
         };
         let mut completed = said.clone();
-        defaults.complete(&mut completed);
+        defaults.apply_to_host_config(&mut completed);
         assert_eq!(completed.ulimits, [limit("nofile", 7), limit("nproc", 20)]);
         assert_eq!(HostConfig { ulimits: said.ulimits.clone(), ..completed }, said);
     }

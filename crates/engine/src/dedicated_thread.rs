@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 ///
 /// # Errors
 /// The thread cannot be spawned.
-pub fn start<T: Send + 'static>(
+pub fn spawn<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<oneshot::Receiver<T>> {
@@ -36,8 +36,11 @@ pub fn start<T: Send + 'static>(
 ///
 /// # Errors
 /// `work` fails or panics, or the thread cannot be spawned.
-pub async fn run<T: Send + 'static>(name: &str, work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    start(name, work)?.await.map_err(|_| Error::internal(format!("the {name} operation was interrupted")))?
+pub async fn spawn_and_wait<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    spawn(name, work)?.await.map_err(|_| Error::internal(format!("the {name} operation was interrupted")))?
 }
 
 /// Runs `work` on a dedicated thread, abandoning the thread after `limit`.
@@ -49,7 +52,7 @@ pub(crate) async fn run_with_timeout<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    match tokio::time::timeout(limit, start(name, work)?).await {
+    match tokio::time::timeout(limit, spawn(name, work)?).await {
         Ok(done) => done.map_err(|_| Error::internal("the operation was interrupted")),
         Err(_) => Err(Error::unavailable(format!("no response within {} s", limit.as_secs()))),
     }

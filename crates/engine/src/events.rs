@@ -14,7 +14,7 @@ const SUBSCRIBER_LAG_MAX: usize = 1024;
 
 /// The origin of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub enum EventScope {
     /// An event of this host.
     Local,
     /// An event of the swarm that this node manages.
@@ -30,23 +30,23 @@ pub struct Event {
     pub id: String,
     pub attributes: BTreeMap<String, String>,
     pub at: Timestamp,
-    pub scope: Scope,
+    pub scope: EventScope,
 }
 
 /// The engine's event bus, which broadcasts events to subscribers and keeps the recent ones.
 #[derive(Debug)]
-pub struct Events {
+pub struct EventBus {
     sender: broadcast::Sender<Event>,
     history: Mutex<VecDeque<Event>>,
 }
 
-impl Default for Events {
+impl Default for EventBus {
     fn default() -> Self {
         Self { sender: broadcast::channel(SUBSCRIBER_LAG_MAX).0, history: Mutex::new(VecDeque::new()) }
     }
 }
 
-impl Events {
+impl EventBus {
     /// Adds an event to the history and broadcasts it to all subscribers.
     pub fn emit(&self, event: Event) {
         {
@@ -61,7 +61,7 @@ impl Events {
     }
 
     /// Emits a container event, with its name, image and labels.
-    pub(crate) fn emit_container(&self, info: &ContainerInfo, action: &str, extra: &[(&str, &str)]) {
+    pub(crate) fn emit_container_event(&self, info: &ContainerInfo, action: &str, extra: &[(&str, &str)]) {
         if !info.plugin.is_empty() {
             // Plugins emit their own events instead of container events.
             return;
@@ -78,21 +78,21 @@ impl Events {
             id: info.id.0.clone(),
             attributes,
             at: now(),
-            scope: Scope::Local,
+            scope: EventScope::Local,
         });
     }
 
     /// Emits an event for an object other than a container.
-    pub(crate) fn emit_object(&self, kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]) {
+    pub(crate) fn emit_object_event(&self, kind: &'static str, action: &str, id: &str, attributes: &[(&str, &str)]) {
         let attributes = attributes.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let action = action.to_owned();
         let id = id.to_owned();
-        self.emit(Event { kind, action, id, attributes, at: now(), scope: Scope::Local });
+        self.emit(Event { kind, action, id, attributes, at: now(), scope: EventScope::Local });
     }
 
     /// Emits an image event. Depending on the action, `id` is the image's ID or the name that the client gave.
-    pub(crate) fn emit_image(&self, action: &str, id: &str, name: &str) {
-        self.emit_object("image", action, id, &[("name", name)]);
+    pub(crate) fn emit_image_event(&self, action: &str, id: &str, name: &str) {
+        self.emit_object_event("image", action, id, &[("name", name)]);
     }
 
     /// Returns the stored events since `since`, and a receiver for future events.

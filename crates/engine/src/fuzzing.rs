@@ -3,17 +3,17 @@
 use crate::{build, container, image, plugin};
 
 /// Feeds `text` to the builder's parsers for Dockerfiles, `.dockerignore` files, glob patterns and variable expansion.
-pub fn dockerfile(text: &str) {
+pub fn fuzz_dockerfile(text: &str) {
     build::fuzz(text);
 }
 
 /// Parses the input as the JSON documents of registries and image archives.
-pub fn image_documents(bytes: &[u8]) {
+pub fn fuzz_image_json(bytes: &[u8]) {
     image::fuzz_documents(bytes);
 }
 
 /// Parses the input as a managed plugin's config and as a CDI specification.
-pub fn machine_documents(bytes: &[u8]) {
+pub fn fuzz_plugin_and_cdi_configs(bytes: &[u8]) {
     plugin::fuzz(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
         container::fuzz_devices(text);
@@ -25,6 +25,6 @@ pub fn machine_documents(bytes: &[u8]) {
 /// # Panics
 ///
 /// If the layer escapes its directory, or no directory to unpack into can be created.
-pub fn layer(bytes: &[u8]) {
+pub fn fuzz_layer_unpacking(bytes: &[u8]) {
     image::fuzz_layer(bytes);
 }

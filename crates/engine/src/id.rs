@@ -2,7 +2,7 @@
 
 /// Generates an ID of 64 random hex digits. Its abbreviated form always contains a letter, so that clients cannot
 /// mistake that for a number.
-pub(crate) fn new_id() -> String {
+pub(crate) fn generate_id() -> String {
     loop {
         let id = hex::encode(rand::random::<[u8; 32]>());
         if id[..12].chars().any(|c| c.is_ascii_alphabetic()) {
@@ -12,6 +12,6 @@ pub(crate) fn new_id() -> String {
 }
 
 /// Whether a name has the form of an ID (64 hex digits).
-pub(crate) fn is_id(name: &str) -> bool {
+pub(crate) fn is_full_hex_id(name: &str) -> bool {
     name.len() == 64 && name.chars().all(|c| c.is_ascii_hexdigit())
 }

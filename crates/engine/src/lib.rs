@@ -1,7 +1,7 @@
 //! The single-node engine: this host's images, containers, builds, volumes and local networks, with or without a swarm.
 //!
 //! It owns everything below the data root and the exec root. It spawns one shim process per running container or exec
-//! ([`skep_model::shim`]), and one task per container that waits for its shim. It knows nothing of HTTP or the swarm
+//! ([`skep_model::shim_protocol`]), and one task per container that waits for its shim. It knows nothing of HTTP or the swarm
 //! and configures the network only through [`Netd`].
 //!
 //! # Layers
@@ -12,17 +12,18 @@
 //! 2. [`build`] and `plugin_manager` run containers; `image_usage` protects containers' images from removal.
 //! 3. [`container`]: the registry and the life cycle, plus execs, archives, logs and stdio.
 //! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments (`InUse`,
-//!    `FindContainer`, `VolumeUsers`).
+//!    `FindContainerFn`, `VolumeUsageLookup`).
 //! 5. [`plugin`]: the protocol and the records of installed plugins, which is all that volumes need.
-//! 6. `shared` ([`config`], `paths`, [`events`], `tasks`), `id`, `timeout_stream`, `state_file`, `directories` and
+//! 6. `shared_state` ([`config`], `paths`, [`events`], `task_spawner`), `id`, `timeout_stream`, `state_file`, `dir_cleanup` and
 //!    [`sys`].
 
+pub mod binfmt_emulators;
 pub mod build;
 pub mod config;
 pub mod container;
+mod data_dir_permissions;
 pub mod dedicated_thread;
-mod directories;
-pub mod emulators;
+mod dir_cleanup;
 mod engine;
 pub mod events;
 #[cfg(fuzzing)]
@@ -37,15 +38,14 @@ mod paths;
 pub mod plugin;
 mod plugin_manager;
 pub mod progress;
-mod root_dirs;
 pub mod rootfs;
-mod shared;
+mod shared_state;
 mod state_file;
 pub mod sys;
-mod tasks;
+mod task_spawner;
 mod timeout_stream;
 pub mod volume;
 
-pub use config::{AddressPool, DefaultBridge, Defaults, EngineConfig, TransferLimits};
-pub use engine::{BackupRequest, Engine, ImageGuard, VolumeWatcher};
+pub use config::{AddressPool, DefaultBridgeConfig, EngineConfig, EngineDefaults, TransferLimits};
+pub use engine::{BackupRequest, Engine, ImagePruneGuard, VolumeWatcher};
 pub use netd::Netd;

@@ -3,6 +3,6 @@
 use std::sync::{Mutex, MutexGuard};
 
 /// Locks a mutex, ignoring poisoning. That is safe because the guarded data is consistent after every statement.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use skep_model::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState};
+use skep_model::network_state::{ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState};
 
 /// Applies desired networks and endpoints to the kernel. Implemented by netd's client and by a recording mock in tests.
 /// Every call is idempotent and returns once the change is in effect.
@@ -11,22 +11,22 @@ use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalN
 pub trait Netd: Send + Sync + 'static {
     /// Replaces the network daemon's whole set of local networks and endpoints with `state`. The engine calls this
     /// after it starts.
-    async fn sync(&self, state: LocalNetState) -> Result<()>;
+    async fn replace_local_state(&self, state: LocalNetState) -> Result<()>;
 
     /// Creates or changes a network.
-    async fn put_network(&self, network: DesiredNetwork) -> Result<()>;
+    async fn upsert_network(&self, network: DesiredNetwork) -> Result<()>;
 
     /// Removes a network, its bridge and rules.
     async fn remove_network(&self, id: &NetworkId) -> Result<()>;
 
     /// Atomically adds all endpoints of a container. A port in use fails with `Conflict`.
-    async fn connect(&self, request: ConnectRequest) -> Result<()>;
+    async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()>;
 
     /// Removes all endpoints of a container.
-    async fn disconnect(&self, container: &ContainerId) -> Result<()>;
+    async fn disconnect_container(&self, container: &ContainerId) -> Result<()>;
 
     /// Changes the DNS names of endpoints.
-    async fn rename(&self, names: EndpointNames) -> Result<()>;
+    async fn set_endpoint_dns_names(&self, names: DnsNamesByEndpoint) -> Result<()>;
 
     /// Removes one endpoint.
     async fn disconnect_endpoint(&self, endpoint: &EndpointId) -> Result<()>;
@@ -34,15 +34,15 @@ pub trait Netd: Send + Sync + 'static {
 
 /// A [`Netd`] that accepts everything and does nothing, for tests that need no network.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct NoNetwork;
+pub struct NoopNetd;
 
 #[async_trait]
-impl Netd for NoNetwork {
-    async fn sync(&self, _: LocalNetState) -> Result<()> {
+impl Netd for NoopNetd {
+    async fn replace_local_state(&self, _: LocalNetState) -> Result<()> {
         Ok(())
     }
 
-    async fn put_network(&self, _: DesiredNetwork) -> Result<()> {
+    async fn upsert_network(&self, _: DesiredNetwork) -> Result<()> {
         Ok(())
     }
 
@@ -50,11 +50,11 @@ impl Netd for NoNetwork {
         Ok(())
     }
 
-    async fn connect(&self, _: ConnectRequest) -> Result<()> {
+    async fn connect_container(&self, _: ConnectEndpointsRequest) -> Result<()> {
         Ok(())
     }
 
-    async fn disconnect(&self, _: &ContainerId) -> Result<()> {
+    async fn disconnect_container(&self, _: &ContainerId) -> Result<()> {
         Ok(())
     }
 
@@ -62,7 +62,7 @@ impl Netd for NoNetwork {
         Ok(())
     }
 
-    async fn rename(&self, _: EndpointNames) -> Result<()> {
+    async fn set_endpoint_dns_names(&self, _: DnsNamesByEndpoint) -> Result<()> {
         Ok(())
     }
 }

@@ -10,13 +10,13 @@ use std::path::PathBuf;
 const RUN_DIR_ID_LENGTH: usize = 16;
 
 #[derive(Debug)]
-pub(crate) struct Paths {
+pub(crate) struct EnginePaths {
     data_root: PathBuf,
     exec_root: PathBuf,
     cgroup_parent: String,
 }
 
-impl Paths {
+impl EnginePaths {
     pub(crate) fn new(config: &EngineConfig) -> Self {
         Self {
             data_root: config.data_root.clone(),
@@ -33,20 +33,20 @@ impl Paths {
         self.data_root.join("overlay").join(&id.0)
     }
 
-    pub(crate) fn run_root(&self) -> PathBuf {
+    pub(crate) fn run_dirs_parent(&self) -> PathBuf {
         self.exec_root.join("c")
     }
 
-    pub(crate) fn run_dir(&self, id: &ContainerId) -> PathBuf {
-        self.run_root().join(id.0.get(..RUN_DIR_ID_LENGTH).unwrap_or(&id.0))
+    pub(crate) fn container_run_dir(&self, id: &ContainerId) -> PathBuf {
+        self.run_dirs_parent().join(id.0.get(..RUN_DIR_ID_LENGTH).unwrap_or(&id.0))
     }
 
     pub(crate) fn exec_run_dir(&self, container: &ContainerId, exec: &str) -> PathBuf {
-        self.run_dir(container).join("exec").join(exec.get(..RUN_DIR_ID_LENGTH).unwrap_or(exec))
+        self.container_run_dir(container).join("exec").join(exec.get(..RUN_DIR_ID_LENGTH).unwrap_or(exec))
     }
 
     /// Returns libcontainer's state directory.
-    pub(crate) fn runtime_root(&self) -> PathBuf {
+    pub(crate) fn libcontainer_state_dir(&self) -> PathBuf {
         self.exec_root.join("runtime")
     }
 
@@ -55,7 +55,7 @@ impl Paths {
             "" => self.cgroup_parent.as_str(),
             own => own,
         };
-        clean(&format!("/{parent}/{}", info.id))
+        normalize_absolute_path(&format!("/{parent}/{}", info.id))
     }
 
     /// Returns the path of a container's log file. API clients are shown this path only if the log driver is json-file.
@@ -63,17 +63,17 @@ impl Paths {
         self.container_dir(&info.id).join(format!("{}-json.log", info.id))
     }
 
-    pub(crate) fn plugin_run_root(&self) -> PathBuf {
+    pub(crate) fn plugin_run_dirs_parent(&self) -> PathBuf {
         self.exec_root.join("p")
     }
 
     pub(crate) fn plugin_run_dir(&self, id: &str) -> PathBuf {
-        self.plugin_run_root().join(id.get(..RUN_DIR_ID_LENGTH).unwrap_or(id))
+        self.plugin_run_dirs_parent().join(id.get(..RUN_DIR_ID_LENGTH).unwrap_or(id))
     }
 }
 
 /// Normalizes a path lexically to an absolute one without `.`, `..` or repeated slashes.
-pub(crate) fn clean(path: &str) -> String {
+pub(crate) fn normalize_absolute_path(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {

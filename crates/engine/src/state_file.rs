@@ -23,14 +23,14 @@ const ASIDE_MAX: u32 = 1000;
 /// The error for a file that exists but cannot be read or parsed.
 #[derive(Debug, thiserror::Error)]
 #[error("{} cannot be read: {why}", path.display())]
-pub(crate) struct Unreadable {
+pub(crate) struct UnreadableFileError {
     pub(crate) path: PathBuf,
     pub(crate) why: String,
     /// As much of the content as could be read.
     pub(crate) bytes: Vec<u8>,
 }
 
-impl Unreadable {
+impl UnreadableFileError {
     pub(crate) fn new(path: &Path, why: impl ToString, bytes: Vec<u8>) -> Self {
         Self { path: path.to_owned(), why: why.to_string(), bytes }
     }
@@ -41,17 +41,17 @@ impl Unreadable {
 ///
 /// # Errors
 /// The file cannot be read, is damaged, or holds a value that this version does not know.
-pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Unreadable> {
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, UnreadableFileError> {
     let Some(bytes) = read_bytes(path)? else { return Ok(None) };
     match serde_json::from_slice(&bytes) {
         Ok(value) => Ok(Some(value)),
-        Err(_) if bytes.is_empty() => Err(Unreadable::new(path, "it is empty", bytes)),
-        Err(error) => Err(Unreadable::new(path, error, bytes)),
+        Err(_) if bytes.is_empty() => Err(UnreadableFileError::new(path, "it is empty", bytes)),
+        Err(error) => Err(UnreadableFileError::new(path, error, bytes)),
     }
 }
 
-/// Reads a state file like [`read`], without parsing it.
-pub(crate) fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>, Unreadable> {
+/// Reads a state file like [`read_json`], without parsing it.
+pub(crate) fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>, UnreadableFileError> {
     let mut bytes = Vec::new();
     let mut read = || -> io::Result<()> {
         let mut file = File::open(path)?;
@@ -64,14 +64,14 @@ pub(crate) fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>, Unreadable> {
     match read() {
         Ok(()) => Ok(Some(bytes)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Unreadable::new(path, error, bytes)),
+        Err(error) => Err(UnreadableFileError::new(path, error, bytes)),
     }
 }
 
 /// Recovers the fields of a damaged JSON object, up to the first broken one.
-pub(crate) fn recover_fields(bytes: &[u8]) -> Map<String, Value> {
-    struct FieldsVisitor<'a>(&'a mut Map<String, Value>);
-    impl<'de> Visitor<'de> for FieldsVisitor<'_> {
+pub(crate) fn recover_json_object_fields(bytes: &[u8]) -> Map<String, Value> {
+    struct PartialObjectVisitor<'a>(&'a mut Map<String, Value>);
+    impl<'de> Visitor<'de> for PartialObjectVisitor<'_> {
         type Value = ();
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -87,14 +87,14 @@ pub(crate) fn recover_fields(bytes: &[u8]) -> Map<String, Value> {
     }
     let mut found = Map::new();
     // The file is known to be damaged, so ignore the error.
-    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_map(FieldsVisitor(&mut found));
+    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_map(PartialObjectVisitor(&mut found));
     found
 }
 
 /// Recovers the parsable items of a damaged JSON array, up to the first broken one.
-pub(crate) fn recover_items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
-    struct ItemsVisitor<'a>(&'a mut Vec<Value>);
-    impl<'de> Visitor<'de> for ItemsVisitor<'_> {
+pub(crate) fn recover_json_array_items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
+    struct PartialArrayVisitor<'a>(&'a mut Vec<Value>);
+    impl<'de> Visitor<'de> for PartialArrayVisitor<'_> {
         type Value = ();
 
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -110,13 +110,13 @@ pub(crate) fn recover_items<T: DeserializeOwned>(bytes: &[u8]) -> Vec<T> {
     }
     let mut found = Vec::new();
     // A syntax error is expected: the items before it have been collected.
-    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_seq(ItemsVisitor(&mut found));
+    let _ = serde_json::Deserializer::from_slice(bytes).deserialize_seq(PartialArrayVisitor(&mut found));
     found.into_iter().filter_map(|item| serde_json::from_value(item).ok()).collect()
 }
 
-/// Removes the field `name` from `fields`, a JSON object from [`recover_fields`], and deserializes it. Returns the
+/// Removes the field `name` from `fields`, a JSON object from [`recover_json_object_fields`], and deserializes it. Returns the
 /// default value if the field is missing or invalid.
-pub(crate) fn take<T: DeserializeOwned + Default>(fields: &mut Map<String, Value>, name: &str) -> T {
+pub(crate) fn take_field_or_default<T: DeserializeOwned + Default>(fields: &mut Map<String, Value>, name: &str) -> T {
     fields.remove(name).and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn take<T: DeserializeOwned + Default>(fields: &mut Map<String, Value
 ///
 /// # Errors
 /// The rename fails.
-pub(crate) fn quarantine(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn quarantine_damaged_file(path: &Path) -> io::Result<PathBuf> {
     for number in 1..ASIDE_MAX {
         let aside = damaged_copy_path(path, number);
         match rustix::fs::renameat_with(
@@ -142,8 +142,8 @@ pub(crate) fn quarantine(path: &Path) -> io::Result<PathBuf> {
     Err(io::Error::other(format!("{ASIDE_MAX} damaged copies of this file have already been set aside")))
 }
 
-/// Returns the path of the damaged copy of this file that [`quarantine`] kept, if one still exists.
-pub(crate) fn find_quarantined(path: &Path) -> Option<PathBuf> {
+/// Returns the path of the damaged copy of this file that [`quarantine_damaged_file`] kept, if one still exists.
+pub(crate) fn find_quarantined_copy(path: &Path) -> Option<PathBuf> {
     Some(damaged_copy_path(path, 1)).filter(|aside| aside.exists())
 }
 
@@ -158,28 +158,33 @@ fn damaged_copy_path(path: &Path, number: u32) -> PathBuf {
 
 /// Replaces a JSON file atomically. If the disk is full and the new text is no longer than the old, the file is
 /// overwritten in place instead, so that users can still remove objects to free space.
-pub(crate) fn replace_json(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
+pub(crate) fn write_json_atomically(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
     match AtomicFile::new(path).durability(durability).write(bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-            if overwrite(path, bytes)? { Ok(()) } else { Err(error) }
+            if overwrite_in_place(path, bytes)? {
+                Ok(())
+            } else {
+                Err(error)
+            }
         }
         other => other,
     }
 }
 
-/// Replaces a JSON file like [`replace_json`], adding the path to any error.
-pub(crate) fn write(path: &Path, bytes: &[u8], durability: Durability) -> skep_model::Result<()> {
-    replace_json(path, bytes, durability).map_err(|error| skep_model::Error::from(error).context(path.display()))
+/// Replaces a JSON file like [`write_json_atomically`], adding the path to any error.
+pub(crate) fn write_state_file(path: &Path, bytes: &[u8], durability: Durability) -> skep_model::Result<()> {
+    write_json_atomically(path, bytes, durability)
+        .map_err(|error| skep_model::Error::from(error).context(path.display()))
 }
 
 /// Returns the names of the temporary files that an interrupted write of the file `name` may leave behind, in this
 /// version of skep and in older ones.
-pub(crate) fn temporary_names(name: &str) -> [String; 2] {
+pub(crate) fn temp_file_names(name: &str) -> [String; 2] {
     [format!(".{name}.tmp"), format!("{name}.tmp")]
 }
 
 /// Overwrites a file in place, padding with spaces. Returns `false` if the file is missing or too short.
-fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<bool> {
+fn overwrite_in_place(path: &Path, bytes: &[u8]) -> io::Result<bool> {
     let file = match OpenOptions::new().write(true).open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         other => other?,
@@ -206,31 +211,31 @@ mod tests {
     fn only_a_file_that_is_not_there_is_nothing() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.json");
-        assert!(read::<Words>(&path).unwrap().is_none());
+        assert!(read_json::<Words>(&path).unwrap().is_none());
         for (content, why) in
             [("", "it is empty"), ("{\"a\":", "EOF while parsing"), ("{\"a\":\"new\"}", "invalid type")]
         {
             std::fs::write(&path, content).unwrap();
-            let error = read::<Words>(&path).unwrap_err();
+            let error = read_json::<Words>(&path).unwrap_err();
             assert!(error.why.contains(why) && error.bytes == content.as_bytes(), "{error}");
         }
         std::fs::remove_file(&path).unwrap();
         std::fs::create_dir(&path).unwrap();
-        assert!(read::<Words>(&path).unwrap_err().why.contains("Is a directory"));
+        assert!(read_json::<Words>(&path).unwrap_err().why.contains("Is a directory"));
     }
 
     #[test]
     fn what_is_whole_of_a_damaged_file_is_found() {
         let text = br#"{"name":"db","list":[1,2],"cut":{"in":"ha"#;
-        let mut found = recover_fields(text);
-        assert_eq!(take::<String>(&mut found, "name"), "db");
-        assert_eq!(take::<Vec<u8>>(&mut found, "list"), [1, 2]);
-        assert_eq!((take::<u8>(&mut found, "cut"), found.len()), (0, 0));
-        assert_eq!(recover_items::<u8>(br#"[1,"unknown",3,4"#), [1, 3, 4]);
+        let mut found = recover_json_object_fields(text);
+        assert_eq!(take_field_or_default::<String>(&mut found, "name"), "db");
+        assert_eq!(take_field_or_default::<Vec<u8>>(&mut found, "list"), [1, 2]);
+        assert_eq!((take_field_or_default::<u8>(&mut found, "cut"), found.len()), (0, 0));
+        assert_eq!(recover_json_array_items::<u8>(br#"[1,"unknown",3,4"#), [1, 3, 4]);
         assert!(
-            recover_fields(b"").is_empty()
-                && recover_fields(b"\xff\x00").is_empty()
-                && recover_items::<u8>(b"{}").is_empty()
+            recover_json_object_fields(b"").is_empty()
+                && recover_json_object_fields(b"\xff\x00").is_empty()
+                && recover_json_array_items::<u8>(b"{}").is_empty()
         );
     }
 
@@ -238,13 +243,13 @@ mod tests {
     fn files_put_aside_never_replace_each_other() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.json");
-        assert_eq!(find_quarantined(&path), None);
+        assert_eq!(find_quarantined_copy(&path), None);
         for (number, name) in ["a.json.damaged", "a.json.damaged-2"].iter().enumerate() {
             std::fs::write(&path, number.to_string()).unwrap();
-            assert_eq!(quarantine(&path).unwrap(), directory.path().join(name));
+            assert_eq!(quarantine_damaged_file(&path).unwrap(), directory.path().join(name));
             assert_eq!(std::fs::read_to_string(directory.path().join(name)).unwrap(), number.to_string());
         }
-        assert!(!path.exists() && find_quarantined(&path).is_some());
+        assert!(!path.exists() && find_quarantined_copy(&path).is_some());
     }
 
     #[test]
@@ -254,10 +259,10 @@ mod tests {
         let temporary = directory.path().join(".a.json.tmp");
         std::fs::write(&path, "{}").unwrap();
         std::fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
-        assert!(read::<Words>(&path).unwrap().is_some());
+        assert!(read_json::<Words>(&path).unwrap().is_some());
         let mode = || std::fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(), 0o600, "a file of an older version is closed");
-        replace_json(&path, b"{\"a\":1}", Durability::Durable).unwrap();
+        write_json_atomically(&path, b"{\"a\":1}", Durability::Durable).unwrap();
         assert_eq!((std::fs::read(&path).unwrap(), mode()), (b"{\"a\":1}".to_vec(), 0o600));
         assert!(!temporary.exists());
     }
@@ -266,10 +271,10 @@ mod tests {
     fn a_shorter_text_needs_no_room() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.json");
-        assert!(!overwrite(&path, b"{}").unwrap());
+        assert!(!overwrite_in_place(&path, b"{}").unwrap());
         std::fs::write(&path, "{\"a\":1,\"b\":2}").unwrap();
-        assert!(overwrite(&path, b"{\"a\":1}").unwrap());
-        assert_eq!(read::<Words>(&path).unwrap().unwrap(), [("a".to_owned(), 1)].into());
-        assert!(!overwrite(&path, &[b' '; 14]).unwrap());
+        assert!(overwrite_in_place(&path, b"{\"a\":1}").unwrap());
+        assert_eq!(read_json::<Words>(&path).unwrap().unwrap(), [("a".to_owned(), 1)].into());
+        assert!(!overwrite_in_place(&path, &[b' '; 14]).unwrap());
     }
 }

@@ -10,19 +10,19 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Adapts an async stream for blocking code. Each call fails after `idle_timeout`, or when `cancel` fires.
-pub(crate) struct TimeoutStream<S> {
+pub(crate) struct BlockingTimeoutStream<S> {
     stream: S,
     runtime: Handle,
     pub(crate) idle_timeout: Duration,
     pub(crate) cancel: CancellationToken,
 }
 
-impl<S> TimeoutStream<S> {
+impl<S> BlockingTimeoutStream<S> {
     pub(crate) fn new(stream: S) -> Self {
         Self { stream, runtime: Handle::current(), idle_timeout: IDLE_TIMEOUT, cancel: CancellationToken::new() }
     }
 
-    fn wait<'a, T, F: Future<Output = io::Result<T>>>(
+    fn block_on_with_timeout<'a, T, F: Future<Output = io::Result<T>>>(
         &'a mut self,
         call: impl FnOnce(&'a mut S) -> F,
     ) -> io::Result<T> {
@@ -39,18 +39,18 @@ impl<S> TimeoutStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> Read for TimeoutStream<S> {
+impl<S: AsyncRead + Unpin> Read for BlockingTimeoutStream<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.wait(|stream| stream.read(buffer))
+        self.block_on_with_timeout(|stream| stream.read(buffer))
     }
 }
 
-impl<S: AsyncWrite + Unpin> Write for TimeoutStream<S> {
+impl<S: AsyncWrite + Unpin> Write for BlockingTimeoutStream<S> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.wait(|stream| stream.write(data))
+        self.block_on_with_timeout(|stream| stream.write(data))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.wait(|stream| stream.flush())
+        self.block_on_with_timeout(|stream| stream.flush())
     }
 }

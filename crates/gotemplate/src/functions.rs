@@ -1,7 +1,7 @@
 //! Go's built-in template functions and those that Docker adds.
 
-use crate::print::{format, plain};
-use crate::value::{Function, Value};
+use crate::go_fmt::{format_default, sprintf};
+use crate::value::{TemplateFunction, Value};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,11 +16,11 @@ type CallResult = Result<Value, String>;
 
 /// The functions available to a template, by name.
 #[derive(Clone)]
-pub struct Functions(BTreeMap<&'static str, Function>);
+pub struct FunctionRegistry(BTreeMap<&'static str, TemplateFunction>);
 
-impl Functions {
+impl FunctionRegistry {
     /// Returns the built-in functions of Go's `text/template`.
-    pub fn of_go() -> Self {
+    pub fn go_builtins() -> Self {
         let mut functions = Self(BTreeMap::new());
         for (name, function) in GO {
             functions.add(name, function);
@@ -29,8 +29,8 @@ impl Functions {
     }
 
     /// Returns Go's built-in functions and those of docker's `--format`.
-    pub fn of_docker() -> Self {
-        let mut functions = Self::of_go();
+    pub fn docker_builtins() -> Self {
+        let mut functions = Self::go_builtins();
         for (name, function) in DOCKER {
             functions.add(name, function);
         }
@@ -42,7 +42,7 @@ impl Functions {
         self.0.insert(name, Arc::new(function));
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&Function> {
+    pub(crate) fn get(&self, name: &str) -> Option<&TemplateFunction> {
         self.0.get(name)
     }
 }
@@ -54,40 +54,40 @@ type BuiltinFunction = fn(&[Value]) -> CallResult;
 const GO: [(&str, BuiltinFunction); 18] = [
     ("and", |_| Ok(Value::Nil)),
     ("or", |_| Ok(Value::Nil)),
-    ("not", |arguments| single_argument("not", arguments).map(|value| Value::Bool(!value.is_true()))),
-    ("len", len),
-    ("index", index),
-    ("slice", slice),
+    ("not", |arguments| single_argument("not", arguments).map(|value| Value::Bool(!value.is_truthy()))),
+    ("len", builtin_len),
+    ("index", builtin_index),
+    ("slice", builtin_slice),
     ("print", |arguments| Ok(Value::from(concat_values(arguments)))),
-    ("printf", printf),
-    ("println", |arguments| Ok(Value::from(arguments.iter().map(plain).collect::<Vec<_>>().join(" ") + "\n"))),
+    ("printf", builtin_printf),
+    ("println", |arguments| Ok(Value::from(arguments.iter().map(format_default).collect::<Vec<_>>().join(" ") + "\n"))),
     ("html", |arguments| Ok(Value::from(html_escape(&concat_values(arguments))))),
     ("js", |arguments| Ok(Value::from(js_escape(&concat_values(arguments))))),
     ("urlquery", |arguments| {
         Ok(Value::from(utf8_percent_encode(&concat_values(arguments), QUERY).to_string().replace("%20", "+")))
     }),
-    ("eq", equal),
+    ("eq", builtin_eq),
     ("ne", |arguments| match arguments {
-        [_, _] => equal(arguments).map(|same| Value::Bool(!same.is_true())),
+        [_, _] => builtin_eq(arguments).map(|same| Value::Bool(!same.is_truthy())),
         _ => Err(argument_count_message("ne", "2", arguments)),
     }),
-    ("lt", |arguments| compare_with("lt", arguments, Ordering::is_lt)),
-    ("le", |arguments| compare_with("le", arguments, Ordering::is_le)),
-    ("gt", |arguments| compare_with("gt", arguments, Ordering::is_gt)),
-    ("ge", |arguments| compare_with("ge", arguments, Ordering::is_ge)),
+    ("lt", |arguments| compare_arguments("lt", arguments, Ordering::is_lt)),
+    ("le", |arguments| compare_arguments("le", arguments, Ordering::is_le)),
+    ("gt", |arguments| compare_arguments("gt", arguments, Ordering::is_gt)),
+    ("ge", |arguments| compare_arguments("ge", arguments, Ordering::is_ge)),
 ];
 
 const DOCKER: [(&str, BuiltinFunction); 8] = [
     ("json", |arguments| single_argument("json", arguments).map(|value| Value::from(value.to_json()))),
-    ("join", join),
+    ("join", builtin_join),
     ("split", |arguments| match arguments {
-        [Value::Text(text), Value::Text(separator)] => Ok(split(text, separator)),
+        [Value::Text(text), Value::Text(separator)] => Ok(split_to_list(text, separator)),
         _ => Err(wrong_arguments_message("split", "a text and a separator", arguments)),
     }),
-    ("lower", |arguments| text("lower", arguments).map(|text| Value::from(text.to_lowercase()))),
-    ("upper", |arguments| text("upper", arguments).map(|text| Value::from(text.to_uppercase()))),
-    ("title", |arguments| text("title", arguments).map(|text| Value::from(title(text)))),
-    ("pad", pad),
+    ("lower", |arguments| single_string_argument("lower", arguments).map(|text| Value::from(text.to_lowercase()))),
+    ("upper", |arguments| single_string_argument("upper", arguments).map(|text| Value::from(text.to_uppercase()))),
+    ("title", |arguments| single_string_argument("title", arguments).map(|text| Value::from(to_title_case(text)))),
+    ("pad", builtin_pad),
     ("truncate", |arguments| match arguments {
         [Value::Text(text), Value::Int(length)] => Ok(Value::from(truncate_text(text, *length))),
         _ => Err(wrong_arguments_message("truncate", "a text and a length", arguments)),
@@ -110,7 +110,7 @@ fn single_argument<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a Value, 
     }
 }
 
-fn text<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a str, String> {
+fn single_string_argument<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a str, String> {
     match single_argument(name, arguments)? {
         Value::Text(text) => Ok(text),
         other => Err(format!("wrong type for value; expected string; got {}", other.type_name())),
@@ -124,21 +124,21 @@ fn concat_values(arguments: &[Value]) -> String {
     for (number, value) in arguments.iter().enumerate() {
         let is_text = matches!(value, Value::Text(_));
         out.push_str(if number > 0 && !is_text && !after_text { " " } else { "" });
-        out.push_str(&plain(value));
+        out.push_str(&format_default(value));
         after_text = is_text;
     }
     out
 }
 
-fn printf(arguments: &[Value]) -> CallResult {
+fn builtin_printf(arguments: &[Value]) -> CallResult {
     match arguments {
-        [Value::Text(pattern), rest @ ..] => Ok(Value::from(format(pattern, rest))),
+        [Value::Text(pattern), rest @ ..] => Ok(Value::from(sprintf(pattern, rest))),
         [] => Err(argument_count_message("printf", "at least 1", arguments)),
         [other, ..] => Err(format!("wrong type for value; expected string; got {}", other.type_name())),
     }
 }
 
-fn len(arguments: &[Value]) -> CallResult {
+fn builtin_len(arguments: &[Value]) -> CallResult {
     let length = match single_argument("len", arguments)? {
         Value::Text(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
@@ -155,10 +155,10 @@ fn integer_value(number: usize) -> Value {
     Value::Int(i128::try_from(number).unwrap_or(i128::MAX))
 }
 
-fn index(arguments: &[Value]) -> CallResult {
+fn builtin_index(arguments: &[Value]) -> CallResult {
     let [first, keys @ ..] = arguments else { return Err(argument_count_message("index", "at least 1", arguments)) };
     keys.iter().try_fold(first.clone(), |value, key| {
-        let place = |length: usize| match key.plain() {
+        let place = |length: usize| match key.underlying_value() {
             Value::Int(at) => {
                 usize::try_from(*at).ok().filter(|at| *at < length).ok_or_else(|| format!("index out of range: {at}"))
             }
@@ -180,7 +180,7 @@ fn index(arguments: &[Value]) -> CallResult {
     })
 }
 
-fn slice(arguments: &[Value]) -> CallResult {
+fn builtin_slice(arguments: &[Value]) -> CallResult {
     let [value, ends @ ..] = arguments else { return Err(argument_count_message("slice", "at least 1", arguments)) };
     let length = match value {
         Value::Text(text) => text.len(),
@@ -191,11 +191,11 @@ fn slice(arguments: &[Value]) -> CallResult {
     };
     let mut places = [0, length];
     for (place, end) in places.iter_mut().zip(ends) {
-        *place = match end.plain() {
+        *place = match end.underlying_value() {
             Value::Int(at) => usize::try_from(*at).ok().filter(|at| *at <= length),
             other => return Err(format!("cannot index slice/array with type {}", other.type_name())),
         }
-        .ok_or_else(|| format!("index out of range: {}", plain(end)))?;
+        .ok_or_else(|| format!("index out of range: {}", format_default(end)))?;
     }
     let [begin, end] = places;
     if ends.len() > 2 || begin > end {
@@ -211,7 +211,7 @@ fn slice(arguments: &[Value]) -> CallResult {
 
 /// Compares two values of the same type.
 fn compare_values(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
-    match (a.plain(), b.plain()) {
+    match (a.underlying_value(), b.underlying_value()) {
         (Value::Int(a), Value::Int(b)) => Ok(Some(a.cmp(b))),
         (Value::Float(a), Value::Float(b)) => Ok(a.partial_cmp(b)),
         (Value::Text(a), Value::Text(b)) => Ok(Some(a.cmp(b))),
@@ -221,7 +221,7 @@ fn compare_values(a: &Value, b: &Value) -> Result<Option<Ordering>, String> {
 }
 
 /// Implements `eq`: whether the first argument equals any of the others.
-fn equal(arguments: &[Value]) -> CallResult {
+fn builtin_eq(arguments: &[Value]) -> CallResult {
     let [first, others @ ..] = arguments else { return Err(argument_count_message("eq", "at least 1", arguments)) };
     if others.is_empty() {
         return Err("missing argument for comparison".into());
@@ -240,7 +240,7 @@ fn equal(arguments: &[Value]) -> CallResult {
     Ok(Value::Bool(false))
 }
 
-fn compare_with(name: &str, arguments: &[Value], holds: fn(Ordering) -> bool) -> CallResult {
+fn compare_arguments(name: &str, arguments: &[Value], holds: fn(Ordering) -> bool) -> CallResult {
     match arguments {
         [Value::Bool(_), Value::Bool(_)] => Err("invalid type for comparison".into()),
         [a, b] => compare_values(a, b).map(|order| Value::Bool(order.is_some_and(holds))),
@@ -275,28 +275,28 @@ fn js_escape(text: &str) -> String {
     text.chars().map(escaped).collect()
 }
 
-fn join(arguments: &[Value]) -> CallResult {
+fn builtin_join(arguments: &[Value]) -> CallResult {
     let (Some(list), Some(Value::Text(separator)), 2) =
-        (arguments.first().and_then(Value::items), arguments.get(1), arguments.len())
+        (arguments.first().and_then(Value::as_list), arguments.get(1), arguments.len())
     else {
         return Err(wrong_arguments_message("join", "a list and a separator", arguments));
     };
-    let words: Vec<String> = list.iter().map(plain).collect();
+    let words: Vec<String> = list.iter().map(format_default).collect();
     if words.len().saturating_mul(separator.len()) > TEXT_BYTES_MAX {
         return Err(format!("the result is larger than {TEXT_BYTES_MAX} bytes"));
     }
     Ok(Value::from(words.join(separator)))
 }
 
-fn split(text: &str, separator: &str) -> Value {
+fn split_to_list(text: &str, separator: &str) -> Value {
     match separator {
         "" => Value::List(text.chars().map(|c| Value::from(c.to_string())).collect()),
-        separator => Value::List(text.split(separator).map(Value::text).collect()),
+        separator => Value::List(text.split(separator).map(Value::new_string).collect()),
     }
 }
 
 /// Capitalizes the first letter of each word.
-fn title(text: &str) -> String {
+fn to_title_case(text: &str) -> String {
     let mut previous = ' ';
     let mut out = String::new();
     for c in text.chars() {
@@ -310,7 +310,7 @@ fn title(text: &str) -> String {
     out
 }
 
-fn pad(arguments: &[Value]) -> CallResult {
+fn builtin_pad(arguments: &[Value]) -> CallResult {
     let [Value::Text(text), Value::Int(before), Value::Int(after)] = arguments else {
         return Err(wrong_arguments_message("pad", "a text and the blanks before and after it", arguments));
     };
@@ -319,7 +319,7 @@ fn pad(arguments: &[Value]) -> CallResult {
         if count > TEXT_BYTES_MAX { Err(format!("more than {TEXT_BYTES_MAX} blanks")) } else { Ok(" ".repeat(count)) }
     };
     match &**text {
-        "" => Ok(Value::text("")),
+        "" => Ok(Value::new_string("")),
         text => Ok(Value::from(format!("{}{text}{}", blanks(before)?, blanks(after)?))),
     }
 }
@@ -332,8 +332,8 @@ fn truncate_text(text: &str, length: i128) -> String {
 
 /// Returns the template functions for rendering a table's header row. They are Docker's usual functions, except that
 /// `json` and `truncate` leave the column titles unchanged.
-pub(crate) fn header_functions() -> Functions {
-    let mut functions = Functions::of_docker();
+pub(crate) fn table_header_functions() -> FunctionRegistry {
+    let mut functions = FunctionRegistry::docker_builtins();
     let same = |arguments: &[Value]| Ok(arguments.first().cloned().unwrap_or(Value::Nil));
     functions.add("json", same);
     functions.add("truncate", same);

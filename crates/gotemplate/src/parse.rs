@@ -1,61 +1,61 @@
 //! Parses template tokens into a syntax tree.
 
 use crate::Value;
-use crate::scan::{SyntaxError, Token, TokenKind, number_value};
+use crate::lexer::{SyntaxError, Token, TokenKind, parse_number_literal};
 use std::collections::BTreeMap;
 
 /// Maximum nesting of blocks and parentheses, which bounds the recursion of the parser and evaluator.
 const NESTING_MAX: usize = 64;
 
 /// A parsed template and the named templates it defines.
-pub(crate) struct Tree {
-    pub(crate) main: Vec<Node>,
-    pub(crate) named: BTreeMap<String, Vec<Node>>,
+pub(crate) struct SyntaxTree {
+    pub(crate) main: Vec<SyntaxNode>,
+    pub(crate) named: BTreeMap<String, Vec<SyntaxNode>>,
 }
 
-pub(crate) enum Node {
+pub(crate) enum SyntaxNode {
     Text(String),
-    Action(Pipe),
-    If(Branch),
-    With(Branch),
-    Range(Branch),
+    Action(Pipeline),
+    If(BranchNode),
+    With(BranchNode),
+    Range(BranchNode),
     /// A `{{template "name"}}` action. `span` holds three byte offsets in the source: of the name, of the call's start
     /// and of its end.
     Template {
         span: (usize, usize, usize),
         name: String,
-        data: Option<Pipe>,
+        data: Option<Pipeline>,
     },
     Break,
     Continue,
 }
 
-pub(crate) struct Branch {
-    pub(crate) pipe: Pipe,
-    pub(crate) then: Vec<Node>,
-    pub(crate) otherwise: Vec<Node>,
+pub(crate) struct BranchNode {
+    pub(crate) pipe: Pipeline,
+    pub(crate) then: Vec<SyntaxNode>,
+    pub(crate) otherwise: Vec<SyntaxNode>,
 }
 
 #[derive(Default)]
-pub(crate) struct Pipe {
+pub(crate) struct Pipeline {
     /// The variables that the pipeline sets, including their `$`.
     pub(crate) variables: Vec<String>,
     /// Whether the variables are assigned (`=`) rather than declared (`:=`).
     pub(crate) assigns: bool,
-    pub(crate) commands: Vec<Vec<Term>>,
+    pub(crate) commands: Vec<Vec<Operand>>,
 }
 
 /// An operand, with its position in the source for error messages.
-pub(crate) struct Term {
+pub(crate) struct Operand {
     pub(crate) begin: usize,
     pub(crate) end: usize,
     /// The offset to report in errors. For a field chain such as `.A.B`, this is the offset of the second field, as in
     /// Go.
     pub(crate) at: usize,
-    pub(crate) kind: TermKind,
+    pub(crate) kind: OperandKind,
 }
 
-pub(crate) enum TermKind {
+pub(crate) enum OperandKind {
     Dot,
     Constant(Value),
     /// `nil`, which is valid only as a function argument.
@@ -66,7 +66,7 @@ pub(crate) enum TermKind {
     Variable(String, Vec<String>),
     Function(String),
     /// A parenthesized pipeline with a field path, such as `(pipe).A.B`.
-    Inner(Box<Pipe>, Vec<String>),
+    Inner(Box<Pipeline>, Vec<String>),
 }
 
 /// The token that ends a list of nodes.
@@ -82,7 +82,7 @@ pub(crate) struct Parser<'a> {
     length: usize,
     is_function: &'a dyn Fn(&str) -> bool,
     variables: Vec<String>,
-    named: BTreeMap<String, Vec<Node>>,
+    named: BTreeMap<String, Vec<SyntaxNode>>,
     nesting: usize,
     loops: usize,
 }
@@ -93,15 +93,15 @@ type ParseResult<T> = Result<T, SyntaxError>;
 ///
 /// # Errors
 /// The first syntax error, with its position.
-pub(crate) fn parse(tokens: &[Token], length: usize, is_function: &dyn Fn(&str) -> bool) -> ParseResult<Tree> {
+pub(crate) fn parse(tokens: &[Token], length: usize, is_function: &dyn Fn(&str) -> bool) -> ParseResult<SyntaxTree> {
     let variables = vec!["$".to_owned()];
     let mut parser =
         Parser { tokens, next: 0, length, is_function, variables, named: BTreeMap::new(), nesting: 0, loops: 0 };
     let (main, end) = parser.parse_nodes()?;
     match end {
-        BlockEnd::Text => Ok(Tree { main, named: parser.named }),
-        BlockEnd::End => Err((parser.next_offset(), "unexpected {{end}}".into())),
-        BlockEnd::Else(_) => Err((parser.next_offset(), "unexpected {{else}}".into())),
+        BlockEnd::Text => Ok(SyntaxTree { main, named: parser.named }),
+        BlockEnd::End => Err((parser.next_token_offset(), "unexpected {{end}}".into())),
+        BlockEnd::Else(_) => Err((parser.next_token_offset(), "unexpected {{else}}".into())),
     }
 }
 
@@ -111,11 +111,11 @@ impl Parser<'_> {
     }
 
     /// Returns the offset of the next token.
-    fn next_offset(&self) -> usize {
+    fn next_token_offset(&self) -> usize {
         self.tokens.get(self.next).map_or(self.length, |token| token.at)
     }
 
-    fn take(&mut self) -> Option<TokenKind> {
+    fn next_token(&mut self) -> Option<TokenKind> {
         let kind = self.peek().cloned();
         self.next += 1;
         kind
@@ -128,7 +128,7 @@ impl Parser<'_> {
     }
 
     fn syntax_error<T>(&self, why: impl Into<String>) -> ParseResult<T> {
-        Err((self.next_offset(), why.into()))
+        Err((self.next_token_offset(), why.into()))
     }
 
     fn unexpected_token_error<T>(&self, place: &str) -> ParseResult<T> {
@@ -136,7 +136,7 @@ impl Parser<'_> {
         self.syntax_error(format!("unexpected {what} in {place}"))
     }
 
-    fn parse_nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
+    fn parse_with_depth_limit<T>(&mut self, parse: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {
         if self.nesting == NESTING_MAX {
             return self.syntax_error(format!("more than {NESTING_MAX} nested blocks and parentheses"));
         }
@@ -147,12 +147,12 @@ impl Parser<'_> {
     }
 
     /// Reads nodes up to `{{end}}`, `{{else}}` or the end of the text.
-    fn parse_nodes(&mut self) -> ParseResult<(Vec<Node>, BlockEnd)> {
+    fn parse_nodes(&mut self) -> ParseResult<(Vec<SyntaxNode>, BlockEnd)> {
         let mut nodes = Vec::new();
         loop {
-            match self.take() {
+            match self.next_token() {
                 None => return Ok((nodes, BlockEnd::Text)),
-                Some(TokenKind::Text(text)) => nodes.push(Node::Text(text)),
+                Some(TokenKind::Text(text)) => nodes.push(SyntaxNode::Text(text)),
                 Some(_) => {
                     self.skip_space();
                     if let Some(end) = self.parse_action(&mut nodes)? {
@@ -163,12 +163,12 @@ impl Parser<'_> {
         }
     }
 
-    fn parse_action(&mut self, nodes: &mut Vec<Node>) -> ParseResult<Option<BlockEnd>> {
+    fn parse_action(&mut self, nodes: &mut Vec<SyntaxNode>) -> ParseResult<Option<BlockEnd>> {
         let word = match self.peek() {
             Some(TokenKind::Word(word)) => word.clone(),
             _ => String::new(),
         };
-        let at = self.next_offset();
+        let at = self.next_token_offset();
         if matches!(
             &*word,
             "if" | "with" | "range" | "define" | "block" | "template" | "end" | "else" | "break" | "continue"
@@ -177,33 +177,33 @@ impl Parser<'_> {
             self.skip_space();
         }
         match &*word {
-            "if" => nodes.push(Node::If(self.parse_branch("if")?)),
-            "with" => nodes.push(Node::With(self.parse_branch("with")?)),
-            "range" => nodes.push(Node::Range(self.parse_branch("range")?)),
+            "if" => nodes.push(SyntaxNode::If(self.parse_branch("if")?)),
+            "with" => nodes.push(SyntaxNode::With(self.parse_branch("with")?)),
+            "range" => nodes.push(SyntaxNode::Range(self.parse_branch("range")?)),
             "define" => self.parse_define()?,
             "block" => nodes.push(self.parse_block()?),
             "template" => nodes.push(self.parse_template_call()?),
             "end" => {
-                self.expect_close("end")?;
+                self.expect_closing_braces("end")?;
                 return Ok(Some(BlockEnd::End));
             }
             "else" => return self.parse_else().map(Some),
             "break" | "continue" => {
-                self.expect_close(&word)?;
+                self.expect_closing_braces(&word)?;
                 if self.loops == 0 {
                     return Err((at, format!("{{{{{word}}}}} outside {{{{range}}}}")));
                 }
-                nodes.push(if word == "break" { Node::Break } else { Node::Continue });
+                nodes.push(if word == "break" { SyntaxNode::Break } else { SyntaxNode::Continue });
             }
             _ => {
                 let pipe = self.parse_pipeline("command", &TokenKind::Close)?;
-                nodes.push(Node::Action(pipe));
+                nodes.push(SyntaxNode::Action(pipe));
             }
         }
         Ok(None)
     }
 
-    fn expect_close(&mut self, place: &str) -> ParseResult<()> {
+    fn expect_closing_braces(&mut self, place: &str) -> ParseResult<()> {
         self.skip_space();
         match self.peek() {
             Some(TokenKind::Close) => {
@@ -219,7 +219,7 @@ impl Parser<'_> {
             Some(TokenKind::Word(word)) if word == "if" => "if",
             Some(TokenKind::Word(word)) if word == "with" => "with",
             _ => {
-                self.expect_close("else")?;
+                self.expect_closing_braces("else")?;
                 return Ok(BlockEnd::Else(None));
             }
         };
@@ -229,9 +229,9 @@ impl Parser<'_> {
     }
 
     /// Parses an `if`, `with` or `range` block up to its `{{end}}`.
-    fn parse_branch(&mut self, keyword: &'static str) -> ParseResult<Branch> {
+    fn parse_branch(&mut self, keyword: &'static str) -> ParseResult<BranchNode> {
         let variables = self.variables.len();
-        let branch = self.parse_nested(|parser| {
+        let branch = self.parse_with_depth_limit(|parser| {
             let pipe = parser.parse_pipeline(keyword, &TokenKind::Close)?;
             let is_loop = usize::from(keyword == "range");
             parser.loops += is_loop;
@@ -247,12 +247,12 @@ impl Parser<'_> {
                 },
                 BlockEnd::Else(Some(next)) if next == keyword => {
                     let inner = parser.parse_branch(next)?;
-                    vec![if next == "if" { Node::If(inner) } else { Node::With(inner) }]
+                    vec![if next == "if" { SyntaxNode::If(inner) } else { SyntaxNode::With(inner) }]
                 }
                 BlockEnd::Else(Some(next)) => return parser.syntax_error(format!("unexpected <{next}> in else")),
                 BlockEnd::Text => return parser.syntax_error("unexpected EOF"),
             };
-            Ok(Branch { pipe, then, otherwise })
+            Ok(BranchNode { pipe, then, otherwise })
         })?;
         self.variables.truncate(variables);
         Ok(branch)
@@ -274,7 +274,7 @@ impl Parser<'_> {
     fn parse_template_body(&mut self, name: &str) -> ParseResult<()> {
         let variables = std::mem::replace(&mut self.variables, vec!["$".to_owned()]);
         let loops = std::mem::take(&mut self.loops);
-        let (nodes, end) = self.parse_nested(Self::parse_nodes)?;
+        let (nodes, end) = self.parse_with_depth_limit(Self::parse_nodes)?;
         self.variables = variables;
         self.loops = loops;
         match end {
@@ -292,20 +292,20 @@ impl Parser<'_> {
             return self.syntax_error("unexpected {{define}}");
         }
         let name = self.parse_template_name("define clause")?;
-        self.expect_close("define clause")?;
+        self.expect_closing_braces("define clause")?;
         self.parse_template_body(&name)
     }
 
-    fn parse_block(&mut self) -> ParseResult<Node> {
-        let at = self.next_offset();
+    fn parse_block(&mut self) -> ParseResult<SyntaxNode> {
+        let at = self.next_token_offset();
         let name = self.parse_template_name("block clause")?;
         let data = Some(self.parse_pipeline("block clause", &TokenKind::Close)?);
         self.parse_template_body(&name)?;
-        Ok(Node::Template { span: (at, at, at), name, data })
+        Ok(SyntaxNode::Template { span: (at, at, at), name, data })
     }
 
-    fn parse_template_call(&mut self) -> ParseResult<Node> {
-        let at = self.next_offset();
+    fn parse_template_call(&mut self) -> ParseResult<SyntaxNode> {
+        let at = self.next_token_offset();
         let open = self.tokens[..self.next].iter().rfind(|token| token.kind == TokenKind::Open);
         let begin = open.map_or(at, |open| open.at);
         let name = self.parse_template_name("template clause")?;
@@ -318,12 +318,12 @@ impl Parser<'_> {
         };
         // The closing braces were already consumed.
         let end = self.tokens[self.next - 1].at + 2;
-        Ok(Node::Template { span: (at, begin, end), name, data })
+        Ok(SyntaxNode::Template { span: (at, begin, end), name, data })
     }
 
     /// Parses commands separated by `|`, consuming the closing `}}` or `)`.
-    fn parse_pipeline(&mut self, place: &str, close: &TokenKind) -> ParseResult<Pipe> {
-        let mut pipe = Pipe::default();
+    fn parse_pipeline(&mut self, place: &str, close: &TokenKind) -> ParseResult<Pipeline> {
+        let mut pipe = Pipeline::default();
         self.skip_space();
         self.parse_declarations(place, &mut pipe)?;
         loop {
@@ -333,7 +333,7 @@ impl Parser<'_> {
                 return self.syntax_error(format!("{why} {place}"));
             }
             let begin = command[0].begin;
-            let callable = !matches!(command[0].kind, TermKind::Dot | TermKind::Constant(_) | TermKind::Nil);
+            let callable = !matches!(command[0].kind, OperandKind::Dot | OperandKind::Constant(_) | OperandKind::Nil);
             if !pipe.commands.is_empty() && !callable {
                 return Err((begin, format!("non executable command in pipeline stage {}", pipe.commands.len() + 1)));
             }
@@ -350,7 +350,7 @@ impl Parser<'_> {
     }
 
     /// Parses `$x :=`, `$x =`, or in a `range`, `$i, $x :=`.
-    fn parse_declarations(&mut self, place: &str, pipe: &mut Pipe) -> ParseResult<()> {
+    fn parse_declarations(&mut self, place: &str, pipe: &mut Pipeline) -> ParseResult<()> {
         let begin = self.next;
         let mut names = Vec::new();
         while let Some(TokenKind::Variable(name)) = self.peek() {
@@ -385,22 +385,24 @@ impl Parser<'_> {
     fn check_variable_declared(&self, name: &str) -> ParseResult<()> {
         match self.variables.iter().any(|known| known == name) {
             true => Ok(()),
-            false => self.syntax_error(format!("undefined variable {}", crate::print::quote(name))),
+            false => self.syntax_error(format!("undefined variable {}", crate::go_fmt::quote_go_string(name))),
         }
     }
 
-    fn parse_command(&mut self, place: &str) -> ParseResult<Vec<Term>> {
+    fn parse_command(&mut self, place: &str) -> ParseResult<Vec<Operand>> {
         let mut terms = Vec::new();
         loop {
             self.skip_space();
-            let begin = self.next_offset();
-            let Some(kind) = self.parse_term(place)? else { return Ok(terms) };
+            let begin = self.next_token_offset();
+            let Some(kind) = self.parse_operand(place)? else { return Ok(terms) };
             let at = match (&kind, self.peek()) {
-                (TermKind::Fields(_) | TermKind::Variable(..), Some(TokenKind::Field(_))) => self.next_offset(),
+                (OperandKind::Fields(_) | OperandKind::Variable(..), Some(TokenKind::Field(_))) => {
+                    self.next_token_offset()
+                }
                 _ => begin,
             };
             let kind = self.parse_field_chain(kind)?;
-            terms.push(Term { begin, end: self.next_offset(), at, kind });
+            terms.push(Operand { begin, end: self.next_token_offset(), at, kind });
             if !matches!(
                 self.peek(),
                 Some(TokenKind::Space | TokenKind::Pipe | TokenKind::Close | TokenKind::RightParen)
@@ -410,29 +412,32 @@ impl Parser<'_> {
         }
     }
 
-    fn parse_term(&mut self, place: &str) -> ParseResult<Option<TermKind>> {
+    fn parse_operand(&mut self, place: &str) -> ParseResult<Option<OperandKind>> {
         let Some(kind) = self.peek().cloned() else { return self.unexpected_token_error(place) };
         let term = match kind {
-            TokenKind::Dot => TermKind::Dot,
-            TokenKind::Field(name) => TermKind::Fields(vec![name]),
+            TokenKind::Dot => OperandKind::Dot,
+            TokenKind::Field(name) => OperandKind::Fields(vec![name]),
             TokenKind::Variable(name) => {
                 self.check_variable_declared(&name)?;
-                TermKind::Variable(name, Vec::new())
+                OperandKind::Variable(name, Vec::new())
             }
-            TokenKind::Number(digits) => TermKind::Constant(number_value(&digits).unwrap_or(Value::Int(0))),
-            TokenKind::Character(letter) => TermKind::Constant(Value::Int(u32::from(letter).into())),
-            TokenKind::Quoted(text) => TermKind::Constant(Value::text(text)),
+            TokenKind::Number(digits) => OperandKind::Constant(parse_number_literal(&digits).unwrap_or(Value::Int(0))),
+            TokenKind::Character(letter) => OperandKind::Constant(Value::Int(u32::from(letter).into())),
+            TokenKind::Quoted(text) => OperandKind::Constant(Value::new_string(text)),
             TokenKind::Word(word) => match &*word {
-                "true" | "false" => TermKind::Constant(Value::Bool(word == "true")),
-                "nil" => TermKind::Nil,
-                _ if (self.is_function)(&word) => TermKind::Function(word),
-                _ => return self.syntax_error(format!("function {} not defined", crate::print::quote(&word))),
+                "true" | "false" => OperandKind::Constant(Value::Bool(word == "true")),
+                "nil" => OperandKind::Nil,
+                _ if (self.is_function)(&word) => OperandKind::Function(word),
+                _ => {
+                    return self.syntax_error(format!("function {} not defined", crate::go_fmt::quote_go_string(&word)));
+                }
             },
             TokenKind::LeftParen => {
                 self.next += 1;
-                let pipe = self
-                    .parse_nested(|parser| parser.parse_pipeline("parenthesized pipeline", &TokenKind::RightParen))?;
-                return Ok(Some(TermKind::Inner(Box::new(pipe), Vec::new())));
+                let pipe = self.parse_with_depth_limit(|parser| {
+                    parser.parse_pipeline("parenthesized pipeline", &TokenKind::RightParen)
+                })?;
+                return Ok(Some(OperandKind::Inner(Box::new(pipe), Vec::new())));
             }
             TokenKind::Other(_) => return self.unexpected_token_error(place),
             _ => return Ok(None),
@@ -442,7 +447,7 @@ impl Parser<'_> {
     }
 
     /// Parses the field accesses that follow the operand `term`, such as `.A.B` in `$x.A.B`.
-    fn parse_field_chain(&mut self, term: TermKind) -> ParseResult<TermKind> {
+    fn parse_field_chain(&mut self, term: OperandKind) -> ParseResult<OperandKind> {
         let mut more = Vec::new();
         while let Some(TokenKind::Field(name)) = self.peek() {
             more.push(name.clone());
@@ -452,24 +457,25 @@ impl Parser<'_> {
             return Ok(term);
         }
         Ok(match term {
-            TermKind::Fields(fields) => TermKind::Fields([fields, more].concat()),
-            TermKind::Variable(name, _) => TermKind::Variable(name, more),
-            TermKind::Inner(pipe, _) => TermKind::Inner(pipe, more),
-            TermKind::Function(name) => {
-                let end = self.next_offset();
-                let function = Term { begin: end, end, at: end, kind: TermKind::Function(name) };
-                let pipe = Pipe { commands: vec![vec![function]], ..Pipe::default() };
-                TermKind::Inner(Box::new(pipe), more)
+            OperandKind::Fields(fields) => OperandKind::Fields([fields, more].concat()),
+            OperandKind::Variable(name, _) => OperandKind::Variable(name, more),
+            OperandKind::Inner(pipe, _) => OperandKind::Inner(pipe, more),
+            OperandKind::Function(name) => {
+                let end = self.next_token_offset();
+                let function = Operand { begin: end, end, at: end, kind: OperandKind::Function(name) };
+                let pipe = Pipeline { commands: vec![vec![function]], ..Pipeline::default() };
+                OperandKind::Inner(Box::new(pipe), more)
             }
-            TermKind::Dot | TermKind::Constant(_) | TermKind::Nil => {
-                return self.syntax_error(format!("unexpected . after term {}", crate::print::quote(&more[0])));
+            OperandKind::Dot | OperandKind::Constant(_) | OperandKind::Nil => {
+                return self
+                    .syntax_error(format!("unexpected . after term {}", crate::go_fmt::quote_go_string(&more[0])));
             }
         })
     }
 }
 
 fn describe_token(kind: &TokenKind) -> String {
-    let named = |what: &str, text: &str| format!("{what} {}", crate::print::quote(text));
+    let named = |what: &str, text: &str| format!("{what} {}", crate::go_fmt::quote_go_string(text));
     match kind {
         TokenKind::Text(text) => named("text", text),
         TokenKind::Open => "\"{{\"".into(),
@@ -488,6 +494,6 @@ fn describe_token(kind: &TokenKind) -> String {
         TokenKind::Number(digits) => named("number", digits),
         TokenKind::Character(letter) => named("character", &letter.to_string()),
         TokenKind::Quoted(text) => named("string", text),
-        TokenKind::Other(letter) => crate::print::quote(&letter.to_string()),
+        TokenKind::Other(letter) => crate::go_fmt::quote_go_string(&letter.to_string()),
     }
 }

@@ -1,34 +1,36 @@
 //! Times and durations as Go prints them.
 
-use crate::value::{Shown, Value};
+use crate::value::{StringerValue, Value};
 use chrono::{DateTime, Datelike as _, FixedOffset, Local, SecondsFormat, Timelike as _};
 use std::sync::Arc;
 
 /// Converts RFC 3339 text to a time value that prints as in Go. Other text stays a string.
-pub(crate) fn time(text: &str) -> Value {
-    DateTime::parse_from_rfc3339(text)
-        .map_or_else(|_| Value::text(text), |at| with_display_text(go_time(&at), Value::text(text), "time.Time"))
+pub(crate) fn parse_time_value(text: &str) -> Value {
+    DateTime::parse_from_rfc3339(text).map_or_else(
+        |_| Value::new_string(text),
+        |at| new_stringer_value(format_go_time(&at), Value::new_string(text), "time.Time"),
+    )
 }
 
-fn with_display_text(text: String, plain: Value, kind: &'static str) -> Value {
-    Value::Shown(Arc::new(Shown { text, plain, kind }))
+fn new_stringer_value(text: String, plain: Value, kind: &'static str) -> Value {
+    Value::Shown(Arc::new(StringerValue { text, plain, kind }))
 }
 
 /// Looks up a method of a time or duration value.
-pub(crate) fn method(of: &Arc<Shown>, name: &str) -> Option<Value> {
+pub(crate) fn look_up_method(of: &Arc<StringerValue>, name: &str) -> Option<Value> {
     let of = Arc::clone(of);
     if name == "String" {
-        return Some(Value::text(&of.text));
+        return Some(Value::new_string(&of.text));
     }
     match &of.plain {
-        Value::Int(nanoseconds) => duration_method(*nanoseconds, name),
-        Value::Text(text) => time_method(DateTime::parse_from_rfc3339(text).ok()?, name),
+        Value::Int(nanoseconds) => look_up_duration_method(*nanoseconds, name),
+        Value::Text(text) => look_up_time_method(DateTime::parse_from_rfc3339(text).ok()?, name),
         _ => None,
     }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "Go's methods lose it too")]
-fn duration_method(nanoseconds: i128, name: &str) -> Option<Value> {
+fn look_up_duration_method(nanoseconds: i128, name: &str) -> Option<Value> {
     Some(match name {
         "Nanoseconds" => Value::Int(nanoseconds),
         "Milliseconds" => Value::Int(nanoseconds / 1_000_000),
@@ -39,14 +41,14 @@ fn duration_method(nanoseconds: i128, name: &str) -> Option<Value> {
     })
 }
 
-fn time_method(at: DateTime<FixedOffset>, name: &str) -> Option<Value> {
+fn look_up_time_method(at: DateTime<FixedOffset>, name: &str) -> Option<Value> {
     Some(match name {
         "Unix" => Value::Int(at.timestamp().into()),
         "UnixNano" => Value::Int(at.timestamp_nanos_opt()?.into()),
         "Year" => Value::Int(at.year().into()),
         "Day" => Value::Int(at.day().into()),
-        "UTC" => time(&at.to_utc().to_rfc3339_opts(SecondsFormat::AutoSi, true)),
-        "Local" => time(&at.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::AutoSi, true)),
+        "UTC" => parse_time_value(&at.to_utc().to_rfc3339_opts(SecondsFormat::AutoSi, true)),
+        "Local" => parse_time_value(&at.with_timezone(&Local).to_rfc3339_opts(SecondsFormat::AutoSi, true)),
         "Format" => Value::Method(Arc::new(move |arguments| match arguments {
             [Value::Text(layout)] => Ok(Value::from(format_with_layout(&at, layout))),
             _ => Err("wrong number of args for Format: want 1, a layout".into()),
@@ -102,7 +104,7 @@ fn format_with_layout(at: &DateTime<FixedOffset>, layout: &str) -> String {
 }
 
 /// Formats a time as Go does: `2026-12-22 09:32:11.5 +0000 UTC`.
-pub fn go_time(at: &DateTime<FixedOffset>) -> String {
+pub fn format_go_time(at: &DateTime<FixedOffset>) -> String {
     let nanoseconds = format!("{:09}", at.nanosecond());
     let fraction = match nanoseconds.trim_end_matches('0') {
         "" => String::new(),
@@ -113,8 +115,12 @@ pub fn go_time(at: &DateTime<FixedOffset>) -> String {
 }
 
 /// Creates a duration value from nanoseconds, which prints as `1m30s`.
-pub fn duration(nanoseconds: i64) -> Value {
-    with_display_text(skep_units::duration::text(nanoseconds), Value::Int(nanoseconds.into()), "time.Duration")
+pub fn new_duration_value(nanoseconds: i64) -> Value {
+    new_stringer_value(
+        skep_units::duration::format_go_duration(nanoseconds),
+        Value::Int(nanoseconds.into()),
+        "time.Duration",
+    )
 }
 
 #[cfg(test)]
@@ -125,6 +131,6 @@ mod tests {
     fn layouts_are_samples() {
         let at = DateTime::parse_from_rfc3339("2026-03-04T15:06:07.5Z").unwrap();
         assert_eq!(format_with_layout(&at, "2006-01-02T15:04:05Z07:00 Mon Jan _2"), "2026-03-04T15:06:07Z Wed Mar  4");
-        assert_eq!(go_time(&at), "2026-03-04 15:06:07.5 +0000 UTC");
+        assert_eq!(format_go_time(&at), "2026-03-04 15:06:07.5 +0000 UTC");
     }
 }

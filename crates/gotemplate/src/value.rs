@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A function or method that templates may call.
-pub type Function = Arc<dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync>;
+pub type TemplateFunction = Arc<dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync>;
 
 /// A template value. It keeps the Go type information that affects how it is printed, and is cheap to clone.
 #[derive(Clone)]
@@ -21,16 +21,16 @@ pub enum Value {
     List(Arc<[Value]>),
     /// A nil slice: empty, and `null` in JSON.
     NilList,
-    Map(Arc<Map>),
-    Struct(Arc<Struct>),
+    Map(Arc<GoMap>),
+    Struct(Arc<GoStruct>),
     /// A value with a custom printed form, such as a time or a duration.
-    Shown(Arc<Shown>),
+    Shown(Arc<StringerValue>),
     /// A method, which is called when a template refers to it.
-    Method(Function),
+    Method(TemplateFunction),
 }
 
 /// A map with string keys, in sorted order.
-pub struct Map {
+pub struct GoMap {
     pub entries: BTreeMap<String, Value>,
     /// Whether this is a nil map: empty, and `null` in JSON.
     pub is_nil: bool,
@@ -39,13 +39,13 @@ pub struct Map {
 }
 
 /// A Go struct value, with its fields in declaration order.
-pub struct Struct {
+pub struct GoStruct {
     pub name: Arc<str>,
-    pub fields: Vec<Field>,
+    pub fields: Vec<StructField>,
 }
 
 /// A field of a struct.
-pub struct Field {
+pub struct StructField {
     pub name: Arc<str>,
     /// The field's name in JSON.
     pub json: Arc<str>,
@@ -58,7 +58,7 @@ pub struct Field {
 }
 
 /// A value with a custom printed form, like a Go `Stringer`; see [`Value::Shown`].
-pub struct Shown {
+pub struct StringerValue {
     /// The printed form.
     pub text: String,
     /// The underlying value, such as a duration's nanoseconds, which is used for comparisons, arithmetic and JSON
@@ -70,35 +70,35 @@ pub struct Shown {
 
 impl Value {
     /// Creates a string value.
-    pub fn text(text: impl AsRef<str>) -> Self {
+    pub fn new_string(text: impl AsRef<str>) -> Self {
         Self::Text(text.as_ref().into())
     }
 
     /// Creates a map value in which looking up a missing key yields nil, as in Go's `map[string]any`.
-    pub fn map(entries: impl IntoIterator<Item = (String, Self)>) -> Self {
-        Self::Map(Arc::new(Map { entries: entries.into_iter().collect(), is_nil: false, zero: Self::Nil }))
+    pub fn new_map(entries: impl IntoIterator<Item = (String, Self)>) -> Self {
+        Self::Map(Arc::new(GoMap { entries: entries.into_iter().collect(), is_nil: false, zero: Self::Nil }))
     }
 
     /// Creates a struct for a row of a listing, with fields that have the same name in templates and JSON.
-    pub fn row(name: &str, fields: impl IntoIterator<Item = (String, Self)>) -> Self {
+    pub fn new_row_struct(name: &str, fields: impl IntoIterator<Item = (String, Self)>) -> Self {
         let field = |(name, value): (String, Self)| {
             let name: Arc<str> = name.into();
             let sent = !matches!(value, Self::Method(_));
-            Field { json: name.clone(), name, value, sent, embedded: false }
+            StructField { json: name.clone(), name, value, sent, embedded: false }
         };
-        Self::Struct(Arc::new(Struct { name: name.into(), fields: fields.into_iter().map(field).collect() }))
+        Self::Struct(Arc::new(GoStruct { name: name.into(), fields: fields.into_iter().map(field).collect() }))
     }
 
     /// Returns the underlying value of a [`Value::Shown`], or `self` otherwise.
-    pub(crate) fn plain(&self) -> &Self {
+    pub(crate) fn underlying_value(&self) -> &Self {
         match self {
-            Self::Shown(shown) => shown.plain.plain(),
+            Self::Shown(shown) => shown.plain.underlying_value(),
             other => other,
         }
     }
 
     /// Returns the items if this is a list.
-    pub(crate) fn items(&self) -> Option<&[Self]> {
+    pub(crate) fn as_list(&self) -> Option<&[Self]> {
         match self {
             Self::List(list) => Some(list),
             Self::NilList => Some(&[]),
@@ -107,7 +107,7 @@ impl Value {
     }
 
     /// Whether `if` treats the value as true: neither zero nor empty.
-    pub(crate) fn is_true(&self) -> bool {
+    pub(crate) fn is_truthy(&self) -> bool {
         match self {
             Self::Nil | Self::NilPointer(_) | Self::NilList => false,
             Self::Bool(flag) => *flag,
@@ -117,7 +117,7 @@ impl Value {
             Self::Bytes(bytes) => !bytes.is_empty(),
             Self::List(list) => !list.is_empty(),
             Self::Map(map) => !map.entries.is_empty(),
-            Self::Shown(shown) => shown.plain.is_true(),
+            Self::Shown(shown) => shown.plain.is_truthy(),
             Self::Struct(_) | Self::Method(_) => true,
         }
     }
@@ -155,7 +155,7 @@ impl Value {
     }
 }
 
-impl Struct {
+impl GoStruct {
     /// Finds a field, also in embedded structs.
     pub(crate) fn field(&self, name: &str) -> Option<&Value> {
         let own = self.fields.iter().find(|field| &*field.name == name).map(|field| &field.value);
@@ -173,7 +173,7 @@ fn write_json(value: &Value, out: &mut String) {
         Value::Nil | Value::NilPointer(_) | Value::NilList | Value::Method(_) => out.push_str("null"),
         Value::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
         Value::Int(number) => out.push_str(&number.to_string()),
-        Value::Float(number) => out.push_str(&crate::float::format_json_number(*number)),
+        Value::Float(number) => out.push_str(&crate::float_format::format_json_number(*number)),
         Value::Text(text) => out.push_str(&quote_json(text)),
         Value::Bytes(bytes) => {
             use base64::Engine as _;
@@ -190,12 +190,12 @@ fn write_json(value: &Value, out: &mut String) {
         Value::Map(map) if map.is_nil => out.push_str("null"),
         Value::Map(map) => {
             out.push('{');
-            write_fields(map.entries.iter().map(|(key, value)| (key.as_str(), value)), out);
+            write_json_fields(map.entries.iter().map(|(key, value)| (key.as_str(), value)), out);
             out.push('}');
         }
         Value::Struct(body) => {
             out.push('{');
-            write_struct(body, out);
+            write_struct_as_json(body, out);
             out.push('}');
         }
         Value::Shown(shown) => write_json(&shown.plain, out),
@@ -203,26 +203,26 @@ fn write_json(value: &Value, out: &mut String) {
 }
 
 /// Writes a struct's fields without braces, so that embedded structs are flattened.
-fn write_struct(body: &Struct, out: &mut String) {
+fn write_struct_as_json(body: &GoStruct, out: &mut String) {
     for field in &body.fields {
         match &field.value {
             Value::Struct(inner) if field.embedded => {
                 let mut fields = String::new();
-                write_struct(inner, &mut fields);
+                write_struct_as_json(inner, &mut fields);
                 if !fields.is_empty() {
-                    write_separator(out);
+                    write_comma_if_needed(out);
                     out.push_str(&fields);
                 }
             }
-            value if field.sent && !field.embedded => write_fields([(&*field.json, value)], out),
+            value if field.sent && !field.embedded => write_json_fields([(&*field.json, value)], out),
             _ => {}
         }
     }
 }
 
-fn write_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a Value)>, out: &mut String) {
+fn write_json_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a Value)>, out: &mut String) {
     for (name, value) in fields {
-        write_separator(out);
+        write_comma_if_needed(out);
         out.push_str(&quote_json(name));
         out.push(':');
         write_json(value, out);
@@ -230,7 +230,7 @@ fn write_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a Value)>, out:
 }
 
 /// Writes a comma, unless an object has just been opened.
-fn write_separator(out: &mut String) {
+fn write_comma_if_needed(out: &mut String) {
     if !out.is_empty() && !out.ends_with('{') {
         out.push(',');
     }
@@ -250,15 +250,15 @@ impl From<&serde_json::Value> for Value {
                 (Some(whole), _) => Self::Int(whole.into()),
                 (_, Some(whole)) => Self::Int(whole.into()),
                 // Keep the original digits for printing.
-                _ => Self::Shown(Arc::new(Shown {
+                _ => Self::Shown(Arc::new(StringerValue {
                     text: number.to_string(),
                     plain: Self::Float(number.as_f64().unwrap_or_default()),
                     kind: "json.Number",
                 })),
             },
-            serde_json::Value::String(text) => Self::text(text),
+            serde_json::Value::String(text) => Self::new_string(text),
             serde_json::Value::Array(list) => Self::List(list.iter().map(Self::from).collect()),
-            serde_json::Value::Object(map) => Self::map(map.iter().map(|(key, value)| (key.clone(), value.into()))),
+            serde_json::Value::Object(map) => Self::new_map(map.iter().map(|(key, value)| (key.clone(), value.into()))),
         }
     }
 }

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's unwrap is its assertion")]
 
 use serde_json::{Value as Json, json};
-use skep_gotemplate::{Field, Functions, Limits, Struct, StructTypes, Template, Value};
+use skep_gotemplate::{FunctionRegistry, GoStruct, GoStructTypes, RenderLimits, StructField, Template, Value};
 use std::sync::Arc;
 
 const SHAPES: &str = "
@@ -25,28 +25,35 @@ fn data() -> Value {
         },
         "Data": "aGk=", "Any": {"a": 1, "b": null, "c": [true, "x", null], "d": {"e": 2.5}}, "Sizes": [3, 255],
     });
-    let Value::Struct(body) = StructTypes::read(SHAPES).fill("main.Data", &json) else { panic!("no struct") };
+    let Value::Struct(body) = GoStructTypes::parse(SHAPES).json_to_typed_value("main.Data", &json) else {
+        panic!("no struct")
+    };
     let label = Value::Method(Arc::new(|arguments| match arguments {
-        [Value::Text(name)] => Ok(Value::text(if &**name == "x" { "y" } else { "" })),
+        [Value::Text(name)] => Ok(Value::new_string(if &**name == "x" { "y" } else { "" })),
         _ => Err(format!("wrong number of args for Label: want 1 got {}", arguments.len())),
     }));
-    let mut fields: Vec<Field> = body
+    let mut fields: Vec<StructField> = body
         .fields
         .iter()
-        .map(|field| Field { name: field.name.clone(), json: field.json.clone(), value: field.value.clone(), ..*field })
+        .map(|field| StructField {
+            name: field.name.clone(),
+            json: field.json.clone(),
+            value: field.value.clone(),
+            ..*field
+        })
         .collect();
-    fields.push(Field { name: "Label".into(), json: "Label".into(), value: label, sent: false, embedded: false });
-    Value::Struct(Arc::new(Struct { name: body.name.clone(), fields }))
+    fields.push(StructField { name: "Label".into(), json: "Label".into(), value: label, sent: false, embedded: false });
+    Value::Struct(Arc::new(GoStruct { name: body.name.clone(), fields }))
 }
 
-fn render(text: &str, limits: Limits) -> Result<String, String> {
-    let template = Template::parse(text, Functions::of_docker()).map_err(|error| error.to_string())?;
-    template.render_within(&data(), limits).map_err(|error| error.to_string())
+fn render(text: &str, limits: RenderLimits) -> Result<String, String> {
+    let template = Template::parse(text, FunctionRegistry::docker_builtins()).map_err(|error| error.to_string())?;
+    template.render_with_limits(&data(), limits).map_err(|error| error.to_string())
 }
 
 #[test]
 fn every_template_ends() {
-    let limits = Limits { output_bytes: 10_000, steps: 10_000 };
+    let limits = RenderLimits { output_bytes: 10_000, steps: 10_000 };
     for endless in [
         "{{define \"x\"}}{{template \"x\"}}{{end}}{{template \"x\"}}".to_owned(),
         "{{define \"x\"}}{{if 1}}{{template \"x\" .}}{{end}}{{end}}{{template \"x\" .}}".to_owned(),
@@ -74,7 +81,7 @@ proptest::proptest! {
         ]), 0..16),
     ) {
         for template in [text, pieces.concat()] {
-            let _ = render(&template, Limits { output_bytes: 100_000, steps: 10_000 });
+            let _ = render(&template, RenderLimits { output_bytes: 100_000, steps: 10_000 });
         }
     }
 }
@@ -86,7 +93,8 @@ fn results_are_those_of_go() {
     for line in include_str!("recorded.jsonl").lines() {
         let recorded: Vec<Json> = serde_json::from_str(line).unwrap();
         let text = recorded[0].as_str().unwrap();
-        let got = Template::parse(text, Functions::of_docker()).and_then(|template| template.render(&data));
+        let got =
+            Template::parse(text, FunctionRegistry::docker_builtins()).and_then(|template| template.render(&data));
         let (got, expect) = match (&got, &recorded[1]) {
             (Ok(got), Json::String(expect)) => (got.clone(), expect.as_str()),
             (Err(error), Json::Null) => (error.to_string(), recorded[2].as_str().unwrap()),

@@ -19,7 +19,7 @@ impl CertificateRequest {
     ///
     /// # Errors
     /// The random source fails.
-    pub fn create() -> Result<Self> {
+    pub fn generate() -> Result<Self> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -46,7 +46,7 @@ impl fmt::Debug for CertificateRequest {
 }
 
 /// Parses a request and checks that it is signed by the key it names.
-pub(crate) fn parse_request(pem: &str) -> Result<CertificateSigningRequestParams> {
+pub(crate) fn parse_csr(pem: &str) -> Result<CertificateSigningRequestParams> {
     if pem.len() > REQUEST_BYTES_MAX {
         return Err(IdentityError::Request(format!("longer than {REQUEST_BYTES_MAX} bytes")));
     }

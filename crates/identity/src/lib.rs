@@ -4,39 +4,44 @@
 //! This crate spawns no tasks, and its only channel is the one that signals changes of an [`Identity`]. It knows
 //! nothing of Raft, gRPC services or the store, and never logs a key or a token.
 
-mod authority;
+pub mod address_announcement;
+mod cert_store;
+mod certificate_authority;
+mod certificate_fields;
+mod certificate_issuer;
+mod cfssl_api;
 mod csr;
+mod data_key_vault;
 mod error;
-mod external;
-mod identity;
-mod issuer;
-mod key;
-pub mod link;
-pub mod net;
-pub mod notice;
-mod passphrase;
-mod peer;
+mod join_token;
+pub mod node_connection;
+mod node_identity;
+mod passphrase_kdf;
 mod pem;
-mod renew;
-mod store;
+mod private_key;
+mod renewal_time;
+pub mod tcp_types;
 mod tls;
-mod token;
 mod unlock_key;
-mod vault;
 
-pub use authority::{
-    CertificateAuthority, NODE_CERT_VALIDITY_DEFAULT, NODE_CERT_VALIDITY_MIN, NodeSubject, check_root,
+pub use cert_store::{CertStore, StoredIdentity};
+pub use certificate_authority::{
+    CertificateAuthority, NODE_CERT_VALIDITY_DEFAULT, NODE_CERT_VALIDITY_MIN, NodeCertificateSubject,
+    validate_user_root_ca,
+};
+pub use certificate_fields::{
+    PeerIdentity, ValidityPeriod, certificate_validity, leaf_certificate_validity, public_key_digest,
+};
+pub use certificate_issuer::CertificateIssuer;
+pub use cfssl_api::{
+    CA_RESPONSE_BYTES_MAX, build_cross_sign_request, build_sign_request, parse_sign_response, verify_issued_chain,
 };
 pub use csr::CertificateRequest;
+pub use data_key_vault::{DataKeyVault, aead_decrypt, aead_encrypt};
 pub use error::IdentityError;
-pub use external::{CA_RESPONSE_BYTES_MAX, check_issued, cross_sign_request, read_sign_response, sign_request};
-pub use identity::Identity;
-pub use issuer::Issuer;
-pub use passphrase::derive_key_from_passphrase;
-pub use peer::{Peer, Validity, certificate_validity, chain_validity, public_key_digest};
-pub use renew::{renew_at, renew_in};
-pub use store::{CertStore, StoredIdentity};
-pub use tls::{SERVER_NAME, connect_for_join, connect_with, https_config, root_cause_message};
-pub use token::{JoinToken, RootDigest};
+pub use join_token::{JoinToken, RootCaDigest};
+pub use node_identity::Identity;
+pub use passphrase_kdf::derive_key_from_passphrase;
+pub use renewal_time::{choose_renewal_time, time_until_renewal};
+pub use tls::{SERVER_NAME, anonymous_https_config, connect_for_join, connect_with_tls_config, root_cause_message};
 pub use unlock_key::UnlockKey;
-pub use vault::{Vault, open_sealed, seal};

@@ -4,9 +4,9 @@
 //! would gain little anyway, since connections last for days.
 
 use crate::error::{IdentityError, Result};
-use crate::net::TcpStream;
+use crate::join_token::{JoinToken, RootCaDigest};
 use crate::pem::{CHAIN_LENGTH_MAX, first_certificate, parse_certificates};
-use crate::token::{JoinToken, RootDigest};
+use crate::tcp_types::TcpStream;
 use futures_util::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -35,16 +35,16 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate and its key, in the forms used by the TLS server and client.
-pub(crate) struct TlsKeys {
+pub(crate) struct CertifiedKeys {
     /// The server's certificate chain and key. The chain includes the root CA, so that a joining node can check it
     /// against its token.
     server: Arc<CertifiedKey>,
     client: Arc<CertifiedKey>,
 }
 
-impl TlsKeys {
+impl CertifiedKeys {
     pub(crate) fn new(root_pem: &str, chain_pem: &str, key_pem: &str) -> Result<Self> {
-        let client = certified_key(chain_pem, key_pem)?;
+        let client = build_certified_key(chain_pem, key_pem)?;
         let mut chain = client.cert.clone();
         chain.push(first_certificate(root_pem)?);
         let server = CertifiedKey::new(chain, client.key.clone());
@@ -52,19 +52,19 @@ impl TlsKeys {
     }
 }
 
-impl fmt::Debug for TlsKeys {
+impl fmt::Debug for CertifiedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Keys { .. }")
     }
 }
 
-impl rustls::server::ResolvesServerCert for TlsKeys {
+impl rustls::server::ResolvesServerCert for CertifiedKeys {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.server.clone())
     }
 }
 
-impl rustls::client::ResolvesClientCert for TlsKeys {
+impl rustls::client::ResolvesClientCert for CertifiedKeys {
     fn resolve(&self, _roots: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.client.clone())
     }
@@ -74,7 +74,7 @@ impl rustls::client::ResolvesClientCert for TlsKeys {
     }
 }
 
-pub(crate) fn server_config(root_pem: &str, keys: Arc<TlsKeys>) -> Result<Arc<ServerConfig>> {
+pub(crate) fn build_server_config(root_pem: &str, keys: Arc<CertifiedKeys>) -> Result<Arc<ServerConfig>> {
     let verifier = WebPkiClientVerifier::builder_with_provider(parse_root_store(root_pem)?, crypto_provider())
         .allow_unauthenticated()
         .build()
@@ -89,7 +89,7 @@ pub(crate) fn server_config(root_pem: &str, keys: Arc<TlsKeys>) -> Result<Arc<Se
     Ok(Arc::new(config))
 }
 
-pub(crate) fn client_config(root_pem: &str, keys: Arc<TlsKeys>) -> Result<Arc<ClientConfig>> {
+pub(crate) fn build_client_config(root_pem: &str, keys: Arc<CertifiedKeys>) -> Result<Arc<ClientConfig>> {
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(parse_root_store(root_pem)?)
@@ -103,11 +103,11 @@ pub(crate) fn client_config(root_pem: &str, keys: Arc<TlsKeys>) -> Result<Arc<Cl
 ///
 /// # Errors
 /// The roots are malformed.
-pub fn https_config(root_pem: &str) -> Result<ClientConfig> {
-    https_config_with(root_pem, None)
+pub fn anonymous_https_config(root_pem: &str) -> Result<ClientConfig> {
+    build_https_config(root_pem, None)
 }
 
-pub(crate) fn https_config_with(root_pem: &str, keys: Option<Arc<TlsKeys>>) -> Result<ClientConfig> {
+pub(crate) fn build_https_config(root_pem: &str, keys: Option<Arc<CertifiedKeys>>) -> Result<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
         .with_root_certificates(parse_root_store(root_pem)?);
@@ -125,7 +125,7 @@ pub(crate) fn https_config_with(root_pem: &str, keys: Option<Arc<TlsKeys>>) -> R
 /// # Errors
 /// The address is malformed or unreachable, or the manager belongs to another swarm.
 pub async fn connect_for_join(address: &str, token: &JoinToken) -> Result<Channel> {
-    let verifier = Arc::new(DigestVerifier { digest: token.digest().clone() });
+    let verifier = Arc::new(PinnedRootCaVerifier { digest: token.root_ca_digest().clone() });
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
@@ -133,37 +133,37 @@ pub async fn connect_for_join(address: &str, token: &JoinToken) -> Result<Channe
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN_H2.to_vec()];
     config.resumption = rustls::client::Resumption::disabled();
-    connect_with(address, config).await
+    connect_with_tls_config(address, config).await
 }
 
 /// Connects to a manager with a caller-supplied TLS configuration.
 ///
 /// # Errors
 /// The address is malformed or unreachable, or the handshake fails.
-pub async fn connect_with(address: &str, config: ClientConfig) -> Result<Channel> {
+pub async fn connect_with_tls_config(address: &str, config: ClientConfig) -> Result<Channel> {
     let config = Arc::new(config);
-    connect(address, Box::new(move || config.clone())).await
+    connect_grpc(address, Box::new(move || config.clone())).await
 }
 
 /// Supplies the TLS configuration for each handshake, so that a reconnect uses the newest certificate.
-type ConfigSource = Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>;
+type ClientConfigProvider = Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>;
 
-pub(crate) fn connect(address: &str, config: ConfigSource) -> BoxFuture<'_, Result<Channel>> {
+pub(crate) fn connect_grpc(address: &str, config: ClientConfigProvider) -> BoxFuture<'_, Result<Channel>> {
     Box::pin(async move {
-        let connector = connector(address, config);
+        let connector = tls_connector(address, config);
         let failed = |e: tonic::transport::Error| IdentityError::Connect {
             address: address.to_owned(),
             reason: root_cause_message(&e),
         };
-        endpoint(address)?.connect_with_connector(connector).await.map_err(failed)
+        grpc_endpoint(address)?.connect_with_connector(connector).await.map_err(failed)
     })
 }
 
-pub(crate) fn connect_lazy(address: &str, config: ConfigSource) -> Result<Channel> {
-    Ok(endpoint(address)?.connect_with_connector_lazy(connector(address, config)))
+pub(crate) fn connect_grpc_lazily(address: &str, config: ClientConfigProvider) -> Result<Channel> {
+    Ok(grpc_endpoint(address)?.connect_with_connector_lazy(tls_connector(address, config)))
 }
 
-fn endpoint(address: &str) -> Result<Endpoint> {
+fn grpc_endpoint(address: &str) -> Result<Endpoint> {
     let malformed = || IdentityError::Address(address.to_owned());
     let uri: Uri = format!("http://{address}").parse().map_err(|_| malformed())?;
     if uri.port_u16().is_none() || !matches!(uri.path(), "" | "/") {
@@ -179,9 +179,9 @@ fn endpoint(address: &str) -> Result<Endpoint> {
 
 type ConnectFuture = BoxFuture<'static, io::Result<TokioIo<TlsStream<TcpStream>>>>;
 
-fn connector(
+fn tls_connector(
     address: &str,
-    config: ConfigSource,
+    config: ClientConfigProvider,
 ) -> impl tower::Service<Uri, Response = TokioIo<TlsStream<TcpStream>>, Error = io::Error, Future = ConnectFuture>
 + Send
 + 'static {
@@ -200,11 +200,11 @@ fn connector(
 
 /// A server certificate verifier that trusts only the root whose digest is in a join token.
 #[derive(Debug)]
-struct DigestVerifier {
-    digest: RootDigest,
+struct PinnedRootCaVerifier {
+    digest: RootCaDigest,
 }
 
-impl ServerCertVerifier for DigestVerifier {
+impl ServerCertVerifier for PinnedRootCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -213,7 +213,7 @@ impl ServerCertVerifier for DigestVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let root = intermediates.iter().take(CHAIN_LENGTH_MAX).find(|der| RootDigest::of_der(der) == self.digest);
+        let root = intermediates.iter().take(CHAIN_LENGTH_MAX).find(|der| RootCaDigest::from_der(der) == self.digest);
         let Some(root) = root else {
             return Err(rustls::Error::General("remote CA does not match fingerprint".into()));
         };
@@ -263,29 +263,33 @@ fn parse_root_store(root_pem: &str) -> Result<Arc<RootCertStore>> {
 }
 
 /// Checks that a chain validates against the roots, regardless of the current time.
-pub(crate) fn check_trusted(chain_pem: &str, root_pem: &str) -> Result<()> {
+pub(crate) fn verify_chain_against_roots(chain_pem: &str, root_pem: &str) -> Result<()> {
     let chain = parse_certificates(chain_pem)?;
     let Some((leaf, rest)) = chain.split_first() else { return Err(IdentityError::Key) };
-    verify_client(leaf, rest, parse_root_store(root_pem)?)
+    verify_client_certificate(leaf, rest, parse_root_store(root_pem)?)
 }
 
 /// Finds the certificate among `candidates` whose key signed `leaf`. Names cannot be used, since all roots of a swarm
 /// may have the same one.
-pub(crate) fn find_signer<'a>(
+pub(crate) fn find_issuer_certificate<'a>(
     leaf: &CertificateDer<'_>,
     candidates: &'a [CertificateDer<'static>],
 ) -> Option<&'a CertificateDer<'static>> {
     candidates.iter().find(|candidate| {
         let mut store = RootCertStore::empty();
-        store.add((*candidate).clone()).is_ok() && verify_client(leaf, &[], Arc::new(store)).is_ok()
+        store.add((*candidate).clone()).is_ok() && verify_client_certificate(leaf, &[], Arc::new(store)).is_ok()
     })
 }
 
-fn verify_client(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], roots: Arc<RootCertStore>) -> Result<()> {
+fn verify_client_certificate(
+    leaf: &CertificateDer<'_>,
+    rest: &[CertificateDer<'_>],
+    roots: Arc<RootCertStore>,
+) -> Result<()> {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider())
         .build()
         .map_err(|e| IdentityError::Certificate(e.to_string()))?;
-    let validity = crate::peer::certificate_validity(leaf)?;
+    let validity = crate::certificate_fields::certificate_validity(leaf)?;
     // Verify at a time within the leaf's validity; expiry is handled by renewal.
     let at = UnixTime::since_unix_epoch(Duration::from_secs(
         u64::try_from(validity.not_after.as_secs().saturating_sub(1)).unwrap_or(0),
@@ -295,7 +299,7 @@ fn verify_client(leaf: &CertificateDer<'_>, rest: &[CertificateDer<'_>], roots: 
 }
 
 /// Builds a rustls `CertifiedKey`, checking that the chain and the key match.
-pub(crate) fn certified_key(chain_pem: &str, key_pem: &str) -> Result<CertifiedKey> {
+pub(crate) fn build_certified_key(chain_pem: &str, key_pem: &str) -> Result<CertifiedKey> {
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| IdentityError::Key)?;
     Ok(CertifiedKey::from_der(parse_certificates(chain_pem)?, key, &crypto_provider())?)
 }

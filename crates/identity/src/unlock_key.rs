@@ -22,7 +22,7 @@ impl UnlockKey {
     ///
     /// # Errors
     /// The random source fails.
-    pub fn create() -> Result<Self> {
+    pub fn generate() -> Result<Self> {
         let mut bytes = Zeroizing::new([0u8; KEY_BYTES]);
         SystemRandom::new().fill(bytes.as_mut()).map_err(|_| IdentityError::Encrypt)?;
         Ok(Self(bytes))
@@ -42,7 +42,7 @@ impl UnlockKey {
     }
 
     /// The key as text. A secret: not to be logged.
-    pub fn to_text(&self) -> String {
+    pub fn to_secret_string(&self) -> String {
         format!("{PREFIX}{}", STANDARD_NO_PAD.encode(self.0.as_ref()))
     }
 }
@@ -69,8 +69,8 @@ mod tests {
 
     #[test]
     fn a_key_survives_its_text_form_and_debug_hides_it() {
-        let key = UnlockKey::create().unwrap();
-        let text = key.to_text();
+        let key = UnlockKey::generate().unwrap();
+        let text = key.to_secret_string();
         assert_eq!(text.len(), PREFIX.len() + 43);
         assert_eq!(text.parse::<UnlockKey>().unwrap(), key);
         assert_eq!(format!(" {text}\n").parse::<UnlockKey>().unwrap(), key);

@@ -4,8 +4,9 @@
 
 use proptest::prelude::*;
 use skep_identity::{
-    CertStore, CertificateAuthority, CertificateRequest, Identity, Issuer, JoinToken, NodeSubject, Peer, RootDigest,
-    StoredIdentity, UnlockKey, Vault, check_issued, check_root, read_sign_response,
+    CertStore, CertificateAuthority, CertificateIssuer, CertificateRequest, DataKeyVault, Identity, JoinToken,
+    NodeCertificateSubject, PeerIdentity, RootCaDigest, StoredIdentity, UnlockKey, parse_sign_response,
+    validate_user_root_ca, verify_issued_chain,
 };
 use skep_model::Timestamp;
 use skep_model::node::Role;
@@ -14,11 +15,11 @@ use std::time::Duration;
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
-static AUTHORITY: LazyLock<CertificateAuthority> = LazyLock::new(|| CertificateAuthority::create(NOW).unwrap());
+static AUTHORITY: LazyLock<CertificateAuthority> = LazyLock::new(|| CertificateAuthority::generate(NOW).unwrap());
 
 fn sign(csr_pem: &str) -> bool {
-    let subject = NodeSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
-    AUTHORITY.sign(csr_pem, &subject, NOW, Duration::from_secs(7200)).is_ok()
+    let subject = NodeCertificateSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
+    AUTHORITY.sign_csr(csr_pem, &subject, NOW, Duration::from_secs(7200)).is_ok()
 }
 
 /// Wraps arbitrary bytes in PEM.
@@ -43,11 +44,11 @@ fn no_changed_byte_of_a_root_brings_anybody_down() {
             let mut der = root.clone();
             der[position] ^= change;
             let changed = pem("CERTIFICATE", &der);
-            if let Ok(adopted) = CertificateAuthority::adopt(&changed, AUTHORITY.key_pem(), NOW) {
+            if let Ok(adopted) = CertificateAuthority::from_user_supplied_pem(&changed, AUTHORITY.key_pem(), NOW) {
                 let _ = AUTHORITY.cross_sign(&adopted, NOW);
             }
-            if check_root(&changed, NOW).is_ok() {
-                let _ = AUTHORITY.cross_sign_root(&changed, NOW);
+            if validate_user_root_ca(&changed, NOW).is_ok() {
+                let _ = AUTHORITY.cross_sign_certificate(&changed, NOW);
             }
         }
     }
@@ -59,19 +60,19 @@ proptest! {
     #[test]
     fn responses_of_an_external_ca_are_read_or_refused(body: Vec<u8>, chain in "\\PC{0,200}") {
         let quoted = serde_json::json!({"success": true, "result": {"certificate": chain}}).to_string();
-        prop_assert_eq!(read_sign_response(quoted.as_bytes()).ok(), (!chain.is_empty()).then(|| chain.clone()));
-        let _ = read_sign_response(&body);
-        let request = CertificateRequest::create().unwrap();
-        let subject = NodeSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
+        prop_assert_eq!(parse_sign_response(quoted.as_bytes()).ok(), (!chain.is_empty()).then(|| chain.clone()));
+        let _ = parse_sign_response(&body);
+        let request = CertificateRequest::generate().unwrap();
+        let subject = NodeCertificateSubject { node_id: "n".into(), role: Role::Worker, cluster_id: "c".into() };
         for chain in [chain, pem("CERTIFICATE", &body)] {
-            prop_assert!(check_issued(&chain, request.pem(), &subject, AUTHORITY.cert_pem()).is_err());
+            prop_assert!(verify_issued_chain(&chain, request.pem(), &subject, AUTHORITY.cert_pem()).is_err());
         }
     }
 
     #[test]
     fn join_tokens_are_read_or_refused(text in "\\PC{0,120}") {
         if let Ok(token) = text.parse::<JoinToken>() {
-            prop_assert_eq!(token.to_text(), text.trim());
+            prop_assert_eq!(token.to_secret_string(), text.trim());
         }
     }
 
@@ -85,7 +86,7 @@ proptest! {
     #[test]
     fn unlock_keys_are_read_or_refused(text in "(SWMKEY-1-)?[A-Za-z0-9+/=\\-]{0,60}") {
         if let Ok(key) = text.parse::<UnlockKey>() {
-            prop_assert_eq!(key.to_text(), text);
+            prop_assert_eq!(key.to_secret_string(), text);
         }
     }
 
@@ -97,7 +98,7 @@ proptest! {
 
     #[test]
     fn a_request_with_changed_bytes_is_refused(position in 0usize..1000, change in 1u8..=255) {
-        static REQUEST: LazyLock<Vec<u8>> = LazyLock::new(|| der_of(CertificateRequest::create().unwrap().pem()));
+        static REQUEST: LazyLock<Vec<u8>> = LazyLock::new(|| der_of(CertificateRequest::generate().unwrap().pem()));
         let mut der = REQUEST.clone();
         let position = position % der.len();
         der[position] ^= change;
@@ -107,12 +108,12 @@ proptest! {
 
     #[test]
     fn certificates_of_any_bytes_are_refused(body in proptest::collection::vec(any::<u8>(), 0..600)) {
-        prop_assert!(Peer::from_der(&body).is_err());
+        prop_assert!(PeerIdentity::from_der(&body).is_err());
         let text = pem("CERTIFICATE", &body);
-        prop_assert!(Issuer::of_root(&text).is_err());
-        prop_assert!(CertificateAuthority::adopt(&text, AUTHORITY.key_pem(), NOW).is_err());
+        prop_assert!(CertificateIssuer::from_root_pem(&text).is_err());
+        prop_assert!(CertificateAuthority::from_user_supplied_pem(&text, AUTHORITY.key_pem(), NOW).is_err());
         // Any bytes have a digest.
-        let _ = RootDigest::of_pem(&text);
+        let _ = RootCaDigest::from_pem(&text);
         let parts = StoredIdentity { root_pem: text.clone(), chain_pem: text, key_pem: AUTHORITY.key_pem().to_owned().into() };
         prop_assert!(Identity::new(&parts).is_err());
     }
@@ -123,7 +124,7 @@ proptest! {
         for name in ["swarm-root-ca.crt", "swarm-node.crt", "swarm-node.key", "data.key"] {
             std::fs::write(dir.path().join(name), &body).unwrap();
         }
-        let vault = Vault::new(dir.path().join("data.key"));
+        let vault = DataKeyVault::new(dir.path().join("data.key"));
         prop_assert!(CertStore::with_vault(dir.path(), vault.clone()).load().is_err());
         prop_assert_eq!(vault.data_key().is_ok(), body.len() == 32);
     }

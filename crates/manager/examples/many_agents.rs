@@ -40,15 +40,15 @@ const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The states that a node reports for a starting task.
 const STEPS: [TaskState; 3] = [TaskState::Preparing, TaskState::Starting, TaskState::Running];
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [address, token] = args.as_slice() else { return Err("usage: many_agents HOST:PORT JOIN_TOKEN".into()) };
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
     let runtime = tokio::runtime::Runtime::new()?;
-    let swarm = Arc::new(Swarm {
+    let swarm = Arc::new(SwarmUnderTest {
         address: address.clone(),
         token: token.parse()?,
         coming: Semaphore::new(CONNECTING_MAX),
@@ -58,7 +58,7 @@ fn main() -> Result<(), Failure> {
     for line in std::io::stdin().lock().lines() {
         let wanted: usize = line?.trim().parse()?;
         let begin = Instant::now();
-        runtime.block_on(grow(&swarm, count, wanted))?;
+        runtime.block_on(start_more_agents(&swarm, count, wanted))?;
         count = count.max(wanted);
         let secs = begin.elapsed().as_secs_f64();
         let lost = swarm.lost.load(Ordering::Relaxed);
@@ -67,7 +67,7 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-struct Swarm {
+struct SwarmUnderTest {
     address: String,
     token: JoinToken,
     coming: Semaphore,
@@ -75,22 +75,22 @@ struct Swarm {
     lost: AtomicUsize,
 }
 
-async fn grow(swarm: &Arc<Swarm>, from: usize, to: usize) -> Result<(), Failure> {
+async fn start_more_agents(swarm: &Arc<SwarmUnderTest>, from: usize, to: usize) -> Result<(), BoxError> {
     let mut coming = JoinSet::new();
     for number in from..to {
         let swarm = swarm.clone();
         coming.spawn(async move {
             let permit = swarm.coming.acquire().await?;
-            let agent = Agent::start(&swarm, number).await?;
+            let agent = SimulatedAgent::start(&swarm, number).await?;
             drop(permit);
             let swarm = swarm.clone();
             tokio::spawn(async move {
-                if let Err(reason) = agent.serve().await {
+                if let Err(reason) = agent.run_session().await {
                     swarm.lost.fetch_add(1, Ordering::Relaxed);
                     eprintln!("agent {number}: {reason}");
                 }
             });
-            Ok::<_, Failure>(())
+            Ok::<_, BoxError>(())
         });
     }
     while let Some(ended) = coming.join_next().await {
@@ -100,19 +100,19 @@ async fn grow(swarm: &Arc<Swarm>, from: usize, to: usize) -> Result<(), Failure>
 }
 
 /// Joins with the token, retrying if a busy manager rejects the request.
-async fn join(swarm: &Swarm) -> Result<Identity, Failure> {
-    let request = CertificateRequest::create()?;
+async fn join_swarm(swarm: &SwarmUnderTest) -> Result<Identity, BoxError> {
+    let request = CertificateRequest::generate()?;
     let mut tries = 1;
     loop {
         let message = IssueNodeCertificateRequest {
             csr_pem: request.pem().to_owned(),
-            token: swarm.token.to_text(),
+            token: swarm.token.to_secret_string(),
             availability: String::new(),
             ..Default::default()
         };
         let asked = async {
             let channel = connect_for_join(&swarm.address, &swarm.token).await?;
-            Ok::<_, Failure>(NodeCaClient::new(channel).issue_node_certificate(message).await?.into_inner())
+            Ok::<_, BoxError>(NodeCaClient::new(channel).issue_node_certificate(message).await?.into_inner())
         };
         match asked.await {
             Ok(response) => {
@@ -130,7 +130,7 @@ async fn join(swarm: &Swarm) -> Result<Identity, Failure> {
 }
 
 /// One simulated node's session with its manager.
-struct Agent {
+struct SimulatedAgent {
     client: DispatcherClient<Channel>,
     session_id: String,
     period: Duration,
@@ -139,10 +139,10 @@ struct Agent {
     tunnels: Streaming<TunnelRequest>,
 }
 
-impl Agent {
-    async fn start(swarm: &Swarm, number: usize) -> Result<Self, Failure> {
-        let identity = join(swarm).await?;
-        let channel = identity.connect(&swarm.address).await?;
+impl SimulatedAgent {
+    async fn start(swarm: &SwarmUnderTest, number: usize) -> Result<Self, BoxError> {
+        let identity = join_swarm(swarm).await?;
+        let channel = identity.connect_to_manager(&swarm.address).await?;
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let description = NodeDescription {
             hostname: format!("agent{number}"),
@@ -167,19 +167,23 @@ impl Agent {
     }
 
     /// Serves the session until the manager ends it.
-    async fn serve(self) -> Result<(), Failure> {
+    async fn run_session(self) -> Result<(), BoxError> {
         let Self { client, session_id, period, mut session, assignments, mut tunnels } = self;
-        let ended = || Failure::from("a stream has ended");
+        let ended = || BoxError::from("a stream has ended");
         tokio::select! {
-            ended = heartbeats(client.clone(), &session_id, period) => ended,
+            ended = send_heartbeats(client.clone(), &session_id, period) => ended,
             ended = follow_assignments(client.clone(), &session_id, assignments) => ended,
-            reason = async { while session.message().await?.is_some() {} Ok::<_, Failure>(()) } => reason.and(Err(ended())),
-            reason = async { while tunnels.message().await?.is_some() {} Ok::<_, Failure>(()) } => reason.and(Err(ended())),
+            reason = async { while session.message().await?.is_some() {} Ok::<_, BoxError>(()) } => reason.and(Err(ended())),
+            reason = async { while tunnels.message().await?.is_some() {} Ok::<_, BoxError>(()) } => reason.and(Err(ended())),
         }
     }
 }
 
-async fn heartbeats(mut client: DispatcherClient<Channel>, session_id: &str, period: Duration) -> Result<(), Failure> {
+async fn send_heartbeats(
+    mut client: DispatcherClient<Channel>,
+    session_id: &str,
+    period: Duration,
+) -> Result<(), BoxError> {
     loop {
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE);
         tokio::time::sleep(period.mul_f64(share)).await;
@@ -192,7 +196,7 @@ async fn follow_assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     mut assignments: Streaming<AssignmentsMessage>,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     let mut states: BTreeMap<String, TaskState> = BTreeMap::new();
     while let Some(message) = assignments.message().await? {
         let mut network = false;
@@ -227,7 +231,7 @@ async fn follow_assignments(
             let steps: &[TaskState] = if desired > TaskState::Running { &ends } else { &STEPS };
             for step in steps {
                 if states.get(&id).is_none_or(|state| state < step) {
-                    report(&mut client, session_id, &id, *step).await?;
+                    report_task_state(&mut client, session_id, &id, *step).await?;
                     states.insert(id.clone(), *step);
                 }
             }
@@ -236,12 +240,12 @@ async fn follow_assignments(
     Err("the assignments have ended".into())
 }
 
-async fn report(
+async fn report_task_state(
     client: &mut DispatcherClient<Channel>,
     session_id: &str,
     id: &str,
     state: TaskState,
-) -> Result<(), Failure> {
+) -> Result<(), BoxError> {
     let timestamp = skep_os::now();
     let container = Some(TaskContainerStatus { container_id: id.into(), ..TaskContainerStatus::default() });
     let status = TaskStatus { state, timestamp, container, ..TaskStatus::default() };

@@ -14,19 +14,19 @@ const CHUNK_TIME_MAX: Duration = Duration::from_millis(150);
 
 /// A chunk size that adapts to the measured transfer times.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ChunkSize {
+pub(crate) struct AdaptiveChunkSize {
     bytes: usize,
     /// The fastest chunk's time, which approximates the round-trip time.
     quickest: Duration,
 }
 
-impl Default for ChunkSize {
+impl Default for AdaptiveChunkSize {
     fn default() -> Self {
         Self { bytes: BYTES_MIN, quickest: Duration::MAX }
     }
 }
 
-impl ChunkSize {
+impl AdaptiveChunkSize {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -49,7 +49,7 @@ mod tests {
 
     /// Simulates sending a megabyte. Returns the total time and the longest chunk's time without the round trip.
     fn sent(bytes_per_second: f64, round_trip: Duration) -> (Duration, Duration) {
-        let mut size = ChunkSize::default();
+        let mut size = AdaptiveChunkSize::default();
         let mut left = 1_000_000;
         let mut total = Duration::ZERO;
         let mut longest = Duration::ZERO;

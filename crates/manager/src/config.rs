@@ -1,7 +1,7 @@
 //! A manager's settings.
 
 use ipnet::IpNet;
-use skep_identity::{CertStore, Vault};
+use skep_identity::{CertStore, DataKeyVault};
 use skep_model::cluster::ClusterSpec;
 use skep_model::node::{Availability, NodeDescription};
 use std::net::SocketAddr;
@@ -19,8 +19,8 @@ pub struct ManagerConfig {
     /// The `host:port` at which other nodes reach this manager. If it is empty or has port 0, the listening address is
     /// used.
     pub advertise_addr: String,
-    /// Holds the data key that encrypts the contents of `state_dir`; see [`ManagerConfig::vault_of`].
-    pub vault: Vault,
+    /// Holds the data key that encrypts the contents of `state_dir`; see [`ManagerConfig::vault_for_state_dir`].
+    pub vault: DataKeyVault,
 }
 
 impl ManagerConfig {
@@ -31,12 +31,12 @@ impl ManagerConfig {
 
     /// Creates the vault, which holds the key that encrypts the files in `state_dir`. A process should create only one
     /// vault, because each instance has to be given the unlock key separately.
-    pub fn vault_of(state_dir: &Path) -> Vault {
-        Vault::new(raft_dir(state_dir).join(DATA_KEY_FILE))
+    pub fn vault_for_state_dir(state_dir: &Path) -> DataKeyVault {
+        DataKeyVault::new(raft_dir(state_dir).join(DATA_KEY_FILE))
     }
 
     /// Returns this node's certificate store, whose private key the vault may encrypt.
-    pub fn certificates(&self) -> CertStore {
+    pub fn cert_store(&self) -> CertStore {
         CertStore::with_vault(self.certificates_dir(), self.vault.clone())
     }
 
@@ -51,7 +51,7 @@ pub(crate) fn raft_dir(state_dir: &Path) -> PathBuf {
 
 /// The settings of a new swarm.
 #[derive(Debug, Clone)]
-pub struct SwarmInit {
+pub struct SwarmInitOptions {
     pub spec: ClusterSpec,
     /// Address pools from which overlay subnets are allocated. Empty means 10.0.0.0/8.
     pub default_address_pools: Vec<IpNet>,
@@ -66,7 +66,7 @@ pub struct SwarmInit {
     pub description: NodeDescription,
 }
 
-impl Default for SwarmInit {
+impl Default for SwarmInitOptions {
     fn default() -> Self {
         Self {
             spec: ClusterSpec::default(),
@@ -81,7 +81,7 @@ impl Default for SwarmInit {
 }
 
 /// `host` of `host:port`, without the brackets of an IPv6 address.
-pub(crate) fn host_of(address: &str) -> String {
+pub(crate) fn host_without_port(address: &str) -> String {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']').to_owned()
 }
@@ -92,6 +92,9 @@ mod tests {
 
     #[test]
     fn a_host_has_neither_port_nor_brackets() {
-        assert_eq!((host_of("[fd00::1]:2377"), host_of("node1:1")), ("fd00::1".into(), "node1".into()));
+        assert_eq!(
+            (host_without_port("[fd00::1]:2377"), host_without_port("node1:1")),
+            ("fd00::1".into(), "node1".into())
+        );
     }
 }

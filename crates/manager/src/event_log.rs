@@ -2,10 +2,10 @@
 //! failed tasks, and paused or rolled-back updates.
 
 use crate::node_name::{node_display_name, node_name_by_id};
-use crate::raft::{Leadership, Members, Replicator};
-use crate::store_handle::Changes;
+use crate::raft::{LeadershipState, RaftMembers, RaftNode};
+use crate::store_handle::StoreChanges;
 use skep_cluster::Store;
-use skep_cluster::command::{Key, Kind};
+use skep_cluster::store_command::{ObjectKey, ObjectKind};
 use skep_model::Error;
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::node::{Node, NodeState};
@@ -25,22 +25,22 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_DELAY: Duration = Duration::from_secs(2);
 
 /// Logs events until `stop` is cancelled.
-pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Result<(), Error> {
-    let mut leadership = replicator.leadership();
-    let mut changes = replicator.store().changes();
-    let mut leaders = LeaderLog::default();
-    let mut managers = ReachabilityLog::default();
-    let mut facts = LastSeenStates::default();
+pub(crate) async fn run_event_logger(replicator: RaftNode, stop: CancellationToken) -> Result<(), Error> {
+    let mut leadership = replicator.watch_leadership();
+    let mut changes = replicator.store().subscribe_to_changes();
+    let mut leaders = LeaderChangeLogger::default();
+    let mut managers = ReachabilityLogger::default();
+    let mut facts = StateChangeLogger::default();
     loop {
-        let leads = *leadership.borrow_and_update() == Leadership::Us;
-        leaders.look(&replicator);
-        managers.look(&replicator);
+        let leads = *leadership.borrow_and_update() == LeadershipState::Us;
+        leaders.log_leader_change(&replicator);
+        managers.log_changes(&replicator);
         // A sole leader has no other managers to poll.
-        let alone = leads && replicator.members().all().count() <= 1;
+        let alone = leads && replicator.members().voters_and_learners().count() <= 1;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = leadership.changed() => changed.map_err(|_| Error::internal("Raft has stopped"))?,
-            followed = facts.follow(&replicator, &mut changes) => followed?,
+            followed = facts.log_until_node_changes(&replicator, &mut changes) => followed?,
             () = tokio::time::sleep(POLL_INTERVAL), if !alone => {}
         }
     }
@@ -48,33 +48,33 @@ pub(crate) async fn run(replicator: Replicator, stop: CancellationToken) -> Resu
 
 /// The leader that was logged last.
 #[derive(Default)]
-struct LeaderLog {
+struct LeaderChangeLogger {
     logged: Option<NodeId>,
     missing: LogLimiter,
 }
 
-impl LeaderLog {
-    fn look(&mut self, replicator: &Replicator) {
+impl LeaderChangeLogger {
+    fn log_leader_change(&mut self, replicator: &RaftNode) {
         let Some(leader) = replicator.leader() else { return self.log_missing_quorum(replicator) };
         let is_new = self.logged.as_ref() != Some(&leader.node_id);
-        if self.missing.worked() || is_new {
+        if self.missing.record_success() || is_new {
             let name = node_name_by_id(&replicator.store().snapshot(), &leader.node_id);
             tracing::info!(leader = name, address = leader.address, "a manager leads the swarm");
         }
         self.logged = Some(leader.node_id);
     }
 
-    fn log_missing_quorum(&mut self, replicator: &Replicator) {
-        let since = match &*replicator.leadership().borrow() {
-            Leadership::NoLeader { since } => *since,
-            Leadership::Us | Leadership::Other(_) => return,
+    fn log_missing_quorum(&mut self, replicator: &RaftNode) {
+        let since = match &*replicator.watch_leadership().borrow() {
+            LeadershipState::NoLeader { since } => *since,
+            LeadershipState::Us | LeadershipState::Other(_) => return,
         };
         let members = replicator.members();
         let answering = replicator.reachable_members().unwrap_or_default();
         if since.elapsed() < LOG_DELAY || members.voters.is_empty() {
             return;
         }
-        if self.missing.failed("", Instant::now()).is_some() {
+        if self.missing.record_failure("", Instant::now()).is_some() {
             let managers = members.voters.len();
             let answering = members.voters.keys().filter(|id| answering.contains(id)).count();
             tracing::warn!(
@@ -98,19 +98,19 @@ enum ReachabilityChange {
 
 /// Tracks the managers that this one cannot reach.
 #[derive(Default)]
-struct ReachabilityLog {
+struct ReachabilityLogger {
     silent_since: BTreeMap<u64, Instant>,
     logged: KeyedLogLimiter<u64>,
 }
 
-impl ReachabilityLog {
-    fn look(&mut self, replicator: &Replicator) {
+impl ReachabilityLogger {
+    fn log_changes(&mut self, replicator: &RaftNode) {
         // A follower calls no other manager, so only the leader knows.
         let Some(reachable) = replicator.reachable_members() else { return *self = Self::default() };
         let members = replicator.members();
-        let failure = |id: u64| replicator.failure_of(id).unwrap_or_else(|| "no response in time".into());
-        for (id, seen) in self.compare(&members, &reachable, failure, Instant::now()) {
-            let Some((_, member)) = members.all().find(|(other, _)| **other == id) else { continue };
+        let failure = |id: u64| replicator.last_rpc_error(id).unwrap_or_else(|| "no response in time".into());
+        for (id, seen) in self.detect_changes(&members, &reachable, failure, Instant::now()) {
+            let Some((_, member)) = members.voters_and_learners().find(|(other, _)| **other == id) else { continue };
             let name = node_name_by_id(&replicator.store().snapshot(), &member.node_id);
             let address = &member.address;
             match seen {
@@ -125,25 +125,27 @@ impl ReachabilityLog {
         }
     }
 
-    fn compare(
+    fn detect_changes(
         &mut self,
-        members: &Members,
+        members: &RaftMembers,
         reachable: &BTreeSet<u64>,
         failure: impl Fn(u64) -> String,
         now: Instant,
     ) -> Vec<(u64, ReachabilityChange)> {
-        self.silent_since.retain(|id, _| members.all().any(|(member, _)| member == id));
+        self.silent_since.retain(|id, _| members.voters_and_learners().any(|(member, _)| member == id));
         let mut seen = Vec::new();
-        for (id, _) in members.all() {
+        for (id, _) in members.voters_and_learners() {
             if reachable.contains(id) {
                 self.silent_since.remove(id);
-                seen.extend(self.logged.worked(id).then_some((*id, ReachabilityChange::Back)));
+                seen.extend(self.logged.record_success(id).then_some((*id, ReachabilityChange::Back)));
                 continue;
             }
             let since = *self.silent_since.entry(*id).or_insert(now);
             if now.saturating_duration_since(since) >= LOG_DELAY {
                 seen.extend(
-                    self.logged.failed(id, failure(*id), now).map(|left_out| (*id, ReachabilityChange::Lost(left_out))),
+                    self.logged
+                        .record_failure(id, failure(*id), now)
+                        .map(|left_out| (*id, ReachabilityChange::Lost(left_out))),
                 );
             }
         }
@@ -153,7 +155,7 @@ impl ReachabilityLog {
 
 /// The last seen states of nodes and updates. All managers track them, but only the leader logs changes.
 #[derive(Default)]
-struct LastSeenStates {
+struct StateChangeLogger {
     /// Whether the first scan of the store is done. That scan logs nothing, because there are no earlier states to
     /// compare with.
     has_looked: bool,
@@ -163,30 +165,30 @@ struct LastSeenStates {
     away: KeyedLogLimiter<NodeId>,
 }
 
-impl LastSeenStates {
+impl StateChangeLogger {
     /// Logs the events in each store change, until a node changes. It returns then because the node may have become a
     /// manager, which the caller needs to know.
     ///
     /// # Errors
     /// The store is gone.
-    async fn follow(
+    async fn log_until_node_changes(
         &mut self,
-        replicator: &Replicator,
-        changes: &mut broadcast::Receiver<Changes>,
+        replicator: &RaftNode,
+        changes: &mut broadcast::Receiver<StoreChanges>,
     ) -> Result<(), Error> {
         if !self.has_looked {
-            self.look(replicator, None);
+            self.log_object_changes(replicator, None);
         }
         loop {
             match changes.recv().await {
-                Ok(Changes::Keys(_, keys, _)) => {
-                    self.look(replicator, Some(&keys));
-                    if keys.iter().any(|key| key.kind == Kind::Node) {
+                Ok(StoreChanges::Keys(_, keys, _)) => {
+                    self.log_object_changes(replicator, Some(&keys));
+                    if keys.iter().any(|key| key.kind == ObjectKind::Node) {
                         return Ok(());
                     }
                 }
-                Ok(Changes::All) | Err(RecvError::Lagged(_)) => {
-                    self.look(replicator, None);
+                Ok(StoreChanges::All) | Err(RecvError::Lagged(_)) => {
+                    self.log_object_changes(replicator, None);
                     return Ok(());
                 }
                 Err(RecvError::Closed) => return Err(Error::internal("the store is gone")),
@@ -195,8 +197,8 @@ impl LastSeenStates {
     }
 
     /// Looks for state changes to log in the objects with the `changed` keys, or in all objects if that is `None`.
-    fn look(&mut self, replicator: &Replicator, changed: Option<&[Key]>) {
-        let concerns = |key: &Key| matches!(key.kind, Kind::Node | Kind::Service);
+    fn log_object_changes(&mut self, replicator: &RaftNode, changed: Option<&[ObjectKey]>) {
+        let concerns = |key: &ObjectKey| matches!(key.kind, ObjectKind::Node | ObjectKind::Service);
         if changed.is_some_and(|keys| !keys.iter().any(concerns)) {
             return;
         }
@@ -204,37 +206,37 @@ impl LastSeenStates {
         let should_log = self.has_looked && replicator.is_leader();
         self.has_looked = true;
         let Some(changed) = changed else {
-            store.nodes().for_each(|node| self.check_node(node, should_log));
-            store.services().for_each(|service| self.check_update(service, should_log));
+            store.nodes().for_each(|node| self.track_node_state(node, should_log));
+            store.services().for_each(|service| self.track_service_update_state(service, should_log));
             self.nodes.retain(|id, _| store.node(id.as_str()).is_some());
             return self.updates.retain(|id, _| store.service(id.as_str()).is_some());
         };
         for key in changed {
             match key.kind {
-                Kind::Node => match store.node(&key.id) {
-                    Some(node) => self.check_node(node, should_log),
+                ObjectKind::Node => match store.node(&key.id) {
+                    Some(node) => self.track_node_state(node, should_log),
                     None => {
                         self.nodes.remove(&NodeId::from(key.id.as_str()));
                     }
                 },
-                Kind::Service => match store.service(&key.id) {
-                    Some(service) => self.check_update(service, should_log),
+                ObjectKind::Service => match store.service(&key.id) {
+                    Some(service) => self.track_service_update_state(service, should_log),
                     None => {
                         self.updates.remove(&ServiceId::from(key.id.as_str()));
                     }
                 },
-                Kind::Cluster
-                | Kind::Task
-                | Kind::Network
-                | Kind::Secret
-                | Kind::Config
-                | Kind::Volume
-                | Kind::Unknown => {}
+                ObjectKind::Cluster
+                | ObjectKind::Task
+                | ObjectKind::Network
+                | ObjectKind::Secret
+                | ObjectKind::Config
+                | ObjectKind::Volume
+                | ObjectKind::Unknown => {}
             }
         }
     }
 
-    fn check_node(&mut self, node: &Node, should_log: bool) {
+    fn track_node_state(&mut self, node: &Node, should_log: bool) {
         let state = node.status.state;
         // A new leader marks all nodes as unknown, which is not a real change.
         if state == NodeState::Unknown {
@@ -252,20 +254,20 @@ impl LastSeenStates {
                 tracing::warn!(node = name, address, reason, "a node is down: its tasks are started on others");
             }
             (_, NodeState::Disconnected) => {
-                if self.away.failed(&node.id, "", Instant::now()).is_some() {
+                if self.away.record_failure(&node.id, "", Instant::now()).is_some() {
                     tracing::info!(node = name, address, "a node's session has ended; it is down if it stays away");
                 }
             }
             (None, _) => tracing::info!(node = name, address, "a node has joined the swarm"),
             (Some(before), _) => {
-                if self.away.worked(&node.id) || before == NodeState::Down {
+                if self.away.record_success(&node.id) || before == NodeState::Down {
                     tracing::info!(node = name, address, "a node is back");
                 }
             }
         }
     }
 
-    fn check_update(&mut self, service: &Service, should_log: bool) {
+    fn track_service_update_state(&mut self, service: &Service, should_log: bool) {
         let Some(status) = &service.update_status else { return };
         let before = self.updates.insert(service.id.clone(), status.state);
         let has_failed =
@@ -282,7 +284,7 @@ pub(crate) struct TaskFailureLog(KeyedLogLimiter<ServiceId>);
 
 impl TaskFailureLog {
     pub(crate) fn log_failure(&mut self, store: &Store, task: &Task) {
-        let Some(left_out) = self.0.failed(&task.service_id, &task.status.err, Instant::now()) else { return };
+        let Some(left_out) = self.0.record_failure(&task.service_id, &task.status.err, Instant::now()) else { return };
         let state = task.status.state.as_str();
         let reason = &task.status.err;
         let node = node_name_by_id(store, &task.node_id);
@@ -293,17 +295,17 @@ impl TaskFailureLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Member;
+    use crate::raft::RaftMember;
 
     #[test]
     fn a_lost_manager_is_logged_once_then_seldom_and_when_it_is_back() {
-        let member = |id: u64| (id, Member::default());
-        let members = Members { voters: (1..=3).map(member).collect(), ..Members::default() };
-        let mut managers = ReachabilityLog::default();
+        let member = |id: u64| (id, RaftMember::default());
+        let members = RaftMembers { voters: (1..=3).map(member).collect(), ..RaftMembers::default() };
+        let mut managers = ReachabilityLogger::default();
         let start = Instant::now();
         let mut look = |second: u64, reachable: &[u64]| {
             let now = start + Duration::from_secs(second);
-            managers.compare(&members, &reachable.iter().copied().collect(), |_| "refused".into(), now)
+            managers.detect_changes(&members, &reachable.iter().copied().collect(), |_| "refused".into(), now)
         };
         assert_eq!(look(0, &[1, 2]), []);
         assert_eq!(look(1, &[1, 2, 3]), [], "a daemon that is restarted is not lost");

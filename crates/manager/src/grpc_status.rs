@@ -4,7 +4,7 @@ use skep_model::{Error, ErrorKind};
 use tonic::Status;
 
 /// A model error as a gRPC status.
-pub(crate) fn status_of(error: Error) -> Status {
+pub(crate) fn error_to_grpc_status(error: Error) -> Status {
     match error.kind {
         ErrorKind::NotFound => Status::not_found(error.message),
         ErrorKind::InvalidArgument => Status::invalid_argument(error.message),

@@ -2,23 +2,24 @@
 //! dispatches assignments and issues certificates.
 //!
 //! Spawns per manager: openraft's core, the flush thread of the log, the leader loop, the dispatcher loop, the
-//! listener, and a task per open agent stream. If a loop dies, the manager stops ([`Manager::failed`]). Only [`raft`]
+//! listener, and a task per open agent stream. If a loop dies, the manager stops ([`Manager::wait_for_failure`]). Only [`openraft_handle`]
 //! proposes; only committed commands change the store. Never touches containers or the network of this node.
 
-mod admission;
+mod admission_control;
 mod autolock;
-mod blocking;
+mod blocking_work;
+#[cfg(skep_simulated)]
+mod bug_injection;
 mod ca;
-mod caller;
 mod chunk_size;
 mod config;
 pub mod control;
-mod dispatch;
+mod dispatcher;
 mod event_log;
+mod grpc_caller;
+mod grpc_server;
 mod grpc_status;
-mod ids;
-mod leader;
-mod listener;
+mod leader_loop;
 mod manager;
 mod member_reconciler;
 #[cfg(test)]
@@ -28,16 +29,19 @@ mod node_name;
 #[cfg(test)]
 mod partition_tests;
 mod raft;
+mod random_ids;
 mod recovery;
-#[cfg(skep_simulated)]
-mod sabotage;
 mod store_handle;
-pub mod timings;
+pub mod timing_metrics;
 
-pub use config::{ManagerConfig, SwarmInit};
-pub use control::{BackupPlan, backup_plan, follow_period, labels_without_effect, routes, volumes};
-pub use control::{Control, JoinTokens, Move, Moves, RotateFlags, TaskReason, Why};
+#[cfg(skep_simulated)]
+pub use bug_injection::Sabotage;
+pub use config::{ManagerConfig, SwarmInitOptions};
+pub use control::{
+    BackupPlan, backup_plan, labels_without_effect, parse_tag_poll_interval, service_https_routes, volumes,
+};
+pub use control::{
+    ControlApi, CredentialsToRotate, JoinTokens, RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove,
+};
 pub use manager::Manager;
 pub use raft::{DumpSummary, RaftState};
-#[cfg(skep_simulated)]
-pub use sabotage::Sabotage;

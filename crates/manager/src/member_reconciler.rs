@@ -1,8 +1,8 @@
 //! Reconciles Raft membership with the store. The leader records which managers lead and are reachable, and removes
 //! demoted managers from Raft. Every manager tracks the others' addresses and announces its own.
 
-use crate::raft::{Member, Members, MembershipError, Replicator, manager_status};
-use crate::store_handle::Changes;
+use crate::raft::{MembershipError, RaftMember, RaftMembers, RaftNode, manager_status};
+use crate::store_handle::StoreChanges;
 use skep_cluster::Store;
 use skep_cluster::edit::has_quorum;
 use skep_model::Error;
@@ -23,7 +23,7 @@ const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Rate limiters for logging the repeated failures of each step of the membership reconciler.
 #[derive(Default)]
-struct FailureLogs {
+struct FailureLogLimiters {
     announce: LogLimiter,
     record: LogLimiter,
     dismiss: LogLimiter,
@@ -31,11 +31,15 @@ struct FailureLogs {
 
 /// Reconciles Raft membership with the store until `stop` is cancelled or Raft fails. `own` is this manager's node id
 /// and address.
-pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationToken) -> Result<(), Error> {
-    let mut changes = replicator.store().changes();
-    let mut followed = Members::default();
+pub(crate) async fn run_member_reconciler(
+    replicator: RaftNode,
+    own: RaftMember,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    let mut changes = replicator.store().subscribe_to_changes();
+    let mut followed = RaftMembers::default();
     let mut stepped_aside: Option<Instant> = None;
-    let troubles = FailureLogs::default();
+    let troubles = FailureLogLimiters::default();
     loop {
         let members = replicator.members();
         if members != followed {
@@ -48,7 +52,11 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
             manager_status::record_manager_status(&replicator, &members, &troubles.record).await;
             remove_demoted_members(&replicator, &troubles).await;
             if stepped_aside.is_none_or(|at| at.elapsed() > LEADER_TRANSFER_INTERVAL)
-                && let Some(better) = find_better_leader(&members, &replicator.reachable(), &replicator.heard_by())
+                && let Some(better) = find_better_connected_leader(
+                    &members,
+                    &replicator.members_reachable_from_leader(),
+                    &replicator.cut_off_peers_by_member(),
+                )
             {
                 stepped_aside = Some(Instant::now());
                 tracing::info!(
@@ -60,11 +68,11 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
             }
         }
         // A sole, announced leader has nothing to poll.
-        let settled = announced && members.all().count() <= 1 && leads;
+        let settled = announced && members.voters_and_learners().count() <= 1 && leads;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = replicator.wait_for_members_change(&members) => changed?,
-            changed = replicator.leadership_change(leads) => changed.map(drop)?,
+            changed = replicator.wait_for_leadership_change(leads) => changed.map(drop)?,
             () = wait_for_role_change(&mut changes), if leads => {}
             () = tokio::time::sleep(POLL_INTERVAL), if !settled => {}
         }
@@ -72,10 +80,10 @@ pub(crate) async fn run(replicator: Replicator, own: Member, stop: CancellationT
 }
 
 /// Waits until the store changes or removes a node that is a manager, is being promoted, or was just demoted.
-async fn wait_for_role_change(changes: &mut broadcast::Receiver<Changes>) {
+async fn wait_for_role_change(changes: &mut broadcast::Receiver<StoreChanges>) {
     loop {
         match changes.recv().await {
-            Ok(Changes::Keys(_, _, audience)) if !audience.all_sessions => {}
+            Ok(StoreChanges::Keys(_, _, audience)) if !audience.all_sessions => {}
             Ok(_) | Err(RecvError::Lagged(_)) => return,
             Err(RecvError::Closed) => std::future::pending().await,
         }
@@ -84,10 +92,10 @@ async fn wait_for_role_change(changes: &mut broadcast::Receiver<Changes>) {
 
 /// Announces this manager's address if it has changed. Returns whether the Raft membership has the current address.
 async fn announce_own_address(
-    replicator: &Replicator,
-    members: &Members,
-    own: &Member,
-    troubles: &FailureLogs,
+    replicator: &RaftNode,
+    members: &RaftMembers,
+    own: &RaftMember,
+    troubles: &FailureLogLimiters,
 ) -> bool {
     let known = members.voters.get(&replicator.raft_id());
     if known.is_none_or(|known| known == own) {
@@ -96,7 +104,7 @@ async fn announce_own_address(
     if replicator.is_leader() {
         let announced = replicator.set_own_address(own.clone()).await;
         if let Err(error) = &announced
-            && troubles.announce.failed(error, std::time::Instant::now()).is_some()
+            && troubles.announce.record_failure(error, std::time::Instant::now()).is_some()
         {
             tracing::warn!(%error, "cannot announce this manager's new address");
         }
@@ -105,7 +113,7 @@ async fn announce_own_address(
     // The leader may be unknown until it can reach us, so ask any voter.
     let others = members.voters.iter().filter(|(id, _)| **id != replicator.raft_id());
     for (id, other) in others {
-        match replicator.join(*id, &other.address, own.clone(), None).await {
+        match replicator.request_to_join_raft(*id, &other.address, own.clone(), None).await {
             Ok(()) => return true,
             Err(error) => tracing::debug!(%error, "cannot announce this manager's new address"),
         }
@@ -115,19 +123,19 @@ async fn announce_own_address(
 
 /// The leader's next step to remove a demoted member.
 #[derive(Debug, PartialEq, Eq)]
-enum RemovalStep {
+enum MemberRemovalStep {
     /// The demoted member is the leader itself, so leadership must be transferred first.
     HandOver,
     Remove(u64),
 }
 
-async fn remove_demoted_members(replicator: &Replicator, troubles: &FailureLogs) {
+async fn remove_demoted_members(replicator: &RaftNode, troubles: &FailureLogLimiters) {
     let store = replicator.store().snapshot();
     let members = replicator.members();
-    let step = next_step(&store, &members, replicator.raft_id(), &replicator.reachable());
+    let step = next_removal_step(&store, &members, replicator.raft_id(), &replicator.members_reachable_from_leader());
     let failed = match step {
-        Some(RemovalStep::Remove(id)) => replicator.remove_member(id).await.err().map(rejection_message),
-        Some(RemovalStep::HandOver) => match replicator.transfer_target() {
+        Some(MemberRemovalStep::Remove(id)) => replicator.remove_member(id).await.err().map(rejection_message),
+        Some(MemberRemovalStep::HandOver) => match replicator.pick_leadership_successor() {
             Some(transfer_target) => {
                 replicator.transfer_leadership(transfer_target).await.err().map(|error| error.message)
             }
@@ -136,7 +144,7 @@ async fn remove_demoted_members(replicator: &Replicator, troubles: &FailureLogs)
         None => replicator.finish_joint_consensus().await.err().map(rejection_message),
     };
     if let Some(reason) = failed
-        && troubles.dismiss.failed(&reason, std::time::Instant::now()).is_some()
+        && troubles.dismiss.record_failure(&reason, std::time::Instant::now()).is_some()
     {
         tracing::warn!(?step, reason, "cannot change the Raft membership now; retrying");
     }
@@ -144,7 +152,11 @@ async fn remove_demoted_members(replicator: &Replicator, troubles: &FailureLogs)
 
 /// Returns the voter that is in contact with the most members that this leader cannot reach, or `None` if no voter
 /// reaches any of them.
-fn find_better_leader(members: &Members, reachable: &BTreeSet<u64>, heard_by: &BTreeMap<u64, Vec<u64>>) -> Option<u64> {
+fn find_better_connected_leader(
+    members: &RaftMembers,
+    reachable: &BTreeSet<u64>,
+    heard_by: &BTreeMap<u64, Vec<u64>>,
+) -> Option<u64> {
     let is_lost = |id: &&u64| members.voters.contains_key(id) && !reachable.contains(id);
     let others = heard_by.iter().filter(|(id, _)| members.voters.contains_key(id) && reachable.contains(id));
     let gains = others.map(|(id, heard)| (heard.iter().filter(is_lost).count(), *id));
@@ -159,11 +171,16 @@ fn rejection_message(error: MembershipError) -> String {
 }
 
 /// Picks the next member to remove. A voter is removed only if the remaining reachable voters have a quorum.
-fn next_step(store: &Store, members: &Members, own: u64, reachable: &BTreeSet<u64>) -> Option<RemovalStep> {
+fn next_removal_step(
+    store: &Store,
+    members: &RaftMembers,
+    own: u64,
+    reachable: &BTreeSet<u64>,
+) -> Option<MemberRemovalStep> {
     let is_wanted =
-        |member: &Member| store.node(member.node_id.as_str()).is_some_and(|node| node.spec.role == Role::Manager);
+        |member: &RaftMember| store.node(member.node_id.as_str()).is_some_and(|node| node.spec.role == Role::Manager);
     if let Some((id, _)) = members.learners.iter().find(|(_, member)| !is_wanted(member)) {
-        return Some(RemovalStep::Remove(*id));
+        return Some(MemberRemovalStep::Remove(*id));
     }
     let others_decide = |leaving: u64| {
         let others = members.voters.keys().filter(|id| **id != leaving);
@@ -171,7 +188,7 @@ fn next_step(store: &Store, members: &Members, own: u64, reachable: &BTreeSet<u6
     };
     let mut leaving = members.voters.iter().filter(|(_, member)| !is_wanted(member));
     let (id, _) = leaving.find(|(id, _)| others_decide(**id))?;
-    Some(if *id == own { RemovalStep::HandOver } else { RemovalStep::Remove(*id) })
+    Some(if *id == own { MemberRemovalStep::HandOver } else { MemberRemovalStep::Remove(*id) })
 }
 
 #[cfg(test)]
@@ -194,24 +211,24 @@ mod tests {
         store
     }
 
-    fn member(number: u64) -> (u64, Member) {
-        (number, Member { node_id: format!("n{number}").as_str().into(), address: "10.0.0.1:2377".into() })
+    fn member(number: u64) -> (u64, RaftMember) {
+        (number, RaftMember { node_id: format!("n{number}").as_str().into(), address: "10.0.0.1:2377".into() })
     }
 
     #[test]
     fn who_is_not_to_be_a_manager_goes_when_the_others_can_do_without() {
-        let check = |managers: &[u64], own: u64, reachable: &[u64], expect: Option<RemovalStep>| {
-            let members = Members { voters: (1..=3).map(member).collect(), ..Members::default() };
+        let check = |managers: &[u64], own: u64, reachable: &[u64], expect: Option<MemberRemovalStep>| {
+            let members = RaftMembers { voters: (1..=3).map(member).collect(), ..RaftMembers::default() };
             let reachable = reachable.iter().copied().collect();
-            let step = next_step(&store(managers), &members, own, &reachable);
+            let step = next_removal_step(&store(managers), &members, own, &reachable);
             assert_eq!(step, expect, "{managers:?} {own} {reachable:?}");
         };
         check(&[1, 2, 3], 1, &[1, 2, 3], None);
-        check(&[1, 2], 1, &[1, 2, 3], Some(RemovalStep::Remove(3)));
-        check(&[1, 2], 1, &[1, 2], Some(RemovalStep::Remove(3)));
-        check(&[2, 3], 1, &[1, 2, 3], Some(RemovalStep::HandOver));
+        check(&[1, 2], 1, &[1, 2, 3], Some(MemberRemovalStep::Remove(3)));
+        check(&[1, 2], 1, &[1, 2], Some(MemberRemovalStep::Remove(3)));
+        check(&[2, 3], 1, &[1, 2, 3], Some(MemberRemovalStep::HandOver));
         // One at a time; the leader last if another may go.
-        check(&[3], 2, &[1, 2, 3], Some(RemovalStep::Remove(1)));
+        check(&[3], 2, &[1, 2, 3], Some(MemberRemovalStep::Remove(1)));
         // Without the second, one of two would be left.
         check(&[1, 3], 1, &[1, 2], None);
     }
@@ -219,9 +236,9 @@ mod tests {
     #[test]
     fn who_reaches_the_lost_one_is_to_lead() {
         let check = |reachable: &[u64], heard_by: &[(u64, &[u64])], expect: Option<u64>| {
-            let members = Members { voters: (1..=3).map(member).collect(), ..Members::default() };
+            let members = RaftMembers { voters: (1..=3).map(member).collect(), ..RaftMembers::default() };
             let heard_by = heard_by.iter().map(|(id, heard)| (*id, heard.to_vec())).collect();
-            let better = find_better_leader(&members, &reachable.iter().copied().collect(), &heard_by);
+            let better = find_better_connected_leader(&members, &reachable.iter().copied().collect(), &heard_by);
             assert_eq!(better, expect, "{reachable:?} {heard_by:?}");
         };
         check(&[1, 2], &[(2, &[3])], Some(2));
@@ -234,14 +251,14 @@ mod tests {
     #[test]
     fn a_learner_is_removed_regardless_of_reachability() {
         let learners = [member(3)].into();
-        let members = Members { voters: [member(1), member(2)].into(), learners, leader: Some(1) };
-        assert_eq!(next_step(&store(&[1, 2]), &members, 1, &[1].into()), Some(RemovalStep::Remove(3)));
-        assert_eq!(next_step(&store(&[1, 2, 3]), &members, 1, &[1].into()), None);
+        let members = RaftMembers { voters: [member(1), member(2)].into(), learners, leader: Some(1) };
+        assert_eq!(next_removal_step(&store(&[1, 2]), &members, 1, &[1].into()), Some(MemberRemovalStep::Remove(3)));
+        assert_eq!(next_removal_step(&store(&[1, 2, 3]), &members, 1, &[1].into()), None);
     }
 
     #[test]
     fn a_member_of_a_node_that_is_gone_goes() {
-        let members = Members { voters: [member(1), member(2), member(9)].into(), ..Members::default() };
-        assert_eq!(next_step(&store(&[1, 2]), &members, 1, &[1, 2].into()), Some(RemovalStep::Remove(9)));
+        let members = RaftMembers { voters: [member(1), member(2), member(9)].into(), ..RaftMembers::default() };
+        assert_eq!(next_removal_step(&store(&[1, 2]), &members, 1, &[1, 2].into()), Some(MemberRemovalStep::Remove(9)));
     }
 }

@@ -1,40 +1,40 @@
 //! The initial state of a swarm: ids, a root certificate, tokens, and the first manager's certificate.
 
 use crate::autolock;
-use crate::ca::external::ExternalSigner;
+use crate::ca::external_ca::ExternalCaClient;
 use crate::ca::issue_certificate;
-use crate::ca::root_certificate::{Root, key_without_certificate_error, new_join_token};
-use crate::config::{SwarmInit, host_of};
-use crate::ids::RandomIds;
+use crate::ca::root_certificate::{RootCaCertificate, key_without_certificate_error, new_join_token};
+use crate::config::{SwarmInitOptions, host_without_port};
 use crate::raft::member_id::FIRST_RAFT_ID;
-use skep_cluster::edit::{Bootstrap, check_spec};
-use skep_cluster::ids::IdSource;
+use crate::random_ids::RandomIds;
+use skep_cluster::edit::{SwarmInitParams, validate_cluster_spec};
+use skep_cluster::id_source::IdSource;
 use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};
 use skep_model::cluster::{Cluster, ClusterSpec, RootCa};
 use skep_model::id::{ClusterId, NodeId};
 use skep_model::node::{ManagerStatus, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use skep_os::now;
 use zeroize::Zeroizing;
 
 /// Keys and certificates of a swarm that does not exist yet.
-pub(crate) struct NewSwarm {
+pub(crate) struct NewSwarmCredentials {
     cluster: Cluster,
     node_id: NodeId,
     pub(crate) stored: StoredIdentity,
     certificate: NodeCertificate,
 }
 
-impl NewSwarm {
+impl NewSwarmCredentials {
     /// Creates a new swarm's keys and certificates. The root CA is generated, unless `init` supplies one together with
     /// its private key or an external CA. A supplied private key is removed from `init`.
-    pub(crate) async fn create(init: &mut SwarmInit) -> Result<Self> {
-        check_spec(&init.spec)?;
-        let root = load_or_create_root(&mut init.spec)?;
+    pub(crate) async fn create(init: &mut SwarmInitOptions) -> Result<Self> {
+        validate_cluster_spec(&init.spec)?;
+        let root = load_or_create_root_ca(&mut init.spec)?;
         let root_pem = root.cert_pem().to_owned();
         let cluster = Cluster {
-            id: ClusterId(RandomIds.swarm_id()),
+            id: ClusterId(RandomIds.next_object_id()),
             spec: init.spec.clone(),
             root_ca: RootCa {
                 worker_token: new_join_token(&root_pem)?,
@@ -49,9 +49,9 @@ impl NewSwarm {
             data_path_port: init.data_path_port,
             ..Cluster::default()
         };
-        let node_id = NodeId(RandomIds.swarm_id());
-        let request = CertificateRequest::create()?;
-        let signer = ExternalSigner::without_certificate();
+        let node_id = NodeId(RandomIds.next_object_id());
+        let request = CertificateRequest::generate()?;
+        let signer = ExternalCaClient::without_certificate();
         let issued = issue_certificate(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
         let key_pem = request.key_pem().to_owned().into();
         let stored = StoredIdentity { root_pem, chain_pem: issued.chain_pem, key_pem };
@@ -59,17 +59,17 @@ impl NewSwarm {
     }
 
     /// Returns the initial objects of the store.
-    pub(crate) fn to_bootstrap(&self, init: SwarmInit, advertise_addr: &str) -> Result<Bootstrap> {
+    pub(crate) fn to_init_params(&self, init: SwarmInitOptions, advertise_addr: &str) -> Result<SwarmInitParams> {
         let mut cluster = self.cluster.clone();
         autolock::update_unlock_key(&mut cluster, false)?;
         let node = first_manager_node(&self.node_id, init, advertise_addr);
-        Ok(Bootstrap { cluster, node: Node { certificate: self.certificate.clone(), ..node } })
+        Ok(SwarmInitParams { cluster, node: Node { certificate: self.certificate.clone(), ..node } })
     }
 }
 
 /// Builds this node's object as the only manager of its swarm.
-pub(crate) fn first_manager_node(id: &NodeId, init: SwarmInit, advertise_addr: &str) -> Node {
-    let address = host_of(advertise_addr);
+pub(crate) fn first_manager_node(id: &NodeId, init: SwarmInitOptions, advertise_addr: &str) -> Node {
+    let address = host_without_port(advertise_addr);
     let data_path_address = if init.data_path_address.is_empty() { address.clone() } else { init.data_path_address };
     Node {
         id: id.clone(),
@@ -82,7 +82,7 @@ pub(crate) fn first_manager_node(id: &NodeId, init: SwarmInit, advertise_addr: &
             leader: true,
             reachable: true,
             learner: false,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         }),
         role: Role::Manager,
         data_path_address,
@@ -90,18 +90,20 @@ pub(crate) fn first_manager_node(id: &NodeId, init: SwarmInit, advertise_addr: &
     }
 }
 
-fn load_or_create_root(spec: &mut ClusterSpec) -> Result<Root> {
+fn load_or_create_root_ca(spec: &mut ClusterSpec) -> Result<RootCaCertificate> {
     let key = std::mem::take(&mut spec.signing_ca_key).0;
     let key_pem = Zeroizing::new(String::from_utf8(key).map_err(|_| IdentityError::Key)?);
     let outside = spec.external_cas.iter().map(|external| &external.ca_cert);
     let given = std::iter::once(&spec.signing_ca_cert).chain(outside).find(|cert_pem| !cert_pem.is_empty());
     match given {
-        Some(cert_pem) => Root::given(cert_pem, &key_pem, !spec.external_cas.is_empty(), now()),
+        Some(cert_pem) => {
+            RootCaCertificate::from_user_supplied_pem(cert_pem, &key_pem, !spec.external_cas.is_empty(), now())
+        }
         None if !spec.external_cas.is_empty() => Err(Error::invalid(
             "an external CA signs for a root certificate, which a new swarm must be given: add cacert=FILE to \
              --external-ca",
         )),
         None if !key_pem.is_empty() => Err(key_without_certificate_error()),
-        None => Root::fresh(now()),
+        None => RootCaCertificate::generate(now()),
     }
 }

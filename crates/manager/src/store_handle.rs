@@ -1,8 +1,8 @@
 //! Shared access to the replicated store: cheap snapshots, a version to wait on, and a stream of changes.
 
-use skep_cluster::audience::{AffectedNodes, PreviousObjects};
-use skep_cluster::command::{Command, Key};
-use skep_cluster::store::{Applied, Rejection, Store};
+use skep_cluster::affected_nodes::{AffectedNodes, ObjectsBeforeCommand};
+use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
+use skep_cluster::store_command::{Command, ObjectKey};
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{broadcast, watch};
 
@@ -11,9 +11,9 @@ const CHANGES_KEPT_MAX: usize = 256;
 
 /// The changes made by applying an entry.
 #[derive(Debug, Clone)]
-pub(crate) enum Changes {
+pub(crate) enum StoreChanges {
     /// The Raft index, the keys that changed at it (possibly none), and the affected nodes.
-    Keys(u64, Arc<[Key]>, Arc<AffectedNodes>),
+    Keys(u64, Arc<[ObjectKey]>, Arc<AffectedNodes>),
     /// The whole store was replaced.
     All,
 }
@@ -21,13 +21,13 @@ pub(crate) enum Changes {
 /// Handle to the store; cheap to clone. Written only by the Raft state machine.
 #[derive(Clone)]
 pub(crate) struct StoreHandle {
-    inner: Arc<Inner>,
+    inner: Arc<SharedStore>,
 }
 
-struct Inner {
+struct SharedStore {
     current: RwLock<Arc<Store>>,
     version: watch::Sender<u64>,
-    changes: broadcast::Sender<Changes>,
+    changes: broadcast::Sender<StoreChanges>,
     /// A snapshot of the store for comparing it with the other managers' stores. All managers take it at the same empty
     /// command in the Raft log. `None` once the comparison has consumed it.
     checkpoint: watch::Sender<Option<Arc<Store>>>,
@@ -35,10 +35,10 @@ struct Inner {
 
 impl StoreHandle {
     pub(crate) fn new(store: Store) -> Self {
-        let version = watch::Sender::new(store.index());
+        let version = watch::Sender::new(store.applied_index());
         let changes = broadcast::Sender::new(CHANGES_KEPT_MAX);
         let checkpoint = watch::Sender::default();
-        Self { inner: Arc::new(Inner { current: RwLock::new(Arc::new(store)), version, changes, checkpoint }) }
+        Self { inner: Arc::new(SharedStore { current: RwLock::new(Arc::new(store)), version, changes, checkpoint }) }
     }
 
     /// Returns an immutable snapshot of the current store.
@@ -47,17 +47,17 @@ impl StoreHandle {
     }
 
     /// Subscribes to the Raft index of the last applied entry.
-    pub(crate) fn version(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_applied_index(&self) -> watch::Receiver<u64> {
         self.inner.version.subscribe()
     }
 
-    pub(crate) fn changes(&self) -> broadcast::Receiver<Changes> {
+    pub(crate) fn subscribe_to_changes(&self) -> broadcast::Receiver<StoreChanges> {
         self.inner.changes.subscribe()
     }
 
     /// Subscribes to checkpoints. A checkpoint is a snapshot of the store that every manager takes at the same empty
     /// command, so that their stores can be compared.
-    pub(crate) fn checkpoints(&self) -> watch::Receiver<Option<Arc<Store>>> {
+    pub(crate) fn watch_checkpoints(&self) -> watch::Receiver<Option<Arc<Store>>> {
         self.inner.checkpoint.subscribe()
     }
 
@@ -73,40 +73,40 @@ impl StoreHandle {
     }
 
     /// Waits until the entry at `index` is applied here.
-    pub(crate) async fn wait_applied(&self, index: u64) {
+    pub(crate) async fn wait_until_applied(&self, index: u64) {
         // The sender lives in this handle, so waiting cannot fail.
-        let _ = self.version().wait_for(|version| *version >= index).await;
+        let _ = self.watch_applied_index().wait_for(|version| *version >= index).await;
     }
 
     /// Applies a committed command to the store and notifies subscribers. Existing snapshots are unaffected, because
     /// shared data is copied on write.
-    pub(crate) fn apply(&self, index: u64, command: &Command) -> Result<Applied, Rejection> {
+    pub(crate) fn apply_command(&self, index: u64, command: &Command) -> Result<ApplyOutcome, CommandRejection> {
         let (result, audience) = {
             let mut current = self.inner.current.write().unwrap_or_else(PoisonError::into_inner);
-            let before = PreviousObjects::of(&current, command);
+            let before = ObjectsBeforeCommand::capture(&current, command);
             let result = Arc::make_mut(&mut current).apply(index, command);
             if command.writes.is_empty() {
                 self.inner.checkpoint.send_replace(Some(current.clone()));
             }
-            (result, before.audience(&current))
+            (result, before.find_affected_nodes(&current))
         };
         self.inner.version.send_replace(index);
         let changed = result.as_ref().map(|applied| applied.changed.as_slice()).unwrap_or_default();
         // Sending fails only if there are no subscribers.
-        let _ = self.inner.changes.send(Changes::Keys(index, changed.into(), Arc::new(audience)));
+        let _ = self.inner.changes.send(StoreChanges::Keys(index, changed.into(), Arc::new(audience)));
         result
     }
 
     /// Replaces the store with a snapshot from another manager at log index `index`.
-    pub(crate) fn replace(&self, store: Store, index: u64) {
+    pub(crate) fn replace_with_snapshot(&self, store: Store, index: u64) {
         *self.inner.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(store);
         self.inner.version.send_replace(index);
         // Sending fails only if there are no subscribers.
-        let _ = self.inner.changes.send(Changes::All);
+        let _ = self.inner.changes.send(StoreChanges::All);
     }
 
     /// Advances the store's applied index to `index`, for a Raft entry that contains no command.
-    pub(crate) fn advance(&self, index: u64) {
+    pub(crate) fn advance_applied_index(&self, index: u64) {
         self.inner.version.send_replace(index);
     }
 }

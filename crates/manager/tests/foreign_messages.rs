@@ -108,7 +108,7 @@ fn messages(session_id: String) -> impl Strategy<Value = (usize, Vec<u8>)> {
     let bytes = || proptest::collection::vec(any::<u8>(), 0..200);
     let text = || "\\PC{0,60}";
     let id = prop_oneof![Just(session_id), Just(String::new()), text().prop_map(String::from)];
-    let csr = CertificateRequest::create().unwrap().pem().to_owned();
+    let csr = CertificateRequest::generate().unwrap().pem().to_owned();
     prop_oneof![
         (0..METHODS.len(), bytes()),
         (prop_oneof![Just(csr), text().prop_map(String::from)], text(), text()).prop_map(
@@ -150,15 +150,15 @@ async fn a_worker_may_send_what_it_likes() {
     }));
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     let address = manager.advertise_addr().to_owned();
-    let token = control.tokens().unwrap().worker;
+    let token = control.join_tokens().unwrap().worker;
     let mut honest = Agent::start(manager.identity(), &address, "honest").await;
     control.create_service(service("web", 1)).await.unwrap();
     honest.until(|tasks| tasks.len() == 1).await;
     let worker = join(&address, &token).await.unwrap();
     let mut hostile = Agent::start(&worker, &address, "hostile").await;
-    let channel = worker.connect(&address).await.unwrap();
+    let channel = worker.connect_to_manager(&address).await.unwrap();
     let nodes = control.nodes().len();
 
     let strategy = messages(hostile.session_id.clone());

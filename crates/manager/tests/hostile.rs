@@ -6,7 +6,7 @@
 mod common;
 
 use common::*;
-use skep_identity::{CertificateAuthority, CertificateRequest, Identity, NodeSubject, StoredIdentity};
+use skep_identity::{CertificateAuthority, CertificateRequest, Identity, NodeCertificateSubject, StoredIdentity};
 use skep_manager::Manager;
 use skep_model::Timestamp;
 use skep_model::node::Role;
@@ -38,27 +38,28 @@ struct Target {
 impl Target {
     async fn of(manager: &Manager) -> Self {
         let address = manager.advertise_addr().to_owned();
-        let worker_token = manager.control().tokens().unwrap().worker;
-        let used_csr = CertificateRequest::create().unwrap().pem().to_owned();
+        let worker_token = manager.control_api().join_tokens().unwrap().worker;
+        let used_csr = CertificateRequest::generate().unwrap().pem().to_owned();
         let channel = nobody(&address, &worker_token).await;
         ask(channel, &used_csr, &worker_token).await.unwrap();
         let now = skep_os::now();
         let long_ago = Timestamp(now.0 - 7_200_000_000_000);
-        let foreign = CertificateAuthority::create(now).unwrap();
+        let foreign = CertificateAuthority::generate(now).unwrap();
         let cluster = manager.identity().cluster_id();
         let certify = |at: Timestamp| {
-            let subject = NodeSubject { node_id: "x".into(), role: Role::Manager, cluster_id: cluster.clone() };
-            let request = CertificateRequest::create().unwrap();
-            let chain_pem = foreign.sign(request.pem(), &subject, at, Duration::from_secs(3600)).unwrap();
+            let subject =
+                NodeCertificateSubject { node_id: "x".into(), role: Role::Manager, cluster_id: cluster.clone() };
+            let request = CertificateRequest::generate().unwrap();
+            let chain_pem = foreign.sign_csr(request.pem(), &subject, at, Duration::from_secs(3600)).unwrap();
             // The foreign node trusts our root, but we must not trust it.
-            let root_pem = manager.control().cluster().unwrap().root_ca.cert_pem.clone();
+            let root_pem = manager.control_api().redacted_cluster().unwrap().root_ca.cert_pem.clone();
             Identity::new(&StoredIdentity { root_pem, chain_pem, key_pem: request.key_pem().to_owned().into() })
                 .unwrap()
         };
         let stranger = certify(now);
         let expired = certify(long_ago);
         let removed = join(&address, &worker_token).await.unwrap();
-        manager.control().remove_node(removed.node_id().as_str(), true).await.unwrap();
+        manager.control_api().remove_node(removed.node_id().as_str(), true).await.unwrap();
         Self { address, worker_token, used_csr, stranger, expired, removed }
     }
 
@@ -73,7 +74,7 @@ impl Target {
 
         // A certificate of another swarm, an expired one, and one of a removed node.
         for outsider in [&self.stranger, &self.expired, &self.removed] {
-            let refused = match outsider.connect(&self.address).await {
+            let refused = match outsider.connect_to_manager(&self.address).await {
                 // The client's half of the handshake may be over before the refusal comes.
                 Ok(channel) => ask(channel, &self.used_csr, "").await.is_err(),
                 Err(_) => true,
@@ -86,7 +87,7 @@ impl Target {
         let mut other = self.worker_token.clone();
         other.truncate(other.len() - 25);
         other.push_str(&format!("{round:025}"));
-        let fresh = CertificateRequest::create().unwrap().pem().to_owned();
+        let fresh = CertificateRequest::generate().unwrap().pem().to_owned();
         for (csr, token, expect) in [
             (&fresh, other.as_str(), Code::InvalidArgument),
             (&fresh, "SWMKEY-1-7c37Cc8654o6p38HnroywCi19pllOnGtbdZEgtKxZu8", Code::InvalidArgument),
@@ -154,7 +155,7 @@ async fn settle(before: Resources) -> Resources {
 async fn nothing_is_left_of_an_attack() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     let mut honest = Agent::start(manager.identity(), manager.advertise_addr(), "honest").await;
     let target = Target::of(&manager).await;
     let nodes = control.nodes().len();

@@ -4,7 +4,7 @@
 //! `docs/metrics.md` lists them, and a test checks that the list matches the code.
 
 mod node;
-mod page;
+mod prometheus_page;
 mod swarm;
 
 use bytes::Bytes;
@@ -13,8 +13,8 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use page::MetricsPage;
-use skep_api::Backend;
+use prometheus_page::MetricsPage;
+use skep_api::ApiBackend;
 use skep_recurring::Backoff;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -32,17 +32,17 @@ const PAGE_CACHE_TTL: Duration = Duration::from_millis(500);
 const BIND_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-struct Server {
-    backend: Backend,
+struct MetricsServer {
+    backend: ApiBackend,
     port: u16,
     last: Mutex<Option<(Instant, Bytes)>>,
 }
 
 /// Serves `/metrics` and `/targets` until the future is dropped.
-pub async fn serve(address: String, backend: Backend) -> Infallible {
-    let listener = bind(&address).await;
+pub async fn serve(address: String, backend: ApiBackend) -> Infallible {
+    let listener = bind_with_retry(&address).await;
     let port = listener.local_addr().map_or(0, |own| own.port());
-    let server = Arc::new(Server { backend, port, last: Mutex::default() });
+    let server = Arc::new(MetricsServer { backend, port, last: Mutex::default() });
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let place = places.clone().acquire_owned().await;
@@ -63,7 +63,7 @@ pub async fn serve(address: String, backend: Backend) -> Infallible {
 
 /// Binds the address, retrying until it succeeds. It retries instead of failing because the address may belong to a
 /// bridge that the daemon creates later, and a metrics failure must not hold up containers.
-async fn bind(address: &str) -> TcpListener {
+async fn bind_with_retry(address: &str) -> TcpListener {
     let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
     let mut backoff = BIND_BACKOFF;
     let mut has_logged = false;
@@ -79,13 +79,15 @@ async fn bind(address: &str) -> TcpListener {
     }
 }
 
-impl Server {
+impl MetricsServer {
     async fn handle_request(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (status, kind, body) = match (request.method(), request.uri().path()) {
-            (&Method::GET | &Method::HEAD, "/metrics") => (StatusCode::OK, prometheus::TEXT_FORMAT, self.page().await),
-            (&Method::GET, "/targets") => match self.backend.swarm.control() {
+            (&Method::GET | &Method::HEAD, "/metrics") => {
+                (StatusCode::OK, prometheus::TEXT_FORMAT, self.render_metrics_cached().await)
+            }
+            (&Method::GET, "/targets") => match self.backend.swarm.manager_handle() {
                 Ok(control) => {
-                    (StatusCode::OK, "application/json", swarm::discovery_targets(&control, self.port).into())
+                    (StatusCode::OK, "application/json", swarm::service_discovery_targets(&control, self.port).into())
                 }
                 Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", "only a manager knows the nodes\n".into()),
             },
@@ -97,16 +99,16 @@ impl Server {
         response
     }
 
-    async fn page(&self) -> Bytes {
+    async fn render_metrics_cached(&self) -> Bytes {
         let mut last = self.last.lock().await;
         if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < PAGE_CACHE_TTL) {
             return text.clone();
         }
         let mut page = MetricsPage::default();
-        node::add(&mut page, &self.backend).await;
-        if let Ok(control) = self.backend.swarm.control() {
-            swarm::add(&mut page, &control);
+        node::add_local_node_metrics(&mut page, &self.backend).await;
+        if let Ok(control) = self.backend.swarm.manager_handle() {
+            swarm::add_swarm_metrics(&mut page, &control);
         }
-        last.insert((Instant::now(), page.text().into())).1.clone()
+        last.insert((Instant::now(), page.encode_text().into())).1.clone()
     }
 }

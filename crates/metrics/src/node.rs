@@ -1,8 +1,8 @@
 //! The metrics that every node exports: host, containers, ports and network.
 
-use crate::page::MetricsPage;
-use skep_api::Backend;
-use skep_engine::container::Stats;
+use crate::prometheus_page::MetricsPage;
+use skep_api::ApiBackend;
+use skep_engine::container::ContainerUsage;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_netd::kernel::conntrack;
 use skep_netd::nft::expression::{PROTOCOL_TCP, PROTOCOL_UDP};
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const NANOSECONDS: f64 = 1e9;
 
-pub(crate) async fn add(page: &mut MetricsPage, backend: &Backend) {
+pub(crate) async fn add_local_node_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
     let own = backend.clone();
     let mut filled = std::mem::take(page);
     let of_kernel = tokio::task::spawn_blocking(move || {
@@ -30,7 +30,7 @@ pub(crate) async fn add(page: &mut MetricsPage, backend: &Backend) {
     add_https_metrics(page, backend).await;
 }
 
-fn add_host_metrics(page: &mut MetricsPage, backend: &Backend) {
+fn add_host_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
     let system = backend.system.borrow().clone();
     let swarm = backend.swarm.status();
     let role = match (swarm.control_available, swarm.node_id.is_empty()) {
@@ -38,26 +38,30 @@ fn add_host_metrics(page: &mut MetricsPage, backend: &Backend) {
         (false, false) => "worker",
         (false, true) => "none",
     };
-    page.flag("skep_info", &[("version", env!("CARGO_PKG_VERSION")), ("node", &system.hostname), ("role", role)], true);
-    page.count("skep_images", &[], backend.engine.images().list().len() as u64);
+    page.add_bool_sample(
+        "skep_info",
+        &[("version", env!("CARGO_PKG_VERSION")), ("node", &system.hostname), ("role", role)],
+        true,
+    );
+    page.add_integer_sample("skep_images", &[], backend.engine.images().list().len() as u64);
     let memory = rustix::system::sysinfo();
-    let cpus = backend.engine.kernel().cpus;
-    page.count("engine_daemon_engine_cpus_cpus", &[], cpus as u64);
-    page.count("engine_daemon_engine_memory_bytes", &[], memory.totalram * u64::from(memory.mem_unit));
+    let cpus = backend.engine.kernel_features().cpus;
+    page.add_integer_sample("engine_daemon_engine_cpus_cpus", &[], cpus as u64);
+    page.add_integer_sample("engine_daemon_engine_memory_bytes", &[], memory.totalram * u64::from(memory.mem_unit));
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    page.put("process_cpu_seconds_total", &[], used.tv_sec as f64 + used.tv_nsec as f64 / NANOSECONDS);
+    page.add_sample("process_cpu_seconds_total", &[], used.tv_sec as f64 + used.tv_nsec as f64 / NANOSECONDS);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
-    page.count("process_resident_memory_bytes", &[], resident.map_or(0, |kib: u64| kib * 1024));
+    page.add_integer_sample("process_resident_memory_bytes", &[], resident.map_or(0, |kib: u64| kib * 1024));
     if let Ok(disk) = rustix::fs::statvfs(&system.data_root) {
-        page.count("skep_disk_used_bytes", &[], (disk.f_blocks - disk.f_bfree) * disk.f_frsize);
-        page.count("skep_disk_available_bytes", &[], disk.f_bavail * disk.f_frsize);
+        page.add_integer_sample("skep_disk_used_bytes", &[], (disk.f_blocks - disk.f_bfree) * disk.f_frsize);
+        page.add_integer_sample("skep_disk_available_bytes", &[], disk.f_bavail * disk.f_frsize);
     }
 }
 
-fn add_all_container_metrics(page: &mut MetricsPage, backend: &Backend) {
+fn add_all_container_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
     let mut states = BTreeMap::from([("running", 0), ("paused", 0), ("stopped", 0)]);
-    for info in backend.engine.list() {
+    for info in backend.engine.list_containers() {
         let state = match info.state.status {
             ContainerStatus::Paused => "paused",
             status if status.is_running() => "running",
@@ -65,17 +69,17 @@ fn add_all_container_metrics(page: &mut MetricsPage, backend: &Backend) {
         };
         *states.entry(state).or_default() += 1;
         if info.state.pid != 0
-            && let Ok(stats) = Handle::current().block_on(backend.engine.stats(info.id.as_str()))
+            && let Ok(stats) = Handle::current().block_on(backend.engine.container_stats(info.id.as_str()))
         {
             add_container_metrics(page, &info, &stats);
         }
     }
     for (state, count) in states {
-        page.count("engine_daemon_container_states_containers", &[("state", state)], count);
+        page.add_integer_sample("engine_daemon_container_states_containers", &[("state", state)], count);
     }
 }
 
-fn add_container_metrics(page: &mut MetricsPage, info: &ContainerInfo, stats: &Stats) {
+fn add_container_metrics(page: &mut MetricsPage, info: &ContainerInfo, stats: &ContainerUsage) {
     let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
     // Strip the task ID, so that a slot's time series continues across its tasks.
     let slot = label("com.docker.swarm.task.name").rsplit_once('.').map_or("", |(slot, _)| slot);
@@ -83,25 +87,37 @@ fn add_container_metrics(page: &mut MetricsPage, info: &ContainerInfo, stats: &S
     let stack = label("com.docker.stack.namespace");
     let own = [("name", info.name.as_str()), ("service", service), ("task", slot), ("stack", stack)];
     let towards = |direction| [&own[..], &[("direction", direction)]].concat();
-    page.put("skep_container_cpu_seconds_total", &own, stats.cpu.total_ns as f64 / NANOSECONDS);
-    page.put("skep_container_cpu_throttled_seconds_total", &own, stats.cpu.throttled_ns as f64 / NANOSECONDS);
+    page.add_sample("skep_container_cpu_seconds_total", &own, stats.cpu.total_ns as f64 / NANOSECONDS);
+    page.add_sample("skep_container_cpu_throttled_seconds_total", &own, stats.cpu.throttled_ns as f64 / NANOSECONDS);
     let memory = &stats.memory;
-    page.count("skep_container_memory_bytes", &own, memory.usage_bytes.saturating_sub(memory.inactive_file_bytes));
-    page.count("skep_container_memory_limit_bytes", &own, memory.limit_bytes);
-    page.count("skep_container_processes", &own, stats.pids);
+    page.add_integer_sample(
+        "skep_container_memory_bytes",
+        &own,
+        memory.usage_bytes.saturating_sub(memory.inactive_file_bytes),
+    );
+    page.add_integer_sample("skep_container_memory_limit_bytes", &own, memory.limit_bytes);
+    page.add_integer_sample("skep_container_processes", &own, stats.pids);
     let links = || stats.interfaces.values();
-    page.count("skep_container_network_bytes_total", &towards("in"), links().map(|link| link.rx_bytes).sum());
-    page.count("skep_container_network_bytes_total", &towards("out"), links().map(|link| link.tx_bytes).sum());
-    page.count("skep_container_disk_bytes_total", &towards("read"), stats.block.read_bytes);
-    page.count("skep_container_disk_bytes_total", &towards("written"), stats.block.write_bytes);
+    page.add_integer_sample(
+        "skep_container_network_bytes_total",
+        &towards("in"),
+        links().map(|link| link.rx_bytes).sum(),
+    );
+    page.add_integer_sample(
+        "skep_container_network_bytes_total",
+        &towards("out"),
+        links().map(|link| link.tx_bytes).sum(),
+    );
+    page.add_integer_sample("skep_container_disk_bytes_total", &towards("read"), stats.block.read_bytes);
+    page.add_integer_sample("skep_container_disk_bytes_total", &towards("written"), stats.block.write_bytes);
 }
 
 fn add_port_metrics(page: &mut MetricsPage) {
     let mut counts = BTreeMap::<_, [u64; 2]>::new();
     // A kernel without connection tracking has no published ports either.
-    for flow in conntrack::to_published_ports().unwrap_or_default() {
+    for flow in conntrack::list_flows_to_published_ports().unwrap_or_default() {
         counts.entry((flow.original_destination.port(), flow.protocol)).or_default()
-            [usize::from(flow.is_answered())] += 1;
+            [usize::from(flow.has_seen_reply())] += 1;
     }
     for ((port, protocol), counts) in counts {
         let protocol = match protocol {
@@ -110,7 +126,7 @@ fn add_port_metrics(page: &mut MetricsPage) {
             _ => "sctp",
         };
         for (state, count) in ["unanswered", "answered"].into_iter().zip(counts) {
-            page.count(
+            page.add_integer_sample(
                 "skep_port_connections",
                 &[("port", &port.to_string()), ("protocol", protocol), ("state", state)],
                 count,
@@ -119,21 +135,25 @@ fn add_port_metrics(page: &mut MetricsPage) {
     }
 }
 
-async fn add_network_metrics(page: &mut MetricsPage, backend: &Backend) {
-    let status = timeout(QUERY_TIMEOUT, backend.network.status()).await.ok().and_then(Result::ok);
-    page.flag("skep_network_up", &[], status.is_some());
+async fn add_network_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
+    let status = timeout(QUERY_TIMEOUT, backend.network.netd_status()).await.ok().and_then(Result::ok);
+    page.add_bool_sample("skep_network_up", &[], status.is_some());
     let Some(status) = status else { return };
-    page.count("skep_network_failing_objects", &[], status.failing.len() as u64);
-    page.count("skep_network_repairs_total", &[], status.repairs);
-    page.count("skep_dns_queries_total", &[], status.counters.dns_queries);
-    page.count("skep_dns_dropped_total", &[], status.counters.dns_dropped);
+    page.add_integer_sample("skep_network_failing_objects", &[], status.failing.len() as u64);
+    page.add_integer_sample("skep_network_repairs_total", &[], status.repairs);
+    page.add_integer_sample("skep_dns_queries_total", &[], status.counters.dns_queries);
+    page.add_integer_sample("skep_dns_dropped_total", &[], status.counters.dns_dropped);
 }
 
-async fn add_https_metrics(page: &mut MetricsPage, backend: &Backend) {
-    for (service, counts) in &backend.network.requests().await {
+async fn add_https_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
+    for (service, counts) in &backend.network.proxy_request_counts().await {
         for (class, count) in (1..).zip(counts.answers) {
-            page.count("skep_https_requests_total", &[("service", service), ("status", &format!("{class}xx"))], count);
+            page.add_integer_sample(
+                "skep_https_requests_total",
+                &[("service", service), ("status", &format!("{class}xx"))],
+                count,
+            );
         }
-        page.put("skep_https_wait_seconds_total", &[("service", service)], counts.waited_us as f64 / 1e6);
+        page.add_sample("skep_https_wait_seconds_total", &[("service", service)], counts.waited_us as f64 / 1e6);
     }
 }

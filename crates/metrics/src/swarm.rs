@@ -1,13 +1,13 @@
 //! The metrics that managers export. Only the leader exports cluster state, so that sums do not count it twice.
 
-use crate::page::MetricsPage;
+use crate::prometheus_page::MetricsPage;
 use serde_json::json;
-use skep_identity::chain_validity;
-use skep_manager::{Control, routes, timings};
+use skep_identity::leaf_certificate_validity;
+use skep_manager::{ControlApi, service_https_routes, timing_metrics};
 use skep_model::Timestamp;
-use skep_model::https::{SECRET_LABEL, certificate_secret};
+use skep_model::https_routing::{SECRET_LABEL, certificate_secret_name};
+use skep_model::job_schedule::ScheduledRunResult;
 use skep_model::node::{Node, NodeState};
-use skep_model::schedule::RunResult;
 use skep_model::service::{PublishMode, Service, UpdateState};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,19 +15,19 @@ use std::sync::Arc;
 
 const DAY_S: f64 = 86_400.0;
 
-pub(crate) fn add(page: &mut MetricsPage, control: &Control) {
+pub(crate) fn add_swarm_metrics(page: &mut MetricsPage, control: &ControlApi) {
     let raft = control.raft_state();
-    page.flag("skep_raft_has_leader", &[], control.leader().is_some());
-    page.flag("skep_raft_is_leader", &[], control.is_leader());
-    page.count("skep_raft_term", &[], raft.term);
-    page.count("skep_raft_voters", &[], raft.voters as u64);
-    page.count("skep_raft_applied_index", &[], raft.applied_index);
+    page.add_bool_sample("skep_raft_has_leader", &[], control.leader_id().is_some());
+    page.add_bool_sample("skep_raft_is_leader", &[], control.is_leader());
+    page.add_integer_sample("skep_raft_term", &[], raft.term);
+    page.add_integer_sample("skep_raft_voters", &[], raft.voters as u64);
+    page.add_integer_sample("skep_raft_applied_index", &[], raft.applied_index);
     for (count_name, time_name, (count, time)) in [
-        ("skep_raft_syncs_total", "skep_raft_sync_seconds_total", timings::LOG_SYNCS.read()),
-        ("skep_plans_total", "skep_plan_seconds_total", timings::PLANS.read()),
+        ("skep_raft_syncs_total", "skep_raft_sync_seconds_total", timing_metrics::LOG_SYNCS.count_and_total()),
+        ("skep_plans_total", "skep_plan_seconds_total", timing_metrics::PLANS.count_and_total()),
     ] {
-        page.count(count_name, &[], count);
-        page.put(time_name, &[], time.as_secs_f64());
+        page.add_integer_sample(count_name, &[], count);
+        page.add_sample(time_name, &[], time.as_secs_f64());
     }
     if control.is_leader() {
         add_node_metrics(page, control);
@@ -37,17 +37,17 @@ pub(crate) fn add(page: &mut MetricsPage, control: &Control) {
 }
 
 /// Lists the nodes for Prometheus HTTP service discovery.
-pub(crate) fn discovery_targets(control: &Control, port: u16) -> String {
+pub(crate) fn service_discovery_targets(control: &ControlApi, port: u16) -> String {
     let target = |(name, node): (String, Arc<Node>)| {
         let address = SocketAddr::new(node.status.address.parse().ok()?, port);
         Some(json!({"targets": [address.to_string()], "labels": {"instance": name}}))
     };
-    serde_json::Value::Array(named_nodes(control).into_iter().filter_map(target).collect()).to_string()
+    serde_json::Value::Array(nodes_with_unique_names(control).into_iter().filter_map(target).collect()).to_string()
 }
 
 /// Pairs each node with its hostname, plus its ID if another node has the same hostname. The names must be unique
 /// because Prometheus drops duplicate series.
-fn named_nodes(control: &Control) -> Vec<(String, Arc<Node>)> {
+fn nodes_with_unique_names(control: &ControlApi) -> Vec<(String, Arc<Node>)> {
     let nodes = control.nodes();
     let mut uses = BTreeMap::<String, usize>::new();
     nodes.iter().for_each(|node| *uses.entry(node.description.hostname.clone()).or_default() += 1);
@@ -58,77 +58,89 @@ fn named_nodes(control: &Control) -> Vec<(String, Arc<Node>)> {
     nodes.into_iter().map(|node| (name(&node), node)).collect()
 }
 
-fn add_expiry_metric(page: &mut MetricsPage, kind: &str, name: &str, end: Timestamp) {
+fn add_certificate_expiry_metric(page: &mut MetricsPage, kind: &str, name: &str, end: Timestamp) {
     let left_s = end.as_secs() - skep_os::now().as_secs();
-    page.put("skep_certificate_days_left", &[("kind", kind), ("name", name)], left_s as f64 / DAY_S);
+    page.add_sample("skep_certificate_days_left", &[("kind", kind), ("name", name)], left_s as f64 / DAY_S);
 }
 
-fn add_node_metrics(page: &mut MetricsPage, control: &Control) {
-    let lags = control.raft_lags();
-    for (name, node) in named_nodes(control) {
+fn add_node_metrics(page: &mut MetricsPage, control: &ControlApi) {
+    let lags = control.replication_lag_by_member();
+    for (name, node) in nodes_with_unique_names(control) {
         let member = ("member", name.as_str());
-        let labels =
-            [member, ("role", node.spec.role.as_str()), ("availability", &variant_name(json!(node.spec.availability)))];
-        page.flag("skep_node_ready", &labels, node.status.state == NodeState::Ready);
+        let labels = [
+            member,
+            ("role", node.spec.role.as_str()),
+            ("availability", &lowercase_variant_name(json!(node.spec.availability))),
+        ];
+        page.add_bool_sample("skep_node_ready", &labels, node.status.state == NodeState::Ready);
         if node.certificate.not_after.is_set() {
-            add_expiry_metric(page, "node", &name, node.certificate.not_after);
+            add_certificate_expiry_metric(page, "node", &name, node.certificate.not_after);
         }
         let Some(manager) = &node.manager_status else { continue };
         if !manager.learner {
-            page.flag("skep_raft_reachable", &[member], manager.reachable);
+            page.add_bool_sample("skep_raft_reachable", &[member], manager.reachable);
         }
-        page.count("skep_raft_lag_entries", &[member], lags.get(&manager.raft_id).copied().unwrap_or(0));
+        page.add_integer_sample("skep_raft_lag_entries", &[member], lags.get(&manager.raft_id).copied().unwrap_or(0));
     }
 }
 
 /// Returns the lowercase API name of a serialized enum variant.
-fn variant_name(variant: serde_json::Value) -> String {
+fn lowercase_variant_name(variant: serde_json::Value) -> String {
     serde_json::from_value::<String>(variant).unwrap_or_default().to_lowercase()
 }
 
-fn add_service_metrics(page: &mut MetricsPage, control: &Control, service: &Service) {
+fn add_service_metrics(page: &mut MetricsPage, control: &ControlApi, service: &Service) {
     let own = ("service", service.spec.name.as_str());
     let (running, desired) =
-        skep_api::replicas(service, control.tasks_of_service(&service.id).iter().map(|task| &**task));
-    page.count("skep_service_tasks_running", &[own], running);
+        skep_api::count_running_and_desired(service, control.tasks_of_service(&service.id).iter().map(|task| &**task));
+    page.add_integer_sample("skep_service_tasks_running", &[own], running);
     let mode = if service.spec.mode.is_job() { "job" } else { "service" };
-    page.count("skep_service_tasks_desired", &[own, ("mode", mode)], desired);
+    page.add_integer_sample("skep_service_tasks_desired", &[own, ("mode", mode)], desired);
     let update = service.update_status.as_ref().map(|status| status.state);
-    page.flag(
+    page.add_bool_sample(
         "skep_service_update_paused",
         &[own],
         matches!(update, Some(UpdateState::Paused | UpdateState::RollbackPaused)),
     );
-    page.count("skep_service_troubles", &[own], service.troubles.len() as u64);
+    page.add_integer_sample("skep_service_troubles", &[own], service.troubles.len() as u64);
     for port in service.endpoint.ports.iter().filter(|port| port.publish_mode == PublishMode::Ingress) {
-        let labels =
-            [own, ("port", &port.published_port.to_string()), ("protocol", &variant_name(json!(port.protocol)))];
-        page.flag("skep_service_port", &labels, true);
+        let labels = [
+            own,
+            ("port", &port.published_port.to_string()),
+            ("protocol", &lowercase_variant_name(json!(port.protocol))),
+        ];
+        page.add_bool_sample("skep_service_port", &labels, true);
     }
     let runs = service.schedule.iter().flat_map(|schedule| &schedule.runs);
-    if let Some(last) = runs.rev().find(|run| matches!(run.result, RunResult::Complete | RunResult::Failed)) {
-        page.flag("skep_job_last_run_failed", &[own], last.result == RunResult::Failed);
+    if let Some(last) =
+        runs.rev().find(|run| matches!(run.result, ScheduledRunResult::Complete | ScheduledRunResult::Failed))
+    {
+        page.add_bool_sample("skep_job_last_run_failed", &[own], last.result == ScheduledRunResult::Failed);
     }
     if let Some(backup) = service.backup.as_ref().filter(|backup| backup.succeeded_at.is_set()) {
-        page.count("skep_backup_age_seconds", &[own], skep_os::now().since(backup.succeeded_at).as_secs());
+        page.add_integer_sample(
+            "skep_backup_age_seconds",
+            &[own],
+            skep_os::now().duration_since(backup.succeeded_at).as_secs(),
+        );
     }
 }
 
-fn add_certificate_metrics(page: &mut MetricsPage, control: &Control) {
-    let end = |pem: &[u8]| Some(chain_validity(&String::from_utf8_lossy(pem)).ok()?.not_after);
-    if let Some(end) = control.cluster().ok().and_then(|cluster| end(cluster.root_ca.cert_pem.as_bytes())) {
-        add_expiry_metric(page, "root", "", end);
+fn add_certificate_metrics(page: &mut MetricsPage, control: &ControlApi) {
+    let end = |pem: &[u8]| Some(leaf_certificate_validity(&String::from_utf8_lossy(pem)).ok()?.not_after);
+    if let Some(end) = control.redacted_cluster().ok().and_then(|cluster| end(cluster.root_ca.cert_pem.as_bytes())) {
+        add_certificate_expiry_metric(page, "root", "", end);
     }
     let mut hosts = BTreeMap::new();
     for service in control.services() {
         let own = service.spec.labels.get(SECRET_LABEL).map(|name| name.trim()).filter(|name| !name.is_empty());
-        for route in routes(&service) {
+        for route in service_https_routes(&service) {
             let secret = match own {
-                Some(name) => control.secret_for_upkeep(name, Some(&service)),
-                None => control.secret_for_upkeep(&certificate_secret(&route.host), None),
+                Some(name) => control.unredacted_secret(name, Some(&service)),
+                None => control.unredacted_secret(&certificate_secret_name(&route.host), None),
             };
             hosts.extend(secret.and_then(|secret| end(&secret.spec.data)).map(|end| (route.host, end)));
         }
     }
-    hosts.into_iter().for_each(|(host, end)| add_expiry_metric(page, "https", &host, end));
+    hosts.into_iter().for_each(|(host, end)| add_certificate_expiry_metric(page, "https", &host, end));
 }

@@ -1,8 +1,8 @@
 //! The cluster object with the swarm's settings, and the metadata common to all stored objects.
 
+use crate::feature_level::FeatureLevel;
 use crate::id::{ClusterId, NodeId};
-use crate::level::Level;
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -11,12 +11,12 @@ use std::time::Duration;
 
 /// Version and timestamps of a stored object.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct Meta {
+pub struct ObjectMeta {
     /// Raft index of the last change. An update must supply this version.
     pub version: u64,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Settings of the swarm, changed by `swarm update`.
@@ -45,7 +45,7 @@ pub struct ClusterSpec {
     /// PEM key for `signing_ca_cert`. Present only in requests; never stored in the spec.
     #[stored(skip)]
     pub signing_ca_key: SecretBytes,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl Default for ClusterSpec {
@@ -66,7 +66,7 @@ impl Default for ClusterSpec {
             external_cas: Vec::new(),
             signing_ca_cert: String::new(),
             signing_ca_key: SecretBytes::default(),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         }
     }
 }
@@ -80,7 +80,7 @@ pub struct ExternalCa {
     pub options: BTreeMap<String, String>,
     /// The PEM root certificate this CA signs for. Empty means the swarm's current root.
     pub ca_cert: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The root certificate and the tokens that let nodes join.
@@ -97,17 +97,17 @@ pub struct RootCa {
     pub rotation: Option<RootRotation>,
     /// The last value of `ClusterSpec::ca_force_rotate` that was acted on.
     pub last_forced_rotation: u64,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl RootCa {
     /// Returns the digest of the root that currently signs certificates.
-    pub fn signing_digest(&self) -> &str {
+    pub fn signing_cert_digest(&self) -> &str {
         self.rotation.as_ref().map_or(&self.digest, |rotation| &rotation.digest)
     }
 
     /// Returns the root certificate that currently signs certificates.
-    pub fn signing_pem(&self) -> &str {
+    pub fn signing_cert_pem(&self) -> &str {
         self.rotation.as_ref().map_or(&self.cert_pem, |rotation| &rotation.cert_pem)
     }
 
@@ -117,7 +117,7 @@ impl RootCa {
     }
 
     /// Returns the roots that nodes trust: the present one, and during a rotation its successor.
-    pub fn trust_pem(&self) -> String {
+    pub fn trusted_roots_pem(&self) -> String {
         match &self.rotation {
             Some(rotation) => format!("{}\n{}", self.cert_pem.trim_end(), rotation.cert_pem),
             None => self.cert_pem.clone(),
@@ -125,7 +125,7 @@ impl RootCa {
     }
 
     /// Removes the private keys, which only managers may see.
-    pub fn without_keys(mut self) -> Self {
+    pub fn without_private_keys(mut self) -> Self {
         self.key_pem.clear();
         if let Some(rotation) = &mut self.rotation {
             rotation.key_pem.clear();
@@ -149,7 +149,7 @@ pub struct RootRotation {
     pub digest: String,
     /// A certificate for the new root CA's name and public key, signed by the current root CA.
     pub cross_signed_pem: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl std::fmt::Debug for RootRotation {
@@ -176,14 +176,14 @@ impl std::fmt::Debug for SecretBytes {
 pub struct OverlayKey {
     pub made_at: Timestamp,
     pub key: SecretBytes,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The swarm's singleton cluster object.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Cluster {
     pub id: ClusterId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: ClusterSpec,
     pub root_ca: RootCa,
     pub default_address_pools: Vec<IpNet>,
@@ -203,6 +203,6 @@ pub struct Cluster {
     /// The highest feature level (`major.minor` version) ever used in this swarm. Managers must be at least this new,
     /// or they could not read the Raft log.
     #[stored(sparse)]
-    pub level_in_use: Level,
-    pub unknown: Unknown,
+    pub level_in_use: FeatureLevel,
+    pub unknown: UnknownFields,
 }

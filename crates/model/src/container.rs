@@ -1,22 +1,22 @@
 //! Container configuration ([`ContainerConfig`], [`HostConfig`]) and runtime state.
 
 mod devices;
-mod injected;
+mod injected_file;
 mod mount;
-mod unreadable;
+mod unreadable_record;
 
 use crate::id::{AttachmentId, ContainerId, EndpointId, NetworkId};
-use crate::network::{PortBinding, PortKey};
-use crate::stored::{Stored, Unknown};
+use crate::network::{PortAndProtocol, PortBinding};
+use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
-pub use devices::{DeviceMapping, DeviceRate, DeviceRequest, RateKind};
-pub use injected::InjectedFile;
-pub use mount::{BindRecursion, ImagePart, Mount, MountKind, MountPoint, OverlayMountPoint};
+pub use devices::{BlockIoRateKind, DeviceIoRateLimit, DeviceMapping, DeviceRequest};
+pub use injected_file::InjectedFile;
+pub use mount::{BindRecursion, ImageMountSource, Mount, MountKind, MountPoint, OverlayMountPoint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
-pub use unreadable::Unreadable;
+pub use unreadable_record::UnreadableRecord;
 
 /// The host-independent part of a container's configuration, which also appears in image configs.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
@@ -28,7 +28,7 @@ pub struct ContainerConfig {
     pub attach_stdin: bool,
     pub attach_stdout: bool,
     pub attach_stderr: bool,
-    pub exposed_ports: BTreeSet<PortKey>,
+    pub exposed_ports: BTreeSet<PortAndProtocol>,
     pub tty: bool,
     pub open_stdin: bool,
     /// Close stdin when the first attached client goes away.
@@ -52,7 +52,7 @@ pub struct ContainerConfig {
     pub on_build: Vec<String>,
     pub network_disabled: bool,
     pub mac_address: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A container's health check. A duration or retry count of zero means the image's value, or else the default.
@@ -66,7 +66,7 @@ pub struct HealthConfig {
     pub start_period: Duration,
     pub start_interval: Duration,
     pub retries: u32,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The host-dependent part of a container's configuration.
@@ -82,7 +82,7 @@ pub struct HostConfig {
     pub tmpfs: BTreeMap<String, String>,
     /// `default`, `bridge`, `host`, `none`, `container:ID` or a network's name or id.
     pub network_mode: String,
-    pub port_bindings: BTreeMap<PortKey, Vec<PortBinding>>,
+    pub port_bindings: BTreeMap<PortAndProtocol, Vec<PortBinding>>,
     pub publish_all_ports: bool,
     pub restart_policy: RestartPolicy,
     pub auto_remove: bool,
@@ -132,7 +132,7 @@ pub struct HostConfig {
     pub isolation: String,
     /// Height and width of the terminal at creation.
     pub console_size: (u16, u16),
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Resource limits; zero means unlimited throughout.
@@ -154,11 +154,11 @@ pub struct Resources {
     pub oom_kill_disable: bool,
     pub blkio_weight: u16,
     #[stored(sparse)]
-    pub device_rates: Vec<DeviceRate>,
+    pub device_rates: Vec<DeviceIoRateLimit>,
     /// Memory swappiness, 0 to 100. Only supported on cgroup v1.
     #[stored(sparse)]
     pub memory_swappiness: Option<u8>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -166,7 +166,7 @@ pub struct Ulimit {
     pub name: String,
     pub soft: i64,
     pub hard: i64,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Stored)]
@@ -174,12 +174,12 @@ pub struct LogConfig {
     /// Log driver name, such as `json-file` or `none`.
     pub driver: String,
     pub options: BTreeMap<String, String>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl Default for LogConfig {
     fn default() -> Self {
-        Self { driver: "json-file".into(), options: BTreeMap::new(), unknown: Unknown::NONE }
+        Self { driver: "json-file".into(), options: BTreeMap::new(), unknown: UnknownFields::NONE }
     }
 }
 
@@ -198,7 +198,7 @@ pub struct RestartPolicy {
     pub mode: RestartMode,
     /// Maximum number of restarts in `OnFailure` mode; 0 means unlimited.
     pub maximum_retry_count: u32,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The user's settings for one network endpoint.
@@ -216,7 +216,7 @@ pub struct EndpointConfig {
     /// The id under which the managers allocated this standalone container's addresses on a swarm network. Empty for
     /// local networks and for task containers.
     pub attachment: AttachmentId,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// All parameters for creating a container.
@@ -291,7 +291,7 @@ pub struct Health {
     pub failing_streak: u32,
     /// The last five probe results at most, oldest first.
     pub log: Vec<HealthProbe>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
@@ -300,7 +300,7 @@ pub struct HealthProbe {
     pub end: Timestamp,
     pub exit_code: i32,
     pub output: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
@@ -314,7 +314,7 @@ pub struct ContainerState {
     pub started_at: Timestamp,
     pub finished_at: Timestamp,
     pub health: Option<Health>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The current state of a container's network endpoint.
@@ -333,7 +333,7 @@ pub struct EndpointInfo {
     pub config: EndpointConfig,
     /// DNS names that resolve to this endpoint on its network.
     pub dns_names: Vec<String>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The full state of a container, as returned by `inspect` and stored on disk.
@@ -342,7 +342,7 @@ pub struct ContainerInfo {
     pub id: ContainerId,
     /// Set when the stored record cannot be read. The other fields then hold whatever could be recovered.
     #[stored(skip)]
-    pub unreadable: Option<Unreadable>,
+    pub unreadable: Option<UnreadableRecord>,
     /// The managed plugin that runs in this container. Empty for user containers.
     #[stored(sparse)]
     pub plugin: String,
@@ -361,7 +361,7 @@ pub struct ContainerInfo {
     /// Endpoints by network name.
     pub endpoints: BTreeMap<String, EndpointInfo>,
     /// Published ports that are really bound while running.
-    pub ports: BTreeMap<PortKey, Vec<PortBinding>>,
+    pub ports: BTreeMap<PortAndProtocol, Vec<PortBinding>>,
     pub log_path: String,
     pub hostname_path: String,
     pub hosts_path: String,
@@ -380,7 +380,7 @@ pub struct ContainerInfo {
     pub merged_dir: String,
     pub upper_dir: String,
     pub work_dir: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A process that `exec` runs in a container.

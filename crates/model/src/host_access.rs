@@ -1,7 +1,7 @@
 //! Service equivalents of the `run` options that give access to the host.
 
 use crate::container::DeviceMapping;
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use std::collections::BTreeSet;
 
 /// The generic resource kind under which nodes advertise GPUs, by their CDI names.
@@ -24,13 +24,13 @@ pub struct HostAccess {
     pub ipc_mode: String,
     pub pid_mode: String,
     pub security_opt: Vec<String>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl HostAccess {
     /// Lists the kinds of host access that a node's operator must allow before a task with these settings can run
     /// there. Each is an entry of [`GRANT_KEYWORDS`] or a device name.
-    pub fn grants(&self) -> BTreeSet<String> {
+    pub fn required_grants(&self) -> BTreeSet<String> {
         let loosens = self.security_opt.iter().any(|option| option != "no-new-privileges");
         let used = [self.privileged, self.ipc_mode == "host", self.pid_mode == "host", loosens, self.gpus != 0];
         let words = GRANT_KEYWORDS.into_iter().zip(used).filter(|(_, used)| *used).map(|(word, _)| word.to_owned());

@@ -79,18 +79,18 @@ const SHORT_ID_LENGTH: usize = 12;
 
 impl ContainerId {
     /// Returns the short id, which is also a DNS name of the container.
-    pub fn short(&self) -> &str {
+    pub fn short_id(&self) -> &str {
         self.0.get(..SHORT_ID_LENGTH).unwrap_or(&self.0)
     }
 }
 
 /// The 25-character base-36 form of 128 random bits, zero padded.
-pub fn swarm_id(random: u128) -> String {
-    base36(random, SWARM_ID_LENGTH)
+pub fn format_swarm_object_id(random: u128) -> String {
+    encode_base36(random, SWARM_ID_LENGTH)
 }
 
 /// `value` in base 36, zero padded to `width`.
-pub fn base36(mut value: u128, width: usize) -> String {
+pub fn encode_base36(mut value: u128, width: usize) -> String {
     const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
     // Twelve base-36 digits fit in a `u64`, which the CPU divides natively.
     const CHUNK_DIGITS: usize = 12;
@@ -118,11 +118,11 @@ mod tests {
 
     #[test]
     fn swarm_ids_are_25_lower_case_characters() {
-        assert_eq!(swarm_id(0), "0".repeat(25));
-        assert_eq!(swarm_id(u128::MAX).len(), 25);
-        assert_eq!(base36(35, 2), "0z");
-        assert_eq!(base36(36_u128.pow(12), 0), "1000000000000");
-        assert_eq!(base36(36_u128.pow(24) + 36, 0), "1000000000000000000000010");
-        assert_eq!(swarm_id(u128::MAX), "f5lxx1zz5pnorynqglhzmsp33");
+        assert_eq!(format_swarm_object_id(0), "0".repeat(25));
+        assert_eq!(format_swarm_object_id(u128::MAX).len(), 25);
+        assert_eq!(encode_base36(35, 2), "0z");
+        assert_eq!(encode_base36(36_u128.pow(12), 0), "1000000000000");
+        assert_eq!(encode_base36(36_u128.pow(24) + 36, 0), "1000000000000000000000010");
+        assert_eq!(format_swarm_object_id(u128::MAX), "f5lxx1zz5pnorynqglhzmsp33");
     }
 }

@@ -48,7 +48,7 @@ pub struct ImageInfo {
 
 /// A parsed image reference: `[registry/]repository[:tag][@digest]`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reference {
+pub struct ImageReference {
     /// Registry host; `docker.io` if none was given.
     pub registry: String,
     /// The repository path. On docker.io, a name without a slash gets the prefix `library/`.
@@ -61,7 +61,7 @@ pub struct Reference {
 const DEFAULT_REGISTRY: &str = "docker.io";
 const REFERENCE_LENGTH_MAX: usize = 255;
 
-impl Reference {
+impl ImageReference {
     /// Parses and normalises a reference without adding a default tag.
     ///
     /// # Errors
@@ -72,14 +72,14 @@ impl Reference {
             Some((rest, digest)) => (rest, Some(digest.to_owned())),
             None => (text, None),
         };
-        if digest.as_deref().is_some_and(|d| !is_digest(d)) {
+        if digest.as_deref().is_some_and(|d| !is_valid_digest(d)) {
             return Err(bad());
         }
         let (name, tag) = match rest.rsplit_once(':') {
             Some((name, tag)) if !tag.contains('/') => (name, Some(tag.to_owned())),
             _ => (rest, None),
         };
-        if tag.as_deref().is_some_and(|t| !is_tag(t)) {
+        if tag.as_deref().is_some_and(|t| !is_valid_tag(t)) {
             return Err(bad());
         }
         let (registry, path) = split_registry(name);
@@ -88,7 +88,7 @@ impl Reference {
                 "invalid reference format: repository name ({path}) must be lowercase"
             )));
         }
-        if path.is_empty() || !path.split('/').all(is_path_component) || !is_host(registry) {
+        if path.is_empty() || !path.split('/').all(is_valid_path_component) || !is_valid_registry_host(registry) {
             return Err(bad());
         }
         if name.len() > REFERENCE_LENGTH_MAX {
@@ -134,7 +134,7 @@ impl Reference {
     }
 
     /// Formats the reference in Docker's short form, without the default registry but with its tag and digest.
-    pub fn familiar(&self) -> String {
+    pub fn to_familiar_string(&self) -> String {
         let mut text = self.familiar_name();
         if let Some(tag) = &self.tag {
             text.push(':');
@@ -158,18 +158,18 @@ fn split_registry(name: &str) -> (&str, &str) {
     }
 }
 
-fn is_tag(text: &str) -> bool {
+fn is_valid_tag(text: &str) -> bool {
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.len() <= 128 && text.starts_with(word) && text.chars().all(|c| word(c) || c == '.' || c == '-')
 }
 
-fn is_digest(text: &str) -> bool {
+fn is_valid_digest(text: &str) -> bool {
     text.strip_prefix("sha256:")
         .is_some_and(|hex| hex.len() == 64 && hex.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f')))
 }
 
 /// Whether `text` is a host name or IP address (IPv6 in brackets), with an optional port.
-fn is_host(text: &str) -> bool {
+fn is_valid_registry_host(text: &str) -> bool {
     let port_of = |port: &str| port.is_empty() || port.strip_prefix(':').is_some_and(is_number);
     if let Some((address, port)) = text.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address.parse::<std::net::Ipv6Addr>().is_ok() && port_of(port);
@@ -189,7 +189,7 @@ fn is_number(text: &str) -> bool {
 
 /// Whether `text` is a valid repository path component: lower-case letters and digits separated by one dot, one or two
 /// underscores, or dashes.
-fn is_path_component(text: &str) -> bool {
+fn is_valid_path_component(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let mut separators = text.split(is_plain).filter(|separator| !separator.is_empty());
     let is_separator = |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|b| b == b'-');
@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     fn check(input: &str, familiar: &str) {
-        assert_eq!(Reference::parse(input).unwrap().with_default_tag().familiar(), familiar);
+        assert_eq!(ImageReference::parse(input).unwrap().with_default_tag().to_familiar_string(), familiar);
     }
 
     #[test]
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn what_was_kept_is_read_by_wider_rules() {
-        let kept = |text: &str| Reference::from_canonical(text).map(|kept| kept.familiar());
+        let kept = |text: &str| ImageReference::from_canonical(text).map(|kept| kept.to_familiar_string());
         assert_eq!(kept("docker.io/library/a:1").as_deref(), Some("a:1"));
         assert_eq!(kept("foo_bar.com:8080/app:1").as_deref(), Some("foo_bar.com:8080/app:1"));
         assert_eq!(kept("h:1/a/b@sha256:12").as_deref(), Some("h:1/a/b@sha256:12"));
@@ -252,7 +252,7 @@ mod tests {
             "foo_bar.com:8080/app",
             &"x".repeat(300),
         ] {
-            assert!(Reference::parse(bad).is_err(), "{bad}");
+            assert!(ImageReference::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::id::{ContainerId, EndpointId, NetworkId};
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -46,20 +46,20 @@ impl FromStr for Protocol {
 /// A container port, written `80/tcp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PortKey {
+pub struct PortAndProtocol {
     pub port: u16,
     pub protocol: Protocol,
 }
 
-impl Stored for PortKey {}
+impl Stored for PortAndProtocol {}
 
-impl fmt::Display for PortKey {
+impl fmt::Display for PortAndProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.port, self.protocol.as_str())
     }
 }
 
-impl FromStr for PortKey {
+impl FromStr for PortAndProtocol {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
@@ -69,7 +69,7 @@ impl FromStr for PortKey {
     }
 }
 
-impl TryFrom<String> for PortKey {
+impl TryFrom<String> for PortAndProtocol {
     type Error = Error;
 
     fn try_from(text: String) -> Result<Self> {
@@ -77,8 +77,8 @@ impl TryFrom<String> for PortKey {
     }
 }
 
-impl From<PortKey> for String {
-    fn from(key: PortKey) -> Self {
+impl From<PortAndProtocol> for String {
+    fn from(key: PortAndProtocol) -> Self {
         key.to_string()
     }
 }
@@ -92,7 +92,7 @@ pub struct PortBinding {
     pub host_port: u16,
     /// Last port of a range to choose from; 0 when a single port was given.
     pub host_port_end: u16,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// One address range of a network.
@@ -103,7 +103,7 @@ pub struct IpamConfig {
     pub gateway: Option<IpAddr>,
     /// Reserved addresses by name.
     pub aux_addresses: BTreeMap<String, IpAddr>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The user's settings for a network, local or of the swarm.
@@ -130,7 +130,7 @@ pub struct NetworkSpec {
     pub ipam_driver: String,
     pub ipam_options: BTreeMap<String, String>,
     pub ipam: Vec<IpamConfig>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
@@ -159,7 +159,7 @@ pub struct NetworkInfo {
     pub balancer: Option<NetworkContainer>,
     /// Nodes that take part in a network of the swarm, by their data-path address.
     pub peers: Vec<IpAddr>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -169,11 +169,11 @@ pub struct NetworkContainer {
     pub mac_address: String,
     pub ipv4: Option<IpNet>,
     pub ipv6: Option<IpNet>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The locally administered MAC address Docker derives from an IPv4 address.
-pub fn mac_of(address: IpAddr) -> [u8; 6] {
+pub fn mac_from_ip(address: IpAddr) -> [u8; 6] {
     match address {
         IpAddr::V4(v4) => {
             let [a, b, c, d] = v4.octets();
@@ -187,7 +187,7 @@ pub fn mac_of(address: IpAddr) -> [u8; 6] {
 }
 
 /// Formats a MAC address as `02:42:ac:11:00:02`.
-pub fn mac_text(mac: [u8; 6]) -> String {
+pub fn format_mac(mac: [u8; 6]) -> String {
     mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
@@ -197,10 +197,10 @@ mod tests {
 
     #[test]
     fn port_keys_round_trip() {
-        let key: PortKey = "53/udp".parse().unwrap();
+        let key: PortAndProtocol = "53/udp".parse().unwrap();
         assert_eq!(key.to_string(), "53/udp");
-        assert_eq!("80".parse::<PortKey>().unwrap().to_string(), "80/tcp");
-        assert!("x/tcp".parse::<PortKey>().is_err());
-        assert!("80/icmp".parse::<PortKey>().is_err());
+        assert_eq!("80".parse::<PortAndProtocol>().unwrap().to_string(), "80/tcp");
+        assert!("x/tcp".parse::<PortAndProtocol>().is_err());
+        assert!("80/icmp".parse::<PortAndProtocol>().is_err());
     }
 }

@@ -1,10 +1,10 @@
 //! Swarm nodes: their spec, description and status.
 
-use crate::cluster::Meta;
+use crate::cluster::ObjectMeta;
 use crate::error::Error;
+use crate::feature_level::FeatureLevel;
 use crate::id::{AttachmentId, NetworkId, NodeId};
-use crate::level::Level;
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use crate::volume::{VolumeCopy, VolumeMove};
 use ipnet::IpNet;
@@ -29,7 +29,7 @@ impl Role {
     }
 
     /// The organisational unit in the node's certificate.
-    pub fn certificate_unit(self) -> &'static str {
+    pub fn certificate_org_unit(self) -> &'static str {
         match self {
             Self::Worker => "swarm-worker",
             Self::Manager => "swarm-manager",
@@ -65,7 +65,7 @@ pub struct NodeSpec {
     pub labels: BTreeMap<String, String>,
     pub role: Role,
     pub availability: Availability,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -73,7 +73,7 @@ pub struct Platform {
     /// CPU architecture, such as `x86_64`.
     pub architecture: String,
     pub os: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The plugin that a node lists when its kernel can encrypt overlays.
@@ -91,15 +91,15 @@ pub struct NodeDescription {
     /// Named generic resources, such as GPU ids, by kind. A kind is either counted or named.
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     pub engine_version: String,
-    /// The oldest `major.minor` version of skep that can be in the same swarm as this node; see [`Level::OLDEST_PEER`].
+    /// The oldest `major.minor` version of skep that can be in the same swarm as this node; see [`FeatureLevel::OLDEST_PEER`].
     #[stored(sparse)]
-    pub oldest_peer: Level,
+    pub oldest_peer: FeatureLevel,
     /// IPv4 and IPv6 addresses of the node's interfaces at which other nodes may reach it.
     pub addresses: BTreeSet<IpAddr>,
     /// Subnets of the node's interfaces, which overlays should not overlap.
     #[stored(sparse)]
     pub subnets: BTreeSet<IpNet>,
-    /// Host access that the node's operator allows for services; see [`crate::host_access::HostAccess::grants`].
+    /// Host access that the node's operator allows for services; see [`crate::host_access::HostAccess::required_grants`].
     #[stored(sparse)]
     pub grants: BTreeSet<String>,
     /// Whether the host is shutting down, in which case the node takes no new tasks.
@@ -112,7 +112,7 @@ pub struct NodeDescription {
     pub trust_root_pem: String,
     pub cert_issuer_subject_der: Vec<u8>,
     pub cert_issuer_public_key_der: Vec<u8>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -123,7 +123,7 @@ pub struct NodeStatus {
     pub address: String,
     /// When `state` last changed. Set by the store.
     pub since: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -135,7 +135,7 @@ pub struct ManagerStatus {
     pub reachable: bool,
     /// Whether the manager is a non-voting Raft learner that still has to be reached or to catch up.
     pub learner: bool,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The managers' record of a node's newest certificate.
@@ -148,7 +148,7 @@ pub struct NodeCertificate {
     pub not_after: Timestamp,
     /// Whether the node should renew its certificate now.
     pub renewal_due: bool,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Addresses and names of a standalone container on an attachable network.
@@ -159,7 +159,7 @@ pub struct ContainerAttachment {
     pub addresses: Vec<IpNet>,
     /// DNS names, starting with the container's name. Empty while the container is not running.
     pub names: Vec<String>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A node's request for a [`ContainerAttachment`].
@@ -185,7 +185,7 @@ pub struct GrantedAttachments {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Node {
     pub id: NodeId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: NodeSpec,
     pub description: NodeDescription,
     pub status: NodeStatus,
@@ -214,13 +214,13 @@ pub struct Node {
     /// Volume moves from this node to other nodes.
     #[stored(sparse)]
     pub moves: Vec<VolumeMove>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl Node {
     /// Returns the node's feature level (`major.minor` version), or `None` if the node has never connected to a
     /// manager.
-    pub fn level(&self) -> Option<Level> {
-        Level::parse(&self.description.engine_version)
+    pub fn feature_level(&self) -> Option<FeatureLevel> {
+        FeatureLevel::parse(&self.description.engine_version)
     }
 }

@@ -1,8 +1,8 @@
 //! Secrets and configs: small files that the swarm hands to tasks.
 
-use crate::cluster::Meta;
+use crate::cluster::ObjectMeta;
 use crate::id::{ConfigId, SecretId};
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Default, Stored)]
@@ -13,7 +13,7 @@ pub struct SecretSpec {
     pub data: Vec<u8>,
     /// `golang` if `data` is a template to be rendered on each task's node; otherwise empty.
     pub template_driver: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl std::fmt::Debug for SecretSpec {
@@ -25,12 +25,12 @@ impl std::fmt::Debug for SecretSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Secret {
     pub id: SecretId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: SecretSpec,
     /// If this is a previous version kept for rollback, the id of the secret that was replaced or removed.
     #[stored(sparse)]
     pub former_of: Option<SecretId>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -41,16 +41,16 @@ pub struct ConfigSpec {
     pub data: Vec<u8>,
     /// `golang` if `data` is a template to be rendered on each task's node; otherwise empty.
     pub template_driver: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Config {
     pub id: ConfigId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: ConfigSpec,
     /// If this is a previous version kept for rollback, the id of the config that was replaced or removed.
     #[stored(sparse)]
     pub former_of: Option<ConfigId>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }

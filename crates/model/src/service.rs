@@ -1,15 +1,15 @@
 //! Services: what should run, how many, where and how it changes.
 
-use crate::cluster::Meta;
+use crate::cluster::ObjectMeta;
 use crate::container::{HealthConfig, Mount, Ulimit};
+use crate::feature_level::FeatureLevel;
 use crate::host_access::HostAccess;
 use crate::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
-use crate::inventory::ImagePin;
-use crate::level::Level;
+use crate::job_schedule::{BackupStatus, JobSchedule};
 use crate::network::{NetworkSpec, Protocol};
 use crate::node::Platform;
-use crate::schedule::{BackupStatus, Schedule};
-use crate::stored::{Stored, Unknown};
+use crate::node_inventory::ImagePin;
+use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub struct ServiceSpec {
     /// changing its host name.
     #[stored(sparse)]
     pub followed_nodes: BTreeMap<String, NodeId>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Service label that enables session affinity, for which the API has no field.
@@ -43,7 +43,7 @@ pub const AFFINITY_BY_ADDRESS: &str = "client-address";
 
 impl ServiceSpec {
     /// Whether all connections from one client go to the same task while that task exists.
-    pub fn has_affinity(&self) -> bool {
+    pub fn has_session_affinity(&self) -> bool {
         self.labels.get(AFFINITY_LABEL).is_some_and(|value| value == AFFINITY_BY_ADDRESS)
     }
 }
@@ -70,7 +70,7 @@ impl ServiceMode {
     }
 
     /// Whether the service runs one task per eligible node instead of numbered slots.
-    pub fn is_per_node(self) -> bool {
+    pub fn is_one_task_per_node(self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob)
     }
 }
@@ -82,7 +82,7 @@ pub struct JobStatus {
     /// records the number of its run.
     pub iteration: u64,
     pub last_execution: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
@@ -111,7 +111,7 @@ pub struct UpdateConfig {
     pub monitor: Duration,
     pub max_failure_ratio: f32,
     pub order: UpdateOrder,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl Default for UpdateConfig {
@@ -123,7 +123,7 @@ impl Default for UpdateConfig {
             monitor: Duration::from_secs(5),
             max_failure_ratio: 0.0,
             order: UpdateOrder::StopFirst,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         }
     }
 }
@@ -154,14 +154,14 @@ pub struct PortConfig {
     /// The published port. 0 in a spec lets the swarm choose one from 30000-32767.
     pub published_port: u16,
     pub publish_mode: PublishMode,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct EndpointSpec {
     pub mode: EndpointMode,
     pub ports: Vec<PortConfig>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Ports and VIPs allocated to a service.
@@ -172,14 +172,14 @@ pub struct ServiceEndpoint {
     /// The spec's ports, with the published ports allocated.
     pub ports: Vec<PortConfig>,
     pub virtual_ips: Vec<VirtualIp>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct VirtualIp {
     pub network: NetworkId,
     pub address: IpNet,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
@@ -200,14 +200,14 @@ pub struct UpdateStatus {
     pub started_at: Timestamp,
     pub completed_at: Timestamp,
     pub message: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A service as stored.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Service {
     pub id: ServiceId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub spec: ServiceSpec,
     /// Store version at which `spec.task` or `spec.endpoint` last changed. Each task records it.
     pub spec_version: u64,
@@ -224,10 +224,10 @@ pub struct Service {
     /// The lowest feature level (`major.minor` version) that understands `spec`. Managers older than that leave the
     /// service untouched.
     #[stored(sparse)]
-    pub level: Level,
+    pub level: FeatureLevel,
     /// The job's schedule and recent runs. `None` unless the service is a scheduled job.
     #[stored(sparse)]
-    pub schedule: Option<Schedule>,
+    pub schedule: Option<JobSchedule>,
     /// The node that has each slot's volumes, by slot number. Managers older than version 0.4 use this to schedule
     /// tasks next to their volumes.
     #[stored(sparse)]
@@ -249,12 +249,12 @@ pub struct Service {
     /// Current failures of the leader's maintenance jobs, by topic, such as `backup` or `certificate of HOST`.
     #[stored(sparse)]
     pub troubles: BTreeMap<String, String>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct TaskSpec {
-    pub container: TaskContainer,
+    pub container: TaskContainerSpec,
     pub resources: TaskResources,
     pub restart: RestartConfig,
     pub placement: Placement,
@@ -263,19 +263,19 @@ pub struct TaskSpec {
     pub log_driver: Option<(String, BTreeMap<String, String>)>,
     /// Counter that is incremented to replace all tasks without any other change.
     pub force_update: u64,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl TaskSpec {
     /// Whether the specs are interchangeable: equal, including the registry credentials that `==` ignores.
-    pub fn is_same(&self, other: &Self) -> bool {
-        self == other && self.container.pull_auth.is_same(&other.container.pull_auth)
+    pub fn eq_including_credentials(&self, other: &Self) -> bool {
+        self == other && self.container.pull_auth.has_same_credentials(&other.container.pull_auth)
     }
 }
 
 /// The container of a task: the fields a service may set.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
-pub struct TaskContainer {
+pub struct TaskContainerSpec {
     pub image: String,
     pub labels: BTreeMap<String, String>,
     /// Replaces the image's entrypoint.
@@ -310,76 +310,76 @@ pub struct TaskContainer {
     /// Security options in `--security-opt` syntax.
     pub security_opt: Vec<String>,
     /// Registry credentials with which nodes pull the image. They affect only the pull, not the container.
-    pub pull_auth: PullAuth,
+    pub pull_auth: PullCredentials,
     #[stored(sparse)]
     pub image_pin: Option<ImagePin>,
     #[stored(sparse)]
     pub host_access: HostAccess,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Registry credentials. They exist only in the replicated store and in agents' memory, and never appear in responses
 /// or errors. Any two values compare equal, so that a password change does not restart a service's tasks.
 #[derive(Clone, Default, Stored)]
-pub struct PullAuth {
+pub struct PullCredentials {
     pub username: String,
     pub password: String,
     /// Token used instead of a password.
     pub identity_token: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
-impl PullAuth {
+impl PullCredentials {
     pub fn is_empty(&self) -> bool {
         self.username.is_empty() && self.password.is_empty() && self.identity_token.is_empty()
     }
 
     /// Compares the credentials, which `==` ignores.
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub fn has_same_credentials(&self, other: &Self) -> bool {
         let Self { username, password, identity_token, unknown } = other;
         (&self.username, &self.password, &self.identity_token, &self.unknown)
             == (username, password, identity_token, unknown)
     }
 }
 
-impl PartialEq for PullAuth {
+impl PartialEq for PullCredentials {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for PullAuth {}
+impl Eq for PullCredentials {}
 
-impl std::fmt::Debug for PullAuth {
+impl std::fmt::Debug for PullCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("PullAuth { .. }")
     }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct FileTarget {
+pub struct SecretOrConfigTarget {
     /// Target path. Relative paths are resolved against /run/secrets for secrets and / for configs.
     pub name: String,
     pub uid: String,
     pub gid: String,
     pub mode: u32,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct SecretReference {
     pub secret_id: SecretId,
     pub secret_name: String,
-    pub file: FileTarget,
-    pub unknown: Unknown,
+    pub file: SecretOrConfigTarget,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ConfigReference {
     pub config_id: ConfigId,
     pub config_name: String,
-    pub file: FileTarget,
-    pub unknown: Unknown,
+    pub file: SecretOrConfigTarget,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -390,7 +390,7 @@ pub struct TaskResources {
     pub reserve_nano_cpus: i64,
     pub reserve_memory_bytes: i64,
     pub reserve_generic: BTreeMap<String, i64>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
@@ -410,7 +410,7 @@ pub struct RestartConfig {
     pub max_attempts: u64,
     /// Only restarts within this window count towards `max_attempts`; zero counts all.
     pub window: Duration,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl Default for RestartConfig {
@@ -420,7 +420,7 @@ impl Default for RestartConfig {
             delay: Duration::from_secs(5),
             max_attempts: 0,
             window: Duration::ZERO,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         }
     }
 }
@@ -434,7 +434,7 @@ pub struct Placement {
     /// Maximum number of replicas on one node; 0 means unlimited.
     pub max_replicas_per_node: u64,
     pub platforms: Vec<Platform>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -443,14 +443,14 @@ pub struct NetworkAttachmentConfig {
     pub target: String,
     pub aliases: Vec<String>,
     pub driver_opts: BTreeMap<String, String>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A network of the swarm as stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ClusterNetwork {
     pub id: NetworkId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     /// The network's spec, with subnet and gateway filled in once allocated.
     pub spec: NetworkSpec,
     /// VXLAN network identifier, starting at 4096; 0 until allocated.
@@ -462,5 +462,5 @@ pub struct ClusterNetwork {
     pub last_address: Option<std::net::IpAddr>,
     /// The last IPv6 address allocated.
     pub last_address_ipv6: Option<std::net::IpAddr>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }

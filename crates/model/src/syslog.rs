@@ -1,6 +1,6 @@
 //! Formatting of syslog headers.
 
-use crate::shim::SyslogFormat;
+use crate::shim_protocol::SyslogFormat;
 use crate::time::Timestamp;
 use chrono::{DateTime, TimeZone};
 use std::fmt::Display;
@@ -23,7 +23,7 @@ pub struct SyslogHeader<'a> {
 
 impl SyslogHeader<'_> {
     /// Formats the header. The older formats carry no time zone, so their timestamp is written in `zone`.
-    pub fn text<Z: TimeZone<Offset: Display>>(&self, severity: u8, at: Timestamp, zone: &Z) -> String {
+    pub fn format<Z: TimeZone<Offset: Display>>(&self, severity: u8, at: Timestamp, zone: &Z) -> String {
         let Self { format, facility, hostname, tag, pid } = *self;
         let priority = facility * 8 + severity;
         let moment = DateTime::from_timestamp_nanos(at.0);
@@ -51,7 +51,7 @@ mod tests {
         let tokyo = FixedOffset::east_opt(9 * 3600).unwrap();
         let check = |format, severity, expect: &str| {
             let head = SyslogHeader { format, facility: 3, hostname: "host", tag: "0123", pid: 7 };
-            assert_eq!(head.text(severity, at, &tokyo), expect);
+            assert_eq!(head.format(severity, at, &tokyo), expect);
         };
         check(SyslogFormat::Local, 6, "<30>Jul 14 11:40:00 0123[7]: ");
         check(SyslogFormat::Rfc3164, 3, "<27>Jul 14 11:40:00 host 0123[7]: ");

@@ -1,9 +1,9 @@
 //! Tasks: one attempt to run one slot of a service on one node.
 
-use crate::cluster::Meta;
+use crate::cluster::ObjectMeta;
 use crate::id::{ContainerId, NetworkId, NodeId, ServiceId, TaskId};
 use crate::service::{PortConfig, ServiceEndpoint, TaskSpec};
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,7 @@ pub struct TaskStatus {
     pub ports: Vec<PortConfig>,
     /// Whether the node is about to stop the task, so that it must get no new connections.
     pub draining: bool,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -100,7 +100,7 @@ pub struct TaskContainerStatus {
     /// STARTING until it listens, but its DNS names already resolve.
     #[stored(sparse)]
     pub awaits_ports: bool,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// Label on a task's container that holds the service id.
@@ -117,13 +117,13 @@ pub struct TaskAttachment {
     pub aliases: Vec<String>,
     /// The network's name, which is the only way for a node to find a node-local network.
     pub network_name: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The share of a node's generic resource, such as GPUs, that is assigned to a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
-pub enum AssignedResource {
+pub enum AssignedGenericResource {
     Count(i64),
     Named(BTreeSet<String>),
 }
@@ -131,7 +131,7 @@ pub enum AssignedResource {
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Task {
     pub id: TaskId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub service_id: ServiceId,
     pub service_name: String,
     /// The service's labels. Like `spec`, shared between tasks with equal values, since there may be a million tasks.
@@ -150,7 +150,7 @@ pub struct Task {
     pub desired_state: TaskState,
     pub attachments: Vec<TaskAttachment>,
     /// Generic resources that the scheduler reserved on the node, by kind.
-    pub resources: BTreeMap<String, AssignedResource>,
+    pub resources: BTreeMap<String, AssignedGenericResource>,
     pub endpoint: ServiceEndpoint,
     /// The task stays in the READY state until this time, which is the end of its restart delay.
     pub start_not_before: Timestamp,
@@ -174,7 +174,7 @@ pub struct Task {
     pub running_at: Timestamp,
     /// When the store first saw the task in a terminal state. Set by the store.
     pub ended_at: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl TaskStatus {
@@ -186,13 +186,13 @@ impl TaskStatus {
 
 impl Task {
     /// Returns the slot number shown to clients. As in Docker Swarm, job slots start at 0.
-    pub fn public_slot(&self) -> u64 {
+    pub fn api_slot_number(&self) -> u64 {
         self.slot.saturating_sub(u64::from(self.job_iteration.is_some()))
     }
 
     /// Returns the slot's name: `web.1`, or `agent.<node id>` if the public slot number is 0.
     pub fn slot_name(&self) -> String {
-        match self.public_slot() {
+        match self.api_slot_number() {
             0 => format!("{}.{}", self.service_name, self.node_id),
             number => format!("{}.{number}", self.service_name),
         }
@@ -204,7 +204,7 @@ impl Task {
     }
 
     /// Explains why the managers do not let a ready task start yet.
-    pub fn held_reason(&self, now: Timestamp) -> Option<String> {
+    pub fn start_delay_reason(&self, now: Timestamp) -> Option<String> {
         if (self.status.state, self.desired_state) != (TaskState::Ready, TaskState::Ready) {
             return None;
         }
@@ -218,7 +218,7 @@ impl Task {
     }
 
     /// Whether the task occupies its slot: it has not terminated and is not meant to stop.
-    pub fn is_wanted(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.desired_state <= TaskState::Complete && !self.status.state.is_terminal()
     }
 }

@@ -56,12 +56,12 @@ impl Timestamp {
     }
 
     /// Adds a duration, saturating on overflow.
-    pub fn plus(self, by: Duration) -> Self {
+    pub fn saturating_add(self, by: Duration) -> Self {
         Self(self.0.saturating_add(i64::try_from(by.as_nanos()).unwrap_or(i64::MAX)))
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
-    pub fn since(self, earlier: Self) -> Duration {
+    pub fn duration_since(self, earlier: Self) -> Duration {
         Duration::from_nanos(u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0))
     }
 }

@@ -1,8 +1,8 @@
 //! Volumes, and the swarm's records of their copies and moves.
 
-use crate::cluster::Meta;
+use crate::cluster::ObjectMeta;
 use crate::id::{ContainerId, NodeId, VolumeId};
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,13 +34,13 @@ pub struct VolumeInfo {
     /// When the swarm switched services to another copy of this volume; see [`VolumeCopy::stale_since`].
     #[stored(sparse)]
     pub stale_since: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 impl VolumeInfo {
     /// Whether the content is in a directory under the data root, so that reading it involves no other host.
     #[must_use]
-    pub fn is_on_this_disk(&self) -> bool {
+    pub fn is_stored_in_data_root(&self) -> bool {
         matches!(self.driver.as_str(), "" | "local") && self.options.is_empty()
     }
 }
@@ -59,7 +59,7 @@ pub struct VolumeCopy {
     /// When the swarm switched services from this copy of the volume to another. The node stores this time with the
     /// volume, so that the copy is known to be outdated even after the swarm is restored from an older backup.
     pub stale_since: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// The swarm's record of a volume that a service has used. The record is kept even after the service or the node is
@@ -70,7 +70,7 @@ pub struct VolumeCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct Volume {
     pub id: VolumeId,
-    pub meta: Meta,
+    pub meta: ObjectMeta,
     pub name: String,
     pub state: VolumeState,
     /// The node that has the copy of the volume that services use. That node may have left the swarm.
@@ -100,7 +100,7 @@ pub struct Volume {
     /// volume of the same name, so backup rotation never deletes them.
     pub backups_since: Timestamp,
     pub backed_up_at: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
@@ -119,10 +119,10 @@ pub struct VolumeMove {
     pub id: String,
     pub volumes: BTreeSet<String>,
     pub to: NodeId,
-    pub phase: MovePhase,
+    pub phase: VolumeMovePhase,
     /// Whether the move was started by a node drain rather than by a user.
     pub by_drain: bool,
-    /// The error, in phase [`MovePhase::Failed`].
+    /// The error, in phase [`VolumeMovePhase::Failed`].
     pub error: String,
     /// Whether the move was started because a placement constraint excludes the node, rather than by a user.
     #[stored(sparse)]
@@ -133,12 +133,12 @@ pub struct VolumeMove {
     /// When the planner saw that the move had failed.
     #[stored(sparse)]
     pub failed_at: Timestamp,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
-pub enum MovePhase {
+pub enum VolumeMovePhase {
     /// Tasks run while most of the content is copied.
     Copying,
     /// Tasks stop, then the rest is copied.

@@ -7,26 +7,26 @@ use std::collections::BTreeSet;
 
 /// The mounts of one slot of a service.
 #[derive(Debug, Clone, Copy)]
-pub struct SlotMounts<'a> {
+pub struct SlotVolumeMounts<'a> {
     pub spec: &'a TaskSpec,
     pub service_id: &'a str,
     pub service_name: &'a str,
-    /// The slot number shown to clients; see [`Task::public_slot`].
+    /// The slot number shown to clients; see [`Task::api_slot_number`].
     pub public_slot: u64,
 }
 
-impl<'a> SlotMounts<'a> {
-    pub fn of_task(task: &'a Task) -> Self {
+impl<'a> SlotVolumeMounts<'a> {
+    pub fn for_task(task: &'a Task) -> Self {
         Self {
             spec: &task.spec,
             service_id: task.service_id.as_str(),
             service_name: &task.service_name,
-            public_slot: task.public_slot(),
+            public_slot: task.api_slot_number(),
         }
     }
 
     /// The mounts that the next task of `slot` gets.
-    pub fn of_service(service: &'a Service, slot: u64) -> Self {
+    pub fn for_service_slot(service: &'a Service, slot: u64) -> Self {
         Self {
             spec: &service.spec.task,
             service_id: service.id.as_str(),
@@ -37,13 +37,13 @@ impl<'a> SlotMounts<'a> {
 
     /// Lists the names of the named volumes that are mounted. Go templates in a name are expanded if they refer to the
     /// slot or the service. Other templates stay unexpanded, because their result differs for each task or node.
-    pub fn names(self) -> BTreeSet<String> {
+    pub fn volume_names(self) -> BTreeSet<String> {
         self.volume_names_where(|_| true)
     }
 
     /// Lists the mounted volumes that are plain directories in a node's data root, which the node creates if they are
     /// missing.
-    pub fn plain_names(self) -> BTreeSet<String> {
+    pub fn data_root_volume_names(self) -> BTreeSet<String> {
         let mut names = self.volume_names_where(|mount| has_local_driver(mount) && mount.volume_options.is_empty());
         names.retain(|name| !name.contains("{{"));
         names
@@ -51,27 +51,30 @@ impl<'a> SlotMounts<'a> {
 
     /// Lists the node-local volumes that are mounted read-write. Omits volumes whose name contains the task's id or
     /// name, because no other task can mount those.
-    pub fn written_names(self) -> BTreeSet<String> {
-        let mut names = self.volume_names_where(|mount| !mount.readonly && is_node_local(mount));
+    pub fn writable_volume_names(self) -> BTreeSet<String> {
+        let mut names = self.volume_names_where(|mount| !mount.readonly && is_node_local_volume(mount));
         names.retain(|name| !name.contains(".Task.ID") && !name.contains(".Task.Name"));
         names
     }
 
     /// Returns a node-local volume that this slot writes to and `other` also mounts.
-    pub fn write_conflict_with(self, other: SlotMounts<'_>) -> Option<String> {
-        let written = self.written_names();
+    pub fn write_conflict_with(self, other: SlotVolumeMounts<'_>) -> Option<String> {
+        let written = self.writable_volume_names();
         if written.is_empty() {
             return None;
         }
-        other.names().into_iter().find(|name| written.contains(name))
+        other.volume_names().into_iter().find(|name| written.contains(name))
     }
 
     fn volume_names_where(self, is_chosen: impl Fn(&Mount) -> bool) -> BTreeSet<String> {
         let mounts = self.spec.container.mounts.iter();
-        mounts.filter(|mount| is_named_volume(mount) && is_chosen(mount)).map(|mount| self.expand(mount)).collect()
+        mounts
+            .filter(|mount| is_named_volume(mount) && is_chosen(mount))
+            .map(|mount| self.expand_volume_name(mount))
+            .collect()
     }
 
-    fn expand(self, mount: &Mount) -> String {
+    fn expand_volume_name(self, mount: &Mount) -> String {
         if !mount.source.contains("{{") {
             return mount.source.clone();
         }
@@ -99,7 +102,7 @@ fn has_local_driver(mount: &Mount) -> bool {
 
 /// Whether a volume's data is stored on the node itself. A `device` option that is a plain path counts as local, unlike
 /// NFS's `:/path` and CIFS's `//host/share`.
-fn is_node_local(mount: &Mount) -> bool {
+fn is_node_local_volume(mount: &Mount) -> bool {
     let is_path = |device: &String| device.starts_with('/') && !device.starts_with("//");
     has_local_driver(mount) && mount.volume_options.get("device").is_none_or(is_path)
 }
@@ -118,7 +121,7 @@ mod tests {
 
     fn conflict(spec: &TaskSpec, slots: [u64; 2]) -> Option<String> {
         let [old, new] =
-            slots.map(|public_slot| SlotMounts { spec, service_id: "id", service_name: "db", public_slot });
+            slots.map(|public_slot| SlotVolumeMounts { spec, service_id: "id", service_name: "db", public_slot });
         old.write_conflict_with(new)
     }
 

@@ -19,14 +19,14 @@ pub enum ShimError {
 
 impl ShimError {
     /// Returns a `map_err` closure that names the failed step.
-    pub fn at<E: Into<std::io::Error>>(step: &'static str) -> impl FnOnce(E) -> Self {
+    pub fn for_failed_step<E: Into<std::io::Error>>(step: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::System { step, source: source.into() }
     }
 }
 
 /// Logs any error and returns the shim's own exit status. The status is 0 even if the container's process failed,
 /// because the engine learns that from the records in the run directory.
-pub fn exit_status(outcome: Result<(), ShimError>) -> u8 {
+pub fn log_error_and_exit_code(outcome: Result<(), ShimError>) -> u8 {
     u8::from(outcome.inspect_err(|error| log_error(&error.to_string())).is_err())
 }
 

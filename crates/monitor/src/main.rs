@@ -1,5 +1,8 @@
 //! The monitor: the small program that a container's shim executes once the container runs. It is embedded in `skep`.
 
 fn main() -> std::process::ExitCode {
-    skep_monitor::exit_status(skep_monitor::Monitor::inherit().and_then(skep_monitor::Monitor::run)).into()
+    skep_monitor::log_error_and_exit_code(
+        skep_monitor::ProcessMonitor::read_state_from_stdin().and_then(skep_monitor::ProcessMonitor::run_until_exit),
+    )
+    .into()
 }

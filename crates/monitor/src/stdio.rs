@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 /// The non-blocking descriptors through which the shim writes a process's stdin and reads its output. If the process
 /// has a TTY, `stdin` and `stdout` both refer to the pseudoterminal's master.
 #[derive(Default)]
-pub struct ShimEnds {
+pub struct ShimStdioFds {
     pub stdin: Option<OwnedFd>,
     pub stdout: Option<OwnedFd>,
     pub stderr: Option<OwnedFd>,
@@ -20,7 +20,7 @@ pub(crate) enum OutputStream {
 
 impl OutputStream {
     /// Returns the stream's number in the frames sent to clients.
-    pub(crate) fn number(self) -> u8 {
+    pub(crate) fn frame_stream_id(self) -> u8 {
         match self {
             Self::Stdout => 1,
             Self::Stderr => 2,

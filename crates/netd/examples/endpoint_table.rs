@@ -8,11 +8,11 @@
 
 use hyper_util::rt::TokioIo;
 use skep_model::id::{NetworkId, ServiceId, TaskId};
-use skep_model::netstate::change::ClusterNetChange;
-use skep_model::netstate::{
-    Backend, ClusterNetState, DesiredNetwork, DesiredService, NetdStatus, NetworkKind, RemoteEndpoint, Subnet,
+use skep_model::network::mac_from_ip;
+use skep_model::network_state::state_delta::ClusterNetDelta;
+use skep_model::network_state::{
+    ClusterNetState, DesiredNetwork, DesiredService, NetdStatus, NetworkKind, RemoteEndpoint, ServiceBackend, Subnet,
 };
-use skep_model::network::mac_of;
 use skep_proto::codec;
 use skep_proto::netd::netd_client::NetdClient;
 use skep_proto::netd::{Caller, State};
@@ -47,12 +47,12 @@ fn main() {
     let sizes = if given.is_empty() { SIZES.to_vec() } else { given };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for services in sizes {
-        let measured = runtime.block_on(measure(Path::new(program), services));
+        let measured = runtime.block_on(measure_endpoint_updates(Path::new(program), services));
         if words.iter().any(|word| word == "--json") { measured.print_json() } else { measured.print() }
     }
 }
 
-struct Measured {
+struct BenchmarkResult {
     services: u32,
     loaded: Duration,
     /// Median time from the call until netd responds, which it does once the kernel is updated.
@@ -66,7 +66,7 @@ struct Measured {
     pss_kib: u64,
 }
 
-impl Measured {
+impl BenchmarkResult {
     fn print(&self) {
         println!(
             "{} services of {TASKS_PER_SERVICE} tasks: told in {:.2?} and {} bytes; a task moves in {:.2?} and {} bytes, \
@@ -96,10 +96,10 @@ impl Measured {
     }
 }
 
-async fn measure(program: &Path, services: u32) -> Measured {
-    let netd = Netd::start(program);
+async fn measure_endpoint_updates(program: &Path, services: u32) -> BenchmarkResult {
+    let netd = NetdProcess::start(program);
     let mut client = netd.client().await;
-    let mut state = table(services);
+    let mut state = build_cluster_state(services);
     let body = codec::encode(&state);
     let table_bytes = body.len();
     let start = Instant::now();
@@ -108,13 +108,17 @@ async fn measure(program: &Path, services: u32) -> Measured {
     let status = client.status(Caller { version: env!("CARGO_PKG_VERSION").into() }).await.unwrap().into_inner().body;
     let status: NetdStatus = codec::decode(&status).unwrap();
     assert!(status.failing.is_empty(), "{:?}", status.failing);
-    let (changed, change_bytes) = change(&mut client, &mut state, 1).await;
-    let (many_changed, _) = change(&mut client, &mut state, AT_ONCE).await;
-    Measured { services, loaded, changed, many_changed, table_bytes, change_bytes, pss_kib: netd.pss_kib() }
+    let (changed, change_bytes) = time_task_moves(&mut client, &mut state, 1).await;
+    let (many_changed, _) = time_task_moves(&mut client, &mut state, AT_ONCE).await;
+    BenchmarkResult { services, loaded, changed, many_changed, table_bytes, change_bytes, pss_kib: netd.pss_kib() }
 }
 
 /// Applies [`CHANGES`] changes that each move `tasks` tasks. Returns the median time and the size of the last.
-async fn change(client: &mut NetdClient<Channel>, state: &mut ClusterNetState, tasks: u32) -> (Duration, usize) {
+async fn time_task_moves(
+    client: &mut NetdClient<Channel>,
+    state: &mut ClusterNetState,
+    tasks: u32,
+) -> (Duration, usize) {
     let mut times = Vec::new();
     let mut bytes = 0;
     for number in 0..CHANGES {
@@ -125,7 +129,7 @@ async fn change(client: &mut NetdClient<Channel>, state: &mut ClusterNetState, t
             move_task(&mut next, service);
         }
         next.sort();
-        let body = codec::encode(&ClusterNetChange::between(state, &next));
+        let body = codec::encode(&ClusterNetDelta::between(state, &next));
         bytes = body.len();
         let start = Instant::now();
         client.change_cluster(State { body }).await.unwrap();
@@ -137,7 +141,7 @@ async fn change(client: &mut NetdClient<Channel>, state: &mut ClusterNetState, t
 }
 
 /// Builds a network state with one overlay and `services` services on it, whose tasks all run on other nodes.
-fn table(services: u32) -> ClusterNetState {
+fn build_cluster_state(services: u32) -> ClusterNetState {
     let network = NetworkId("overlaynetworkidoflength25".into());
     let tasks = services * TASKS_PER_SERVICE;
     let service = |number: u32| DesiredService {
@@ -145,10 +149,12 @@ fn table(services: u32) -> ClusterNetState {
         name: format!("service{number}"),
         aliases: Vec::new(),
         network: network.clone(),
-        vip: Some(address(SERVICES + number)),
+        vip: Some(u32_to_ip(SERVICES + number)),
         vip_ipv6: None,
         by_source: false,
-        backends: (0..TASKS_PER_SERVICE).map(|slot| backend(number, slot, number * TASKS_PER_SERVICE + slot)).collect(),
+        backends: (0..TASKS_PER_SERVICE)
+            .map(|slot| task_backend(number, slot, number * TASKS_PER_SERVICE + slot))
+            .collect(),
     };
     let mut state = ClusterNetState {
         generation: 1,
@@ -157,13 +163,16 @@ fn table(services: u32) -> ClusterNetState {
             id: network.clone(),
             name: "bench".into(),
             kind: NetworkKind::Overlay { vni: 4097, vxlan_port: 4789 },
-            subnets: vec![Subnet { net: "10.0.0.0/15".parse().unwrap(), gateway: Some(address(0x0a00_0001)) }],
+            subnets: vec![Subnet { net: "10.0.0.0/15".parse().unwrap(), gateway: Some(u32_to_ip(0x0a00_0001)) }],
             internal: false,
             mtu: 0,
             dns: true,
             encrypted: false,
         }],
-        remotes: BTreeMap::from([(network.clone(), (0..tasks).map(|task| remote(task, task % NODES)).collect())]),
+        remotes: BTreeMap::from([(
+            network.clone(),
+            (0..tasks).map(|task| remote_endpoint(task, task % NODES)).collect(),
+        )]),
         load_balancer_addresses: BTreeMap::from([(network.clone(), "10.0.0.2/15".parse().unwrap())]),
         services: (0..services).map(service).collect(),
         ..ClusterNetState::default()
@@ -177,46 +186,47 @@ fn move_task(next: &mut ClusterNetState, service: usize) {
     let remotes = next.remotes.values_mut().next().unwrap();
     let old = next.services[service].backends.remove(0);
     // Pick a number above all earlier ones, so that no address is reused.
-    let highest = remotes.iter().filter_map(|remote| task_number(remote.addresses[0])).max().unwrap();
+    let highest = remotes.iter().filter_map(|remote| address_to_task_number(remote.addresses[0])).max().unwrap();
     let free = highest.max(FREE) + 1;
-    let moved = Backend { task: TaskId(format!("moved{free:020}")), address: address(TASKS + free), ..old.clone() };
+    let moved =
+        ServiceBackend { task: TaskId(format!("moved{free:020}")), address: u32_to_ip(TASKS + free), ..old.clone() };
     next.services[service].backends.push(moved);
     remotes.retain(|remote| remote.addresses[0] != old.address);
-    remotes.push(remote(free, free % NODES));
+    remotes.push(remote_endpoint(free, free % NODES));
 }
 
-fn task_number(address: IpAddr) -> Option<u32> {
+fn address_to_task_number(address: IpAddr) -> Option<u32> {
     let IpAddr::V4(address) = address else { return None };
     u32::from(address).checked_sub(TASKS)
 }
 
-fn backend(service: u32, slot: u32, task: u32) -> Backend {
+fn task_backend(service: u32, slot: u32, task: u32) -> ServiceBackend {
     let id = format!("task{task:021}");
-    Backend {
+    ServiceBackend {
         name: format!("service{service}.{}.{id}", slot + 1),
         aliases: vec![format!("{task:012x}")],
         task: TaskId(id),
-        address: address(TASKS + task),
+        address: u32_to_ip(TASKS + task),
         weight: 1,
     }
 }
 
-fn remote(task: u32, node: u32) -> RemoteEndpoint {
-    let own = address(TASKS + task);
-    RemoteEndpoint { addresses: vec![own], mac: mac_of(own), tunnel: address(0x0a63_0001 + node) }
+fn remote_endpoint(task: u32, node: u32) -> RemoteEndpoint {
+    let own = u32_to_ip(TASKS + task);
+    RemoteEndpoint { addresses: vec![own], mac: mac_from_ip(own), tunnel: u32_to_ip(0x0a63_0001 + node) }
 }
 
-fn address(number: u32) -> IpAddr {
+fn u32_to_ip(number: u32) -> IpAddr {
     Ipv4Addr::from(number).into()
 }
 
 /// A private netd process, which is stopped and cleaned up on drop.
-struct Netd {
+struct NetdProcess {
     process: Child,
     directory: PathBuf,
 }
 
-impl Netd {
+impl NetdProcess {
     fn start(program: &Path) -> Self {
         let directory = std::env::temp_dir().join(format!("skep-endpoint-table-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
@@ -258,7 +268,7 @@ impl Netd {
     }
 }
 
-impl Drop for Netd {
+impl Drop for NetdProcess {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();

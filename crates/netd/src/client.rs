@@ -2,9 +2,11 @@
 
 use hyper_util::rt::TokioIo;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::net_trace::ServiceTrace;
-use skep_model::netstate::change::ClusterNetChange;
-use skep_model::netstate::{ClusterNetState, ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState, NetdStatus};
+use skep_model::network_state::state_delta::ClusterNetDelta;
+use skep_model::network_state::{
+    ClusterNetState, ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
+};
+use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::{Error, ErrorKind, Result};
 use skep_proto::codec;
 use skep_proto::netd::netd_client::NetdClient as Rpc;
@@ -29,11 +31,11 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A client for netd that reconnects automatically and has a timeout on every call. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct NetdClient {
-    inner: Arc<Inner>,
+    inner: Arc<NetdClientState>,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct NetdClientState {
     path: PathBuf,
     channel: OnceLock<Channel>,
     /// The cluster state that netd last accepted, used as the base for deltas.
@@ -43,12 +45,18 @@ struct Inner {
 impl NetdClient {
     /// A client for the socket at `path`; connects at first use.
     pub fn new(path: &Path) -> Self {
-        Self { inner: Arc::new(Inner { path: path.to_owned(), channel: OnceLock::new(), cluster: Mutex::default() }) }
+        Self {
+            inner: Arc::new(NetdClientState {
+                path: path.to_owned(),
+                channel: OnceLock::new(),
+                cluster: Mutex::default(),
+            }),
+        }
     }
 
-    pub async fn sync_local(&self, state: LocalNetState) -> Result<()> {
+    pub async fn replace_local_state(&self, state: LocalNetState) -> Result<()> {
         let body = codec::encode(&state);
-        self.call(|mut rpc| {
+        self.call_with_retry(|mut rpc| {
             let state = State { body: body.clone() };
             async move { rpc.sync_local(state).await.map(|_| ()) }
         })
@@ -57,7 +65,7 @@ impl NetdClient {
 
     pub async fn put_network(&self, network: DesiredNetwork) -> Result<()> {
         let body = codec::encode(&network);
-        self.call(|mut rpc| {
+        self.call_with_retry(|mut rpc| {
             let state = State { body: body.clone() };
             async move { rpc.put_network(state).await.map(|_| ()) }
         })
@@ -65,24 +73,24 @@ impl NetdClient {
     }
 
     pub async fn remove_network(&self, id: &NetworkId) -> Result<()> {
-        self.call(|mut rpc| {
+        self.call_with_retry(|mut rpc| {
             let id = ObjectId { id: id.to_string() };
             async move { rpc.remove_network(id).await.map(|_| ()) }
         })
         .await
     }
 
-    pub async fn connect(&self, request: ConnectRequest) -> Result<()> {
+    pub async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()> {
         let body = codec::encode(&request);
-        self.call(|mut rpc| {
+        self.call_with_retry(|mut rpc| {
             let state = State { body: body.clone() };
             async move { rpc.attach(state).await.map(|_| ()) }
         })
         .await
     }
 
-    pub async fn disconnect(&self, container: &ContainerId) -> Result<()> {
-        self.call(|mut rpc| {
+    pub async fn disconnect_container(&self, container: &ContainerId) -> Result<()> {
+        self.call_with_retry(|mut rpc| {
             let id = ObjectId { id: container.to_string() };
             async move { rpc.detach(id).await.map(|_| ()) }
         })
@@ -90,16 +98,16 @@ impl NetdClient {
     }
 
     pub async fn disconnect_endpoint(&self, endpoint: &EndpointId) -> Result<()> {
-        self.call(|mut rpc| {
+        self.call_with_retry(|mut rpc| {
             let id = ObjectId { id: endpoint.to_string() };
             async move { rpc.detach_endpoint(id).await.map(|_| ()) }
         })
         .await
     }
 
-    pub async fn rename_endpoints(&self, names: &EndpointNames) -> Result<()> {
+    pub async fn set_endpoint_dns_names(&self, names: &DnsNamesByEndpoint) -> Result<()> {
         let body = codec::encode(names);
-        self.call(|mut rpc| {
+        self.call_with_retry(|mut rpc| {
             let state = State { body: body.clone() };
             async move { rpc.rename_endpoints(state).await.map(|_| ()) }
         })
@@ -108,17 +116,17 @@ impl NetdClient {
 
     /// Replaces the cluster state, and returns once the kernel has it. Sends only a delta if netd has the previous
     /// state.
-    pub async fn set_cluster(&self, mut state: ClusterNetState) -> Result<()> {
+    pub async fn set_cluster_state(&self, mut state: ClusterNetState) -> Result<()> {
         state.sort();
         let known = self.last_sent_cluster_state().take();
         let change = known.filter(|known| known.generation < state.generation);
-        let change = change.map(|known| codec::encode(&ClusterNetChange::between(&known, &state)));
+        let change = change.map(|known| codec::encode(&ClusterNetDelta::between(&known, &state)));
         let changed = match change {
-            Some(body) => self.change_cluster(&body).await,
+            Some(body) => self.send_cluster_delta(&body).await,
             None => Err(Error::conflict("nothing is known")),
         };
         match changed {
-            Err(error) if error.kind == ErrorKind::Conflict => self.replace_cluster(&state).await?,
+            Err(error) if error.kind == ErrorKind::Conflict => self.send_full_cluster_state(&state).await?,
             changed => changed?,
         }
         *self.last_sent_cluster_state() = Some(state);
@@ -129,50 +137,53 @@ impl NetdClient {
         self.inner.cluster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn change_cluster(&self, body: &[u8]) -> Result<()> {
-        self.call(|mut rpc| {
+    async fn send_cluster_delta(&self, body: &[u8]) -> Result<()> {
+        self.call_with_retry(|mut rpc| {
             let state = State { body: body.to_vec() };
             async move { rpc.change_cluster(state).await.map(|_| ()) }
         })
         .await
     }
 
-    async fn replace_cluster(&self, state: &ClusterNetState) -> Result<()> {
+    async fn send_full_cluster_state(&self, state: &ClusterNetState) -> Result<()> {
         let body = codec::encode(state);
-        self.call(|mut rpc| {
+        self.call_with_retry(|mut rpc| {
             let state = State { body: body.clone() };
             async move { rpc.set_cluster(state).await.map(|_| ()) }
         })
         .await
     }
 
-    pub async fn clear_cluster(&self) -> Result<()> {
+    pub async fn clear_cluster_state(&self) -> Result<()> {
         self.last_sent_cluster_state().take();
-        self.call(|mut rpc| async move { rpc.clear_cluster(Empty {}).await.map(|_| ()) }).await
+        self.call_with_retry(|mut rpc| async move { rpc.clear_cluster(Empty {}).await.map(|_| ()) }).await
     }
 
     /// Tells netd whether the managers have been unreachable for a while. If they have, this node may not know the
     /// swarm's newest DNS names, so its resolvers avoid answering NXDOMAIN for names that could be among them.
-    pub async fn set_silence(&self, managers_are_silent: bool) -> Result<()> {
-        self.call(|mut rpc| async move { rpc.set_silence(Silence { managers_are_silent }).await.map(|_| ()) }).await
+    pub async fn set_managers_unreachable(&self, managers_are_silent: bool) -> Result<()> {
+        self.call_with_retry(
+            |mut rpc| async move { rpc.set_silence(Silence { managers_are_silent }).await.map(|_| ()) },
+        )
+        .await
     }
 
     pub async fn status(&self) -> Result<NetdStatus> {
         let caller = || Caller { version: env!("CARGO_PKG_VERSION").to_owned() };
-        let response = self.call(|mut rpc| async move { rpc.status(caller()).await }).await?;
+        let response = self.call_with_retry(|mut rpc| async move { rpc.status(caller()).await }).await?;
         codec::decode(&response.into_inner().body).map_err(|error| Error::internal(error.to_string()))
     }
 
     /// Compares the desired state with the kernel, and returns one line per difference.
-    pub async fn verify(&self) -> Result<Vec<String>> {
-        let response = self.call(|mut rpc| async move { rpc.verify(Empty {}).await }).await?;
+    pub async fn verify_kernel_state(&self) -> Result<Vec<String>> {
+        let response = self.call_with_retry(|mut rpc| async move { rpc.verify(Empty {}).await }).await?;
         Ok(response.into_inner().lines)
     }
 
     /// Traces the path of a service's packets on this node. `service` is an id or name.
-    pub async fn trace(&self, service: &str) -> Result<ServiceTrace> {
+    pub async fn trace_service(&self, service: &str) -> Result<ServicePathTrace> {
         let response = self
-            .call(|mut rpc| {
+            .call_with_retry(|mut rpc| {
                 let id = ObjectId { id: service.to_owned() };
                 async move { rpc.trace(id).await }
             })
@@ -181,7 +192,7 @@ impl NetdClient {
     }
 
     /// Makes a call, retrying if the connection is lost. This is safe because netd's operations are idempotent.
-    async fn call<T, F>(&self, attempt: impl Fn(Rpc<Channel>) -> F) -> Result<T>
+    async fn call_with_retry<T, F>(&self, attempt: impl Fn(Rpc<Channel>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, Status>>,
     {

@@ -1,12 +1,12 @@
 //! A published port of the routing mesh: its targets and its packet mark.
 
-use crate::ipvs::table::Service;
+use crate::ipvs::table::IpvsServiceId;
 use skep_model::network::Protocol;
 use std::net::IpAddr;
 
 /// An address and port to which a connection may be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Target {
+pub struct ForwardTarget {
     pub address: IpAddr,
     pub port: u16,
 }
@@ -22,14 +22,14 @@ pub struct IngressPort {
     pub is_foreign: bool,
     /// The targets across which connections from external clients are balanced. Each local task is listed once, and
     /// each other node once per task that it runs. Empty if another program on this host serves the port.
-    pub everywhere: Vec<Target>,
+    pub everywhere: Vec<ForwardTarget>,
     /// The targets for connections that other nodes forwarded here. They are local tasks only, because such a
     /// connection must not be forwarded again.
-    pub here: Vec<Target>,
+    pub here: Vec<ForwardTarget>,
     /// Local tasks that are stopping.
-    pub draining: Vec<Target>,
+    pub draining: Vec<ForwardTarget>,
     /// Local tasks that no manager has confirmed as running yet.
-    pub fresh: Vec<Target>,
+    pub fresh: Vec<ForwardTarget>,
 }
 
 /// Base of the firewall marks for routing mesh ports. Other marks on the host are not skep's.
@@ -37,13 +37,13 @@ pub const MARK: u32 = 0x5ce0_0000;
 pub const MARK_MASK: u32 = 0xfffc_0000;
 
 /// Whether an IPVS service belongs to a routing mesh port.
-pub fn is_mesh(service: &Service) -> bool {
+pub fn is_routing_mesh_service(service: &IpvsServiceId) -> bool {
     service.mark & MARK_MASK == MARK
 }
 
 /// Returns the firewall mark of an ingress port. The mark is computed from the protocol and port number, so it need not
 /// be allocated or stored.
-pub fn mark_of(port: &IngressPort) -> u32 {
+pub fn ingress_port_fwmark(port: &IngressPort) -> u32 {
     let protocol: u32 = match port.protocol {
         Protocol::Tcp => 0,
         Protocol::Udp => 1,

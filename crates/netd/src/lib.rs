@@ -2,37 +2,37 @@
 //! publishes ports and serves DNS.
 //!
 //! One worker thread owns the desired state and all kernel access ([`worker`]); the async side only receives requests
-//! ([`server`]) and serves DNS queries ([`dns`]). Decisions are pure functions: [`wanted`] computes the target state,
-//! [`kernel::observe`] reads the actual state, and [`diff`] derives the operations. The same desired state always leads
+//! ([`server`]) and serves DNS queries ([`dns`]). Decisions are pure functions: [`desired_kernel_state`] computes the target state,
+//! [`kernel::read_state`] reads the actual state, and [`kernel_state_diff`] derives the operations. The same desired state always leads
 //! to the same kernel state, and stopping netd leaves the kernel unchanged.
 
-pub mod balance;
 pub mod client;
-pub mod command;
-pub mod confinement;
-pub mod desired;
-mod diagnosis;
-pub mod diff;
+pub mod desired_kernel_state;
+pub mod desired_state;
 pub mod dns;
-pub mod encryption;
-mod failures;
-pub mod firewall;
+mod host_conflicts;
+pub mod host_firewall;
 pub mod ingress_port;
+pub mod internal_isolation;
+pub mod ipsec;
 pub mod ipvs;
 pub mod kernel;
-pub mod mesh;
+pub mod kernel_state;
+pub mod kernel_state_diff;
+pub mod load_balancer;
 pub mod namespace_names;
 pub mod nft;
 pub mod nlattr;
-pub mod plan;
-pub mod ports;
-pub mod relay;
+pub mod packet_path_trace;
+pub mod port_reservations;
+mod reconcile_failures;
+pub mod routing_mesh;
 pub mod rules;
 pub mod server;
-pub mod sockets;
-pub mod trace;
-pub mod wanted;
+pub mod socket_helpers;
+pub mod userland_proxy;
 pub mod worker;
+pub mod worker_command;
 
 use skep_model::error::{Error, Result};
 use std::mem::ManuallyDrop;
@@ -60,7 +60,7 @@ impl BalancerChoice {
     }
 
     /// Returns whether a netd that runs `balancer` satisfies this choice.
-    pub fn is_met_by(self, balancer: &str) -> bool {
+    pub fn is_satisfied_by(self, balancer: &str) -> bool {
         self == Self::Auto || self.as_str() == balancer
     }
 }
@@ -91,12 +91,12 @@ pub struct NetdConfig {
 
 impl NetdConfig {
     /// Returns the directory that lists the namespaces by name.
-    pub fn names_directory(&self) -> PathBuf {
+    pub fn named_netns_directory(&self) -> PathBuf {
         self.state.with_file_name("netns")
     }
 
     /// Returns the directory where overlay namespaces are mounted.
-    pub fn overlay_directory(&self) -> PathBuf {
+    pub fn overlay_netns_directory(&self) -> PathBuf {
         self.state.with_file_name("overlays")
     }
 }
@@ -105,18 +105,18 @@ impl NetdConfig {
 ///
 /// # Errors
 /// The socket, the state file or netlink cannot be opened, or the worker thread died.
-pub async fn serve(config: NetdConfig) -> Result<()> {
-    server::serve(config).await
+pub async fn run_netd(config: NetdConfig) -> Result<()> {
+    server::run_server(config).await
 }
 
 /// Entry point of `skep netd --socket PATH --state PATH [--balancer auto|ipvs|nftables]`. The caller has parsed the
 /// arguments and set up logging.
 ///
 /// # Errors
-/// See [`serve`].
+/// See [`run_server`].
 pub fn main(config: NetdConfig) -> Result<()> {
     // One thread is enough for requests and DNS, and keeps memory use low. The runtime is never dropped, because the
     // worker thread blocks in it until the process exits.
     let runtime = ManuallyDrop::new(tokio::runtime::Builder::new_current_thread().enable_all().build()?);
-    runtime.block_on(serve(config))
+    runtime.block_on(run_netd(config))
 }

@@ -4,9 +4,9 @@
 //! skep are the same namespace. `ingress_sbox` is where published ports are load-balanced, which in skep is the host's
 //! namespace.
 
-use crate::desired::DesiredState;
+use crate::desired_state::DesiredState;
 use crate::kernel::netns;
-use skep_model::netstate::NetworkKind;
+use skep_model::network_state::NetworkKind;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ const NETWORK_LENGTH: usize = 10;
 const BALANCER_LENGTH: usize = 9;
 
 /// Maps each namespace name to the path of its namespace. `overlays` is the directory of the overlay namespaces.
-pub fn wanted(desired: &DesiredState, overlays: &Path) -> BTreeMap<String, PathBuf> {
+pub fn desired_namespace_names(desired: &DesiredState, overlays: &Path) -> BTreeMap<String, PathBuf> {
     let mut names = BTreeMap::new();
     for network in &desired.cluster.networks {
         let id = network.id.as_str();
@@ -51,7 +51,7 @@ fn id_prefix(id: &str, length: usize) -> &str {
 ///
 /// # Errors
 /// An entry cannot be created or removed; the other entries are still updated.
-pub fn converge(directory: &Path, names: &BTreeMap<String, PathBuf>) -> io::Result<()> {
+pub fn reconcile_namespace_mounts(directory: &Path, names: &BTreeMap<String, PathBuf>) -> io::Result<()> {
     let present = match fs::read_dir(directory) {
         Ok(entries) => entries.collect::<io::Result<Vec<_>>>()?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -61,8 +61,8 @@ pub fn converge(directory: &Path, names: &BTreeMap<String, PathBuf>) -> io::Resu
     let mut failures = Vec::new();
     for entry in present {
         let target = entry.file_name().to_str().and_then(|name| names.get(name));
-        if !target.is_some_and(|target| netns::is_same(target, &entry.path())) {
-            failures.extend(netns::Namespace::remove(&entry.path()).err());
+        if !target.is_some_and(|target| netns::is_same_namespace(target, &entry.path())) {
+            failures.extend(netns::NetworkNamespace::remove(&entry.path()).err());
         }
     }
     if names.is_empty() && exists {
@@ -73,8 +73,8 @@ pub fn converge(directory: &Path, names: &BTreeMap<String, PathBuf>) -> io::Resu
     for (name, target) in names {
         let path = directory.join(name);
         // Skip namespaces that have not been created yet.
-        if target.exists() && !netns::is_same(target, &path) {
-            failures.extend(netns::bind(target, &path).err());
+        if target.exists() && !netns::is_same_namespace(target, &path) {
+            failures.extend(netns::bind_mount_namespace(target, &path).err());
         }
     }
     failures.into_iter().next().map_or(Ok(()), Err)

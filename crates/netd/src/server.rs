@@ -1,8 +1,8 @@
 //! The gRPC server on netd's Unix socket. It decodes requests, passes them to the worker and waits for the response.
 
 use crate::client::{MESSAGE_BYTES_MAX, error_to_status};
-use crate::command::{Command, Input};
-use crate::worker::Worker;
+use crate::worker::ReconcileWorker;
+use crate::worker_command::{WorkerCommand, WorkerEvent};
 use crate::{NetdConfig, kernel};
 use skep_model::error::{Error, Result};
 use skep_proto::codec;
@@ -21,26 +21,26 @@ use tonic::{Request, Response, Status};
 /// Capacity of the worker's request queue. Callers wait while it is full.
 const QUEUE_LENGTH: usize = 64;
 
-/// Runs netd's worker and gRPC server until SIGTERM or SIGINT; see [`crate::serve`].
-pub(crate) async fn serve(config: NetdConfig) -> Result<()> {
+/// Runs netd's worker and gRPC server until SIGTERM or SIGINT; see [`crate::run_netd`].
+pub(crate) async fn run_server(config: NetdConfig) -> Result<()> {
     raise_descriptor_limit();
     kernel::sysctl::raise_neighbour_limits();
     let (inputs, queue) = mpsc::channel(QUEUE_LENGTH);
     let changed = Arc::new(AtomicBool::new(false));
-    let worker = Worker::open(&config, changed.clone(), tokio::runtime::Handle::current())?;
-    let listener = listen(&config.socket)?;
+    let worker = ReconcileWorker::open(&config, changed.clone(), tokio::runtime::Handle::current())?;
+    let listener = bind_unix_socket(&config.socket)?;
     let (finished, mut worker_ended) = oneshot::channel();
     std::thread::Builder::new().name("worker".into()).spawn(move || {
         worker.run(queue);
         // The server may already have exited, in which case nothing needs the notification.
         let _ = finished.send(());
     })?;
-    watch_kernel(inputs.clone(), changed)?;
+    spawn_netlink_watcher(inputs.clone(), changed)?;
     tracing::info!(socket = %config.socket.display(), "network daemon is ready");
 
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let service = NetdServer::new(Service { inputs })
+    let service = NetdServer::new(NetdGrpcService { inputs })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let server =
@@ -65,7 +65,7 @@ fn raise_descriptor_limit() {
 }
 
 /// Binds the socket under a temporary name and renames it, so that it appears with its final permissions.
-fn listen(path: &Path) -> Result<UnixListener> {
+fn bind_unix_socket(path: &Path) -> Result<UnixListener> {
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory)?;
     }
@@ -81,15 +81,15 @@ fn listen(path: &Path) -> Result<UnixListener> {
 }
 
 /// Starts a thread that notifies the worker of kernel changes. At most one notification is pending at a time.
-fn watch_kernel(inputs: mpsc::Sender<Input>, changed: Arc<AtomicBool>) -> Result<()> {
-    let watch = kernel::events::NetlinkWatcher::open()?;
+fn spawn_netlink_watcher(inputs: mpsc::Sender<WorkerEvent>, changed: Arc<AtomicBool>) -> Result<()> {
+    let watch = kernel::netlink_watcher::NetlinkWatcher::open()?;
     let run = move || {
         loop {
-            if let Err(error) = watch.wait() {
+            if let Err(error) = watch.wait_for_change() {
                 tracing::warn!(%error, "cannot receive kernel notifications any more; periodic checks continue");
                 return;
             }
-            if !changed.swap(true, Ordering::AcqRel) && inputs.blocking_send(Input::KernelChanged).is_err() {
+            if !changed.swap(true, Ordering::AcqRel) && inputs.blocking_send(WorkerEvent::KernelChanged).is_err() {
                 return;
             }
         }
@@ -98,93 +98,96 @@ fn watch_kernel(inputs: mpsc::Sender<Input>, changed: Arc<AtomicBool>) -> Result
     Ok(())
 }
 
-struct Service {
-    inputs: mpsc::Sender<Input>,
+struct NetdGrpcService {
+    inputs: mpsc::Sender<WorkerEvent>,
 }
 
-impl Service {
-    async fn send_command<T>(&self, command: impl FnOnce(oneshot::Sender<Result<T>>) -> Command) -> Result<T, Status> {
+impl NetdGrpcService {
+    async fn send_command<T>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T>>) -> WorkerCommand,
+    ) -> Result<T, Status> {
         let (sender, receiver) = oneshot::channel();
         let gone = || error_to_status(&Error::unavailable("the network daemon is stopping"));
-        self.inputs.send(Input::Command(Box::new(command(sender)))).await.map_err(|_| gone())?;
+        self.inputs.send(WorkerEvent::Command(Box::new(command(sender)))).await.map_err(|_| gone())?;
         receiver.await.map_err(|_| gone())?.map_err(|error| error_to_status(&error))
     }
 }
 
 #[tonic::async_trait]
-impl Netd for Service {
+impl Netd for NetdGrpcService {
     async fn sync_local(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let state = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| Command::SyncLocal(state, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::SyncLocal(state, reply)).await.map(ack_response)
     }
 
     async fn put_network(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let network = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| Command::PutNetwork(network, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::PutNetwork(network, reply)).await.map(ack_response)
     }
 
     async fn remove_network(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.send_command(|reply| Command::RemoveNetwork(id, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::RemoveNetwork(id, reply)).await.map(ack_response)
     }
 
     async fn attach(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let wish = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| Command::Connect(wish, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::Connect(wish, reply)).await.map(ack_response)
     }
 
     async fn detach(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.send_command(|reply| Command::Disconnect(id, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::Disconnect(id, reply)).await.map(ack_response)
     }
 
     async fn detach_endpoint(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.send_command(|reply| Command::DisconnectEndpoint(id, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::DisconnectEndpoint(id, reply)).await.map(ack_response)
     }
 
     async fn rename_endpoints(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let names = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| Command::RenameEndpoints(names, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::RenameEndpoints(names, reply)).await.map(ack_response)
     }
 
     async fn set_cluster(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let state = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| Command::SetCluster(state, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::SetCluster(state, reply)).await.map(ack_response)
     }
 
     async fn change_cluster(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let change = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| Command::ChangeCluster(change, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::ChangeCluster(change, reply)).await.map(ack_response)
     }
 
     async fn clear_cluster(&self, _: Request<Empty>) -> Result<Response<Ack>, Status> {
-        self.send_command(Command::ClearCluster).await.map(ack)
+        self.send_command(WorkerCommand::ClearCluster).await.map(ack_response)
     }
 
     async fn set_silence(&self, request: Request<Silence>) -> Result<Response<Ack>, Status> {
         let is_silent = request.into_inner().managers_are_silent;
-        self.send_command(|reply| Command::SetManagersUnreachable(is_silent, reply)).await.map(ack)
+        self.send_command(|reply| WorkerCommand::SetManagersUnreachable(is_silent, reply)).await.map(ack_response)
     }
 
     async fn status(&self, request: Request<Caller>) -> Result<Response<State>, Status> {
         let is_for_old_daemon = request.into_inner().version.is_empty();
-        let status = self.send_command(|reply| Command::Status { is_for_old_daemon, reply }).await?;
+        let status = self.send_command(|reply| WorkerCommand::Status { is_for_old_daemon, reply }).await?;
         Ok(Response::new(State { body: codec::encode(&status) }))
     }
 
     async fn verify(&self, _: Request<Empty>) -> Result<Response<Differences>, Status> {
-        let lines = self.send_command(Command::Verify).await?;
+        let lines = self.send_command(WorkerCommand::Verify).await?;
         Ok(Response::new(Differences { lines }))
     }
 
     async fn trace(&self, request: Request<ObjectId>) -> Result<Response<State>, Status> {
         let service = request.into_inner().id;
-        let trace = self.send_command(|reply| Command::Trace(service, reply)).await?;
+        let trace = self.send_command(|reply| WorkerCommand::Trace(service, reply)).await?;
         Ok(Response::new(State { body: codec::encode(&trace) }))
     }
 }
 
-fn ack((): ()) -> Response<Ack> {
+fn ack_response((): ()) -> Response<Ack> {
     Response::new(Ack {})
 }

@@ -1,24 +1,24 @@
 //! The worker thread, sole owner of the desired state and of kernel access. It handles commands, reconciles the kernel,
 //! repairs external changes and retries failed operations.
 
-use crate::balance::Balancer;
-use crate::command::{Command, Input, respond};
-use crate::desired::DesiredState;
-use crate::desired::file::StateFiles;
-use crate::diff::{self, Op};
-use crate::dns::Resolvers;
-use crate::failures::ReconcileFailures;
-use crate::kernel::apply::Kernel;
+use crate::desired_kernel_state::{HostProperties, UnderlayLink};
+use crate::desired_state::DesiredState;
+use crate::desired_state::state_files::StateFiles;
+use crate::dns::DnsResolvers;
+use crate::kernel::apply_ops::KernelNetwork;
 use crate::kernel::{sysctl, xfrm};
+use crate::kernel_state::{DesiredKernelState, FlowDestinations, NamespaceId, ObservedKernelState};
+use crate::kernel_state_diff::{self, KernelOp};
+use crate::load_balancer::LoadBalancer;
 use crate::nft::table::{Table, TableFamily};
-use crate::plan::{Flows, NamespaceId, ObservedState, WantedState};
-use crate::ports::{self, ReservedPorts};
-use crate::rules::encrypted::TunnelId;
-use crate::wanted::{HostProperties, Underlay};
-use crate::{NetdConfig, confinement, namespace_names};
+use crate::port_reservations::{self, ReservedPorts};
+use crate::reconcile_failures::ReconcileFailures;
+use crate::rules::encrypted_tunnels::TunnelId;
+use crate::worker_command::{WorkerCommand, WorkerEvent, send_reply};
+use crate::{NetdConfig, internal_isolation, namespace_names};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
-use skep_model::netstate::{DesiredNetwork, HostFinding, LocalNetState, NetworkKind};
+use skep_model::network_state::{DesiredNetwork, HostNetworkConflict, LocalNetState, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -58,45 +58,45 @@ enum ReconcileCause {
     Drift,
 }
 
-mod balancer;
-mod cluster;
-mod connect;
-mod firewall;
-mod inspect;
-mod recovery;
+mod balancer_selection;
+mod cluster_state;
+mod container_endpoints;
+mod diagnostics;
+mod host_firewall;
+mod state_recovery;
 mod sysctls;
 mod underlay;
 
-pub struct Worker {
+pub struct ReconcileWorker {
     files: StateFiles,
     names_directory: PathBuf,
     overlay_directory: PathBuf,
     /// The desired state. Only the worker writes it; the DNS resolvers read it.
     desired: Arc<RwLock<DesiredState>>,
-    kernel: Kernel,
+    kernel: KernelNetwork,
     ports: ReservedPorts,
-    resolvers: Resolvers,
-    balancer: Box<dyn Balancer>,
+    resolvers: DnsResolvers,
+    balancer: Box<dyn LoadBalancer>,
     /// The link that carries the tunnels, as of the last reconciliation.
-    underlay: Option<Underlay>,
+    underlay: Option<UnderlayLink>,
     /// The local source address of tunnel packets; see [`HostProperties::source`].
     source: Option<IpAddr>,
     /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
     /// Whether a downgrade to a version before 0.4 is being prepared.
     prepares_downgrade: bool,
-    /// The endpoints that currently get no default route, as last returned by [`confinement::without_default_route`].
+    /// The endpoints that currently get no default route, as last returned by [`internal_isolation::endpoints_without_default_route`].
     routeless: BTreeSet<EndpointId>,
     /// Host configuration conflicts found by the last verification.
-    host_findings: Vec<HostFinding>,
+    host_findings: Vec<HostNetworkConflict>,
     /// Whether the kernel supports overlay encryption. Probed only when first needed, because probing loads kernel
     /// modules.
     encrypts: OnceLock<bool>,
     runtime: tokio::runtime::Handle,
     /// The nftables tables as last written, so that only differences need to be sent.
     tables: BTreeMap<(NamespaceId, TableFamily), Table>,
-    /// The UDP destinations that currently have DNAT rules: see [`WantedState::udp_destinations`].
-    udp_destinations: Flows,
+    /// The UDP destinations that currently have DNAT rules: see [`DesiredKernelState::udp_destinations`].
+    udp_destinations: FlowDestinations,
     kernel_changed: Arc<AtomicBool>,
     repairs: u64,
     /// Number of spoofed frames dropped per network, as of the last check.
@@ -109,7 +109,7 @@ pub struct Worker {
     last_check_took: Duration,
 }
 
-impl Worker {
+impl ReconcileWorker {
     /// Loads the state file and resumes from the previous netd's state.
     ///
     /// # Errors
@@ -118,17 +118,17 @@ impl Worker {
         if let Some(directory) = config.state.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        let balancer = balancer::choose(config.balancer)?;
+        let balancer = balancer_selection::choose_load_balancer(config.balancer)?;
         let (files, mut desired) = StateFiles::open(&config.state)?;
-        recovery::drop_dead_endpoints(&mut desired);
+        state_recovery::drop_endpoints_without_netns(&mut desired);
         let desired = Arc::new(RwLock::new(desired));
         let mut worker = Self {
             files,
-            names_directory: config.names_directory(),
-            overlay_directory: config.overlay_directory(),
-            kernel: Kernel::open(config.overlay_directory())?,
+            names_directory: config.named_netns_directory(),
+            overlay_directory: config.overlay_netns_directory(),
+            kernel: KernelNetwork::open(config.overlay_netns_directory())?,
             ports: ReservedPorts::new(runtime.clone()),
-            resolvers: Resolvers::new(runtime.clone(), desired.clone()),
+            resolvers: DnsResolvers::new(runtime.clone(), desired.clone()),
             desired,
             balancer,
             underlay: None,
@@ -140,7 +140,7 @@ impl Worker {
             encrypts: OnceLock::new(),
             runtime,
             tables: BTreeMap::new(),
-            udp_destinations: Flows::new(),
+            udp_destinations: FlowDestinations::new(),
             kernel_changed,
             repairs: 0,
             forged_frames: BTreeMap::new(),
@@ -152,42 +152,42 @@ impl Worker {
             last_check_took: Duration::ZERO,
         };
         // The previous netd already had DNAT rules for these destinations.
-        worker.udp_destinations = worker.current_wanted_state().udp_destinations;
-        worker.converge(ReconcileScope::Everything, ReconcileCause::Drift);
+        worker.udp_destinations = worker.compute_desired_kernel_state().udp_destinations;
+        worker.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Drift);
         Ok(worker)
     }
 
     /// Processes inputs until all senders are dropped.
-    pub fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
+    pub fn run(mut self, mut inputs: mpsc::Receiver<WorkerEvent>) {
         loop {
-            let wait = self.next_wake().saturating_duration_since(Instant::now());
+            let wait = self.next_wakeup_time().saturating_duration_since(Instant::now());
             let runtime = self.runtime.clone();
             let received = runtime.block_on(async { tokio::time::timeout(wait, inputs.recv()).await });
             match received {
-                Ok(Some(Input::Command(command))) => {
-                    if self.handle(*command) {
-                        self.postpone_check();
+                Ok(Some(WorkerEvent::Command(command))) => {
+                    if self.handle_command(*command) {
+                        self.postpone_drift_check();
                     }
                 }
-                Ok(Some(Input::KernelChanged)) => self.record_kernel_change(),
+                Ok(Some(WorkerEvent::KernelChanged)) => self.record_kernel_change(),
                 Ok(None) => return,
                 Err(_) => {}
             }
-            if Instant::now() >= self.next_wake() {
-                self.converge(ReconcileScope::Everything, ReconcileCause::Drift);
+            if Instant::now() >= self.next_wakeup_time() {
+                self.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Drift);
             }
         }
     }
 
-    fn next_wake(&self) -> Instant {
-        let regular = if self.failing.is_empty() { FULL_CHECK_INTERVAL } else { RETRY_INTERVAL };
-        let regular = self.last_check + regular.max(self.check_pause());
+    fn next_wakeup_time(&self) -> Instant {
+        let regular = if self.failing.has_nothing_to_retry() { FULL_CHECK_INTERVAL } else { RETRY_INTERVAL };
+        let regular = self.last_check + regular.max(self.pause_between_drift_checks());
         self.next_check.map_or(regular, |check| check.min(regular))
     }
 
     fn record_kernel_change(&mut self) {
         self.kernel_changed.store(false, Ordering::Release);
-        let earliest = (Instant::now() + DEBOUNCE).max(self.last_check + self.check_pause());
+        let earliest = (Instant::now() + DEBOUNCE).max(self.last_check + self.pause_between_drift_checks());
         self.next_check = self.next_check.or(Some(earliest));
         self.check_deadline = self.check_deadline.or_else(|| Some(Instant::now() + CHECK_PAUSE_MAX));
     }
@@ -195,114 +195,120 @@ impl Worker {
     /// Postpones a pending check of the kernel for external changes until the current burst of commands ends, but not
     /// beyond a deadline. Checking earlier would be wasted, because netd itself causes most kernel events during a
     /// burst.
-    fn postpone_check(&mut self) {
+    fn postpone_drift_check(&mut self) {
         if let (Some(check), Some(deadline)) = (self.next_check, self.check_deadline) {
             self.next_check = Some(check.max(Instant::now() + BURST_END_DELAY).min(deadline.max(check)));
         }
     }
 
-    fn check_pause(&self) -> Duration {
+    fn pause_between_drift_checks(&self) -> Duration {
         (self.last_check_took * CHECK_PAUSE_FACTOR).min(CHECK_PAUSE_MAX)
     }
 
     /// Executes a command and returns whether it may have changed the kernel.
-    fn handle(&mut self, command: Command) -> bool {
-        let _span = command.span().entered();
+    fn handle_command(&mut self, command: WorkerCommand) -> bool {
+        let _span = command.tracing_span().entered();
         match command {
-            Command::SyncLocal(state, reply) => respond(reply, self.sync_local(state)),
-            Command::PutNetwork(network, reply) => respond(reply, self.put_network(network)),
-            Command::RemoveNetwork(id, reply) => respond(reply, self.remove_network(&id)),
-            Command::Connect(request, reply) => respond(reply, self.connect(&request)),
-            Command::Disconnect(id, reply) => respond(reply, self.disconnect(|endpoint| endpoint.container == id)),
-            Command::RenameEndpoints(names, reply) => respond(reply, self.rename(&names)),
-            Command::DisconnectEndpoint(id, reply) => respond(reply, self.disconnect(|endpoint| endpoint.id == id)),
-            Command::SetCluster(state, reply) => respond(reply, self.set_cluster(state)),
-            Command::ChangeCluster(change, reply) => respond(reply, self.change_cluster(change)),
-            Command::ClearCluster(reply) => respond(reply, self.clear_cluster()),
-            Command::SetManagersUnreachable(is_silent, reply) => {
-                self.write(|desired| desired.managers_are_silent = is_silent);
-                respond(reply, self.save());
+            WorkerCommand::SyncLocal(state, reply) => send_reply(reply, self.replace_local_state(state)),
+            WorkerCommand::PutNetwork(network, reply) => send_reply(reply, self.put_network(network)),
+            WorkerCommand::RemoveNetwork(id, reply) => send_reply(reply, self.remove_network(&id)),
+            WorkerCommand::Connect(request, reply) => send_reply(reply, self.connect_container(&request)),
+            WorkerCommand::Disconnect(id, reply) => {
+                send_reply(reply, self.disconnect_endpoints_where(|endpoint| endpoint.container == id))
+            }
+            WorkerCommand::RenameEndpoints(names, reply) => send_reply(reply, self.set_endpoint_dns_names(&names)),
+            WorkerCommand::DisconnectEndpoint(id, reply) => {
+                send_reply(reply, self.disconnect_endpoints_where(|endpoint| endpoint.id == id))
+            }
+            WorkerCommand::SetCluster(state, reply) => send_reply(reply, self.set_cluster_state(state)),
+            WorkerCommand::ChangeCluster(change, reply) => send_reply(reply, self.apply_cluster_delta(change)),
+            WorkerCommand::ClearCluster(reply) => send_reply(reply, self.clear_cluster_state()),
+            WorkerCommand::SetManagersUnreachable(is_silent, reply) => {
+                self.with_desired_state_mut(|desired| desired.managers_are_silent = is_silent);
+                send_reply(reply, self.save_local_state());
                 return false;
             }
-            Command::Status { is_for_old_daemon, reply } => {
+            WorkerCommand::Status { is_for_old_daemon, reply } => {
                 // A daemon asks for the status just before it replaces a netd of another version.
                 if std::mem::replace(&mut self.prepares_downgrade, is_for_old_daemon) != is_for_old_daemon {
-                    self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
+                    self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
                 }
-                respond(reply, Ok(self.status()));
+                send_reply(reply, Ok(self.status()));
                 return false;
             }
-            Command::Verify(reply) => {
-                respond(reply, self.verify());
+            WorkerCommand::Verify(reply) => {
+                send_reply(reply, self.verify_kernel_state());
                 return false;
             }
-            Command::Trace(service, reply) => {
-                respond(reply, self.trace(&service));
+            WorkerCommand::Trace(service, reply) => {
+                send_reply(reply, self.trace_service(&service));
                 return false;
             }
         }
         true
     }
 
-    fn sync_local(&mut self, state: LocalNetState) -> Result<()> {
+    fn replace_local_state(&mut self, state: LocalNetState) -> Result<()> {
         let paths: BTreeSet<PathBuf> = state.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
-        self.edit(|desired| desired.sync_local(state))?;
-        self.files.recover_local();
+        self.try_edit_desired_state(|desired| desired.replace_local_state(state))?;
+        self.files.mark_local_state_recovered();
         for path in paths {
             if let Ok(Some(inode)) = self.kernel.namespace_inode(&path) {
-                self.write(|desired| desired.namespaces.insert(path, inode));
+                self.with_desired_state_mut(|desired| desired.namespaces.insert(path, inode));
             }
         }
         // Failures are retried later instead of returned, because the daemon must be able to start.
-        self.converge(ReconcileScope::Everything, ReconcileCause::Edit);
-        self.save()
+        self.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Edit);
+        self.save_local_state()
     }
 
     fn put_network(&mut self, network: DesiredNetwork) -> Result<()> {
-        let before = self.read(|desired| desired.local.networks.clone());
+        let before = self.with_desired_state(|desired| desired.local.networks.clone());
         let netns = match &network.kind {
             NetworkKind::Direct { parent, .. } => {
-                if self.kernel.check_link(parent).is_err() {
-                    self.kernel
-                        .check_link(crate::wanted::parse_vlan_name(parent).map_or(parent, |(below, _)| below))?;
+                if self.kernel.require_parent_link(parent).is_err() {
+                    self.kernel.require_parent_link(
+                        crate::desired_kernel_state::parse_vlan_name(parent).map_or(parent, |(below, _)| below),
+                    )?;
                 }
                 NamespaceId::Host
             }
             NetworkKind::Bridge { .. } | NetworkKind::Mesh { .. } => NamespaceId::Host,
             NetworkKind::Overlay { .. } => NamespaceId::Overlay(network.id.clone()),
         };
-        self.edit(|desired| desired.put_network(network))?;
-        let failures = self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
+        self.try_edit_desired_state(|desired| desired.put_network(network))?;
+        let failures = self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
         if let Some((op, reason)) = failures.iter().find(|(op, _)| op.netns() == Some(&netns)) {
             let error = Error::internal(format!("{op}: {reason}"));
-            self.edit(|desired| {
+            self.try_edit_desired_state(|desired| {
                 desired.local.networks = before;
                 Ok(())
             })?;
-            self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
+            self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
             return Err(error);
         }
-        self.save()
+        self.save_local_state()
     }
 
     fn remove_network(&mut self, id: &NetworkId) -> Result<()> {
-        self.edit(|desired| desired.remove_network(id))?;
-        self.save()?;
-        self.converge(ReconcileScope::Networks, ReconcileCause::Edit);
+        self.try_edit_desired_state(|desired| desired.remove_network(id))?;
+        self.save_local_state()?;
+        self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
         Ok(())
     }
 
     /// Reads the kernel state, compares it with the desired state and applies the difference. Returns the operations
     /// that newly failed.
-    fn converge(&mut self, scope: ReconcileScope, cause: ReconcileCause) -> Vec<(Op, String)> {
+    fn reconcile_kernel_state(&mut self, scope: ReconcileScope, cause: ReconcileCause) -> Vec<(KernelOp, String)> {
         let _span = tracing::debug_span!("reconcile", ?scope, ?cause).entered();
         let started = Instant::now();
-        self.converge_resolvers();
+        self.reconcile_dns_resolvers();
         self.detect_underlay();
-        let wanted_ports = self.read(|desired| ports::wanted(desired, has_ipv6()));
-        self.failing.ports = self.ports.converge(&wanted_ports);
+        let wanted_ports =
+            self.with_desired_state(|desired| port_reservations::desired_host_ports(desired, is_host_ipv6_enabled()));
+        self.failing.ports = self.ports.reconcile(&wanted_ports);
         let was_held = self.failing.hold.is_some();
-        self.failing.hold = self.pause_reason();
+        self.failing.hold = self.reconcile_pause_reason();
         if let Some(reason) = self.failing.hold {
             if !was_held {
                 tracing::warn!("{reason}");
@@ -312,23 +318,23 @@ impl Worker {
             self.check_deadline = None;
             return Vec::new();
         }
-        let needs_route = self.update_confined_routes();
+        let needs_route = self.refresh_routeless_endpoints();
         let scope = if was_held || needs_route { ReconcileScope::Everything } else { scope };
-        let mut wanted = self.current_wanted_state();
+        let mut wanted = self.compute_desired_kernel_state();
         if self.save_and_restore_sysctls(&wanted) {
-            wanted = self.current_wanted_state();
+            wanted = self.compute_desired_kernel_state();
         }
         self.failing.impossible = std::mem::take(&mut wanted.impossible);
         if scope == ReconcileScope::Networks {
             wanted.namespaces.retain(|netns, _| !matches!(netns, NamespaceId::Container(_)));
         }
-        let new_failures = match self.kernel.observe_all(&wanted) {
+        let new_failures = match self.kernel.observe_all_namespaces(&wanted) {
             // The rules depend on the host's other VXLAN links, so start over.
-            Ok(seen) if self.record_foreign_tunnels(&seen) => return self.converge(scope, cause),
+            Ok(seen) if self.record_non_skep_vxlan_links(&seen) => return self.reconcile_kernel_state(scope, cause),
             Ok(seen) => {
                 self.failing.unreadable.clone_from(&seen.unreadable);
                 self.update_drop_counters(&seen);
-                self.apply_difference(&wanted, &seen, cause)
+                self.apply_kernel_diff(&wanted, &seen, cause)
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot read the kernel's network state");
@@ -337,8 +343,9 @@ impl Worker {
             }
         };
         self.reconcile_host_filters();
-        let names = self.read(|desired| namespace_names::wanted(desired, &self.overlay_directory));
-        if let Err(error) = namespace_names::converge(&self.names_directory, &names) {
+        let names = self
+            .with_desired_state(|desired| namespace_names::desired_namespace_names(desired, &self.overlay_directory));
+        if let Err(error) = namespace_names::reconcile_namespace_mounts(&self.names_directory, &names) {
             tracing::warn!(%error, "cannot create the names of the networks' namespaces");
         }
         self.last_check = Instant::now();
@@ -352,32 +359,32 @@ impl Worker {
 
     /// Recomputes which endpoints get no default route because their container's networks are all internal. Returns
     /// whether any endpoint that had no default route must now get it.
-    fn update_confined_routes(&mut self) -> bool {
-        let now = self.read(confinement::without_default_route);
+    fn refresh_routeless_endpoints(&mut self) -> bool {
+        let now = self.with_desired_state(internal_isolation::endpoints_without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);
         let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
-        self.read(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
+        self.with_desired_state(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
     }
 
-    fn apply_difference(
+    fn apply_kernel_diff(
         &mut self,
-        wanted: &WantedState,
-        seen: &ObservedState,
+        wanted: &DesiredKernelState,
+        seen: &ObservedKernelState,
         cause: ReconcileCause,
-    ) -> Vec<(Op, String)> {
+    ) -> Vec<(KernelOp, String)> {
         // If container namespaces were not observed, the diff neither creates nor removes their ports.
-        let ops = diff::difference(wanted, seen);
-        let failed = self.kernel.apply(&ops);
+        let ops = kernel_state_diff::diff_against_observed(wanted, seen);
+        let failed = self.kernel.apply_ops(&ops);
         let failed_ops: BTreeSet<String> = failed.iter().map(|(op, _)| op.to_string()).collect();
         for op in ops.iter().filter(|op| cause == ReconcileCause::Drift && !failed_ops.contains(&op.to_string())) {
             self.repairs += 1;
             tracing::warn!(repaired = %op, "the kernel's network state was different");
         }
-        self.cache_tables(wanted, seen, &failed);
+        self.update_nft_table_cache(wanted, seen, &failed);
         let is_made = |netns: &NamespaceId| !failed.iter().any(|(op, _)| op.netns() == Some(netns));
         let udp_destinations = wanted.udp_destinations.iter().filter(|(netns, ..)| is_made(netns)).cloned().collect();
         let before = self.udp_destinations.clone();
-        self.replace_udp_destinations(&before, udp_destinations);
+        self.update_udp_dnat_destinations(&before, udp_destinations);
         let before = std::mem::take(&mut self.failing.ops);
         let mut new = Vec::new();
         for (op, error) in failed {
@@ -393,10 +400,15 @@ impl Worker {
     }
 
     /// Updates the cache of the nftables tables that are now in the kernel.
-    fn cache_tables(&mut self, wanted: &WantedState, seen: &ObservedState, failed: &[(Op, std::io::Error)]) {
+    fn update_nft_table_cache(
+        &mut self,
+        wanted: &DesiredKernelState,
+        seen: &ObservedKernelState,
+        failed: &[(KernelOp, std::io::Error)],
+    ) {
         let has_failed = |netns: &NamespaceId, which: TableFamily| {
             failed.iter().any(
-                |(op, _)| matches!(op, Op::Rules { netns: other, family, .. } if other == netns && *family == which),
+                |(op, _)| matches!(op, KernelOp::Rules { netns: other, family, .. } if other == netns && *family == which),
             )
         };
         let namespaces = seen.namespaces.keys().chain(wanted.namespaces.keys());
@@ -417,12 +429,13 @@ impl Worker {
         }
     }
 
-    fn converge_resolvers(&mut self) {
-        let wanted: BTreeSet<PathBuf> = self.read(|desired| desired.local.resolvers.keys().cloned().collect());
-        self.resolvers.retain(&wanted);
+    fn reconcile_dns_resolvers(&mut self) {
+        let wanted: BTreeSet<PathBuf> =
+            self.with_desired_state(|desired| desired.local.resolvers.keys().cloned().collect());
+        self.resolvers.retain_namespaces(&wanted);
         self.failing.resolvers.clear();
         for path in wanted {
-            match self.open_resolver(&path) {
+            match self.ensure_dns_resolver(&path) {
                 Ok(()) => {}
                 // The namespace is gone; its container will be disconnected.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -432,15 +445,16 @@ impl Worker {
     }
 
     /// Starts the DNS resolver in a namespace, if it needs one and has none yet.
-    fn open_resolver(&mut self, path: &PathBuf) -> std::io::Result<()> {
-        let (is_wanted, port) =
-            self.read(|desired| (desired.wants_resolver(path), desired.resolver_ports.get(path).copied()));
-        if !is_wanted || self.resolvers.is_open(path) {
+    fn ensure_dns_resolver(&mut self, path: &PathBuf) -> std::io::Result<()> {
+        let (is_wanted, port) = self.with_desired_state(|desired| {
+            (desired.needs_dns_resolver(path), desired.resolver_ports.get(path).copied())
+        });
+        if !is_wanted || self.resolvers.is_running_in_namespace(path) {
             return Ok(());
         }
-        let taken = self.resolvers.open(path, port)?;
+        let taken = self.resolvers.start_in_namespace(path, port)?;
         if port != Some(taken) {
-            self.write(|desired| desired.resolver_ports.insert(path.clone(), taken));
+            self.with_desired_state_mut(|desired| desired.resolver_ports.insert(path.clone(), taken));
         }
         Ok(())
     }
@@ -448,12 +462,12 @@ impl Worker {
     fn host_properties(&self) -> HostProperties<'_> {
         HostProperties {
             balancer: self.balancer.as_ref(),
-            bridges_are_filtered: bridges_are_filtered(),
+            bridges_are_filtered: is_br_netfilter_enabled(),
             underlay: self.underlay,
             source: self.source,
-            has_ipv6: has_ipv6(),
+            has_ipv6: is_host_ipv6_enabled(),
             encrypts: self.uses_encryption(),
-            foreign_ports: self.ports.foreign(),
+            foreign_ports: self.ports.used_by_other_programs(),
             foreign_tunnels: &self.foreign_tunnels,
             prepares_downgrade: self.prepares_downgrade,
         }
@@ -461,40 +475,42 @@ impl Worker {
 
     /// Returns whether an encrypted overlay is requested and the kernel supports it.
     fn uses_encryption(&self) -> bool {
-        let is_wanted = self.read(|desired| desired.cluster.networks.iter().any(|network| network.encrypted));
-        is_wanted && *self.encrypts.get_or_init(xfrm::is_usable)
+        let is_wanted =
+            self.with_desired_state(|desired| desired.cluster.networks.iter().any(|network| network.encrypted));
+        is_wanted && *self.encrypts.get_or_init(xfrm::is_ipsec_usable)
     }
 
     /// Saves the desired state to disk, except for the swarm's network state, which has its own file.
-    fn save(&self) -> Result<()> {
-        self.read(|desired| self.files.save_local(desired)).map_err(|error| save_error(&error))
+    fn save_local_state(&self) -> Result<()> {
+        self.with_desired_state(|desired| self.files.save_local_state(desired))
+            .map_err(|error| state_save_error(&error))
     }
 
-    fn read<T>(&self, look: impl FnOnce(&DesiredState) -> T) -> T {
+    fn with_desired_state<T>(&self, look: impl FnOnce(&DesiredState) -> T) -> T {
         look(&self.desired.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn write<T>(&self, change: impl FnOnce(&mut DesiredState) -> T) -> T {
+    fn with_desired_state_mut<T>(&self, change: impl FnOnce(&mut DesiredState) -> T) -> T {
         change(&mut self.desired.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn edit<T>(&self, change: impl FnOnce(&mut DesiredState) -> Result<T>) -> Result<T> {
-        self.write(change)
+    fn try_edit_desired_state<T>(&self, change: impl FnOnce(&mut DesiredState) -> Result<T>) -> Result<T> {
+        self.with_desired_state_mut(change)
     }
 }
 
-fn save_error(error: &std::io::Error) -> Error {
+fn state_save_error(error: &std::io::Error) -> Error {
     Error::internal(format!("cannot save the network state: {error}"))
 }
 
 /// Returns whether bridged frames pass the IP netfilter hooks (`br_netfilter`).
-fn bridges_are_filtered() -> bool {
-    let is_on = |key| sysctl::read(key).as_deref() == Some("1");
+fn is_br_netfilter_enabled() -> bool {
+    let is_on = |key| sysctl::read_sysctl(key).as_deref() == Some("1");
     ["net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"].into_iter().all(is_on)
 }
 
 /// Returns whether IPv6 is enabled on new links of the host.
-fn has_ipv6() -> bool {
-    let is_on = |which| sysctl::read(&format!("net/ipv6/conf/{which}/disable_ipv6")).as_deref() == Some("0");
+fn is_host_ipv6_enabled() -> bool {
+    let is_on = |which| sysctl::read_sysctl(&format!("net/ipv6/conf/{which}/disable_ipv6")).as_deref() == Some("0");
     ["all", "default"].into_iter().all(is_on)
 }

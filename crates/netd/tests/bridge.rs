@@ -6,8 +6,8 @@ mod common;
 
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, network_id, port};
 use skep_model::ErrorKind;
-use skep_model::netstate::Subnet;
 use skep_model::network::Protocol;
+use skep_model::network_state::Subnet;
 use std::io::Write;
 use std::net::TcpListener;
 use std::time::Instant;
@@ -32,8 +32,8 @@ async fn a_published_port_answers_from_everywhere() {
         port(None, 5353, 53, Protocol::Udp),
         port(Some("127.0.0.1"), 8081, 80, Protocol::Tcp),
     ];
-    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
-    lab.client.connect(connect_request(vec![endpoint(1, 3, &other.path())])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![endpoint(1, 3, &other.path())])).await.unwrap();
     lab.assert_converged().await;
 
     assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
@@ -69,7 +69,7 @@ async fn isolation_needs_no_filtering_of_bridged_frames() {
 async fn check_isolation(lab: &Lab) {
     let containers: Vec<Namespace> = (0..5).map(|_| Namespace::new()).collect();
     let mut closed = bridge_network(2);
-    if let skep_model::netstate::NetworkKind::Bridge { inter_container, .. } = &mut closed.kind {
+    if let skep_model::network_state::NetworkKind::Bridge { inter_container, .. } = &mut closed.kind {
         *inter_container = false;
     }
     let mut internal = bridge_network(3);
@@ -79,7 +79,10 @@ async fn check_isolation(lab: &Lab) {
     }
     for (index, network) in [1, 2, 2, 3, 3].into_iter().enumerate() {
         let last = u8::try_from(index).unwrap() + 2;
-        lab.client.connect(connect_request(vec![endpoint(network, last, &containers[index].path())])).await.unwrap();
+        lab.client
+            .connect_container(connect_request(vec![endpoint(network, last, &containers[index].path())]))
+            .await
+            .unwrap();
         containers[index].serve_tcp(80, &format!("c{last}"));
     }
     lab.outside.serve_tcp(80, "outside");
@@ -108,7 +111,7 @@ async fn a_dual_stack_network_publishes_and_leaves_by_both() {
     let mut attachment = endpoint(1, 2, &web.path());
     attachment.addresses.push("fd30::2/64".parse().unwrap());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment])).await.unwrap();
     lab.assert_converged().await;
     let listener = web.enter(|| TcpListener::bind("[::]:80").unwrap());
     std::thread::spawn(move || {
@@ -136,22 +139,22 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut attachment = endpoint(1, 2, &first.path());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment.clone()])).await.unwrap();
     // Connecting again changes nothing.
-    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment])).await.unwrap();
 
     let mut attachment = endpoint(1, 3, &second.path());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    let error = lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap_err();
+    let error = lab.client.connect_container(connect_request(vec![attachment.clone()])).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
     assert_eq!(error.message, "Bind for 0.0.0.0:8080 failed: port is already allocated");
     attachment.ports = vec![port(None, 8082, 80, Protocol::Tcp), port(None, 9090, 80, Protocol::Tcp)];
-    let error = lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap_err();
+    let error = lab.client.connect_container(connect_request(vec![attachment.clone()])).await.unwrap_err();
     assert!(error.message.ends_with("listen tcp4 0.0.0.0:9090: bind: address already in use"), "{}", error.message);
     let mut bad = endpoint(1, 4, &second.path());
     bad.interface = "eth1".into();
     bad.sysctls.insert("net.ipv4.no_such_key".into(), "1".into());
-    assert!(lab.client.connect(connect_request(vec![endpoint(1, 3, &second.path()), bad])).await.is_err());
+    assert!(lab.client.connect_container(connect_request(vec![endpoint(1, 3, &second.path()), bad])).await.is_err());
     assert_eq!(second.run("ip -o link | grep -v lo: || true"), "", "no leg may be left");
     assert!(lab.host.enter(|| TcpListener::bind("0.0.0.0:8082")).is_ok(), "the port is free again");
     assert!(lab.host.enter(|| TcpListener::bind("0.0.0.0:8080")).is_err(), "a published port is held");
@@ -159,7 +162,7 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     drop(foreign);
     // A process that another test is spawning may hold the inherited socket until it calls exec.
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
-    while let Err(error) = lab.client.connect(connect_request(vec![attachment.clone()])).await {
+    while let Err(error) = lab.client.connect_container(connect_request(vec![attachment.clone()])).await {
         assert!(std::time::Instant::now() < deadline, "{error}");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
@@ -174,9 +177,9 @@ async fn disconnecting_and_removing_leave_nothing() {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut attachment = endpoint(1, 2, &container.path());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment.clone()])).await.unwrap();
     assert_eq!(lab.client.remove_network(&network_id(1)).await.unwrap_err().kind, ErrorKind::Forbidden);
-    lab.client.disconnect(&attachment.container).await.unwrap();
+    lab.client.disconnect_container(&attachment.container).await.unwrap();
     assert_eq!(container.run("ip -o link | grep -v lo: || true"), "");
     lab.assert_converged().await;
     lab.client.remove_network(&network_id(1)).await.unwrap();
@@ -195,7 +198,7 @@ async fn many_containers_connect_quickly() {
     for (container, last) in containers.iter().zip(2..) {
         let mut attachment = endpoint(1, last, &container.path());
         attachment.ports = vec![port(None, 8000 + u16::from(last), 80, Protocol::Tcp)];
-        lab.client.connect(connect_request(vec![attachment])).await.unwrap();
+        lab.client.connect_container(connect_request(vec![attachment])).await.unwrap();
     }
     let took = started.elapsed();
     let cpu_ms = lab.netd_cpu_ms() - cpu_ms;
@@ -204,7 +207,7 @@ async fn many_containers_connect_quickly() {
     lab.assert_converged().await;
     let started = Instant::now();
     for last in 2..2 + COUNT {
-        lab.client.disconnect(&endpoint(1, last, std::path::Path::new("/")).container).await.unwrap();
+        lab.client.disconnect_container(&endpoint(1, last, std::path::Path::new("/")).container).await.unwrap();
     }
     println!("{COUNT} detachments took {:?}", started.elapsed());
     lab.wait_converged().await;

@@ -7,7 +7,7 @@ mod common;
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
-use skep_model::netstate::ConnectRequest;
+use skep_model::network_state::ConnectEndpointsRequest;
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
@@ -115,13 +115,16 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
     let two = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
     for (last, namespace, upstream) in [(2, &one, &[OUTSIDE][..]), (3, &two, &[OUTSIDE, "10.99.0.253"])] {
-        let resolver = skep_model::netstate::ResolverConfig {
+        let resolver = skep_model::network_state::ResolverConfig {
             upstream: upstream.iter().map(|server| server.parse().unwrap()).collect(),
             ..Default::default()
         };
         let attachment = endpoint(1, last, &namespace.path());
         lab.client
-            .connect(ConnectRequest { resolver: Some(resolver), ..connect_request(vec![attachment]) })
+            .connect_container(ConnectEndpointsRequest {
+                resolver: Some(resolver),
+                ..connect_request(vec![attachment])
+            })
             .await
             .unwrap();
     }
@@ -147,18 +150,18 @@ async fn containers_resolve_each_other_and_the_world() {
     let two = Namespace::new();
     let three = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let with_upstream = |attachment, server: &str| ConnectRequest {
-        resolver: Some(skep_model::netstate::ResolverConfig {
+    let with_upstream = |attachment, server: &str| ConnectEndpointsRequest {
+        resolver: Some(skep_model::network_state::ResolverConfig {
             upstream: vec![server.parse().unwrap()],
             ..Default::default()
         }),
         ..connect_request(vec![attachment])
     };
-    lab.client.connect(with_upstream(endpoint(1, 2, &one.path()), OUTSIDE)).await.unwrap();
+    lab.client.connect_container(with_upstream(endpoint(1, 2, &one.path()), OUTSIDE)).await.unwrap();
     // A container may run its own DNS server, also for other containers.
     serve_names(&two);
-    lab.client.connect(with_upstream(endpoint(1, 3, &two.path()), OUTSIDE)).await.unwrap();
-    lab.client.connect(with_upstream(endpoint(1, 4, &three.path()), "172.30.1.3")).await.unwrap();
+    lab.client.connect_container(with_upstream(endpoint(1, 3, &two.path()), OUTSIDE)).await.unwrap();
+    lab.client.connect_container(with_upstream(endpoint(1, 4, &three.path()), "172.30.1.3")).await.unwrap();
     assert_eq!(ask_udp(&three, "example.com", TYPE::A), "172.30.1.4", "asked from the container's own place");
 
     assert_eq!(ask_udp(&one, "c3", TYPE::A), "172.30.1.3");
@@ -170,7 +173,7 @@ async fn containers_resolve_each_other_and_the_world() {
     assert_eq!(ask_tcp(&one, "example.com", TYPE::A), "ServerFailure", "nobody answers by TCP there");
     lab.assert_converged().await;
 
-    lab.client.disconnect(&endpoint(1, 3, &two.path()).container).await.unwrap();
+    lab.client.disconnect_container(&endpoint(1, 3, &two.path()).container).await.unwrap();
     assert_eq!(ask_udp(&one, "c3", TYPE::A), HOST);
 }
 
@@ -186,7 +189,7 @@ async fn asking_for_names_has_no_price_for_other_packets_and_leaves_own_rules_al
     let two = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
     for (namespace, last) in [(&one, 2), (&two, 3)] {
-        lab.client.connect(connect_request(vec![endpoint(1, last, &namespace.path())])).await.unwrap();
+        lab.client.connect_container(connect_request(vec![endpoint(1, last, &namespace.path())])).await.unwrap();
     }
     two.serve_tcp(80, "two");
     assert_eq!(ask_udp(&one, "c3", TYPE::A), "172.30.1.3");
@@ -221,7 +224,7 @@ async fn resolvers_listen_again_on_the_same_port_after_a_crash() {
     let mut lab = Lab::new();
     let one = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    lab.client.connect(connect_request(vec![endpoint(1, 2, &one.path())])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![endpoint(1, 2, &one.path())])).await.unwrap();
     let before = one.run("nft -a list ruleset");
     lab.kill_netd();
     lab.start_netd();

@@ -9,7 +9,7 @@ use common::swarm::{attachments, gateway_bridge, overlay_id};
 use common::{Lab, Namespace, connect_request};
 use libtest_mimic::{Arguments, Completion, Trial};
 use skep_model::cluster::SecretBytes;
-use skep_model::netstate::ClusterNetState;
+use skep_model::network_state::ClusterNetState;
 
 fn main() {
     let netd_process = || {
@@ -34,7 +34,7 @@ fn main() {
 fn trial(name: &str, needs_ipsec: bool, test: impl AsyncFnOnce() + Send + 'static) -> Trial {
     Trial::ignorable_test(name, move || {
         // Probe here instead of while a client waits: an emulated machine loads the modules slowly.
-        match (needs_ipsec, skep_netd::kernel::xfrm::is_usable()) {
+        match (needs_ipsec, skep_netd::kernel::xfrm::is_ipsec_usable()) {
             (true, false) => Ok(Completion::ignored_with("needs a kernel with IPsec: cargo xtask stock-kernel")),
             (false, true) => Ok(Completion::ignored_with("needs a kernel without IPsec")),
             _ => {
@@ -83,8 +83,8 @@ async fn only_encrypted_packets_travel() {
     let tasks = [Namespace::new(), Namespace::new()];
     for ((host, namespace), (own, last)) in hosts.iter().zip(&tasks).zip([(1, 10), (2, 12)]) {
         host.client.put_network(gateway_bridge()).await.unwrap();
-        host.client.set_cluster(encrypted(1, own, &[7])).await.unwrap();
-        host.client.connect(connect_request(attachments(last, namespace))).await.unwrap();
+        host.client.set_cluster_state(encrypted(1, own, &[7])).await.unwrap();
+        host.client.connect_container(connect_request(attachments(last, namespace))).await.unwrap();
         namespace.serve_tcp(80, &last.to_string());
         assert!(namespace.run("ip link show eth0").contains("mtu 1416"));
         // The host received the task's ports before the task existed.
@@ -99,7 +99,7 @@ async fn only_encrypted_packets_travel() {
     // Nodes receive a new key one after another and stay connected throughout.
     for (generation, keys) in (2..).zip([&[7, 8][..], &[7, 8, 9], &[8, 9, 10]]) {
         for (host, own) in hosts.iter().zip(1..) {
-            host.client.set_cluster(encrypted(generation, own, keys)).await.unwrap();
+            host.client.set_cluster_state(encrypted(generation, own, keys)).await.unwrap();
             assert!(responses(), "{keys:?}, host {own}");
         }
     }
@@ -117,7 +117,7 @@ async fn only_encrypted_packets_travel() {
     hosts[0].start_netd();
     hosts[0].assert_converged().await;
     assert!(responses());
-    hosts[0].client.set_cluster(encrypted(4, 1, &[8, 9, 10])).await.unwrap();
+    hosts[0].client.set_cluster_state(encrypted(4, 1, &[8, 9, 10])).await.unwrap();
     hosts[0].assert_converged().await;
     // Flushed associations are restored, and nothing is sent unencrypted meanwhile.
     hosts[0].host.run("ip xfrm state flush");
@@ -129,7 +129,7 @@ async fn only_encrypted_packets_travel() {
     hosts[1].kill_netd();
     hosts[1].host.run("nft delete chain inet skep encrypted_out");
     assert!(tasks[1].get("10.0.1.10", 80).is_err());
-    hosts[0].client.clear_cluster().await.unwrap();
+    hosts[0].client.clear_cluster_state().await.unwrap();
     assert_eq!(hosts[0].host.run("ip xfrm state; ip xfrm policy"), "");
 }
 
@@ -148,8 +148,8 @@ async fn packets_pass_a_translation_of_addresses() {
     let tasks = [Namespace::new(), Namespace::new()];
     for ((host, namespace), (own, last)) in hosts.iter().zip(&tasks).zip([(1, 10), (2, 12)]) {
         host.client.put_network(gateway_bridge()).await.unwrap();
-        host.client.set_cluster(encrypted(1, own, &[7])).await.unwrap();
-        host.client.connect(connect_request(attachments(last, namespace))).await.unwrap();
+        host.client.set_cluster_state(encrypted(1, own, &[7])).await.unwrap();
+        host.client.connect_container(connect_request(attachments(last, namespace))).await.unwrap();
         namespace.serve_tcp(80, &last.to_string());
         host.wait_converged().await;
     }
@@ -162,13 +162,13 @@ async fn refused() {
     let hosts = Lab::several(2);
     let host = &hosts[0];
     host.client.put_network(gateway_bridge()).await.unwrap();
-    host.client.set_cluster(encrypted(1, 1, &[7])).await.unwrap();
+    host.client.set_cluster_state(encrypted(1, 1, &[7])).await.unwrap();
     let status = host.client.status().await.unwrap();
     let text = "network mesh is encrypted, and the kernel has no IPsec (ESP)";
     assert!(status.failing.iter().any(|line| line == text), "{status:?}");
     assert_eq!(host.overlay_namespaces(), 0);
     let namespace = Namespace::new();
-    let error = host.client.connect(connect_request(attachments(10, &namespace))).await.unwrap_err();
+    let error = host.client.connect_container(connect_request(attachments(10, &namespace))).await.unwrap_err();
     assert_eq!(error.message, "network mesh is encrypted, and the kernel of this node has no IPsec (ESP) for that");
     assert!(!namespace.run("ip link").contains("eth"));
 }

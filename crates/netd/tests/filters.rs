@@ -5,8 +5,8 @@
 mod common;
 
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, network_id, port};
-use skep_model::netstate::LocalNetState;
 use skep_model::network::Protocol;
+use skep_model::network_state::LocalNetState;
 use std::time::{Duration, Instant};
 
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ async fn published(lab: &Lab) -> Namespace {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut attachment = endpoint(1, 2, &web.path());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment])).await.unwrap();
     web
 }
 
@@ -97,7 +97,7 @@ async fn check(load: &str) {
     wait_open(&lab, &web).await;
     lab.wait_converged().await;
 
-    lab.client.disconnect(&endpoint(1, 2, &web.path()).container).await.unwrap();
+    lab.client.disconnect_container(&endpoint(1, 2, &web.path()).container).await.unwrap();
     lab.client.remove_network(&network_id(1)).await.unwrap();
     assert_eq!(rules(&lab), before);
 }
@@ -142,7 +142,7 @@ async fn what_operators_forbid_stays_forbidden() {
 #[tokio::test]
 async fn the_host_firewall_is_left_alone_when_so_configured() {
     let lab = Lab::new();
-    lab.client.sync_local(LocalNetState { leaves_filters: true, ..LocalNetState::default() }).await.unwrap();
+    lab.client.replace_local_state(LocalNetState { leaves_filters: true, ..LocalNetState::default() }).await.unwrap();
     lab.host.run("iptables -P FORWARD DROP");
     let before = rules(&lab);
     let web = published(&lab).await;
@@ -159,7 +159,7 @@ async fn a_netd_that_was_killed_takes_its_rules_away_later() {
     lab.kill_netd();
     assert!(is_open(&lab, &web));
     lab.start_netd();
-    lab.client.sync_local(LocalNetState::default()).await.unwrap();
+    lab.client.replace_local_state(LocalNetState::default()).await.unwrap();
     assert_eq!(rules(&lab), before);
 }
 

@@ -7,13 +7,15 @@ mod common;
 use common::cluster::{Cluster, Task, state, task};
 use common::swarm::{attachments, gateway_bridge};
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint, port, wait_for};
-use skep_model::netstate::{ClusterNetState, HostFinding, LocalNetState, NetworkKind, Severity, Subnet};
 use skep_model::network::Protocol;
-use skep_netd::balance::{Balancer, ipvs::Ipvs, nftables::Nftables};
-use skep_netd::desired::DesiredState;
-use skep_netd::kernel::{netlink::Socket, nft};
-use skep_netd::nft::table::{TableFamily, difference};
-use skep_netd::wanted::{HostProperties, host_rules};
+use skep_model::network_state::{
+    ClusterNetState, ConflictSeverity, HostNetworkConflict, LocalNetState, NetworkKind, Subnet,
+};
+use skep_netd::desired_kernel_state::{HostProperties, compute_host_rules};
+use skep_netd::desired_state::DesiredState;
+use skep_netd::kernel::{netlink::NetlinkSocket, nft};
+use skep_netd::load_balancer::{LoadBalancer, ipvs::IpvsBalancer, nftables::NftablesBalancer};
+use skep_netd::nft::table::{TableFamily, diff_nft_table};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
@@ -32,8 +34,8 @@ fn passes_mesh(cluster: &Cluster) -> bool {
     cluster.outside().get(HOST, 8080).is_ok_and(|page| page == format!("12 {OUTSIDE}"))
 }
 
-async fn findings(lab: &Lab) -> Vec<HostFinding> {
-    lab.client.verify().await.unwrap();
+async fn findings(lab: &Lab) -> Vec<HostNetworkConflict> {
+    lab.client.verify_kernel_state().await.unwrap();
     lab.client.status().await.unwrap().host_findings
 }
 
@@ -61,12 +63,12 @@ fn everything() -> DesiredState {
     cluster.ingress[1].by_source = true;
     cluster.ingress.push(cluster.ingress[0].clone());
     cluster.ingress[3].protocol = Protocol::Sctp;
-    desired.set_cluster(cluster).unwrap();
+    desired.set_cluster_state(cluster).unwrap();
     let mut attachments = attachments(10, &Namespace::new());
     attachments[0].addresses.push("fd10::10/64".parse().unwrap());
     attachments[1].addresses.push("fd30::10/64".parse().unwrap());
     attachments[1].ports = vec![port(None, 81, 80, Protocol::Tcp), port(Some("fd99::1"), 82, 80, Protocol::Udp)];
-    desired.connect(&connect_request(attachments)).unwrap();
+    desired.add_endpoints(&connect_request(attachments)).unwrap();
     for switch in ["net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"] {
         desired.changed_sysctls.insert(switch.into(), BTreeMap::new());
     }
@@ -75,7 +77,7 @@ fn everything() -> DesiredState {
 
 #[test]
 fn every_rule_is_listed_in_a_form_that_loads_again() {
-    for (balancer, address) in [(&Nftables as &dyn Balancer, HOST), (&Ipvs, "fd99::1")] {
+    for (balancer, address) in [(&NftablesBalancer as &dyn LoadBalancer, HOST), (&IpvsBalancer, "fd99::1")] {
         let circumstances = HostProperties {
             balancer,
             bridges_are_filtered: true,
@@ -87,19 +89,21 @@ fn every_rule_is_listed_in_a_form_that_loads_again() {
             foreign_tunnels: &BTreeMap::new(),
             prepares_downgrade: true,
         };
-        let rules = host_rules(&everything(), &circumstances);
+        let rules = compute_host_rules(&everything(), &circumstances);
         let host = Namespace::new();
         let booted = Namespace::new();
-        let socket = |host: &Namespace| host.enter(|| Socket::open(netlink_sys::protocols::NETLINK_NETFILTER).unwrap());
+        let socket =
+            |host: &Namespace| host.enter(|| NetlinkSocket::open(netlink_sys::protocols::NETLINK_NETFILTER).unwrap());
         let tables = [(TableFamily::Inet, rules.table.unwrap()), (TableFamily::Bridge, rules.guard.unwrap())];
         for (family, table) in &tables {
-            nft::apply(&mut socket(&host), *family, &difference(Some(table), None)).unwrap();
+            nft::apply_nft_transaction(&mut socket(&host), *family, &diff_nft_table(Some(table), None)).unwrap();
         }
         load(&booted, &host.run("nft list ruleset"));
         for (family, table) in &tables {
-            let loaded = nft::read_table(&mut socket(&booted), *family).unwrap().unwrap();
+            let loaded = nft::read_skep_table(&mut socket(&booted), *family).unwrap().unwrap();
             assert_eq!(loaded.sets, table.sets);
-            nft::apply(&mut socket(&booted), *family, &difference(Some(table), Some(&loaded))).unwrap();
+            nft::apply_nft_transaction(&mut socket(&booted), *family, &diff_nft_table(Some(table), Some(&loaded)))
+                .unwrap();
         }
         assert_eq!(booted.run("nft list ruleset"), host.run("nft list ruleset"));
         // Also without `flush ruleset`, on top of the rules that it was saved from.
@@ -138,7 +142,7 @@ async fn the_hosts_own_vxlan_links_keep_working() {
             ));
         }
     }
-    lab.client.set_cluster(state(1, 1, 2, &[])).await.unwrap_err();
+    lab.client.set_cluster_state(state(1, 1, 2, &[])).await.unwrap_err();
     assert!(lab.host.pings("10.77.1.2") && lab.host.pings("10.77.2.2"));
     assert!(findings(&lab).await.iter().any(|one| one.found.contains("own4097 has its VNI 4097")));
     lab.host.run("ip link del own4097");
@@ -179,14 +183,17 @@ async fn the_router_guard_names_its_links_and_can_be_lifted() {
     assert!(!guest.pings(OUTSIDE));
     // What containers send is still routed into a foreign bridge, and masqueraded.
     let container = Namespace::new();
-    lab.client.connect(connect_request(vec![endpoint(1, 2, &container.path())])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![endpoint(1, 2, &container.path())])).await.unwrap();
     guest.serve_tcp(80, "guest");
     assert_eq!(container.get("10.98.0.2", 80).unwrap(), "guest 10.98.0.1");
     let found = findings(&lab).await;
-    assert!(found[0].severity == Severity::Warning && found[0].found.contains("from virbr0 to eth0"), "{found:?}");
+    assert!(
+        found[0].severity == ConflictSeverity::Warning && found[0].found.contains("from virbr0 to eth0"),
+        "{found:?}"
+    );
     lab.assert_converged().await;
     let local = LocalNetState { networks: vec![bridge_network(1)], forwards_all: true, ..LocalNetState::default() };
-    lab.client.sync_local(local).await.unwrap();
+    lab.client.replace_local_state(local).await.unwrap();
     assert!(guest.pings(OUTSIDE));
     assert_eq!(findings(&lab).await, []);
 }
@@ -262,7 +269,7 @@ async fn a_rule_that_breaks_the_mesh_is_named() {
         second.wait_converged().await;
         let found = findings(second).await;
         assert_eq!(found.first().map(|one| one.subject.as_str()), subject, "{script}: {found:?}");
-        assert!(found.iter().all(|one| one.severity == Severity::Problem && one.found.contains(" in table ")));
+        assert!(found.iter().all(|one| one.severity == ConflictSeverity::Problem && one.found.contains(" in table ")));
         assert_eq!(passes_mesh(&cluster), subject.is_none(), "{script}");
         second.host.run("for t in 'inet own' 'ip raw' 'ip filter'; do nft \"add table $t; delete table $t\"; done");
     }
@@ -298,7 +305,7 @@ async fn containers_do_not_reach_a_tunnel_port() {
     first.client.put_network(bridge).await.unwrap();
     let mut attachment = endpoint(1, 2, &container.path());
     attachment.addresses.push("fd31::2/64".parse().unwrap());
-    first.client.connect(connect_request(vec![attachment])).await.unwrap();
+    first.client.connect_container(connect_request(vec![attachment])).await.unwrap();
     cluster.outside().serve_udp(4789, "no node");
     assert_eq!(container.get_udp(OUTSIDE, 4789).unwrap(), format!("no node {HOST}"));
     container.run("ip addr add 10.99.0.2/32 dev lo && ip link set lo up");
@@ -320,7 +327,7 @@ async fn containers_do_not_reach_a_tunnel_port() {
         let deadline = Instant::now() + Duration::from_secs(10);
         while first.client.status().await.unwrap().counters.foreign_tunnel_packets < count {
             assert!(Instant::now() < deadline, "not dropped: from {from} to {to}");
-            first.client.verify().await.unwrap();
+            first.client.verify_kernel_state().await.unwrap();
         }
     }
 }
@@ -337,8 +344,8 @@ async fn a_task_on_an_internal_overlay_only_replies() {
         state
     };
     lab.client.put_network(gateway_bridge()).await.unwrap();
-    lab.client.set_cluster(internal(1, 2, false)).await.unwrap();
-    lab.client.connect(connect_request(attachments(12, &task))).await.unwrap();
+    lab.client.set_cluster_state(internal(1, 2, false)).await.unwrap();
+    lab.client.connect_container(connect_request(attachments(12, &task))).await.unwrap();
     for (server, word) in [(&task, "12"), (&lab.host, "host"), (&*lab.outside, "outside")] {
         server.serve_tcp(80, word);
     }
@@ -346,7 +353,7 @@ async fn a_task_on_an_internal_overlay_only_replies() {
     assert_eq!(lab.host.get("172.30.9.12", 80).unwrap(), "12 172.30.9.1", "the proxy's way");
     assert!(task.get("172.30.9.1", 80).is_err());
     for (own, host) in (1..).zip(&hosts) {
-        host.client.set_cluster(internal(2, own, true)).await.unwrap();
+        host.client.set_cluster_state(internal(2, own, true)).await.unwrap();
         host.assert_converged().await;
     }
     for entry in [HOST, "10.99.0.2"] {
@@ -356,15 +363,15 @@ async fn a_task_on_an_internal_overlay_only_replies() {
     // The swarm may withdraw the network while the task still runs.
     let mut withdrawn = ClusterNetState { services: Vec::new(), ..internal(3, 2, true) };
     withdrawn.networks.retain(|network| matches!(network.kind, NetworkKind::Mesh { .. }));
-    lab.client.set_cluster(withdrawn).await.unwrap();
+    lab.client.set_cluster_state(withdrawn).await.unwrap();
     assert!(task.get(OUTSIDE, 80).is_err());
-    lab.client.set_cluster(internal(4, 2, true)).await.unwrap();
+    lab.client.set_cluster_state(internal(4, 2, true)).await.unwrap();
     // Without netd, which would put the address back.
     let mut hosts = hosts;
     hosts[1].kill_netd();
     task.run("ip link set eth1 address 02:00:00:00:00:66");
     assert!(task.get(OUTSIDE, 80).is_err());
     hosts[1].start_netd();
-    hosts[1].client.set_cluster(state(5, 2, 2, &REMOTE)).await.unwrap();
+    hosts[1].client.set_cluster_state(state(5, 2, 2, &REMOTE)).await.unwrap();
     wait_for("a way out of a network that is not internal", || task.get(OUTSIDE, 80).is_ok());
 }

@@ -8,9 +8,9 @@ mod common;
 use common::cluster::{Cluster, Task, VIP, host_address, state, task};
 use common::swarm::{attachments, container, gateway_bridge, overlay_id, spread};
 use common::{Lab, Namespace, OUTSIDE, ask_udp, connect_request, wait_for};
-use skep_model::net_trace::Way;
-use skep_model::netstate::Subnet;
-use skep_model::network::mac_of;
+use skep_model::network::mac_from_ip;
+use skep_model::network_state::Subnet;
+use skep_model::packet_path_trace::RouteToBackend;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -170,7 +170,7 @@ async fn forged_frames_are_dropped_and_counted() {
     let mut cluster = Cluster::start(2, &tasks).await;
     let client = cluster.host(1).client.clone();
     let forged = async || {
-        client.verify().await.unwrap();
+        client.verify_kernel_state().await.unwrap();
         let counters = client.status().await.unwrap().counters;
         counters.forged_frames.get(&overlay_id()).copied().unwrap_or_default()
     };
@@ -195,7 +195,7 @@ async fn forged_frames_are_dropped_and_counted() {
     }
     // A removed task's entries are removed too.
     cluster.tell(&[tasks[0], tasks[2]]).await;
-    cluster.host(1).client.disconnect(&container(11)).await.unwrap();
+    cluster.host(1).client.disconnect_container(&container(11)).await.unwrap();
     cluster.host(1).assert_converged().await;
     let rules = cluster.host(1).run_in_overlay(&overlay_id(), "nft list table bridge skep");
     assert!(rules.contains("10.0.1.10") && !rules.contains("10.0.1.11"), "{rules}");
@@ -205,7 +205,7 @@ async fn forged_frames_are_dropped_and_counted() {
 async fn a_machine_that_is_no_node_is_not_heard_on_an_overlay() {
     let cluster = Cluster::start(2, &[task(10, 1), task(12, 2)]).await;
     let hostile = [2, 0, 0, 0, 0, 66];
-    let victim = mac_of("10.0.1.10".parse().unwrap());
+    let victim = mac_from_ip("10.0.1.10".parse().unwrap());
     let posed_as = [10, 0, 1, 12];
     // A VXLAN packet with the network's VNI, holding an ARP reply addressed to the first task.
     let forged = [
@@ -227,7 +227,7 @@ async fn a_machine_that_is_no_node_is_not_heard_on_an_overlay() {
         assert_eq!(ask().unwrap(), "12 10.0.1.10");
     }
     let client = &cluster.host(1).client;
-    client.verify().await.unwrap();
+    client.verify_kernel_state().await.unwrap();
     assert_eq!(client.status().await.unwrap().counters.foreign_tunnel_packets, 3);
 }
 
@@ -240,27 +240,27 @@ async fn a_trace_shows_every_hop_and_what_is_missing() {
         cluster.outside().get("10.99.0.1", 8080).unwrap();
     }
     let first = cluster.host(1);
-    let trace = first.client.trace("web").await.unwrap();
+    let trace = first.client.trace_service("web").await.unwrap();
     assert_eq!((trace.id.as_str(), trace.networks.len(), trace.ports.len()), ("service1", 1, 3));
     let network = &trace.networks[0];
     assert_eq!((network.namespace.as_str(), network.vip), ("lb_overlayne", Some(VIP.parse().unwrap())));
     assert!(network.problems.is_empty() && network.links["vxlan0"].sent_packets > 0, "{network:?}");
-    let ways: Vec<&Way> = network.backends.iter().map(|backend| &backend.way).collect();
-    assert!(matches!(ways[0], Way::Here { counters, .. } if counters.sent_packets > 0), "{ways:?}");
-    assert_eq!(*ways[1], Way::Tunnel { node: host_address(2) });
+    let ways: Vec<&RouteToBackend> = network.backends.iter().map(|backend| &backend.way).collect();
+    assert!(matches!(ways[0], RouteToBackend::Here { counters, .. } if counters.sent_packets > 0), "{ways:?}");
+    assert_eq!(*ways[1], RouteToBackend::Tunnel { node: host_address(2) });
     assert!(network.backends.iter().all(|backend| backend.connections >= 1), "{network:?}");
     let port = trace.ports.iter().find(|port| port.published_port == 8080).unwrap();
     assert!(port.backends.iter().all(|backend| backend.connections >= 1), "{port:?}");
-    assert!(matches!(port.backends[0].way, Way::Here { .. }), "{port:?}");
-    assert_eq!(port.backends[1].way, Way::Tunnel { node: host_address(2) });
-    assert_eq!(first.client.trace("service1").await.unwrap().name, "web");
-    assert_eq!(first.client.trace("nosuch").await.unwrap().id.as_str(), "");
+    assert!(matches!(port.backends[0].way, RouteToBackend::Here { .. }), "{port:?}");
+    assert_eq!(port.backends[1].way, RouteToBackend::Tunnel { node: host_address(2) });
+    assert_eq!(first.client.trace_service("service1").await.unwrap().name, "web");
+    assert_eq!(first.client.trace_service("nosuch").await.unwrap().id.as_str(), "");
     // Trace on a host that knows a task but not its location.
     let mut lost = state(100, 1, 2, &tasks);
     lost.remotes.clear();
-    first.client.set_cluster(lost).await.unwrap();
-    let trace = first.client.trace("web").await.unwrap();
-    assert_eq!(trace.networks[0].backends[1].way, Way::Nowhere);
+    first.client.set_cluster_state(lost).await.unwrap();
+    let trace = first.client.trace_service("web").await.unwrap();
+    assert_eq!(trace.networks[0].backends[1].way, RouteToBackend::Nowhere);
 }
 
 #[tokio::test]
@@ -297,7 +297,7 @@ async fn every_node_leads_to_every_task_and_keeps_the_client() {
 async fn a_port_that_a_program_serves_stays_with_it_on_its_node() {
     let mut cluster = Cluster::start(2, &[task(12, 2)]).await;
     let second = cluster.host(2);
-    second.client.clear_cluster().await.unwrap();
+    second.client.clear_cluster_state().await.unwrap();
     let program = second.host.enter(|| TcpListener::bind("0.0.0.0:8080").unwrap());
     program.set_nonblocking(true).unwrap();
     cluster.tell(&[task(12, 2)]).await;
@@ -307,7 +307,7 @@ async fn a_port_that_a_program_serves_stays_with_it_on_its_node() {
         wait_for("the program's client", || program.accept().is_ok());
     }
     let reason = "Bind for 0.0.0.0:8080 failed: listen tcp4 0.0.0.0:8080: bind: address already in use";
-    assert!(second.client.verify().await.unwrap().iter().any(|line| line == reason));
+    assert!(second.client.verify_kernel_state().await.unwrap().iter().any(|line| line == reason));
     // Other nodes still forward to the task on that node.
     assert_eq!(cluster.outside().get("10.99.0.1", 8080).unwrap(), format!("12 {OUTSIDE}"));
     drop(program);
@@ -403,7 +403,7 @@ async fn datagrams_over_ipv6_pass_the_mesh_and_are_traced() {
     let namespace = Namespace::new();
     let mut attachments = attachments(12, &namespace);
     attachments[1].addresses.push("fd30::12/64".parse().unwrap());
-    cluster.host(2).client.connect(connect_request(attachments)).await.unwrap();
+    cluster.host(2).client.connect_container(connect_request(attachments)).await.unwrap();
     let server = namespace.enter(|| UdpSocket::bind("[::]:53").unwrap());
     std::thread::spawn(move || {
         let mut buffer = [0; 2048];
@@ -413,7 +413,7 @@ async fn datagrams_over_ipv6_pass_the_mesh_and_are_traced() {
     });
     for number in [2, 1] {
         let state = state(7, number, 2, &[task(12, 2)]);
-        cluster.host(number).client.set_cluster(state).await.unwrap();
+        cluster.host(number).client.set_cluster_state(state).await.unwrap();
         cluster.host(number).assert_converged().await;
     }
     let ask = |address: &str| {
@@ -422,7 +422,7 @@ async fn datagrams_over_ipv6_pass_the_mesh_and_are_traced() {
     };
     // By the node that has no task, and by the one that has it.
     assert_eq!([ask(HOST6), ask("fd99::2")], [OUTSIDE6; 2]);
-    let trace = cluster.host(1).client.trace("web").await.unwrap();
+    let trace = cluster.host(1).client.trace_service("web").await.unwrap();
     let port = trace.ports.iter().find(|port| port.published_port == 5353).unwrap();
     assert_eq!(port.backends[0].connections, 1, "{port:?}");
 }
@@ -489,7 +489,7 @@ async fn leaving_leaves_nothing_and_a_killed_netd_disturbs_nothing() {
     }
     let before: Vec<String> = hosts.iter().map(|host| all_state(host) + &settings(host)).collect();
     for (number, host) in (1..).zip(&hosts) {
-        host.client.set_cluster(state(1, number, 2, &[])).await.unwrap();
+        host.client.set_cluster_state(state(1, number, 2, &[])).await.unwrap();
         host.assert_converged().await;
     }
     let first = &mut hosts[0];
@@ -505,7 +505,7 @@ async fn leaving_leaves_nothing_and_a_killed_netd_disturbs_nothing() {
     assert_eq!(all_state(first), working);
     for (host, before) in hosts.iter().zip(before) {
         assert!(settings(host).contains("net.ipv6.conf.eth0.accept_ra = 2"));
-        host.client.clear_cluster().await.unwrap();
+        host.client.clear_cluster_state().await.unwrap();
         assert_eq!(all_state(host) + &settings(host), before);
         assert!(!host.names_directory().exists());
         host.assert_converged().await;
@@ -524,7 +524,7 @@ async fn a_host_that_was_no_router_does_not_become_one() {
     ));
     behind.run("ip addr add 10.98.0.2/24 dev eth0; ip link set eth0 up; ip route add default via 10.98.0.1");
     first.outside.run("ip route add 10.98.0.0/24 via 10.99.0.1");
-    first.client.set_cluster(state(1, 1, 2, &[])).await.unwrap();
+    first.client.set_cluster_state(state(1, 1, 2, &[])).await.unwrap();
     first.assert_converged().await;
     assert!(first.host.pings("10.98.0.2") && first.outside.pings("10.99.0.1"));
     assert!(!first.outside.pings("10.98.0.2"));

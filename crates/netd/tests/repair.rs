@@ -27,7 +27,7 @@ async fn published(lab: &Lab) -> Namespace {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut attachment = endpoint(1, 2, &web.path());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![attachment])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment])).await.unwrap();
     assert_eq!(lab.outside.get(HOST, 8080).unwrap(), format!("web {OUTSIDE}"));
     web
 }
@@ -43,10 +43,11 @@ async fn check_repair(destroy: impl FnOnce(&Lab, &Namespace)) {
     loop {
         // Only netd's own repairs count, so nothing here may trigger one.
         let repaired = lab.client.status().await.unwrap().repairs > repairs;
-        if repaired && lab.client.verify().await.unwrap().is_empty() && lab.outside.get(HOST, 8080).is_ok() {
+        if repaired && lab.client.verify_kernel_state().await.unwrap().is_empty() && lab.outside.get(HOST, 8080).is_ok()
+        {
             break;
         }
-        assert!(destroyed.elapsed() < REPAIR_TIME_MAX, "not repaired: {:?}", lab.client.verify().await);
+        assert!(destroyed.elapsed() < REPAIR_TIME_MAX, "not repaired: {:?}", lab.client.verify_kernel_state().await);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     println!("repaired after {:?}", destroyed.elapsed());
@@ -130,20 +131,20 @@ async fn a_sync_replaces_everything_and_is_idempotent() {
     let web = published(&lab).await;
     let mut attachment = endpoint(1, 2, &web.path());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp), port(None, 9090, 90, Protocol::Tcp)];
-    let mut local = skep_model::netstate::LocalNetState {
+    let mut local = skep_model::network_state::LocalNetState {
         networks: vec![bridge_network(1)],
         endpoints: vec![attachment],
-        resolvers: [(web.path(), skep_model::netstate::ResolverConfig::default())].into(),
+        resolvers: [(web.path(), skep_model::network_state::ResolverConfig::default())].into(),
         ..Default::default()
     };
     let before = lab.kernel_state();
-    lab.client.sync_local(local.clone()).await.unwrap();
+    lab.client.replace_local_state(local.clone()).await.unwrap();
     assert_eq!(lab.kernel_state(), before);
     local.endpoints.clear();
-    lab.client.sync_local(local).await.unwrap();
+    lab.client.replace_local_state(local).await.unwrap();
     lab.assert_converged().await;
     assert_eq!(web.run("ip -br link | grep -v lo || true"), "");
-    lab.client.sync_local(skep_model::netstate::LocalNetState::default()).await.unwrap();
+    lab.client.replace_local_state(skep_model::network_state::LocalNetState::default()).await.unwrap();
     lab.assert_converged().await;
     assert_eq!(lab.host.run("nft list ruleset"), "");
 }

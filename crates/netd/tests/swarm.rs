@@ -10,10 +10,10 @@ use common::{
 };
 use skep_model::ErrorKind;
 use skep_model::id::TaskId;
-use skep_model::netstate::{
-    Backend, ClusterNetState, DesiredIngress, DesiredService, IngressBackend, LocalNetState, Subnet,
-};
 use skep_model::network::Protocol;
+use skep_model::network_state::{
+    ClusterNetState, DesiredIngressPort, DesiredService, IngressBackend, LocalNetState, ServiceBackend, Subnet,
+};
 use skep_netd::BalancerChoice;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -32,7 +32,7 @@ fn netd_process() {
 }
 
 fn state(generation: u64, backends: &[(u8, u16)]) -> ClusterNetState {
-    let backend = |(last, weight): &(u8, u16)| Backend {
+    let backend = |(last, weight): &(u8, u16)| ServiceBackend {
         task: TaskId(format!("task{last}")),
         address: format!("10.0.1.{last}").parse().unwrap(),
         name: format!("web.{last}.task{last}"),
@@ -60,7 +60,7 @@ fn state(generation: u64, backends: &[(u8, u16)]) -> ClusterNetState {
             by_source: false,
             backends: backends.iter().map(backend).collect(),
         }],
-        ingress: vec![DesiredIngress {
+        ingress: vec![DesiredIngressPort {
             service: service_id(),
             published_port: 8080,
             target_port: 80,
@@ -75,10 +75,10 @@ fn state(generation: u64, backends: &[(u8, u16)]) -> ClusterNetState {
 /// Starts three tasks that reply with their number on TCP ports 80 and 90 and UDP port 53.
 async fn tasks(lab: &Lab, generation: u64) -> Vec<Namespace> {
     lab.client.put_network(gateway_bridge()).await.unwrap();
-    lab.client.set_cluster(state(generation, &[])).await.unwrap();
+    lab.client.set_cluster_state(state(generation, &[])).await.unwrap();
     let tasks: Vec<Namespace> = (0..3).map(|_| Namespace::new()).collect();
     for (task, last) in tasks.iter().zip(10..) {
-        lab.client.connect(connect_request(attachments(last, task))).await.unwrap();
+        lab.client.connect_container(connect_request(attachments(last, task))).await.unwrap();
         task.serve_tcp(80, &last.to_string());
         task.serve_tcp_echo(90, &last.to_string());
         task.serve_udp(53, &last.to_string());
@@ -95,7 +95,7 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
     let lab = Lab::new();
     let tasks = tasks(&lab, 1).await;
     assert!(tasks[0].get(VIP, 80).is_err(), "no backend yet");
-    lab.client.set_cluster(state(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
+    lab.client.set_cluster_state(state(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;
 
     assert_eq!(spread((0..30).map(|_| tasks[0].get(VIP, 80).unwrap())), even(10));
@@ -111,7 +111,7 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
 
     // Drained: open connections live on, new ones go elsewhere.
     let weights: Vec<(u8, u16)> = (10..13).map(|last| (last, u16::from(last != stuck))).collect();
-    lab.client.set_cluster(state(3, &weights)).await.unwrap();
+    lab.client.set_cluster_state(state(3, &weights)).await.unwrap();
     let responses = spread((0..20).map(|_| tasks[0].get(VIP, 80).unwrap()));
     assert_eq!(responses.len(), 2);
     assert!(
@@ -130,7 +130,7 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
 
     // Removed: its UDP conntrack entries are deleted.
     let rest: Vec<(u8, u16)> = weights.into_iter().filter(|(last, _)| *last != stuck).collect();
-    lab.client.set_cluster(state(4, &rest)).await.unwrap();
+    lab.client.set_cluster_state(state(4, &rest)).await.unwrap();
     wait_for("another backend", || ask_udp(&socket, service).is_ok_and(|response| response != first));
     lab.assert_converged().await;
 }
@@ -143,7 +143,7 @@ async fn the_mesh_spreads_keeps_the_client_and_refuses_without_backends() {
         assert_eq!(asked.unwrap_err().kind(), std::io::ErrorKind::ConnectionRefused);
     }
 
-    lab.client.set_cluster(state(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
+    lab.client.set_cluster_state(state(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;
     let responses: Vec<String> = (0..30).map(|_| lab.outside.get(HOST, 8080).unwrap()).collect();
     assert!(responses.iter().all(|response| response.ends_with(OUTSIDE)), "{responses:?}");
@@ -162,11 +162,11 @@ async fn the_hosts_own_ipv6_loopback_is_answered_at_once() {
     let mut bridge = gateway_bridge();
     bridge.subnets.push(Subnet { net: "fd30::/64".parse().unwrap(), gateway: Some("fd30::1".parse().unwrap()) });
     lab.client.put_network(bridge).await.unwrap();
-    lab.client.set_cluster(state(1, &[(10, 1)])).await.unwrap();
+    lab.client.set_cluster_state(state(1, &[(10, 1)])).await.unwrap();
     let namespace = Namespace::new();
     let mut attachments = attachments(10, &namespace);
     attachments[1].addresses.push("fd30::10/64".parse().unwrap());
-    lab.client.connect(connect_request(attachments)).await.unwrap();
+    lab.client.connect_container(connect_request(attachments)).await.unwrap();
     lab.wait_converged().await;
     // Refused by the host or by the task, where nothing listens.
     let error = lab.host.get("::1", 8080).unwrap_err();
@@ -179,7 +179,7 @@ async fn a_continuous_udp_flow_reaches_a_backend_added_later() {
     let tasks = tasks(&lab, 1).await;
     let with_udp = |generation, backends: &[(u8, u16)]| {
         let mut state = state(generation, backends);
-        let port = DesiredIngress {
+        let port = DesiredIngressPort {
             published_port: 5353,
             target_port: 53,
             protocol: Protocol::Udp,
@@ -204,13 +204,13 @@ async fn a_continuous_udp_flow_reaches_a_backend_added_later() {
         for sender in &senders {
             wait_for("datagrams in vain", || sender.in_vain() > 3);
         }
-        lab.client.set_cluster(with_udp(2 + 2 * round, &[(10, 1)])).await.unwrap();
-        lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
+        lab.client.set_cluster_state(with_udp(2 + 2 * round, &[(10, 1)])).await.unwrap();
+        lab.client.connect_container(connect_request(vec![attachment.clone()])).await.unwrap();
         for (number, sender) in senders.iter().enumerate() {
             wait_for(&format!("an answer to sender {number}"), || sender.in_vain() == 0);
         }
-        lab.client.set_cluster(with_udp(3 + 2 * round, &[])).await.unwrap();
-        lab.client.disconnect(&attachment.container).await.unwrap();
+        lab.client.set_cluster_state(with_udp(3 + 2 * round, &[])).await.unwrap();
+        lab.client.disconnect_container(&attachment.container).await.unwrap();
     }
 }
 
@@ -248,12 +248,12 @@ async fn with_affinity_a_client_stays_with_one_task_while_that_is_there() {
         state.ingress[0].by_source = true;
         state
     };
-    lab.client.set_cluster(with_affinity(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
+    lab.client.set_cluster_state(with_affinity(2, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;
     let before = partners(&lab, &tasks);
     assert_eq!(spread(before[..CLIENTS.len()].iter().cloned()).len(), 3, "everybody has clients: {before:?}");
     assert_eq!(partners(&lab, &tasks), before);
-    lab.client.set_cluster(with_affinity(3, &[(10, 1), (12, 1)])).await.unwrap();
+    lab.client.set_cluster_state(with_affinity(3, &[(10, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;
     let after = partners(&lab, &tasks);
     let moved = before.iter().zip(&after).filter(|(before, after)| before != after && *before != "11").count();
@@ -262,7 +262,7 @@ async fn with_affinity_a_client_stays_with_one_task_while_that_is_there() {
     // IPVS rebuilds its hash table, which moves a few clients.
     assert!(moved * 4 <= stayed, "{moved} of {stayed} moved");
     // Without source affinity, round robin resumes.
-    lab.client.set_cluster(state(4, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
+    lab.client.set_cluster_state(state(4, &[(10, 1), (11, 1), (12, 1)])).await.unwrap();
     lab.assert_converged().await;
     assert_eq!(spread((0..30).map(|_| lab.outside.get(HOST, 8080).unwrap())), even(10));
 }
@@ -271,17 +271,17 @@ async fn with_affinity_a_client_stays_with_one_task_while_that_is_there() {
 async fn older_generations_are_refused_and_leaving_leaves_nothing() {
     let lab = Lab::new();
     let before = lab.kernel_state();
-    lab.client.set_cluster(state(5, &[])).await.unwrap();
-    let error = lab.client.set_cluster(state(4, &[])).await.unwrap_err();
+    lab.client.set_cluster_state(state(5, &[])).await.unwrap();
+    let error = lab.client.set_cluster_state(state(4, &[])).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
     assert_eq!(lab.client.status().await.unwrap().cluster_generation, 5);
     assert_ne!(lab.kernel_state(), before);
 
-    lab.client.clear_cluster().await.unwrap();
+    lab.client.clear_cluster_state().await.unwrap();
     assert_eq!(lab.kernel_state(), before);
     assert_eq!(lab.overlay_namespaces(), 0);
-    lab.client.set_cluster(state(1, &[])).await.unwrap();
-    lab.client.clear_cluster().await.unwrap();
+    lab.client.set_cluster_state(state(1, &[])).await.unwrap();
+    lab.client.clear_cluster_state().await.unwrap();
     lab.assert_converged().await;
 }
 
@@ -294,7 +294,7 @@ async fn a_backend_on_an_unknown_node_is_said_to_be_so() {
         node_address: "10.99.0.9".parse().unwrap(),
         ipv6: false,
     }];
-    lab.client.set_cluster(state).await.unwrap();
+    lab.client.set_cluster_state(state).await.unwrap();
     let failing = lab.client.status().await.unwrap().failing;
     assert_eq!(failing, ["ingress 8080: task far is on a node that this one does not know as 10.99.0.9"]);
     let status = lab.client.status().await.unwrap();
@@ -310,12 +310,12 @@ async fn a_mesh_port_may_not_take_a_published_one() {
     lab.client.put_network(bridge_network(1)).await.unwrap();
     let mut attachment = endpoint(1, 2, &web.path());
     attachment.ports = vec![port(None, 8080, 80, Protocol::Tcp)];
-    lab.client.connect(connect_request(vec![attachment.clone()])).await.unwrap();
-    lab.client.set_cluster(state(1, &[])).await.unwrap();
+    lab.client.connect_container(connect_request(vec![attachment.clone()])).await.unwrap();
+    lab.client.set_cluster_state(state(1, &[])).await.unwrap();
     let failing = lab.client.status().await.unwrap().failing;
     let taken = |address: &str| format!("Bind for {address}:8080 failed: port is already allocated");
     assert_eq!(failing, [taken("0.0.0.0"), taken("[::]")]);
-    lab.client.disconnect(&attachment.container).await.unwrap();
+    lab.client.disconnect_container(&attachment.container).await.unwrap();
     lab.wait_not_failing().await;
 }
 
@@ -334,7 +334,7 @@ fn lines_of_ipvs(text: &str) -> Vec<String> {
 async fn ipvs_holds_what_is_desired_and_nothing_else() {
     let mut lab = Lab::new();
     let tasks = tasks(&lab, 1).await;
-    lab.client.set_cluster(state(2, &[(10, 1), (11, 1), (12, 0)])).await.unwrap();
+    lab.client.set_cluster_state(state(2, &[(10, 1), (11, 1), (12, 0)])).await.unwrap();
     lab.assert_converged().await;
     // The virtual address 10.0.1.100 as a number.
     let service = ["FWM 167772516 wrr", "-> 10.0.1.10:0 Masq 1", "-> 10.0.1.11:0 Masq 1", "-> 10.0.1.12:0 Masq 0"];
@@ -360,7 +360,7 @@ async fn ipvs_holds_what_is_desired_and_nothing_else() {
     assert!(host.contains("FWM  9 rr") && host.contains("10.99.0.1:999 rr"), "what others balance stays: {host}");
     assert!(lab.client.status().await.unwrap().repairs >= 2);
 
-    lab.client.clear_cluster().await.unwrap();
+    lab.client.clear_cluster_state().await.unwrap();
     assert!(!lab.host.run("ipvsadm -L -n").contains("1558192016"));
 }
 
@@ -371,7 +371,7 @@ async fn ipvs_lets_open_connections_of_the_mesh_end_in_peace() {
     let _tasks = tasks(&lab, 1).await;
     let mut cluster = state(2, &[(10, 1)]);
     cluster.ingress[0].target_port = 90;
-    lab.client.set_cluster(cluster.clone()).await.unwrap();
+    lab.client.set_cluster_state(cluster.clone()).await.unwrap();
     let mut stream = lab.outside.enter(|| TcpStream::connect((HOST, 8080)).unwrap());
     stream.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
     let mut ask = || {
@@ -388,7 +388,7 @@ async fn ipvs_lets_open_connections_of_the_mesh_end_in_peace() {
         draining: true,
         target_port: None,
     });
-    lab.client.set_cluster(drained).await.unwrap();
+    lab.client.set_cluster_state(drained).await.unwrap();
     assert_eq!(&ask().unwrap(), b"10", "the open connection stays");
     let mut other = lab.outside.enter(|| TcpStream::connect((HOST, 8080)).unwrap());
     let mut response = [0; 2];
@@ -400,7 +400,7 @@ async fn ipvs_lets_open_connections_of_the_mesh_end_in_peace() {
 async fn an_unreadable_state_leaves_the_kernel_alone_until_its_sections_are_sent_again() {
     let mut lab = Lab::new();
     let tasks = tasks(&lab, 1).await;
-    lab.client.set_cluster(state(2, &[(10, 1)])).await.unwrap();
+    lab.client.set_cluster_state(state(2, &[(10, 1)])).await.unwrap();
     let endpoints: Vec<_> = tasks.iter().zip(10..).flat_map(|(task, last)| attachments(last, task)).collect();
     let resolvers = tasks.iter().map(|task| (task.path(), Default::default())).collect();
     let local = LocalNetState { networks: vec![gateway_bridge()], endpoints, resolvers, ..LocalNetState::default() };
@@ -417,14 +417,14 @@ async fn an_unreadable_state_leaves_the_kernel_alone_until_its_sections_are_sent
     for (files, generation) in cases.into_iter().zip(3..) {
         lab.restart_netd_damaged(files);
         check(&lab, true).await;
-        lab.client.connect(connect_request(attachments(10, &tasks[0]))).await.unwrap_err();
+        lab.client.connect_container(connect_request(attachments(10, &tasks[0]))).await.unwrap_err();
         // Neither a write nor another restart turns a lost section into an empty one.
-        lab.client.set_silence(false).await.unwrap();
+        lab.client.set_managers_unreachable(false).await.unwrap();
         lab.restart_netd_damaged(&[]);
         check(&lab, true).await;
-        lab.client.sync_local(local.clone()).await.unwrap();
+        lab.client.replace_local_state(local.clone()).await.unwrap();
         check(&lab, files != ["netd.state"]).await;
-        lab.client.set_cluster(state(generation, &[(10, 1)])).await.unwrap();
+        lab.client.set_cluster_state(state(generation, &[(10, 1)])).await.unwrap();
         check(&lab, false).await;
         lab.wait_converged().await;
     }

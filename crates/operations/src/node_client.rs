@@ -3,7 +3,7 @@
 use axum::body::Body;
 use http::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::id::NodeId;
 use skep_model::{Error, ErrorKind, Result};
 
@@ -17,10 +17,16 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 ///
 /// # Errors
 /// The node is unreachable, or it responds with an error, which is passed on.
-pub async fn call_node(control: &Control, node: &NodeId, method: Method, path: &str, body: Body) -> Result<Body> {
+pub async fn call_node_api(
+    control: &ControlApi,
+    node: &NodeId,
+    method: Method,
+    path: &str,
+    body: Body,
+) -> Result<Body> {
     let request = Request::builder().method(method).uri(format!("{VERSION_PREFIX}{path}")).header(header::HOST, "node");
     let request = request.body(body).map_err(|_| Error::invalid("malformed request path"))?;
-    let response = send(control, node, request).await?;
+    let response = send_raw_request(control, node, request).await?;
     let kind = match response.status() {
         status if status.is_success() => return Ok(response.into_body()),
         StatusCode::NOT_FOUND => ErrorKind::NotFound,
@@ -28,12 +34,12 @@ pub async fn call_node(control: &Control, node: &NodeId, method: Method, path: &
         StatusCode::SERVICE_UNAVAILABLE => ErrorKind::Unavailable,
         _ => ErrorKind::Internal,
     };
-    let message = error_message(response.into_body()).await;
+    let message = read_error_message(response.into_body()).await;
     Err(Error::new(kind, message.as_deref().unwrap_or("the node's response is malformed")))
 }
 
 /// Reads the message of an error response. Returns `None` if the body is truncated or not in Docker's format.
-async fn error_message(body: Body) -> Option<String> {
+async fn read_error_message(body: Body) -> Option<String> {
     let bytes = axum::body::to_bytes(body, ERROR_BYTES_MAX).await.ok()?;
     let error: serde_json::Value = serde_json::from_slice(&bytes).ok()?;
     error["message"].as_str().map(str::to_owned)
@@ -43,10 +49,10 @@ async fn error_message(body: Body) -> Option<String> {
 ///
 /// # Errors
 /// The node is unreachable, or the connection breaks before the response begins.
-pub async fn send(control: &Control, node: &NodeId, request: Request<Body>) -> Result<Response<Body>> {
+pub async fn send_raw_request(control: &ControlApi, node: &NodeId, request: Request<Body>) -> Result<Response<Body>> {
     let broken = |error: hyper::Error| Error::unavailable(format!("the stream to node {node} broke off: {error}"));
     tracing::debug!(%node, method = %request.method(), path = request.uri().path(), "sending a request to a node");
-    let tunnel = control.reach(node).await?;
+    let tunnel = control.open_tunnel_to_node(node).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tunnel)).await.map_err(broken)?;
     tokio::spawn(async move {
         if let Err(error) = connection.with_upgrades().await {

@@ -49,7 +49,7 @@ impl<'a> AtomicFile<'a> {
     }
 
     /// Allows several processes to write concurrently; the last one wins.
-    pub fn shared(self) -> Self {
+    pub fn allow_concurrent_writers(self) -> Self {
         Self { suffix: format!(".{}.tmp", std::process::id()), ..self }
     }
 
@@ -59,7 +59,7 @@ impl<'a> AtomicFile<'a> {
     /// A filesystem operation fails. The temporary file is removed.
     pub fn write(self, bytes: &[u8]) -> io::Result<()> {
         let temporary = self.temporary_path();
-        if let Err(error) = self.write_temporary(&temporary, bytes).and_then(|()| fs::rename(&temporary, self.path)) {
+        if let Err(error) = self.write_temp_file(&temporary, bytes).and_then(|()| fs::rename(&temporary, self.path)) {
             let _ = fs::remove_file(temporary);
             return Err(error);
         }
@@ -75,7 +75,7 @@ impl<'a> AtomicFile<'a> {
         self.path.with_file_name(name)
     }
 
-    fn write_temporary(&self, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
+    fn write_temp_file(&self, temporary: &Path, bytes: &[u8]) -> io::Result<()> {
         // Never reuse a leftover file: it would keep its mode, or could be a symlink.
         let create = || OpenOptions::new().write(true).create_new(true).mode(self.mode).open(temporary);
         let mut file = match create() {

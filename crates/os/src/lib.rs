@@ -2,14 +2,14 @@
 //! an untrusted directory. Crates that must be free of I/O may not depend on this one.
 
 mod atomic_file;
-mod memory_file;
-mod subpath;
+mod memfd;
+mod safe_subpath;
 
 pub use atomic_file::{AtomicFile, Durability};
-pub use memory_file::{memory_file, memory_program};
+pub use memfd::{create_executable_memfd, create_sealed_memfd};
+pub use safe_subpath::open_subpath;
 use skep_model::Timestamp;
 use std::time::SystemTime;
-pub use subpath::open_subpath;
 
 /// Reads the wall clock.
 pub fn now() -> Timestamp {

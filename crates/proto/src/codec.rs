@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use skep_model::stored::{ReadError, Stored, from_bytes};
+use skep_model::stored::{MsgpackReadError, Stored, decode_msgpack};
 
 /// Error returned when bytes cannot be decoded as the expected type.
 #[derive(Debug, thiserror::Error)]
@@ -11,7 +11,7 @@ use skep_model::stored::{ReadError, Stored, from_bytes};
 pub struct DecodeError {
     what: &'static str,
     #[source]
-    source: ReadError,
+    source: MsgpackReadError,
 }
 
 /// Encodes a model value.
@@ -29,7 +29,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// # Errors
 /// When the bytes are malformed or of another type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    from_bytes(bytes).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
+    decode_msgpack(bytes).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
 }
 
 /// Decodes a worker's report and drops the fields that this version does not know. This manager cannot validate such
@@ -37,7 +37,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 ///
 /// # Errors
 /// See [`decode`].
-pub fn decode_known<T: DeserializeOwned + Stored>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode_dropping_unknown_fields<T: DeserializeOwned + Stored>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut value: T = decode(bytes)?;
     value.forget_unknown();
     Ok(value)

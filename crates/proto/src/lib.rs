@@ -2,7 +2,7 @@
 //! tunnelled through gRPC calls.
 
 pub mod codec;
-pub mod tunnel;
+pub mod grpc_tunnel;
 
 /// gRPC metadata key with which a non-leader manager that rejects a request reports the leader's `host:port`.
 pub const LEADER_METADATA: &str = "skep-leader";

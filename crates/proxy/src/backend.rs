@@ -1,15 +1,15 @@
 //! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
 
 use crate::body::RequestBody;
-use crate::process::ProcessWatch;
-use crate::workers;
+use crate::process_watch::ProcessWatch;
+use crate::worker_threads;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use skep_model::https::PEER_NAME;
+use skep_model::https_routing::PEER_NAME;
 use skep_model::id::TaskId;
 use std::collections::BTreeMap;
 use std::io;
@@ -40,24 +40,24 @@ const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 pub(crate) type BackendUseCounts = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Upstream {
+pub(crate) enum BackendAddress {
     Task(TaskId, SocketAddr),
     Node(SocketAddr),
 }
 
 pub(crate) struct Backend {
-    pub(crate) place: Upstream,
+    pub(crate) place: BackendAddress,
     pub(crate) process: ProcessWatch,
     /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
     tls: [Arc<ClientConfig>; 2],
     in_use: BackendUseCounts,
     /// One connection pool per worker thread.
-    pools: Vec<Mutex<Pool>>,
+    pools: Vec<Mutex<ConnectionPool>>,
     failed_at: RwLock<Option<Instant>>,
 }
 
 #[derive(Default)]
-struct Pool {
+struct ConnectionPool {
     /// Idle connections with the time at which their last response ended, newest last.
     idle: Vec<(http1::SendRequest<RequestBody>, Instant)>,
     shared: Option<http2::SendRequest<RequestBody>>,
@@ -81,25 +81,25 @@ pub(crate) struct BackendLease {
 impl Drop for BackendLease {
     fn drop(&mut self) {
         let Some(connection) = self.connection.take().filter(|connection| !connection.is_closed()) else { return };
-        let mut pool = self.backend.pool();
+        let mut pool = self.backend.lock_connection_pool();
         if pool.idle.len() < IDLE_MAX {
             pool.idle.push((connection, Instant::now()));
         }
     }
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+trait BackendStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> BackendStream for T {}
 
 impl Backend {
     pub(crate) fn new(
-        place: Upstream,
+        place: BackendAddress,
         process: ProcessWatch,
         tls: [Arc<ClientConfig>; 2],
         in_use: BackendUseCounts,
     ) -> Self {
-        if let Upstream::Task(task, _) = &place {
+        if let BackendAddress::Task(task, _) = &place {
             in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);
         }
         Self {
@@ -107,21 +107,21 @@ impl Backend {
             process,
             tls,
             in_use,
-            pools: (0..*workers::COUNT).map(|_| Mutex::default()).collect(),
+            pools: (0..*worker_threads::COUNT).map(|_| Mutex::default()).collect(),
             failed_at: RwLock::default(),
         }
     }
 
-    fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pools[workers::current_index()].lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_connection_pool(&self) -> MutexGuard<'_, ConnectionPool> {
+        self.pools[worker_threads::current_worker_index()].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed_recently(&self) -> bool {
         self.failed_at.read().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILURE_COOLDOWN)
     }
 
     /// Sends a request over HTTP/1.1, or over HTTP/2 if `is_grpc` is set.
-    pub(crate) async fn send(
+    pub(crate) async fn send_request(
         self: Arc<Self>,
         request: Request<RequestBody>,
         is_grpc: bool,
@@ -131,7 +131,7 @@ impl Backend {
             Box::new(SendFailure { unsent: Some(request), was_reused: false, reason: error.to_string() })
         };
         let (outcome, connection, was_reused) = if is_grpc {
-            let known = self.pool().shared.clone().filter(|shared| !shared.is_closed());
+            let known = self.lock_connection_pool().shared.clone().filter(|shared| !shared.is_closed());
             let was_reused = known.is_some();
             let mut shared = match known {
                 Some(shared) => shared,
@@ -142,7 +142,7 @@ impl Backend {
             };
             (shared.try_send_request(request).await, None, was_reused)
         } else {
-            let known = self.take_idle();
+            let known = self.take_idle_connection();
             let was_reused = known.is_some();
             let mut connection = match known {
                 Some(connection) => connection,
@@ -163,8 +163,8 @@ impl Backend {
         }
     }
 
-    fn take_idle(&self) -> Option<http1::SendRequest<RequestBody>> {
-        let idle = &mut self.pool().idle;
+    fn take_idle_connection(&self) -> Option<http1::SendRequest<RequestBody>> {
+        let idle = &mut self.lock_connection_pool().idle;
         let stale = idle.partition_point(|(_, since)| since.elapsed() >= POOL_IDLE_TIMEOUT);
         idle.drain(..stale);
         // A connection that is not ready is either closed or has not yet finished its last response.
@@ -183,21 +183,21 @@ impl Backend {
         let (sender, connection) =
             http2::handshake(TokioExecutor::new(), self.connect(true).await?).await.map_err(io::Error::other)?;
         tokio::spawn(connection);
-        self.pool().shared = Some(sender.clone());
+        self.lock_connection_pool().shared = Some(sender.clone());
         Ok(sender)
     }
 
-    async fn connect(&self, is_http2: bool) -> io::Result<TokioIo<Box<dyn Stream>>> {
+    async fn connect(&self, is_http2: bool) -> io::Result<TokioIo<Box<dyn BackendStream>>> {
         let connected = async {
-            let (Upstream::Task(_, address) | Upstream::Node(address)) = self.place;
-            self.check_alive()?;
+            let (BackendAddress::Task(_, address) | BackendAddress::Node(address)) = self.place;
+            self.check_process_alive()?;
             let stream = TcpStream::connect(address).await?;
             // A task's address is released only after its process exits. If the process is still alive, this connection
             // goes to the right task.
-            self.check_alive()?;
+            self.check_process_alive()?;
             stream.set_nodelay(true)?;
-            if matches!(self.place, Upstream::Task(..)) {
-                return Ok(Box::new(stream) as Box<dyn Stream>);
+            if matches!(self.place, BackendAddress::Task(..)) {
+                return Ok(Box::new(stream) as Box<dyn BackendStream>);
             }
             enable_keepalive(&stream)?;
             let name = ServerName::try_from(PEER_NAME).map_err(io::Error::other)?;
@@ -207,7 +207,7 @@ impl Backend {
         Ok(TokioIo::new(tokio::time::timeout(CONNECT_TIMEOUT, connected).await??))
     }
 
-    fn check_alive(&self) -> io::Result<()> {
+    fn check_process_alive(&self) -> io::Result<()> {
         if self.process.check_exited() { Err(io::Error::other("its task has ended")) } else { Ok(()) }
     }
 }
@@ -225,7 +225,7 @@ fn enable_keepalive(stream: &TcpStream) -> rustix::io::Result<()> {
 
 impl Drop for Backend {
     fn drop(&mut self) {
-        if let Upstream::Task(task, _) = &self.place {
+        if let BackendAddress::Task(task, _) = &self.place {
             self.in_use.send_modify(|in_use| {
                 in_use.get_mut(task).into_iter().for_each(|count| *count -= 1);
                 in_use.retain(|_, count| *count > 0);

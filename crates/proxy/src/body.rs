@@ -43,7 +43,7 @@ impl RequestBody {
     }
 
     /// Sets the size limit and returns the byte counter, or `None` if there is no body.
-    pub(crate) fn limit(&mut self, bytes_max: u64) -> Option<Arc<ByteCounter>> {
+    pub(crate) fn set_size_limit(&mut self, bytes_max: u64) -> Option<Arc<ByteCounter>> {
         let (_, meter) = self.0.as_mut()?;
         *meter = Arc::new(ByteCounter { passed: AtomicU64::new(0), bytes_max });
         Some(meter.clone())

@@ -1,19 +1,19 @@
 //! Handles the proxy's incoming requests. The proxy answers plain HTTP requests itself, and forwards HTTPS requests to
 //! a backend.
 
-use crate::backend::{Backend, BackendLease, Upstream};
+use crate::backend::{Backend, BackendAddress, BackendLease};
 use crate::body::{ByteCounter, RequestBody, ResponseBody};
-use crate::headers::{self, HOPS, RemotePeer, RequestInfo};
-use crate::path::RouteError;
+use crate::headers::{self, HOPS, RemotePeer, RequestRoutingInfo};
+use crate::path_routing::RouteError;
 use crate::request_counters::RequestCounters;
-use crate::state::State;
+use crate::shared_state::ProxyState;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{Either, Full};
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use skep_model::https::CHALLENGE_PATH;
+use skep_model::https_routing::CHALLENGE_PATH;
 use std::borrow::Cow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -60,12 +60,15 @@ fn routing_error(miss: RouteError) -> ProxyError {
 }
 
 /// Handles plain HTTP: answers ACME challenges and redirects everything else to HTTPS.
-pub(crate) fn handle_http(state: &State, request: Request<Incoming>) -> ProxyResponse {
+pub(crate) fn handle_http(state: &ProxyState, request: Request<Incoming>) -> ProxyResponse {
     let (head, _) = request.into_parts();
-    let Some(host) = headers::authority(&head).map(|authority| headers::host_name(authority.host())) else {
+    let Some(host) = headers::request_authority(&head).map(|authority| headers::normalize_host_name(authority.host()))
+    else {
         return error_response(MALFORMED);
     };
-    let Some(table) = state.table().filter(|table| table.has_host(&host)) else { return error_response(NO_ROUTE) };
+    let Some(table) = state.routing_table().filter(|table| table.has_host(&host)) else {
+        return error_response(NO_ROUTE);
+    };
     let is_token = |token: &&str| {
         (1..=TOKEN_LENGTH_MAX).contains(&token.len())
             && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -85,13 +88,13 @@ pub(crate) fn handle_http(state: &State, request: Request<Incoming>) -> ProxyRes
     answer
 }
 
-pub(crate) async fn handle_https(state: &State, caller: RemotePeer, request: Request<Incoming>) -> ProxyResponse {
+pub(crate) async fn handle_https(state: &ProxyState, caller: RemotePeer, request: Request<Incoming>) -> ProxyResponse {
     let began = Instant::now();
     let mut counts = None;
-    let answer = forward(state, caller, request, &mut counts).await.unwrap_or_else(error_response);
+    let answer = forward_request(state, caller, request, &mut counts).await.unwrap_or_else(error_response);
     // A request from a peer was already counted by the first proxy.
     if let Some(counts) = counts.filter(|_| !caller.is_peer) {
-        counts.add(answer.status(), began.elapsed());
+        counts.record_response(answer.status(), began.elapsed());
     }
     answer
 }
@@ -100,23 +103,23 @@ pub(crate) async fn handle_https(state: &State, caller: RemotePeer, request: Req
 ///
 /// `counts` is an output parameter that receives the matched service's request counters, so that the caller can record
 /// the result in the metrics even if forwarding fails.
-async fn forward(
-    state: &State,
+async fn forward_request(
+    state: &ProxyState,
     caller: RemotePeer,
     request: Request<Incoming>,
     counts: &mut Option<Arc<RequestCounters>>,
 ) -> Result<ProxyResponse, ProxyError> {
     let (mut head, body) = request.into_parts();
     let mut upload = RequestBody::new(body);
-    let authority = headers::authority(&head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
-    let host = headers::host_name(authority.host());
-    let facts = headers::rewrite(&mut head, authority, caller).ok_or(MALFORMED)?;
+    let authority = headers::request_authority(&head).filter(|_| head.method != Method::CONNECT).ok_or(MALFORMED)?;
+    let host = headers::normalize_host_name(authority.host());
+    let facts = headers::rewrite_request_head(&mut head, authority, caller).ok_or(MALFORMED)?;
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
     let (bytes_max, silence_max) = {
-        let table = state.table().ok_or(NO_ROUTE)?;
-        let (routed, path) = table.route(&host, head.uri.path()).map_err(routing_error)?;
+        let table = state.routing_table().ok_or(NO_ROUTE)?;
+        let (routed, path) = table.find_route(&host, head.uri.path()).map_err(routing_error)?;
         if let Cow::Owned(path) = path {
-            head.uri = headers::with_path(&head.uri, path).ok_or(MALFORMED)?;
+            head.uri = headers::replace_uri_path(&head.uri, path).ok_or(MALFORMED)?;
         }
         *counts = Some(routed.counts.clone());
         (routed.site.body_bytes_max, routed.site.timeout)
@@ -124,7 +127,7 @@ async fn forward(
     if bytes_max > 0 && upload.size_hint().lower() > bytes_max {
         return Err(TOO_LARGE);
     }
-    let meter = upload.limit(bytes_max);
+    let meter = upload.set_size_limit(bytes_max);
     if meter.is_some() && !facts.is_grpc && upload.size_hint().exact().is_none() {
         // Without this header, hyper would drop the body of a GET.
         head.headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -174,9 +177,9 @@ async fn with_idle_timeout<T>(
 
 /// Tries a request on one backend after another, as long as it is safe to retry.
 async fn send_with_retries(
-    state: &State,
+    state: &ProxyState,
     host: &str,
-    facts: &RequestInfo,
+    facts: &RequestRoutingInfo,
     mut request: Request<RequestBody>,
     is_repeatable: bool,
 ) -> Result<(Response<Incoming>, BackendLease), ProxyError> {
@@ -186,11 +189,11 @@ async fn send_with_retries(
         let backend = choose_backend(state, (host, uri.path()), facts, &tried).await?;
         let place = backend.place.clone();
         match place {
-            Upstream::Node(_) => request.headers_mut().insert(HOPS, u16::from(facts.hops + 1).into()),
-            Upstream::Task(..) => request.headers_mut().remove(HOPS),
+            BackendAddress::Node(_) => request.headers_mut().insert(HOPS, u16::from(facts.hops + 1).into()),
+            BackendAddress::Task(..) => request.headers_mut().remove(HOPS),
         };
         let again = is_repeatable.then(|| (request.method().clone(), request.version(), request.headers().clone()));
-        let failure = match backend.clone().send(request, facts.is_grpc).await {
+        let failure = match backend.clone().send_request(request, facts.is_grpc).await {
             Ok(answer) => return Ok(answer),
             Err(failure) => *failure,
         };
@@ -211,15 +214,15 @@ async fn send_with_retries(
 }
 
 async fn choose_backend(
-    state: &State,
+    state: &ProxyState,
     (host, path): (&str, &str),
-    facts: &RequestInfo,
-    tried: &[Upstream],
+    facts: &RequestRoutingInfo,
+    tried: &[BackendAddress],
 ) -> Result<Arc<Backend>, ProxyError> {
     let look = || {
-        let table = state.table().ok_or(NO_ROUTE)?;
-        match table.route(host, path).map_err(routing_error)? {
-            (routed, sent) if sent == path => Ok(routed.choose(facts.client, facts.hops, tried)),
+        let table = state.routing_table().ok_or(NO_ROUTE)?;
+        match table.find_route(host, path).map_err(routing_error)? {
+            (routed, sent) if sent == path => Ok(routed.choose_backend(facts.client, facts.hops, tried)),
             // The host's routes have changed since the path was normalized for them.
             _ => Err(AMBIGUOUS),
         }

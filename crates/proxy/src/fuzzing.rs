@@ -1,6 +1,6 @@
 //! Fuzzing entry point for the head of a client request.
 
-use crate::headers::{RemotePeer, authority, rewrite};
+use crate::headers::{RemotePeer, request_authority, rewrite_request_head};
 use http::{HeaderName, HeaderValue, Request, Version};
 use std::net::Ipv4Addr;
 
@@ -10,7 +10,7 @@ use std::net::Ipv4Addr;
 /// # Panics
 /// Panics if the rewritten request still has a forwarding header that the client set, or declares two conflicting body
 /// lengths.
-pub fn request_head(is_http2: bool, text: &str) {
+pub fn fuzz_request_head(is_http2: bool, text: &str) {
     let mut lines = text.lines();
     let request = Request::get(lines.next().unwrap_or("/"));
     let Ok(request) = request.version(if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 }).body(()) else {
@@ -23,7 +23,10 @@ pub fn request_head(is_http2: bool, text: &str) {
         }
     }
     let caller = RemotePeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_peer: false };
-    let Some(facts) = authority(&head).and_then(|authority| rewrite(&mut head, authority, caller)) else { return };
+    let Some(facts) = request_authority(&head).and_then(|authority| rewrite_request_head(&mut head, authority, caller))
+    else {
+        return;
+    };
     assert_eq!((facts.client, facts.hops), (caller.address, 0));
     for (name, value) in &head.headers {
         match name.as_str().replace('_', "-").as_str() {
@@ -46,7 +49,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn no_head_lets_a_client_speak_for_the_proxy(is_http2: bool, text in HEAD) {
-            super::request_head(is_http2, &text);
+            super::fuzz_request_head(is_http2, &text);
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct RemotePeer {
 
 /// The properties of a request that determine its routing.
 #[derive(Debug, PartialEq)]
-pub(crate) struct RequestInfo {
+pub(crate) struct RequestRoutingInfo {
     pub(crate) client: IpAddr,
     pub(crate) hops: u8,
     pub(crate) is_grpc: bool,
@@ -31,7 +31,7 @@ pub(crate) struct RequestInfo {
 }
 
 /// Returns the host and port that a request is addressed to, or `None` if the request names no host or more than one.
-pub(crate) fn authority(head: &Parts) -> Option<Authority> {
+pub(crate) fn request_authority(head: &Parts) -> Option<Authority> {
     let mut given = head.headers.get_all(header::HOST).iter();
     let of_header =
         || given.next().filter(|_| given.next().is_none()).and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -39,13 +39,17 @@ pub(crate) fn authority(head: &Parts) -> Option<Authority> {
 }
 
 /// Normalizes a host name for route lookup: lowercase, without a trailing dot.
-pub(crate) fn host_name(host: &str) -> String {
+pub(crate) fn normalize_host_name(host: &str) -> String {
     host.trim_end_matches('.').to_ascii_lowercase()
 }
 
 /// Rewrites a request head for the backend. Forwarding headers set by the client are replaced, so it cannot spoof its
 /// address.
-pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: RemotePeer) -> Option<RequestInfo> {
+pub(crate) fn rewrite_request_head(
+    head: &mut Parts,
+    authority: Authority,
+    caller: RemotePeer,
+) -> Option<RequestRoutingInfo> {
     let headers = &mut head.headers;
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
     let kind = text(header::CONTENT_TYPE).unwrap_or_default();
@@ -81,11 +85,11 @@ pub(crate) fn rewrite(head: &mut Parts, authority: Authority, caller: RemotePeer
         head.uri = path.into();
         head.version = Version::HTTP_11;
     }
-    Some(RequestInfo { client, hops, is_grpc, is_upgrade })
+    Some(RequestRoutingInfo { client, hops, is_grpc, is_upgrade })
 }
 
 /// Returns `uri` with a new path and the same query.
-pub(crate) fn with_path(uri: &Uri, mut path: String) -> Option<Uri> {
+pub(crate) fn replace_uri_path(uri: &Uri, mut path: String) -> Option<Uri> {
     path.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = Some(path.try_into().ok()?);
@@ -137,13 +141,14 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
 mod tests {
     use super::*;
 
-    fn rewritten(version: Version, given: &[(&str, &str)], is_peer: bool) -> Option<(RequestInfo, Vec<String>)> {
+    fn rewritten(version: Version, given: &[(&str, &str)], is_peer: bool) -> Option<(RequestRoutingInfo, Vec<String>)> {
         let request = given
             .iter()
             .fold(http::Request::get("/a?b").version(version), |request, (name, value)| request.header(*name, *value));
         let (mut head, ()) = request.body(()).unwrap().into_parts();
-        let authority = authority(&head)?;
-        let facts = rewrite(&mut head, authority, RemotePeer { address: "192.0.2.7".parse().unwrap(), is_peer })?;
+        let authority = request_authority(&head)?;
+        let facts =
+            rewrite_request_head(&mut head, authority, RemotePeer { address: "192.0.2.7".parse().unwrap(), is_peer })?;
         let mut lines: Vec<String> =
             head.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
         lines.sort();
@@ -167,7 +172,7 @@ mod tests {
         let (facts, lines) = rewritten(Version::HTTP_11, &given, false).unwrap();
         assert_eq!(
             facts,
-            RequestInfo { client: "192.0.2.7".parse().unwrap(), hops: 0, is_grpc: false, is_upgrade: false }
+            RequestRoutingInfo { client: "192.0.2.7".parse().unwrap(), hops: 0, is_grpc: false, is_upgrade: false }
         );
         let expected = [
             "cookie: a=1; b=2",

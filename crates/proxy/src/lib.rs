@@ -1,27 +1,27 @@
 //! The HTTPS proxy. Listens on ports 80 and 443 of a node and forwards requests to tasks by host and path.
 //!
 //! It handles untrusted input, so it runs as a separate process under the user `nobody`, and it outlives the daemon.
-//! Its only state is the routing table that the agent sends over [`control`]. It connects to local tasks directly, and
+//! Its only state is the routing table that the agent sends over [`control_protocol`]. It connects to local tasks directly, and
 //! to remote tasks through their node's proxy over mutual TLS.
 
 mod backend;
 mod body;
-pub mod control;
+pub mod control_protocol;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod headers;
-mod listen;
-mod path;
-mod process;
+mod listener;
+mod path_routing;
+mod process_watch;
 mod request_counters;
-mod state;
-mod table;
-mod workers;
+mod routing_table;
+mod shared_state;
+mod worker_threads;
 
 use nix::unistd::{Gid, Uid};
-use skep_model::https::{HTTP_PORT, HTTPS_PORT, ProxyStatus, ProxyTable};
-use state::State;
+use shared_state::ProxyState;
+use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, ProxyRoutingTable, ProxyStatus};
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -47,14 +47,17 @@ pub fn main(socket: &Path, replaces: bool) -> io::Result<()> {
     let said = prepared.as_ref().map_or_else(ToString::to_string, |_| READY.to_owned());
     writeln!(io::stdout(), "{said}")?;
     let (http, https, control) = prepared?;
-    let workers = workers::Workers::start()?;
-    workers::build_runtime()?.block_on(async {
-        let state = Arc::new(State::default());
-        tokio::spawn(serve_control(state.clone(), UnixListener::from_std(control)?));
+    let workers = worker_threads::WorkerThreads::start()?;
+    worker_threads::build_runtime()?.block_on(async {
+        let state = Arc::new(ProxyState::default());
+        tokio::spawn(serve_control_socket(state.clone(), UnixListener::from_std(control)?));
         // Until the first table arrives, clients wait in the kernel's listen backlog.
         let mut table = state.table.subscribe();
         drop(tokio::time::timeout(FIRST_TABLE_TIMEOUT, table.wait_for(Option::is_some)).await?);
-        tokio::try_join!(listen::serve(&state, &workers, http, false), listen::serve(&state, &workers, https, true))?;
+        tokio::try_join!(
+            listener::accept_connections(&state, &workers, http, false),
+            listener::accept_connections(&state, &workers, https, true)
+        )?;
         state.connections.close();
         let _late = tokio::time::timeout(DRAIN_TIMEOUT, state.connections.wait()).await;
         Ok(())
@@ -66,8 +69,8 @@ fn bind_and_drop_privileges(
     socket: &Path,
     replaces: bool,
 ) -> io::Result<(std::net::TcpListener, std::net::TcpListener, std::os::unix::net::UnixListener)> {
-    let http = listen::bind(HTTP_PORT, replaces)?;
-    let https = listen::bind(HTTPS_PORT, replaces)?;
+    let http = listener::bind_port(HTTP_PORT, replaces)?;
+    let https = listener::bind_port(HTTPS_PORT, replaces)?;
     // Remove the previous proxy's socket file.
     let _ = std::fs::remove_file(socket);
     let control = std::os::unix::net::UnixListener::bind(socket)?;
@@ -83,25 +86,25 @@ fn bind_and_drop_privileges(
 
 /// Accepts connections on the control socket. They come from the agent, which reconnects after each restart, and from
 /// clients that only read the proxy's status once.
-async fn serve_control(state: Arc<State>, control: UnixListener) {
+async fn serve_control_socket(state: Arc<ProxyState>, control: UnixListener) {
     loop {
         match control.accept().await {
             Ok((agent, _)) => {
                 tokio::spawn(handle_control_connection(state.clone(), agent));
             }
-            Err(_) => tokio::time::sleep(listen::ACCEPT_PAUSE).await,
+            Err(_) => tokio::time::sleep(listener::ACCEPT_PAUSE).await,
         }
     }
 }
 
-async fn handle_control_connection(state: Arc<State>, agent: UnixStream) -> io::Result<()> {
+async fn handle_control_connection(state: Arc<ProxyState>, agent: UnixStream) -> io::Result<()> {
     let (mut orders, mut reports) = agent.into_split();
     let obeying = async {
         loop {
-            let given: ProxyTable = control::read(&mut orders).await?;
+            let given: ProxyRoutingTable = control_protocol::read_message(&mut orders).await?;
             match given.sites.is_empty() {
                 true => state.retired.cancel(),
-                false => state.take(given),
+                false => state.replace_routing_table(given),
             }
         }
     };
@@ -109,8 +112,8 @@ async fn handle_control_connection(state: Arc<State>, agent: UnixStream) -> io::
         let mut in_use = state.in_use.subscribe();
         loop {
             let tasks = in_use.borrow_and_update().keys().cloned().collect();
-            let status = ProxyStatus { in_use: tasks, requests: state.requests(), watches_tasks: true };
-            control::write(&mut reports, &status).await?;
+            let status = ProxyStatus { in_use: tasks, requests: state.request_counts(), watches_tasks: true };
+            control_protocol::write_message(&mut reports, &status).await?;
             in_use.changed().await.map_err(io::Error::other)?;
         }
     };

@@ -10,14 +10,14 @@
 //! flush lies between any two segment ends. That flush's write was queued behind the truncation and has finished, so
 //! the truncation has already left the queue and is not blocked.
 
-mod batch_sequence;
-mod open;
-mod owner;
+mod database_actor;
+mod lost_write_detection;
+mod open_database;
 
-pub use open::{OpenError, put_aside};
+pub use open_database::{OpenError, move_damaged_database_aside};
 
-use open::Database;
-use owner::DatabaseOwner;
+use database_actor::DatabaseActor;
+use open_database::SledDatabase;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ const WRITES_MAX: usize = 1024;
 
 /// The layout and tuning of a database.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct DatabaseSettings {
     /// The names of the database's tables.
     ///
     /// If sled's file is damaged, a table may silently revert to an older state. This is detected, and reported as
@@ -49,17 +49,17 @@ pub struct Settings {
     pub acknowledges_early: fn() -> bool,
 }
 
-/// One change to a table, which is identified by its index in [`Settings::tables`].
+/// One change to a table, which is identified by its index in [`DatabaseSettings::tables`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum KeyValueChange {
     Put { table: usize, key: Vec<u8>, value: Vec<u8> },
     Remove { table: usize, key: Vec<u8> },
 }
 
 /// Read access to a database, which sees all earlier writes.
-pub struct View<'a>(&'a Database);
+pub struct DatabaseReader<'a>(&'a SledDatabase);
 
-impl View<'_> {
+impl DatabaseReader<'_> {
     /// Returns the value of a key.
     ///
     /// # Errors
@@ -83,15 +83,15 @@ impl View<'_> {
     }
 }
 
-type WriteFn = Box<dyn FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send>;
+type ComputeChangesFn = Box<dyn FnOnce(&DatabaseReader<'_>) -> io::Result<Vec<KeyValueChange>> + Send>;
 type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
-type ReadFn = Box<dyn FnOnce(&View<'_>) + Send>;
+type ReadFn = Box<dyn FnOnce(&DatabaseReader<'_>) + Send>;
 
 /// A request to the database's owner thread.
-enum Request {
+enum DatabaseRequest {
     /// Applies the changes that `plan` returns, and calls `done` once they are durable.
     Write {
-        plan: WriteFn,
+        plan: ComputeChangesFn,
         done: Option<WriteCallback>,
         _place: Option<OwnedSemaphorePermit>,
     },
@@ -100,62 +100,66 @@ enum Request {
 
 /// Handle to a database; cheap to clone. The files are closed once the last one is gone.
 #[derive(Debug, Clone)]
-pub struct Records {
-    sender: mpsc::UnboundedSender<Request>,
+pub struct KeyValueStore {
+    sender: mpsc::UnboundedSender<DatabaseRequest>,
     places: Arc<Semaphore>,
     closed: watch::Receiver<()>,
 }
 
-impl Records {
+impl KeyValueStore {
     /// Opens or creates the database in the directory `path`.
     ///
     /// # Errors
     /// The database is damaged or in use, or an I/O error occurs.
-    pub fn open(path: &Path, settings: Settings) -> Result<Self, OpenError> {
+    pub fn open(path: &Path, settings: DatabaseSettings) -> Result<Self, OpenError> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let closed = owner::start(DatabaseOwner::open(path, settings)?, receiver)?;
+        let closed = database_actor::spawn_actor(DatabaseActor::open(path, settings)?, receiver)?;
         Ok(Self { sender, places: Arc::new(Semaphore::new(WRITES_MAX)), closed })
     }
 
     /// Returns a receiver whose `changed` fails once the last handle is dropped and the files are closed.
     #[must_use]
-    pub fn closed(&self) -> watch::Receiver<()> {
+    pub fn watch_for_close(&self) -> watch::Receiver<()> {
         self.closed.clone()
     }
 
     /// Queues a write and returns without waiting for it. Writes are applied in call order. `done` is called once the
     /// changes are durable, or with the error.
-    pub async fn submit(
+    pub async fn queue_write(
         &self,
-        plan: impl FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send + 'static,
+        plan: impl FnOnce(&DatabaseReader<'_>) -> io::Result<Vec<KeyValueChange>> + Send + 'static,
         done: Option<WriteCallback>,
     ) {
         // The semaphore is never closed.
         let place = self.places.clone().acquire_owned().await.ok();
-        let request = Request::Write { plan: Box::new(plan), done, _place: place };
-        if let Err(mpsc::error::SendError(Request::Write { done: Some(done), .. })) = self.sender.send(request) {
-            done(Err(stopped()));
+        let request = DatabaseRequest::Write { plan: Box::new(plan), done, _place: place };
+        if let Err(mpsc::error::SendError(DatabaseRequest::Write { done: Some(done), .. })) = self.sender.send(request)
+        {
+            done(Err(database_stopped_error()));
         }
     }
 
     /// Queues a crash recovery write, to run before any other request.
-    pub fn begin_with(&self, plan: impl FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send + 'static) {
+    pub fn queue_recovery_write(
+        &self,
+        plan: impl FnOnce(&DatabaseReader<'_>) -> io::Result<Vec<KeyValueChange>> + Send + 'static,
+    ) {
         // If the owner thread has stopped, the next request reports it.
-        let _ = self.sender.send(Request::Write { plan: Box::new(plan), done: None, _place: None });
+        let _ = self.sender.send(DatabaseRequest::Write { plan: Box::new(plan), done: None, _place: None });
     }
 
     /// Applies changes and waits until they are durable.
     ///
     /// # Errors
     /// An I/O error occurs. Some of the changes may have been applied.
-    pub async fn write(
+    pub async fn write_durably(
         &self,
-        plan: impl FnOnce(&View<'_>) -> io::Result<Vec<Change>> + Send + 'static,
+        plan: impl FnOnce(&DatabaseReader<'_>) -> io::Result<Vec<KeyValueChange>> + Send + 'static,
     ) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         // The caller may have been cancelled; the write is durable regardless.
-        self.submit(plan, Some(Box::new(|outcome| drop(sender.send(outcome))))).await;
-        receiver.await.unwrap_or_else(|_| Err(stopped()))
+        self.queue_write(plan, Some(Box::new(|outcome| drop(sender.send(outcome))))).await;
+        receiver.await.unwrap_or_else(|_| Err(database_stopped_error()))
     }
 
     /// Runs `look` on the database after all previously submitted requests.
@@ -164,15 +168,15 @@ impl Records {
     /// `look` fails, or the database is no longer usable.
     pub async fn read<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
+        look: impl FnOnce(&DatabaseReader<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (sender, receiver) = oneshot::channel();
-        let request = Request::Read(Box::new(|view| {
+        let request = DatabaseRequest::Read(Box::new(|view| {
             // Sending fails only if the caller no longer waits.
             let _ = sender.send(look(view));
         }));
-        self.sender.send(request).map_err(|_| stopped())?;
-        receiver.await.unwrap_or_else(|_| Err(stopped()))
+        self.sender.send(request).map_err(|_| database_stopped_error())?;
+        receiver.await.unwrap_or_else(|_| Err(database_stopped_error()))
     }
 
     /// Blocking version of [`Self::read`] for synchronous callers.
@@ -182,19 +186,19 @@ impl Records {
     #[cfg(not(skep_simulated))]
     pub fn read_blocking<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&View<'_>) -> io::Result<T> + Send + 'static,
+        look: impl FnOnce(&DatabaseReader<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-        let request = Request::Read(Box::new(move |view| {
+        let request = DatabaseRequest::Read(Box::new(move |view| {
             // Sending fails only if the caller no longer waits.
             let _ = sender.send(look(view));
         }));
-        self.sender.send(request).map_err(|_| stopped())?;
-        receiver.recv().unwrap_or_else(|_| Err(stopped()))
+        self.sender.send(request).map_err(|_| database_stopped_error())?;
+        receiver.recv().unwrap_or_else(|_| Err(database_stopped_error()))
     }
 }
 
-fn stopped() -> io::Error {
+fn database_stopped_error() -> io::Error {
     io::Error::other("the database has stopped after an error")
 }
 

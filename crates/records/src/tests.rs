@@ -8,8 +8,8 @@ use std::time::Duration;
 /// Longer than any write takes, even on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-fn settings() -> Settings {
-    Settings {
+fn settings() -> DatabaseSettings {
+    DatabaseSettings {
         tables: &["records", "meta"],
         cache_bytes: 1024 * 1024,
         segment_bytes: 256 * 1024,
@@ -18,22 +18,22 @@ fn settings() -> Settings {
     }
 }
 
-fn put(key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Change {
-    Change::Put { table: 0, key: key.as_ref().to_vec(), value: value.into() }
+fn put(key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> KeyValueChange {
+    KeyValueChange::Put { table: 0, key: key.as_ref().to_vec(), value: value.into() }
 }
 
-async fn keys(records: &Records) -> Vec<Vec<u8>> {
+async fn keys(records: &KeyValueStore) -> Vec<Vec<u8>> {
     records.read(|view| view.range(0, b"", &[0xff])?.map(|item| Ok(item?.0)).collect()).await.unwrap()
 }
 
 #[tokio::test]
 async fn what_was_written_is_there_after_a_reopen() {
     let dir = tempfile::tempdir().unwrap();
-    let records = Records::open(dir.path(), settings()).unwrap();
-    records.write(|_| Ok(vec![put("a", "1"), put("b", "2"), put("c", "3")])).await.unwrap();
-    records.write(|_| Ok(vec![Change::Remove { table: 0, key: b"b".to_vec() }])).await.unwrap();
+    let records = KeyValueStore::open(dir.path(), settings()).unwrap();
+    records.write_durably(|_| Ok(vec![put("a", "1"), put("b", "2"), put("c", "3")])).await.unwrap();
+    records.write_durably(|_| Ok(vec![KeyValueChange::Remove { table: 0, key: b"b".to_vec() }])).await.unwrap();
     drop(records);
-    let records = Records::open(dir.path(), settings()).unwrap();
+    let records = KeyValueStore::open(dir.path(), settings()).unwrap();
     assert_eq!(keys(&records).await, [b"a", b"c"]);
     assert_eq!(records.read(|view| view.get(0, b"c")).await.unwrap(), Some(b"3".to_vec()));
 }
@@ -41,13 +41,13 @@ async fn what_was_written_is_there_after_a_reopen() {
 #[tokio::test]
 async fn a_change_sees_all_before_it() {
     let dir = tempfile::tempdir().unwrap();
-    let records = Records::open(dir.path(), settings()).unwrap();
+    let records = KeyValueStore::open(dir.path(), settings()).unwrap();
     for _ in 0..100 {
-        let count = |view: &View<'_>| {
+        let count = |view: &DatabaseReader<'_>| {
             let count = view.get(1, b"count")?.map_or(0, |bytes| bytes[0]);
-            Ok(vec![Change::Put { table: 1, key: b"count".to_vec(), value: vec![count + 1] }])
+            Ok(vec![KeyValueChange::Put { table: 1, key: b"count".to_vec(), value: vec![count + 1] }])
         };
-        records.submit(count, None).await;
+        records.queue_write(count, None).await;
     }
     assert_eq!(records.read(|view| view.get(1, b"count")).await.unwrap(), Some(vec![100]));
 }
@@ -58,9 +58,10 @@ async fn a_change_sees_all_before_it() {
 async fn many_writers_and_a_log_that_is_truncated_never_stand_still() {
     let log_dir = tempfile::tempdir().unwrap();
     let tasks_dir = tempfile::tempdir().unwrap();
-    let log = Records::open(log_dir.path(), settings()).unwrap();
-    let lonely = Settings { changes_per_flush: 1, reopens_after_errors: true, segment_bytes: 512 * 1024, ..settings() };
-    let tasks = Records::open(tasks_dir.path(), lonely).unwrap();
+    let log = KeyValueStore::open(log_dir.path(), settings()).unwrap();
+    let lonely =
+        DatabaseSettings { changes_per_flush: 1, reopens_after_errors: true, segment_bytes: 512 * 1024, ..settings() };
+    let tasks = KeyValueStore::open(tasks_dir.path(), lonely).unwrap();
     let written = Arc::new(AtomicUsize::new(0));
     let writers: Vec<_> = (0..200u32)
         .map(|number| {
@@ -69,22 +70,26 @@ async fn many_writers_and_a_log_that_is_truncated_never_stand_still() {
             tokio::spawn(async move {
                 for round in 0..10u8 {
                     let record = put(number.to_be_bytes(), vec![round; 3000]);
-                    tasks.write(move |_| Ok(vec![record])).await.unwrap();
+                    tasks.write_durably(move |_| Ok(vec![record])).await.unwrap();
                     written.fetch_add(1, Ordering::Relaxed);
                 }
-                tasks.write(move |_| Ok(vec![Change::Remove { table: 0, key: number.to_be_bytes().to_vec() }])).await
+                tasks
+                    .write_durably(move |_| {
+                        Ok(vec![KeyValueChange::Remove { table: 0, key: number.to_be_bytes().to_vec() }])
+                    })
+                    .await
             })
         })
         .collect();
     let grow_and_shrink = async {
         for round in 0..20u32 {
             let grown = (0..500u32).map(|index| put((round * 500 + index).to_be_bytes(), vec![7; 2048])).collect();
-            log.write(move |_| Ok(grown)).await.unwrap();
-            let all = |view: &View<'_>| {
+            log.write_durably(move |_| Ok(grown)).await.unwrap();
+            let all = |view: &DatabaseReader<'_>| {
                 let items = view.range(0, b"", &[0xff])?;
-                items.map(|item| Ok(Change::Remove { table: 0, key: item?.0 })).collect()
+                items.map(|item| Ok(KeyValueChange::Remove { table: 0, key: item?.0 })).collect()
             };
-            log.write(all).await.unwrap();
+            log.write_durably(all).await.unwrap();
         }
     };
     tokio::time::timeout(DEADLINE, grow_and_shrink).await.expect("the log is written");
@@ -98,25 +103,25 @@ async fn many_writers_and_a_log_that_is_truncated_never_stand_still() {
 #[tokio::test]
 async fn an_unfinished_summary_of_a_crash_is_no_damage() {
     let dir = tempfile::tempdir().unwrap();
-    let records = Records::open(dir.path(), settings()).unwrap();
-    records.write(|_| Ok(vec![put("a", "1")])).await.unwrap();
+    let records = KeyValueStore::open(dir.path(), settings()).unwrap();
+    records.write_durably(|_| Ok(vec![put("a", "1")])).await.unwrap();
     drop(records);
     fs::write(dir.path().join("snap.0000000000FFFFFF.generating"), "").unwrap();
-    let records = Records::open(dir.path(), settings()).unwrap();
+    let records = KeyValueStore::open(dir.path(), settings()).unwrap();
     assert_eq!(keys(&records).await, [b"a"]);
 }
 
 /// Creates a closed, intact database holding the values of 20 rounds.
 async fn filled() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let records = Records::open(dir.path(), settings()).unwrap();
+    let records = KeyValueStore::open(dir.path(), settings()).unwrap();
     for round in 0..20u8 {
         let many = (0..100u8).map(|key| put([key], vec![round; 2000]));
-        let promise = Change::Put { table: 1, key: b"round".into(), value: vec![round] };
+        let promise = KeyValueChange::Put { table: 1, key: b"round".into(), value: vec![round] };
         let changes = many.chain([promise]).collect();
-        records.write(move |_| Ok(changes)).await.unwrap();
+        records.write_durably(move |_| Ok(changes)).await.unwrap();
     }
-    let mut closed = records.closed();
+    let mut closed = records.watch_for_close();
     drop(records);
     let _ = closed.changed().await;
     dir
@@ -124,7 +129,7 @@ async fn filled() -> tempfile::TempDir {
 
 /// Returns whether the last table holds the latest value, or `None` if the database is reported as damaged.
 async fn newest(dir: &tempfile::TempDir) -> Option<bool> {
-    match Records::open(dir.path(), settings()) {
+    match KeyValueStore::open(dir.path(), settings()) {
         Ok(records) => Some(records.read(|view| view.get(1, b"round")).await.unwrap() == Some(vec![19])),
         Err(error) => {
             assert!(matches!(&error, OpenError::Damaged { .. }), "{error}");

@@ -18,13 +18,13 @@ impl Backoff {
     }
 
     /// Returns the delay after `failures` earlier failures, for callers that keep the count themselves.
-    pub fn after(&self, failures: u32) -> Duration {
+    pub fn delay_after_failures(&self, failures: u32) -> Duration {
         self.min.saturating_mul(2_u32.saturating_pow(failures)).min(self.max)
     }
 
     /// Records a failure and returns the delay before the next attempt.
     pub fn next_delay(&mut self) -> Duration {
-        let delay = self.after(self.failures);
+        let delay = self.delay_after_failures(self.failures);
         self.failures = self.failures.saturating_add(1);
         delay
     }
@@ -43,7 +43,7 @@ mod tests {
     fn delays_double_up_to_the_limit_and_reset() {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
         assert_eq!([(); 5].map(|()| backoff.next_delay().as_secs()), [1, 2, 4, 5, 5]);
-        assert_eq!(backoff.after(u32::MAX).as_secs(), 5);
+        assert_eq!(backoff.delay_after_failures(u32::MAX).as_secs(), 5);
         backoff.reset();
         assert_eq!(backoff.next_delay().as_secs(), 1);
     }

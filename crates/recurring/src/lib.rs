@@ -15,15 +15,15 @@ const KEYS_MAX: usize = 1024;
 
 /// Rate limiter for the log lines of one operation that may fail repeatedly.
 #[derive(Debug, Default)]
-pub struct LogLimiter(Mutex<LogState>);
+pub struct LogLimiter(Mutex<LogLimiterState>);
 
 /// A separate [`LogLimiter`] for each key.
 #[derive(Debug)]
-pub struct KeyedLogLimiter<K>(Mutex<BTreeMap<K, LogState>>);
+pub struct KeyedLogLimiter<K>(Mutex<BTreeMap<K, LogLimiterState>>);
 
 /// The rate limiter's state for one operation.
 #[derive(Debug, Default)]
-struct LogState {
+struct LogLimiterState {
     last: Option<LastLogLine>,
 }
 
@@ -44,13 +44,13 @@ struct LastLogLine {
 impl LogLimiter {
     /// Records a failure. Returns `Some` if it should be logged, with the number of failures suppressed since the last
     /// log line. A changed reason is logged within a minute.
-    pub fn failed(&self, reason: impl ToString, now: Instant) -> Option<u64> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).failed(reason.to_string(), now)
+    pub fn record_failure(&self, reason: impl ToString, now: Instant) -> Option<u64> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).record_failure(reason.to_string(), now)
     }
 
     /// Records a success. Returns `true` if the last log line reported a failure, so the recovery should be logged.
-    pub fn worked(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).worked()
+    pub fn record_success(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).record_success()
     }
 }
 
@@ -61,34 +61,34 @@ impl<K> Default for KeyedLogLimiter<K> {
 }
 
 impl<K: Ord + Clone> KeyedLogLimiter<K> {
-    /// Records a failure for the key `thing`, and returns `Some` if it should be logged; see [`LogLimiter::failed`].
-    pub fn failed(&self, thing: &K, reason: impl ToString, now: Instant) -> Option<u64> {
+    /// Records a failure for the key `thing`, and returns `Some` if it should be logged; see [`LogLimiter::record_failure`].
+    pub fn record_failure(&self, thing: &K, reason: impl ToString, now: Instant) -> Option<u64> {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !things.contains_key(thing) && things.len() >= KEYS_MAX {
-            let logged_at = |state: &LogState| state.last.as_ref().map(|line| line.at);
+            let logged_at = |state: &LogLimiterState| state.last.as_ref().map(|line| line.at);
             let oldest = things.iter().min_by_key(|(_, state)| logged_at(state)).map(|(thing, _)| thing.clone());
             oldest.map(|oldest| things.remove(&oldest));
         }
-        things.entry(thing.clone()).or_default().failed(reason.to_string(), now)
+        things.entry(thing.clone()).or_default().record_failure(reason.to_string(), now)
     }
 
     /// Records a success for the key `thing`, and returns whether the recovery should be logged; see
-    /// [`LogLimiter::worked`].
-    pub fn worked(&self, thing: &K) -> bool {
+    /// [`LogLimiter::record_success`].
+    pub fn record_success(&self, thing: &K) -> bool {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        things.get_mut(thing).is_some_and(LogState::worked)
+        things.get_mut(thing).is_some_and(LogLimiterState::record_success)
     }
 }
 
-impl LogState {
-    fn failed(&mut self, reason: String, now: Instant) -> Option<u64> {
+impl LogLimiterState {
+    fn record_failure(&mut self, reason: String, now: Instant) -> Option<u64> {
         let Some(line) = &mut self.last else {
             self.last = Some(LastLogLine { at: now, repeats: 0, reason, suppressed: 0, works: false });
             return Some(0);
         };
         let is_new = line.works || line.reason != reason;
         let repeats = if is_new { 0 } else { line.repeats };
-        if now.saturating_duration_since(line.at) < LOG_INTERVALS.after(repeats) {
+        if now.saturating_duration_since(line.at) < LOG_INTERVALS.delay_after_failures(repeats) {
             line.suppressed += 1;
             return None;
         }
@@ -97,7 +97,7 @@ impl LogState {
         Some(suppressed)
     }
 
-    fn worked(&mut self) -> bool {
+    fn record_success(&mut self) -> bool {
         let logged = self.last.as_mut().filter(|line| !line.works);
         logged.map(|line| line.works = true).is_some()
     }
@@ -113,7 +113,7 @@ mod tests {
         let start = Instant::now();
         let day = 24 * 3600;
         let logged: Vec<u64> = (0..day)
-            .filter(|second| recurring.failed("no route", start + Duration::from_secs(*second)).is_some())
+            .filter(|second| recurring.record_failure("no route", start + Duration::from_secs(*second)).is_some())
             .collect();
         assert_eq!(logged[..5], [0, 60, 180, 420, 900]);
         assert!(logged.len() < 35, "{} lines a day", logged.len());
@@ -124,7 +124,7 @@ mod tests {
         let recurring = LogLimiter::default();
         let start = Instant::now();
         let check = |second: u64, reason: &str, expect: Option<u64>| {
-            let got = recurring.failed(reason, start + Duration::from_secs(second));
+            let got = recurring.record_failure(reason, start + Duration::from_secs(second));
             assert_eq!(got, expect, "{reason} at {second}");
         };
         check(0, "a", Some(0));
@@ -142,12 +142,12 @@ mod tests {
     fn a_recovery_is_logged_once_and_flapping_does_not_fill_the_log() {
         let recurring = LogLimiter::default();
         let start = Instant::now();
-        assert!(!recurring.worked(), "it never failed");
+        assert!(!recurring.record_success(), "it never failed");
         let mut lines = 0;
         for second in 0..3600 {
             let now = start + Duration::from_secs(second);
-            lines += u64::from(recurring.failed("gone", now).is_some()) + u64::from(recurring.worked());
-            assert!(!recurring.worked(), "said already");
+            lines += u64::from(recurring.record_failure("gone", now).is_some()) + u64::from(recurring.record_success());
+            assert!(!recurring.record_success(), "said already");
         }
         assert_eq!(lines, 2 * 60);
     }
@@ -156,12 +156,12 @@ mod tests {
     fn each_key_is_logged_and_memory_stays_bounded() {
         let each = KeyedLogLimiter::default();
         let start = Instant::now();
-        assert_eq!(each.failed(&1, "a", start), Some(0));
-        assert_eq!(each.failed(&2, "a", start), Some(0));
-        assert_eq!(each.failed(&1, "a", start), None);
-        assert!(each.worked(&1) && !each.worked(&3));
+        assert_eq!(each.record_failure(&1, "a", start), Some(0));
+        assert_eq!(each.record_failure(&2, "a", start), Some(0));
+        assert_eq!(each.record_failure(&1, "a", start), None);
+        assert!(each.record_success(&1) && !each.record_success(&3));
         for number in 0..10_000u32 {
-            each.failed(&number, "a", start + Duration::from_millis(u64::from(number)));
+            each.record_failure(&number, "a", start + Duration::from_millis(u64::from(number)));
         }
         assert_eq!(each.0.lock().unwrap().len(), KEYS_MAX);
     }

@@ -26,41 +26,41 @@ impl std::fmt::Debug for RegistryAuth {
 
 /// The authentication scheme that a registry requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Challenge {
+pub(crate) enum AuthChallenge {
     Basic,
     Bearer { realm: String, service: Option<String>, scope: Option<String> },
 }
 
 /// The value of an `Authorization` header. Redacted in `Debug` output.
 #[derive(Clone)]
-pub(crate) struct Authorization(pub(crate) String);
+pub(crate) struct AuthorizationHeader(pub(crate) String);
 
-impl std::fmt::Debug for Authorization {
+impl std::fmt::Debug for AuthorizationHeader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Authorization { .. }")
     }
 }
 
 /// Parses a `WWW-Authenticate` header. Returns `None` for an unsupported scheme.
-pub(crate) fn parse_challenge(header: &str) -> Option<Challenge> {
+pub(crate) fn parse_challenge(header: &str) -> Option<AuthChallenge> {
     let header = header.trim();
     let (scheme, rest) = header.split_once(' ').unwrap_or((header, ""));
     if scheme.eq_ignore_ascii_case("basic") {
-        return Some(Challenge::Basic);
+        return Some(AuthChallenge::Basic);
     }
     if !scheme.eq_ignore_ascii_case("bearer") {
         return None;
     }
-    let parameters = parse_parameters(rest);
+    let parameters = parse_challenge_params(rest);
     let find = |name: &str| {
         let found = parameters.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.clone()).filter(|value| !value.is_empty())
     };
-    Some(Challenge::Bearer { realm: find("realm")?, service: find("service"), scope: find("scope") })
+    Some(AuthChallenge::Bearer { realm: find("realm")?, service: find("service"), scope: find("scope") })
 }
 
 /// Parses `key="value", key=value`. Quoted values may contain commas.
-fn parse_parameters(text: &str) -> Vec<(String, String)> {
+fn parse_challenge_params(text: &str) -> Vec<(String, String)> {
     let mut found = Vec::new();
     let mut rest = text;
     while let Some((key, after)) = rest.split_once('=') {
@@ -81,7 +81,7 @@ fn parse_parameters(text: &str) -> Vec<(String, String)> {
 /// Merges the token scopes that this client needs (`own`) with those in the registry's challenge (`asked`). A token for
 /// the challenge's scopes alone might be rejected for a later upload, which cannot be retried because its body can be
 /// sent only once.
-fn merge_scopes(own: &str, asked: Option<&str>) -> Vec<String> {
+fn merge_token_scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     let mut wanted: Vec<(&str, BTreeSet<&str>)> = Vec::new();
     for scope in own.split(' ').chain(asked.unwrap_or_default().split(' ')).filter(|scope| !scope.is_empty()) {
         let (resource, actions) = scope.rsplit_once(':').unwrap_or((scope, ""));
@@ -99,15 +99,15 @@ fn merge_scopes(own: &str, asked: Option<&str>) -> Vec<String> {
 }
 
 /// Obtains the `Authorization` header for a challenge. `scope` is the access we need.
-pub(crate) async fn authorize(
+pub(crate) async fn answer_auth_challenge(
     http: &reqwest::Client,
-    challenge: &Challenge,
+    challenge: &AuthChallenge,
     scope: &str,
     auth: Option<&RegistryAuth>,
     may_be_plain: bool,
-) -> RegistryResult<Authorization> {
+) -> RegistryResult<AuthorizationHeader> {
     let login = auth.filter(|auth| !auth.username.is_empty() || !auth.identity_token.is_empty());
-    let Challenge::Bearer { realm, service, scope: asked } = challenge else {
+    let AuthChallenge::Bearer { realm, service, scope: asked } = challenge else {
         let login = login.filter(|auth| !auth.username.is_empty());
         let login = login.ok_or_else(|| RegistryError::Denied("no basic auth credentials".to_owned()))?;
         return Ok(basic_authorization(login));
@@ -117,7 +117,7 @@ pub(crate) async fn authorize(
     if !is_fit {
         return Err(RegistryError::Denied(format!("the registry's token server \"{realm}\" is not an https address")));
     }
-    let scopes = merge_scopes(scope, asked.as_deref());
+    let scopes = merge_token_scopes(scope, asked.as_deref());
     let service = service.as_deref().unwrap_or_default();
     let request = match login {
         // OAuth takes all scopes in one parameter.
@@ -139,7 +139,7 @@ pub(crate) async fn authorize(
             }
         }
     };
-    let response = http::send(request, realm).await?;
+    let response = http::send_with_timeout(request, realm).await?;
     let status = response.status().as_u16();
     let body = http::read_body(response, TOKEN_BYTES_MAX, realm).await?;
     if status != 200 {
@@ -148,14 +148,14 @@ pub(crate) async fn authorize(
             other => other,
         });
     }
-    parse_token(&body).map(|token| Authorization(format!("Bearer {token}")))
+    parse_token_response(&body).map(|token| AuthorizationHeader(format!("Bearer {token}")))
 }
 
-fn basic_authorization(auth: &RegistryAuth) -> Authorization {
-    Authorization(format!("Basic {}", STANDARD.encode(format!("{}:{}", auth.username, auth.password))))
+fn basic_authorization(auth: &RegistryAuth) -> AuthorizationHeader {
+    AuthorizationHeader(format!("Basic {}", STANDARD.encode(format!("{}:{}", auth.username, auth.password))))
 }
 
-fn parse_token(body: &[u8]) -> RegistryResult<String> {
+fn parse_token_response(body: &[u8]) -> RegistryResult<String> {
     #[derive(Deserialize)]
     struct TokenResponse {
         #[serde(default)]
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     fn check(header: &str, expect: Option<(&str, Option<&str>, Option<&str>)>) {
-        let expect = expect.map(|(realm, service, scope)| Challenge::Bearer {
+        let expect = expect.map(|(realm, service, scope)| AuthChallenge::Bearer {
             realm: realm.to_owned(),
             service: service.map(str::to_owned),
             scope: scope.map(str::to_owned),
@@ -192,13 +192,14 @@ mod tests {
         check("Negotiate", None);
         check("", None);
         check("Bearer realm=\"open", Some(("open", None, None)));
-        assert_eq!(parse_challenge("Basic realm=\"x\""), Some(Challenge::Basic));
+        assert_eq!(parse_challenge("Basic realm=\"x\""), Some(AuthChallenge::Basic));
     }
 
     #[test]
     fn one_token_is_for_all_that_a_push_does() {
-        let check =
-            |own: &str, asked: Option<&str>, expect: &[&str]| assert_eq!(merge_scopes(own, asked), expect, "{asked:?}");
+        let check = |own: &str, asked: Option<&str>, expect: &[&str]| {
+            assert_eq!(merge_token_scopes(own, asked), expect, "{asked:?}")
+        };
         let push = "repository:a/b:pull,push";
         check(push, None, &[push]);
         check(push, Some("repository:a/b:pull"), &[push]);

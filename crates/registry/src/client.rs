@@ -1,17 +1,17 @@
 //! An HTTP client for one repository of a registry.
 
-use crate::auth::{self, Authorization, RegistryAuth};
+use crate::auth::{self, AuthorizationHeader, RegistryAuth};
 use crate::digest::Digest;
-use crate::endpoint::{Endpoint, TransferLimits, Trust};
+use crate::endpoint::{RegistryEndpoint, RegistryTlsPolicy, TransferLimits};
 use crate::error::{RegistryError, RegistryResult};
-use crate::http::{format_causes, read_body, send};
+use crate::http::{format_root_causes, read_body, send_with_timeout};
 use crate::media_type::ACCEPTED_MANIFESTS;
-use crate::trust;
+use crate::tls_config;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LINK, RANGE, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode};
 use rustls::ClientConfig;
 use serde::Deserialize;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
@@ -29,7 +29,7 @@ const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
 
 /// The access to request for the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
+pub enum RepositoryAccess {
     Pull,
     Push,
     /// No repository access; only checks the credentials.
@@ -45,29 +45,29 @@ pub struct FetchedManifest {
 }
 
 /// An HTTP client for one repository of a registry. It reuses its most recent authentication token for later requests.
-pub struct Client {
+pub struct RegistryClient {
     pub(crate) http: reqwest::Client,
     /// The registry's base URL, without a trailing slash.
     base: String,
     repository: String,
     scope: String,
     auth: Option<RegistryAuth>,
-    authorization: Mutex<Option<Authorization>>,
+    authorization: Mutex<Option<AuthorizationHeader>>,
     pub transfers: TransferLimits,
 }
 
-impl Client {
+impl RegistryClient {
     /// Creates a client for the repository of `reference`, with the TLS certificates from the registry's certificate
     /// directory.
     pub async fn open(
-        endpoint: &Endpoint,
-        reference: &Reference,
+        endpoint: &RegistryEndpoint,
+        reference: &ImageReference,
         auth: Option<&RegistryAuth>,
-        access: Access,
+        access: RepositoryAccess,
     ) -> RegistryResult<Self> {
         let directory = endpoint.certificates.clone();
-        let is_insecure = endpoint.trust != Trust::Known;
-        let tls = tokio::task::spawn_blocking(move || trust::build_tls_config(&directory, is_insecure)).await;
+        let is_insecure = endpoint.trust != RegistryTlsPolicy::Known;
+        let tls = tokio::task::spawn_blocking(move || tls_config::build_tls_config(&directory, is_insecure)).await;
         let tls = tls.map_err(|error| tls_error(&error.to_string()))??;
         let http = build_http_client(endpoint, tls)?;
         Ok(Self::connect(http, endpoint, reference, auth, access).await)
@@ -75,11 +75,11 @@ impl Client {
 
     /// Creates a client that uses the TLS configuration `tls` instead of reading the registry's certificate directory.
     pub async fn open_with_tls(
-        endpoint: &Endpoint,
+        endpoint: &RegistryEndpoint,
         tls: ClientConfig,
-        reference: &Reference,
+        reference: &ImageReference,
         auth: Option<&RegistryAuth>,
-        access: Access,
+        access: RepositoryAccess,
     ) -> RegistryResult<Self> {
         let http = build_http_client(endpoint, tls)?;
         Ok(Self::connect(http, endpoint, reference, auth, access).await)
@@ -89,25 +89,25 @@ impl Client {
     /// HTTP.
     async fn connect(
         http: reqwest::Client,
-        endpoint: &Endpoint,
-        reference: &Reference,
+        endpoint: &RegistryEndpoint,
+        reference: &ImageReference,
         auth: Option<&RegistryAuth>,
-        access: Access,
+        access: RepositoryAccess,
     ) -> Self {
         let secure = format!("https://{}", endpoint.place);
         let is_secure = match endpoint.trust {
-            Trust::Known => true,
-            Trust::Any => {
+            RegistryTlsPolicy::Known => true,
+            RegistryTlsPolicy::Any => {
                 let asked = http.get(format!("{secure}/v2/")).send();
                 tokio::time::timeout(HANDSHAKE_TIMEOUT, asked).await.is_ok_and(|outcome| outcome.is_ok())
             }
-            Trust::Plain => false,
+            RegistryTlsPolicy::Plain => false,
         };
         let base = if is_secure { secure } else { format!("http://{}", endpoint.place) };
         let scope = match access {
-            Access::Pull => format!("repository:{}:pull", reference.repository),
-            Access::Push => format!("repository:{}:pull,push", reference.repository),
-            Access::Login => String::new(),
+            RepositoryAccess::Pull => format!("repository:{}:pull", reference.repository),
+            RepositoryAccess::Push => format!("repository:{}:pull,push", reference.repository),
+            RepositoryAccess::Login => String::new(),
         };
         Self {
             http,
@@ -120,7 +120,7 @@ impl Client {
         }
     }
 
-    pub(crate) fn base(&self) -> &str {
+    pub(crate) fn base_url(&self) -> &str {
         &self.base
     }
 
@@ -131,8 +131,8 @@ impl Client {
     }
 
     /// Fetches a manifest by tag or digest.
-    pub async fn manifest(&self, wanted: &str) -> RegistryResult<FetchedManifest> {
-        let url = self.url(&format!("manifests/{wanted}"));
+    pub async fn fetch_manifest(&self, wanted: &str) -> RegistryResult<FetchedManifest> {
+        let url = self.repository_url(&format!("manifests/{wanted}"));
         let response =
             self.send_authenticated(&url, || self.http.get(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", "))).await?;
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -143,16 +143,16 @@ impl Client {
         }
         let body = read_body(response, JSON_BYTES_MAX, &url).await?;
         check_media_type(&media_type, &body, &url)?;
-        let digest = Digest::of(&body);
+        let digest = Digest::compute(&body);
         if let Ok(expected) = Digest::parse(wanted) {
-            check_digest(&expected, &digest)?;
+            verify_digest(&expected, &digest)?;
         }
         Ok(FetchedManifest { media_type, digest, body })
     }
 
     /// Returns the digest that the registry states for a manifest, without fetching it; `None` if it states none.
-    pub async fn manifest_digest(&self, wanted: &str) -> RegistryResult<Option<Digest>> {
-        let url = self.url(&format!("manifests/{wanted}"));
+    pub async fn fetch_manifest_digest(&self, wanted: &str) -> RegistryResult<Option<Digest>> {
+        let url = self.repository_url(&format!("manifests/{wanted}"));
         let response = self
             .send_authenticated(&url, || self.http.head(&url).header(ACCEPT, ACCEPTED_MANIFESTS.join(", ")))
             .await?;
@@ -161,16 +161,16 @@ impl Client {
 
     /// Fetches a small blob into memory and verifies its digest.
     pub async fn fetch_small_blob(&self, digest: &Digest) -> RegistryResult<Vec<u8>> {
-        let url = self.url(&format!("blobs/{digest}"));
+        let url = self.repository_url(&format!("blobs/{digest}"));
         let response = self.send_authenticated(&url, || self.http.get(&url)).await?;
         let body = read_body(response, JSON_BYTES_MAX, &url).await?;
-        check_digest(digest, &Digest::of(&body))?;
+        verify_digest(digest, &Digest::compute(&body))?;
         Ok(body)
     }
 
     /// Requests a blob starting at `offset`. The registry may ignore the range and respond with 200 instead of 206.
-    pub async fn blob(&self, digest: &Digest, offset: u64) -> RegistryResult<Response> {
-        let url = self.url(&format!("blobs/{digest}"));
+    pub async fn request_blob(&self, digest: &Digest, offset: u64) -> RegistryResult<Response> {
+        let url = self.repository_url(&format!("blobs/{digest}"));
         self.send_authenticated(&url, || match offset {
             0 => self.http.get(&url),
             _ => self.http.get(&url).header(RANGE, format!("bytes={offset}-")),
@@ -179,7 +179,7 @@ impl Client {
     }
 
     pub async fn has_blob(&self, digest: &Digest) -> RegistryResult<bool> {
-        let url = self.url(&format!("blobs/{digest}"));
+        let url = self.repository_url(&format!("blobs/{digest}"));
         match self.send_authenticated(&url, || self.http.head(&url)).await {
             Ok(_) => Ok(true),
             Err(RegistryError::NotFound { .. }) => Ok(false),
@@ -188,18 +188,18 @@ impl Client {
     }
 
     /// Lists all tags of the repository.
-    pub async fn tags(&self) -> RegistryResult<Vec<String>> {
+    pub async fn list_tags(&self) -> RegistryResult<Vec<String>> {
         #[derive(Deserialize)]
         struct TagsPage {
             // `null` if the repository has no tags.
             tags: Option<Vec<String>>,
         }
         let mut tags = Vec::new();
-        let mut next = Some(self.url("tags/list"));
+        let mut next = Some(self.repository_url("tags/list"));
         for _ in 0..TAG_PAGES_MAX {
             let Some(url) = next else { return Ok(tags) };
             let response = self.send_authenticated(&url, || self.http.get(&url)).await?;
-            next = next_page(&response);
+            next = next_page_url(&response);
             let page = read_body(response, JSON_BYTES_MAX, &url).await?;
             let bad = |e| RegistryError::Other(skep_model::Error::internal(format!("{url}: {e}")));
             let page: TagsPage = serde_json::from_slice(&page).map_err(bad)?;
@@ -209,12 +209,12 @@ impl Client {
     }
 
     pub async fn put_manifest(&self, tag: &str, media_type: &str, body: &[u8]) -> RegistryResult<()> {
-        let url = self.url(&format!("manifests/{tag}"));
+        let url = self.repository_url(&format!("manifests/{tag}"));
         let put = || self.http.put(&url).header(CONTENT_TYPE, media_type).body(body.to_vec());
         self.send_authenticated(&url, put).await.map(drop)
     }
 
-    pub(crate) fn url(&self, rest: &str) -> String {
+    pub(crate) fn repository_url(&self, rest: &str) -> String {
         format!("{}/v2/{}/{rest}", self.base, self.repository)
     }
 
@@ -226,19 +226,20 @@ impl Client {
     ) -> RegistryResult<Response> {
         // Other clients request `/v2/` first, so users know this URL from error messages.
         let first = format!("{}/v2/", self.base);
-        let response = send(self.with_authorization(request()).await, &first).await?;
+        let response = send_with_timeout(self.with_authorization(request()).await, &first).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
-            return check_status(response, url).await;
+            return require_success_status(response, url).await;
         }
         let headers = response.headers().get_all(WWW_AUTHENTICATE).iter();
         let challenge = headers.filter_map(|value| auth::parse_challenge(value.to_str().ok()?)).next();
-        let Some(challenge) = challenge else { return check_status(response, url).await };
+        let Some(challenge) = challenge else { return require_success_status(response, url).await };
         let plain = self.base.starts_with("http://");
-        let authorization = auth::authorize(&self.http, &challenge, &self.scope, self.auth.as_ref(), plain).await?;
+        let authorization =
+            auth::answer_auth_challenge(&self.http, &challenge, &self.scope, self.auth.as_ref(), plain).await?;
         *self.authorization.lock().await = Some(authorization);
-        let response = send(self.with_authorization(request()).await, url).await?;
-        let gave_password = challenge == auth::Challenge::Basic && response.status() == StatusCode::UNAUTHORIZED;
-        match check_status(response, url).await {
+        let response = send_with_timeout(self.with_authorization(request()).await, url).await?;
+        let gave_password = challenge == auth::AuthChallenge::Basic && response.status() == StatusCode::UNAUTHORIZED;
+        match require_success_status(response, url).await {
             Err(RegistryError::Denied(text)) if gave_password => Err(RegistryError::BadCredentials(text)),
             outcome => outcome,
         }
@@ -253,11 +254,11 @@ impl Client {
 }
 
 /// Returns the last segment of a manifest's URL: the digest if there is one, otherwise the tag.
-pub fn tag_or_digest(reference: &Reference) -> String {
+pub fn tag_or_digest(reference: &ImageReference) -> String {
     reference.digest.clone().or_else(|| reference.tag.clone()).unwrap_or_else(|| "latest".to_owned())
 }
 
-fn build_http_client(endpoint: &Endpoint, tls: ClientConfig) -> RegistryResult<reqwest::Client> {
+fn build_http_client(endpoint: &RegistryEndpoint, tls: ClientConfig) -> RegistryResult<reqwest::Client> {
     let mut builder = reqwest::Client::builder()
         .connect_timeout(CONNECT_TIMEOUT)
         .user_agent(USER_AGENT)
@@ -265,14 +266,14 @@ fn build_http_client(endpoint: &Endpoint, tls: ClientConfig) -> RegistryResult<r
     if endpoint.is_loopback {
         builder = builder.no_proxy();
     }
-    builder.build().map_err(|e| tls_error(&format_causes(&e)))
+    builder.build().map_err(|e| tls_error(&format_root_causes(&e)))
 }
 
 fn tls_error(reason: &str) -> RegistryError {
     RegistryError::Other(skep_model::Error::internal(format!("cannot set up TLS: {reason}")))
 }
 
-fn check_digest(expected: &Digest, actual: &Digest) -> RegistryResult<()> {
+fn verify_digest(expected: &Digest, actual: &Digest) -> RegistryResult<()> {
     if expected == actual {
         return Ok(());
     }
@@ -281,7 +282,7 @@ fn check_digest(expected: &Digest, actual: &Digest) -> RegistryResult<()> {
 }
 
 /// Returns the next page's URL from a header such as `Link: </v2/a/tags/list?last=x&n=100>; rel="next"`.
-fn next_page(response: &Response) -> Option<String> {
+fn next_page_url(response: &Response) -> Option<String> {
     let links = response.headers().get_all(LINK).iter().filter_map(|value| value.to_str().ok());
     let next = links.flat_map(|links| links.split(',')).find(|link| link.contains("rel=\"next\""))?;
     let (_, address) = next.split_once('<')?;
@@ -307,7 +308,7 @@ fn check_media_type(content_type: &str, body: &[u8], url: &str) -> RegistryResul
     Err(RegistryError::Other(skep_model::Error::invalid(why)))
 }
 
-pub(crate) async fn check_status(response: Response, url: &str) -> RegistryResult<Response> {
+pub(crate) async fn require_success_status(response: Response, url: &str) -> RegistryResult<Response> {
     if response.status().is_success() {
         return Ok(response);
     }

@@ -27,7 +27,7 @@ impl Digest {
     }
 
     /// Hashes bytes in memory.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn compute(bytes: &[u8]) -> Self {
         Self(hex::encode(digest(&SHA256, bytes)))
     }
 
@@ -37,15 +37,15 @@ impl Digest {
     }
 
     /// Returns the first twelve hex digits, for display.
-    pub fn short(&self) -> &str {
+    pub fn short_hex(&self) -> &str {
         &self.0[..12]
     }
 
     /// Computes a layer's OCI chain ID from its parent's chain ID and its own diff ID.
-    pub fn chain(parent: Option<&Self>, diff_id: &Self) -> Self {
+    pub fn chain_id(parent: Option<&Self>, diff_id: &Self) -> Self {
         match parent {
             None => diff_id.clone(),
-            Some(parent) => Self::of(format!("{parent} {diff_id}").as_bytes()),
+            Some(parent) => Self::compute(format!("{parent} {diff_id}").as_bytes()),
         }
     }
 }
@@ -74,7 +74,7 @@ impl From<Digest> for String {
 pub fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
     let mut chain: Vec<Digest> = Vec::with_capacity(diff_ids.len());
     for diff_id in diff_ids {
-        chain.push(Digest::chain(chain.last(), diff_id));
+        chain.push(Digest::chain_id(chain.last(), diff_id));
     }
     chain
 }
@@ -94,14 +94,14 @@ impl<T> HashingStream<T> {
     }
 
     /// Returns the number of bytes hashed so far.
-    pub fn bytes(&self) -> u64 {
+    pub fn byte_count(&self) -> u64 {
         self.bytes
     }
 
     /// Adds `data` to the hash and the byte count without passing it through the stream. This is for bytes that were
     /// transferred earlier, as when a download is resumed.
-    pub fn passed(&mut self, data: &[u8]) {
-        self.record(data);
+    pub fn hash_earlier_bytes(&mut self, data: &[u8]) {
+        self.hash_and_count(data);
     }
 
     /// Returns the inner stream, the digest and the byte count.
@@ -109,7 +109,7 @@ impl<T> HashingStream<T> {
         (self.inner, Digest(hex::encode(self.hasher.finish())), self.bytes)
     }
 
-    fn record(&mut self, data: &[u8]) {
+    fn hash_and_count(&mut self, data: &[u8]) {
         self.hasher.update(data);
         self.bytes += data.len() as u64;
     }
@@ -118,7 +118,7 @@ impl<T> HashingStream<T> {
 impl<R: Read> Read for HashingStream<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        self.record(&buffer[..count]);
+        self.hash_and_count(&buffer[..count]);
         Ok(count)
     }
 }
@@ -126,7 +126,7 @@ impl<R: Read> Read for HashingStream<R> {
 impl<W: Write> Write for HashingStream<W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let count = self.inner.write(data)?;
-        self.record(&data[..count]);
+        self.hash_and_count(&data[..count]);
         Ok(count)
     }
 
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn only_whole_lower_case_digests_parse() {
-        let good = Digest::of(b"x").to_string();
+        let good = Digest::compute(b"x").to_string();
         assert_eq!(Digest::parse(&good).unwrap().to_string(), good);
         for bad in ["", "sha256:", "sha256:../../etc/passwd", &good[7..], &good.to_uppercase(), &format!("{good}0")] {
             assert!(Digest::parse(bad).is_err(), "{bad}");
@@ -150,11 +150,11 @@ mod tests {
 
     #[test]
     fn the_lowest_chain_id_is_the_diff_id() {
-        let a = Digest::of(b"a");
-        let b = Digest::of(b"b");
+        let a = Digest::compute(b"a");
+        let b = Digest::compute(b"b");
         let chain = chain_ids(&[a.clone(), b.clone()]);
         assert_eq!(chain[0], a);
-        assert_eq!(chain[1], Digest::of(format!("{a} {b}").as_bytes()));
+        assert_eq!(chain[1], Digest::compute(format!("{a} {b}").as_bytes()));
     }
 
     #[test]
@@ -163,6 +163,6 @@ mod tests {
         let mut text = String::new();
         reader.read_to_string(&mut text).unwrap();
         let (_, digest, bytes) = reader.finish();
-        assert_eq!((digest, bytes), (Digest::of(b"hello"), 5));
+        assert_eq!((digest, bytes), (Digest::compute(b"hello"), 5));
     }
 }

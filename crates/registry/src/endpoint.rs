@@ -1,6 +1,6 @@
 //! Resolves a registry's address and TLS policy.
 
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 
 /// The settings for all registries.
 #[derive(Debug, Clone, Default)]
-pub struct Registries {
+pub struct RegistrySettings {
     /// Insecure registries, as `host[:port]` or CIDR.
     pub insecure: Vec<String>,
     /// URLs of mirrors to try before docker.io.
@@ -37,7 +37,7 @@ impl Default for TransferLimits {
 
 /// The TLS policy for connecting to a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust {
+pub enum RegistryTlsPolicy {
     /// TLS with certificate verification.
     Known,
     /// TLS with any certificate, falling back to plain HTTP. Used for insecure and loopback registries.
@@ -48,10 +48,10 @@ pub enum Trust {
 
 /// A registry's address and connection settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
+pub struct RegistryEndpoint {
     /// `host[:port]`, followed by a mirror's path if it has one.
     pub place: String,
-    pub trust: Trust,
+    pub trust: RegistryTlsPolicy,
     /// Whether the registry is on this host, in which case no proxy is used.
     pub is_loopback: bool,
     /// The directory of certificates for this registry.
@@ -59,39 +59,43 @@ pub struct Endpoint {
     pub transfers: TransferLimits,
 }
 
-impl Registries {
+impl RegistrySettings {
     /// Returns the endpoint of the registry that a reference names.
-    pub async fn origin(&self, reference: &Reference) -> Endpoint {
+    pub async fn endpoint_for_image(&self, reference: &ImageReference) -> RegistryEndpoint {
         if reference.registry == DOCKER_HUB {
-            return self.endpoint(DOCKER_HUB_HOST, Trust::Known, false);
+            return self.build_endpoint(DOCKER_HUB_HOST, RegistryTlsPolicy::Known, false);
         }
         let addresses = resolve_addresses(&reference.registry).await;
-        self.origin_at(reference, &addresses)
+        self.endpoint_for_resolved_ips(reference, &addresses)
     }
 
     /// Returns the endpoint of the registry in `reference`, using the TLS policy `trust` whether or not the registry is
     /// configured as insecure.
-    pub fn origin_with_trust(&self, reference: &Reference, trust: Trust) -> Endpoint {
+    pub fn endpoint_with_tls_policy(&self, reference: &ImageReference, trust: RegistryTlsPolicy) -> RegistryEndpoint {
         let host = if reference.registry == DOCKER_HUB { DOCKER_HUB_HOST } else { &reference.registry };
-        self.endpoint(host, trust, is_loopback(host))
+        self.build_endpoint(host, trust, is_loopback(host))
     }
 
-    fn origin_at(&self, reference: &Reference, addresses: &[IpAddr]) -> Endpoint {
+    fn endpoint_for_resolved_ips(&self, reference: &ImageReference, addresses: &[IpAddr]) -> RegistryEndpoint {
         let registry = &reference.registry;
         let is_insecure = is_loopback(registry)
             || addresses.iter().any(IpAddr::is_loopback)
             || self.insecure.iter().any(|entry| matches_insecure_entry(entry, registry, addresses));
-        self.endpoint(registry, if is_insecure { Trust::Any } else { Trust::Known }, is_loopback(registry))
+        self.build_endpoint(
+            registry,
+            if is_insecure { RegistryTlsPolicy::Any } else { RegistryTlsPolicy::Known },
+            is_loopback(registry),
+        )
     }
 
-    fn endpoint(&self, place: &str, trust: Trust, is_loopback: bool) -> Endpoint {
+    fn build_endpoint(&self, place: &str, trust: RegistryTlsPolicy, is_loopback: bool) -> RegistryEndpoint {
         let host = place.split('/').next().unwrap_or_default();
         let certificates = self.certificates.join(host);
-        Endpoint { place: place.to_owned(), trust, is_loopback, certificates, transfers: self.transfers }
+        RegistryEndpoint { place: place.to_owned(), trust, is_loopback, certificates, transfers: self.transfers }
     }
 
     /// Returns the mirrors to try before the registry itself.
-    pub fn mirrors_of(&self, reference: &Reference) -> Vec<Endpoint> {
+    pub fn mirror_endpoints(&self, reference: &ImageReference) -> Vec<RegistryEndpoint> {
         if reference.registry != DOCKER_HUB {
             return Vec::new();
         }
@@ -101,11 +105,11 @@ impl Registries {
             let host = place.split('/').next().unwrap_or_default();
             let is_insecure = self.insecure.iter().any(|entry| matches_insecure_entry(entry, host, &[]));
             let trust = match (scheme, is_insecure) {
-                ("http", _) => Trust::Plain,
-                (_, true) => Trust::Any,
-                (_, false) => Trust::Known,
+                ("http", _) => RegistryTlsPolicy::Plain,
+                (_, true) => RegistryTlsPolicy::Any,
+                (_, false) => RegistryTlsPolicy::Known,
             };
-            self.endpoint(place, trust, is_loopback(host))
+            self.build_endpoint(place, trust, is_loopback(host))
         };
         mirrors.map(endpoint).collect()
     }
@@ -114,7 +118,7 @@ impl Registries {
 /// Resolves a registry's host name to IP addresses, to compare them with the CIDR ranges of insecure registries. A
 /// failed lookup is ignored here, because connecting to the registry reports it later.
 async fn resolve_addresses(registry: &str) -> Vec<IpAddr> {
-    let host = host_of(registry);
+    let host = host_without_port(registry);
     if let Ok(address) = host.parse() {
         return vec![address];
     }
@@ -122,7 +126,7 @@ async fn resolve_addresses(registry: &str) -> Vec<IpAddr> {
 }
 
 /// Returns the host of `host[:port]`.
-fn host_of(registry: &str) -> &str {
+fn host_without_port(registry: &str) -> &str {
     match registry.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host.trim_matches(['[', ']']),
         _ => registry.trim_matches(['[', ']']),
@@ -130,13 +134,13 @@ fn host_of(registry: &str) -> &str {
 }
 
 fn is_loopback(registry: &str) -> bool {
-    let host = host_of(registry);
+    let host = host_without_port(registry);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// Whether an entry of the insecure list matches this registry.
 fn matches_insecure_entry(entry: &str, registry: &str, addresses: &[IpAddr]) -> bool {
-    let by_name = entry == registry || (!entry.contains(':') && entry == host_of(registry));
+    let by_name = entry == registry || (!entry.contains(':') && entry == host_without_port(registry));
     let network = entry.parse::<ipnet::IpNet>().ok();
     by_name || network.is_some_and(|network| addresses.iter().any(|address| network.contains(address)))
 }
@@ -146,16 +150,16 @@ mod tests {
     use super::*;
 
     fn check(reference: &str, addresses: &[&str], expect: &str) {
-        let registries = Registries {
+        let registries = RegistrySettings {
             insecure: vec!["10.0.0.0/8".into(), "cache.lan:5000".into(), "plain.lan".into()],
             mirrors: vec!["http://127.0.0.1:1/".into(), "https://cache.lan:5000/hub".into()],
             certificates: "/c".into(),
             transfers: TransferLimits::default(),
         };
-        let reference = Reference::parse(reference).unwrap();
+        let reference = ImageReference::parse(reference).unwrap();
         let addresses: Vec<IpAddr> = addresses.iter().map(|address| address.parse().unwrap()).collect();
-        let mut endpoints = registries.mirrors_of(&reference);
-        endpoints.push(registries.origin_at(&reference, &addresses));
+        let mut endpoints = registries.mirror_endpoints(&reference);
+        endpoints.push(registries.endpoint_for_resolved_ips(&reference, &addresses));
         let shown: Vec<String> =
             endpoints.iter().map(|endpoint| format!("{:?} {}", endpoint.trust, endpoint.place)).collect();
         assert_eq!(shown.join(", "), expect, "{reference:?}");
@@ -164,11 +168,16 @@ mod tests {
 
     #[test]
     fn an_explicit_policy_also_applies_to_loopback() {
-        let origin = |name, trust| Registries::default().origin_with_trust(&Reference::parse(name).unwrap(), trust);
-        let local = origin("127.0.0.1:5000/a", Trust::Known);
-        assert_eq!((local.place.as_str(), local.trust, local.is_loopback), ("127.0.0.1:5000", Trust::Known, true));
-        let hub = origin("busybox", Trust::Any);
-        assert_eq!((hub.place.as_str(), hub.trust, hub.is_loopback), (DOCKER_HUB_HOST, Trust::Any, false));
+        let origin = |name, trust| {
+            RegistrySettings::default().endpoint_with_tls_policy(&ImageReference::parse(name).unwrap(), trust)
+        };
+        let local = origin("127.0.0.1:5000/a", RegistryTlsPolicy::Known);
+        assert_eq!(
+            (local.place.as_str(), local.trust, local.is_loopback),
+            ("127.0.0.1:5000", RegistryTlsPolicy::Known, true)
+        );
+        let hub = origin("busybox", RegistryTlsPolicy::Any);
+        assert_eq!((hub.place.as_str(), hub.trust, hub.is_loopback), (DOCKER_HUB_HOST, RegistryTlsPolicy::Any, false));
     }
 
     #[test]

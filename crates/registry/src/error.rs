@@ -1,7 +1,7 @@
 //! Registry errors and their conversion to user-facing errors.
 
 use serde::Deserialize;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, ErrorKind};
 
 /// The result of a registry request.
@@ -44,14 +44,14 @@ impl From<Error> for RegistryError {
 
 impl From<RegistryError> for Error {
     fn from(failure: RegistryError) -> Self {
-        failure.into_error()
+        failure.into_generic_error()
     }
 }
 
 #[derive(Debug, Default, Deserialize)]
 struct ErrorResponse {
     #[serde(default)]
-    errors: Vec<RemoteError>,
+    errors: Vec<ErrorResponseEntry>,
     /// The error message from an authentication token server, which uses this field instead of a registry's list of
     /// errors.
     #[serde(default)]
@@ -59,7 +59,7 @@ struct ErrorResponse {
 }
 
 #[derive(Debug, Deserialize)]
-struct RemoteError {
+struct ErrorResponseEntry {
     #[serde(default)]
     code: String,
     #[serde(default)]
@@ -78,7 +78,7 @@ impl RegistryError {
                 if error.message.is_empty() { words } else { format!("{words}: {}", error.message) }
             }
             None if !envelope.details.is_empty() => format!("unauthorized: {}", envelope.details),
-            None => unknown_error_text(status, body),
+            None => format_unparsed_error_body(status, body),
         };
         match status {
             401 | 403 => Self::Denied(text),
@@ -107,7 +107,7 @@ impl RegistryError {
     }
 
     /// Converts the failure to Docker's error message for a pull of `reference`.
-    pub fn into_pull_error(self, reference: &Reference) -> Error {
+    pub fn into_pull_error(self, reference: &ImageReference) -> Error {
         let name = reference.familiar_name();
         match self {
             Self::Denied(cause) => Error::not_found(format!(
@@ -117,14 +117,14 @@ impl RegistryError {
                 Error::not_found(format!("repository {name} not found: {text}"))
             }
             Self::NotFound { text, .. } => {
-                Error::not_found(format!("manifest for {} not found: {text}", reference.familiar()))
+                Error::not_found(format!("manifest for {} not found: {text}", reference.to_familiar_string()))
             }
-            other => other.into_error(),
+            other => other.into_generic_error(),
         }
     }
 
     /// Converts the failure to an error that mentions no particular image.
-    pub fn into_error(self) -> Error {
+    pub fn into_generic_error(self) -> Error {
         match self {
             Self::Denied(cause) => Error::forbidden(cause),
             Self::BadCredentials(cause) => Error::unauthenticated(cause),
@@ -137,7 +137,7 @@ impl RegistryError {
 }
 
 /// Formats an error response of unknown format for the user.
-fn unknown_error_text(status: u16, body: &[u8]) -> String {
+fn format_unparsed_error_body(status: u16, body: &[u8]) -> String {
     let text: String = String::from_utf8_lossy(body).trim().chars().take(BODY_SHOWN_CHARACTERS).collect();
     match (status, text.is_empty()) {
         (401 | 403, true) => "denied: requested access to the resource is denied".to_owned(),
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     fn check(status: u16, body: &str, kind: ErrorKind, text: &str) {
-        let reference = Reference::parse("127.0.0.1:5000/a:1").unwrap();
+        let reference = ImageReference::parse("127.0.0.1:5000/a:1").unwrap();
         let error = RegistryError::from_response(status, body.as_bytes()).into_pull_error(&reference);
         assert_eq!((error.kind, error.message.as_str()), (kind, text));
     }

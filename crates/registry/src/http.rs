@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request with the idle timeout. `url` is used in error messages.
-pub(crate) async fn send(request: RequestBuilder, url: &str) -> RegistryResult<Response> {
+pub(crate) async fn send_with_timeout(request: RequestBuilder, url: &str) -> RegistryResult<Response> {
     let outcome = tokio::time::timeout(IDLE_TIMEOUT, request.send()).await;
     outcome.map_err(|_| idle_timeout_error(url))?.map_err(|e| unreachable_error(url, &e))
 }
@@ -44,7 +44,7 @@ pub(crate) fn unreachable_error(url: &str, error: &reqwest::Error) -> RegistryEr
         let why = format!("Get \"{url}\": too many redirects");
         return RegistryError::Other(skep_model::Error::internal(why));
     }
-    let causes = format_causes(error);
+    let causes = format_root_causes(error);
     if causes.contains("InvalidContentType") {
         return RegistryError::Unreachable(format!("Get \"{url}\": http: server gave HTTP response to HTTPS client"));
     }
@@ -53,7 +53,7 @@ pub(crate) fn unreachable_error(url: &str, error: &reqwest::Error) -> RegistryEr
 
 /// Formats the innermost causes of an HTTP error. The outer causes are left out, because they only say "error sending
 /// request".
-pub(crate) fn format_causes(error: &reqwest::Error) -> String {
+pub(crate) fn format_root_causes(error: &reqwest::Error) -> String {
     let mut texts: Vec<String> = Vec::new();
     let mut at = error.source();
     while let Some(cause) = at {

@@ -1,10 +1,10 @@
 //! Verifies credentials against a registry.
 
 use crate::auth::RegistryAuth;
-use crate::client::{Access, Client};
-use crate::endpoint::Registries;
+use crate::client::{RegistryClient, RepositoryAccess};
+use crate::endpoint::RegistrySettings;
 use crate::error::RegistryError;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
 
 /// The server names that clients use for Docker Hub at login.
@@ -14,28 +14,28 @@ const DOCKER_HUB_LOGIN: [&str; 4] = ["", "docker.io", "index.docker.io", "regist
 ///
 /// # Errors
 /// `Unauthenticated` if the credentials are rejected.
-pub async fn login(registries: &Registries, server: &str, auth: &RegistryAuth) -> Result<()> {
-    let reference = placeholder_reference(server)?;
-    let endpoint = registries.origin(&reference).await;
-    let client = Client::open(&endpoint, &reference, Some(auth), Access::Login).await?;
+pub async fn verify_credentials(registries: &RegistrySettings, server: &str, auth: &RegistryAuth) -> Result<()> {
+    let reference = placeholder_image_reference(server)?;
+    let endpoint = registries.endpoint_for_image(&reference).await;
+    let client = RegistryClient::open(&endpoint, &reference, Some(auth), RepositoryAccess::Login).await?;
     client.ping().await.map_err(|failure: RegistryError| match failure {
         RegistryError::Denied(_) | RegistryError::BadCredentials(_) => Error::unauthenticated(format!(
             "login attempt to {}/v2/ failed with status: 401 Unauthorized",
-            client.base()
+            client.base_url()
         )),
-        other => other.into_error(),
+        other => other.into_generic_error(),
     })
 }
 
 /// Returns a dummy image reference in the registry `server`, because creating a client requires a reference even for a
 /// login.
-fn placeholder_reference(server: &str) -> Result<Reference> {
+fn placeholder_image_reference(server: &str) -> Result<ImageReference> {
     let host = server.strip_prefix("https://").or_else(|| server.strip_prefix("http://")).unwrap_or(server);
     let host = host.split('/').next().unwrap_or_default();
     if DOCKER_HUB_LOGIN.contains(&host) {
-        return Reference::parse("login");
+        return ImageReference::parse("login");
     }
-    let parsed = Reference::parse(&format!("{host}/login"))?;
+    let parsed = ImageReference::parse(&format!("{host}/login"))?;
     if parsed.registry == host {
         Ok(parsed)
     } else {
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn servers_are_hosts_or_urls() {
         let check = |server: &str, expect: Option<&str>| {
-            assert_eq!(placeholder_reference(server).ok().map(|r| r.registry).as_deref(), expect, "{server}");
+            assert_eq!(placeholder_image_reference(server).ok().map(|r| r.registry).as_deref(), expect, "{server}");
         };
         check("127.0.0.1:5000", Some("127.0.0.1:5000"));
         check("http://registry.lan:5000/v2/", Some("registry.lan:5000"));

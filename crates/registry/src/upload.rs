@@ -1,6 +1,6 @@
 //! Uploads blobs to a registry.
 
-use crate::client::{self, Client};
+use crate::client::{self, RegistryClient};
 use crate::digest::Digest;
 use crate::error::{RegistryError, RegistryResult};
 use crate::http::{self, IDLE_TIMEOUT};
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The registry's response to the start of an upload.
-pub enum UploadStart {
+pub enum UploadStartResponse {
     /// The registry mounted the blob from another repository.
     Mounted,
     /// The URL to upload the blob to.
@@ -57,10 +57,14 @@ impl IdleDeadline {
     }
 }
 
-impl Client {
+impl RegistryClient {
     /// Starts an upload, unless the registry can mount the blob from the repository `mount_source`.
-    pub async fn start_upload(&self, digest: &Digest, mount_source: Option<&str>) -> RegistryResult<UploadStart> {
-        let mut url = self.url("blobs/uploads/");
+    pub async fn start_upload(
+        &self,
+        digest: &Digest,
+        mount_source: Option<&str>,
+    ) -> RegistryResult<UploadStartResponse> {
+        let mut url = self.repository_url("blobs/uploads/");
         if let Some(other) = mount_source {
             url += &format!("?mount={digest}&from={other}");
         }
@@ -73,17 +77,17 @@ impl Client {
             outcome => outcome?,
         };
         if mount_source.is_some() && response.status() == StatusCode::CREATED {
-            return Ok(UploadStart::Mounted);
+            return Ok(UploadStartResponse::Mounted);
         }
         let bad = || RegistryError::Other(Error::internal("the registry returned no upload location"));
         let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok()).ok_or_else(bad)?;
-        response.url().join(location).map(|url| UploadStart::At(url.into())).map_err(|_| bad())
+        response.url().join(location).map(|url| UploadStartResponse::At(url.into())).map_err(|_| bad())
     }
 
-    /// Mounts a blob from the repository `source`. Unlike [`Client::start_upload`], fails if the registry does not
+    /// Mounts a blob from the repository `source`. Unlike [`RegistryClient::start_upload`], fails if the registry does not
     /// mount it.
     pub async fn mount_blob(&self, digest: &Digest, source: &str) -> RegistryResult<()> {
-        let url = self.url(&format!("blobs/uploads/?mount={digest}&from={source}"));
+        let url = self.repository_url(&format!("blobs/uploads/?mount={digest}&from={source}"));
         let response = self.send_authenticated(&url, || self.http.post(&url).header(CONTENT_LENGTH, 0)).await?;
         if response.status() != StatusCode::CREATED {
             let message = format!("the registry did not mount the blob: status {}", response.status());
@@ -92,7 +96,7 @@ impl Client {
         Ok(())
     }
 
-    /// Uploads a whole blob to `location`, a URL from [`Client::start_upload`]. It reuses the authorization from that
+    /// Uploads a whole blob to `location`, a URL from [`RegistryClient::start_upload`]. It reuses the authorization from that
     /// call, because the body cannot be sent again after an authentication challenge.
     pub async fn finish_upload(
         &self,
@@ -107,13 +111,13 @@ impl Client {
         let request = self.http.put(url.clone()).header(CONTENT_TYPE, "application/octet-stream");
         let request = request.header(CONTENT_LENGTH, size).body(body);
         // Send credentials only to the registry itself; the URL may point to external storage that needs none.
-        let is_same_host = url::Url::parse(self.base()).is_ok_and(|base| base.origin() == url.origin());
+        let is_same_host = url::Url::parse(self.base_url()).is_ok_and(|base| base.origin() == url.origin());
         let request = if is_same_host { self.with_authorization(request).await } else { request };
         let response = tokio::select! {
             response = request.send() => response.map_err(|e| http::unreachable_error(location, &e))?,
             () = flow.wait_until_expired() => return Err(http::idle_timeout_error(location)),
         };
-        client::check_status(response, location).await.map(drop)
+        client::require_success_status(response, location).await.map(drop)
     }
 }
 

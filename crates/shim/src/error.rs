@@ -18,12 +18,12 @@ pub(crate) const EXIT_NOT_STARTED: i32 = 128;
 
 impl LaunchError {
     /// Creates an error for a container runtime failure, in the wording that Docker clients expect.
-    pub(crate) fn runtime(detail: impl std::fmt::Display) -> Self {
+    pub(crate) fn runtime_failure(detail: impl std::fmt::Display) -> Self {
         Self { exit_code: EXIT_NOT_STARTED, text: format!("OCI runtime create failed: {detail}: unknown") }
     }
 
-    /// Creates an error for a command that could not be executed. `detail` is the message from [`crate::lookup`].
-    pub(crate) fn process(exit_code: i32, detail: impl std::fmt::Display) -> Self {
+    /// Creates an error for a command that could not be executed. `detail` is the message from [`crate::executable_lookup`].
+    pub(crate) fn exec_failure(exit_code: i32, detail: impl std::fmt::Display) -> Self {
         Self {
             exit_code,
             text: format!(

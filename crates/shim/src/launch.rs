@@ -1,12 +1,12 @@
 //! Creates and starts the container's init process with libcontainer.
 
-use crate::bundle::{self, Bundle};
-use crate::confine::Confinement;
+use crate::caps_and_seccomp::ProcessConfinement;
 use crate::error::{EXIT_NOT_EXECUTABLE, LaunchError, ShimError};
-use crate::status_pipe::{ProcessFailure, read_status, write_status};
-use crate::stdio::{self, ChildEnds};
-use crate::users::UserNamespace;
-use crate::{init, lookup, sys};
+use crate::exec_error_pipe::{SerializedLaunchError, read_launch_error, write_launch_error};
+use crate::oci_bundle::{self, OciBundle};
+use crate::stdio::{self, ChildPipeEnds};
+use crate::user_namespace::UserNamespace;
+use crate::{container_init, executable_lookup, syscalls};
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::notify_socket::{NOTIFY_FILE, NotifySocket};
 use libcontainer::oci_spec::runtime::Spec;
@@ -14,8 +14,8 @@ use libcontainer::syscall::syscall::SyscallType;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
 use nix::fcntl::OFlag;
 use nix::unistd::{Pid, pipe2};
-use skep_model::shim::ShimConfig;
-use skep_monitor::{ShimEnds, set_window_size};
+use skep_model::shim_protocol::ShimConfig;
+use skep_monitor::{ShimStdioFds, set_window_size};
 use std::collections::HashMap;
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -29,13 +29,13 @@ const CONSOLE_SOCKET: &str = "console.sock";
 /// A container init process that has been created and waits for [`CreatedContainer::start`].
 pub(crate) struct CreatedContainer {
     pub(crate) pid: Pid,
-    pub(crate) ends: ShimEnds,
+    pub(crate) ends: ShimStdioFds,
     notify: NotifySocket,
     status: OwnedFd,
 }
 
 /// Creates the container from the bundle in `run_dir`, without starting its process.
-pub(crate) fn create(
+pub(crate) fn create_container(
     config: &ShimConfig,
     run_dir: &Path,
     spec: &Spec,
@@ -45,35 +45,35 @@ pub(crate) fn create(
     let state_dir = config.runtime_root.join(&config.container_id);
     let _ = std::fs::remove_dir_all(&state_dir);
     let (status_read, status_write) =
-        pipe2(OFlag::O_CLOEXEC).map_err(|e| LaunchError::runtime(format!("pipe: {e}")))?;
+        pipe2(OFlag::O_CLOEXEC).map_err(|e| LaunchError::runtime_failure(format!("pipe: {e}")))?;
     let no_new_privileges = spec.process().as_ref().and_then(|process| process.no_new_privileges());
-    let confinement = Arc::new(Confinement::prepare(config, no_new_privileges.unwrap_or(false))?);
-    let bundle = Bundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
+    let confinement = Arc::new(ProcessConfinement::prepare(config, no_new_privileges.unwrap_or(false))?);
+    let bundle = OciBundle::prepare(run_dir, spec, users, config.apparmor_profile.as_deref())?;
     let covered = bundle.covered.clone();
-    let init = config.init.then(init::open_init_binary).transpose()?;
+    let init = config.init.then(container_init::open_init_binary).transpose()?;
     let status = status_write.as_raw_fd();
     let init_program = init.as_ref().map(AsRawFd::as_raw_fd);
-    let executor = ContainerProcess { status, init: init_program, confinement, covered };
+    let executor = ContainerExecutor { status, init: init_program, confinement, covered };
     let builder = ContainerBuilder::new(config.container_id.clone(), SyscallType::default())
         .with_executor(executor)
         .with_root_path(&config.runtime_root)
-        .map_err(LaunchError::runtime)?;
+        .map_err(LaunchError::runtime_failure)?;
     let created = if config.terminal {
         create_with_terminal(builder, config, run_dir, (&bundle, spec))
     } else {
         create_with_pipes(builder, config, &bundle, spec)
     };
     // Leave the container's cgroups first, so that this process is not killed along with the container.
-    let left = bundle.leave();
+    let left = bundle.undo_cgroup_setup();
     let (container, ends) = created?;
     drop((status_write, init));
-    let pid = container.pid().ok_or_else(|| LaunchError::runtime("init has no pid"))?;
+    let pid = container.pid().ok_or_else(|| LaunchError::runtime_failure("init has no pid"))?;
     let notify = NotifySocket::new(state_dir.join(NOTIFY_FILE));
     let created = CreatedContainer { pid: Pid::from_raw(pid.as_raw()), ends, notify, status: status_read };
     match left {
         Ok(()) => Ok(created),
         Err(failure) => {
-            created.abandon();
+            created.kill_before_start();
             Err(failure)
         }
     }
@@ -81,55 +81,56 @@ pub(crate) fn create(
 
 impl CreatedContainer {
     /// Kills the process before it runs any of the container's code.
-    pub(crate) fn abandon(self) {
+    pub(crate) fn kill_before_start(self) {
         // Both calls fail only if the process is already gone.
         let _ = nix::sys::signal::kill(self.pid, nix::sys::signal::Signal::SIGKILL);
         let _ = nix::sys::wait::waitpid(self.pid, None);
     }
 
     /// Starts the process, and returns once its `execve` has succeeded.
-    pub(crate) fn start(mut self) -> Result<(Pid, ShimEnds), LaunchError> {
-        self.notify.notify_container_start().map_err(LaunchError::runtime)?;
-        match read_status(self.status)? {
+    pub(crate) fn start(mut self) -> Result<(Pid, ShimStdioFds), LaunchError> {
+        self.notify.notify_container_start().map_err(LaunchError::runtime_failure)?;
+        match read_launch_error(self.status)? {
             None => Ok((self.pid, self.ends)),
             Some(failure) => Err(failure),
         }
     }
 }
 
-type LibContainer = libcontainer::container::Container;
+type LibcontainerHandle = libcontainer::container::Container;
 
 fn create_with_pipes(
     builder: ContainerBuilder,
     config: &ShimConfig,
-    bundle: &Bundle,
+    bundle: &OciBundle,
     spec: &Spec,
-) -> Result<(LibContainer, ShimEnds), LaunchError> {
-    let (child, ends) = stdio::make_pipes(config.open_stdin).map_err(LaunchError::runtime)?;
-    child.chown_to(config.outside(spec.process().as_ref().map_or(0, |process| process.user().uid())));
-    let ChildEnds { stdin, stdout, stderr } = child;
+) -> Result<(LibcontainerHandle, ShimStdioFds), LaunchError> {
+    let (child, ends) = stdio::create_stdio_pipes(config.open_stdin).map_err(LaunchError::runtime_failure)?;
+    child.chown_to(config.container_uid_to_host(spec.process().as_ref().map_or(0, |process| process.user().uid())));
+    let ChildPipeEnds { stdin, stdout, stderr } = child;
     let builder = builder.with_stdin(stdin).with_stdout(stdout).with_stderr(stderr);
-    Ok((build(builder, bundle)?, ends))
+    Ok((build_libcontainer_container(builder, bundle)?, ends))
 }
 
 fn create_with_terminal(
     builder: ContainerBuilder,
     config: &ShimConfig,
     run_dir: &Path,
-    (bundle, spec): (&Bundle, &Spec),
-) -> Result<(LibContainer, ShimEnds), LaunchError> {
+    (bundle, spec): (&OciBundle, &Spec),
+) -> Result<(LibcontainerHandle, ShimStdioFds), LaunchError> {
     let path = run_dir.join(CONSOLE_SOCKET);
     // ENOENT is harmless, and so is a leftover socket until `bind` reports it.
     let _ = std::fs::remove_file(&path);
-    let listener = UnixListener::bind(&path).map_err(|e| LaunchError::runtime(format!("console socket: {e}")))?;
+    let listener =
+        UnixListener::bind(&path).map_err(|e| LaunchError::runtime_failure(format!("console socket: {e}")))?;
     // The connection waits in the listen backlog and the descriptor in the socket buffer, so no second thread is needed
     // to receive them.
-    let container = build(builder.with_console_socket(Some(&path)), bundle)?;
+    let container = build_libcontainer_container(builder.with_console_socket(Some(&path)), bundle)?;
     let terminal = listener
         .accept()
-        .map_err(ShimError::at("accept console socket"))
-        .and_then(|(socket, _)| stdio::receive_descriptor(&socket))
-        .map_err(LaunchError::runtime)?;
+        .map_err(ShimError::for_failed_step("accept console socket"))
+        .and_then(|(socket, _)| stdio::receive_fd(&socket))
+        .map_err(LaunchError::runtime_failure)?;
     // ENOENT is harmless, and so is a leftover socket until `bind` reports it.
     let _ = std::fs::remove_file(&path);
     if config.console_size != (0, 0) {
@@ -137,20 +138,23 @@ fn create_with_terminal(
         let _ = set_window_size(terminal.as_raw_fd(), config.console_size.0, config.console_size.1);
     }
     // The process opens `/dev/stdout` by path, so its user needs access to the terminal.
-    let user = config.outside(spec.process().as_ref().map_or(0, |process| process.user().uid()));
-    let given = sys::open_terminal_peer(terminal.as_raw_fd())
+    let user = config.container_uid_to_host(spec.process().as_ref().map_or(0, |process| process.user().uid()));
+    let given = syscalls::open_pty_slave(terminal.as_raw_fd())
         .and_then(|slave| nix::unistd::fchown(&slave, Some(user.into()), None));
-    given.map_err(|errno| LaunchError::runtime(format!("give the terminal to user {user}: {errno}")))?;
-    let ends = stdio::terminal_ends(terminal, config.open_stdin).map_err(LaunchError::runtime)?;
+    given.map_err(|errno| LaunchError::runtime_failure(format!("give the terminal to user {user}: {errno}")))?;
+    let ends = stdio::stdio_from_pty_master(terminal, config.open_stdin).map_err(LaunchError::runtime_failure)?;
     Ok((container, ends))
 }
 
-fn build(builder: ContainerBuilder, bundle: &Bundle) -> Result<LibContainer, LaunchError> {
+fn build_libcontainer_container(
+    builder: ContainerBuilder,
+    bundle: &OciBundle,
+) -> Result<LibcontainerHandle, LaunchError> {
     builder.as_init(&bundle.path).with_systemd(false).build().map_err(|error| to_launch_error(&error))
 }
 
 /// Converts a libcontainer error to a [`LaunchError`]. If its message embeds an error from
-/// [`ContainerProcess::validate`] between two `MARK` characters, that error is extracted. Otherwise the result lists
+/// [`ContainerExecutor::validate`] between two `MARK` characters, that error is extracted. Otherwise the result lists
 /// libcontainer's causes from outermost to innermost.
 fn to_launch_error(error: &dyn std::error::Error) -> LaunchError {
     let mut texts = vec![error.to_string()];
@@ -161,21 +165,21 @@ fn to_launch_error(error: &dyn std::error::Error) -> LaunchError {
     }
     for text in &texts {
         if let Some(found) = text.split(MARK).nth(1)
-            && let Ok(failure) = serde_json::from_str::<ProcessFailure>(found)
+            && let Ok(failure) = serde_json::from_str::<SerializedLaunchError>(found)
         {
             return LaunchError { exit_code: failure.exit_code, text: failure.text };
         }
     }
     texts.dedup();
-    LaunchError::runtime(texts.join(": "))
+    LaunchError::runtime_failure(texts.join(": "))
 }
 
-/// Delimits a [`ProcessFailure`] embedded in libcontainer's error messages.
+/// Delimits a [`SerializedLaunchError`] embedded in libcontainer's error messages.
 const MARK: char = '\u{1}';
 
 /// The libcontainer executor that runs the container's process.
 #[derive(Clone)]
-struct ContainerProcess {
+struct ContainerExecutor {
     /// The pipe that tells the shim whether the command started. A successful `execve` closes it; otherwise the error
     /// is written to it.
     status: RawFd,
@@ -183,23 +187,25 @@ struct ContainerProcess {
     init: Option<RawFd>,
     /// The process's seccomp filter and capabilities. The shim applies them itself, because libcontainer would
     /// recompile the filter and would drop the capabilities needed to install it.
-    confinement: Arc<Confinement>,
+    confinement: Arc<ProcessConfinement>,
     /// The working directory to enter after unmounting the tmpfs that hides a user-supplied `/dev`; see
-    /// [`Bundle::covered`].
+    /// [`OciBundle::covered`].
     covered: Option<PathBuf>,
 }
 
-impl Executor for ContainerProcess {
+impl Executor for ContainerExecutor {
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
-        let (args, env) = command_of(spec);
-        let uncovered =
-            self.covered.as_deref().map_or_else(|| bundle::fix_device_dir_modes(spec), bundle::uncover_devices);
+        let (args, env) = args_and_env_from_spec(spec);
+        let uncovered = self
+            .covered
+            .as_deref()
+            .map_or_else(|| oci_bundle::fix_device_dir_modes(spec), oci_bundle::unmount_tmpfs_over_dev);
         let found = uncovered.and_then(|()| match args.first() {
-            Some(program) => lookup::find_executable(program, env),
-            None => Err(LaunchError::runtime("no command specified")),
+            Some(program) => executable_lookup::find_executable(program, env),
+            None => Err(LaunchError::runtime_failure("no command specified")),
         });
         found.map(drop).map_err(|failure| {
-            let failure = ProcessFailure { exit_code: failure.exit_code, text: failure.text };
+            let failure = SerializedLaunchError { exit_code: failure.exit_code, text: failure.text };
             let text = serde_json::to_string(&failure).unwrap_or_default();
             ExecutorValidationError::ArgValidationError(format!("{MARK}{text}{MARK}"))
         })
@@ -211,25 +217,27 @@ impl Executor for ContainerProcess {
     }
 
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
-        let (args, env) = command_of(spec);
-        stdio::reopen_null_read_write();
+        let (args, env) = args_and_env_from_spec(spec);
+        stdio::reopen_dev_null_read_write();
         if let Err(failure) = self.confinement.apply() {
             let exit_code = failure.exit_code;
-            write_status(self.status, failure);
-            sys::exit_now(exit_code);
+            write_launch_error(self.status, failure);
+            syscalls::exit_without_cleanup(exit_code);
         }
         let status = match self.init {
-            Some(program) => init::become_init(program, self.status, (args, env), || execute(args, env, self.status)),
+            Some(program) => container_init::fork_command_and_exec_init(program, self.status, (args, env), || {
+                execve_or_report_failure(args, env, self.status)
+            }),
             None => {
-                sys::reset_signals();
-                execute(args, env, self.status)
+                syscalls::reset_signals();
+                execve_or_report_failure(args, env, self.status)
             }
         };
-        sys::exit_now(status)
+        syscalls::exit_without_cleanup(status)
     }
 }
 
-fn command_of(spec: &Spec) -> (&[String], &[String]) {
+fn args_and_env_from_spec(spec: &Spec) -> (&[String], &[String]) {
     let process = spec.process().as_ref();
     let args = process.and_then(|process| process.args().as_deref()).unwrap_or_default();
     let env = process.and_then(|process| process.env().as_deref()).unwrap_or_default();
@@ -237,25 +245,25 @@ fn command_of(spec: &Spec) -> (&[String], &[String]) {
 }
 
 /// Executes the command. Returns only on failure, after writing the error to the status pipe.
-pub(crate) fn execute(args: &[String], env: &[String], status: RawFd) -> i32 {
-    let failure = match try_execute(args, env) {
+pub(crate) fn execve_or_report_failure(args: &[String], env: &[String], status: RawFd) -> i32 {
+    let failure = match try_execve(args, env) {
         Ok(never) => match never {},
         Err(failure) => failure,
     };
     let exit_code = failure.exit_code;
-    write_status(status, failure);
+    write_launch_error(status, failure);
     exit_code
 }
 
-fn try_execute(args: &[String], env: &[String]) -> Result<std::convert::Infallible, LaunchError> {
-    let program = args.first().ok_or_else(|| LaunchError::runtime("no command specified"))?;
-    let path = lookup::find_executable(program, env)?;
+fn try_execve(args: &[String], env: &[String]) -> Result<std::convert::Infallible, LaunchError> {
+    let program = args.first().ok_or_else(|| LaunchError::runtime_failure("no command specified"))?;
+    let path = executable_lookup::find_executable(program, env)?;
     let text = |list: &[String]| -> Result<Vec<CString>, LaunchError> {
         let convert = |text: &String| CString::new(text.as_bytes());
         list.iter()
             .map(convert)
             .collect::<Result<_, _>>()
-            .map_err(|_| LaunchError::process(EXIT_NOT_EXECUTABLE, "an argument contains a zero byte"))
+            .map_err(|_| LaunchError::exec_failure(EXIT_NOT_EXECUTABLE, "an argument contains a zero byte"))
     };
     let path_text = path.to_string_lossy().into_owned();
     let c_path = text(std::slice::from_ref(&path_text))?.remove(0);
@@ -271,5 +279,5 @@ fn try_execute(args: &[String], env: &[String]) -> Result<std::convert::Infallib
         other => other.desc().to_owned(),
     };
     let exit_code = if errno == nix::Error::ENOENT { crate::error::EXIT_NOT_FOUND } else { EXIT_NOT_EXECUTABLE };
-    Err(LaunchError::process(exit_code, format!("exec {path_text}: {why}")))
+    Err(LaunchError::exec_failure(exit_code, format!("exec {path_text}: {why}")))
 }

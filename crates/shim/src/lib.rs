@@ -1,31 +1,31 @@
 //! The shim: the parent process of one container or one exec.
 //!
 //! It creates the container's mount and network namespaces and starts the process, which [`skep_monitor`] then
-//! supervises. See [`skep_model::shim`] for the contract with the engine. The shim is single-threaded, because
+//! supervises. See [`skep_model::shim_protocol`] for the contract with the engine. The shim is single-threaded, because
 //! libcontainer forks without exec and changes process-wide state.
 //!
 //! The shim never configures networks beyond creating a namespace, and never reads the engine's state files. It exits
 //! as soon as its process has ended and the last output is delivered.
 
-mod bundle;
-mod confine;
-mod devices;
+mod caps_and_seccomp;
+mod container_init;
+mod device_cgroup_bpf;
 mod error;
 mod exec;
-mod filter;
-mod inherited_state;
-mod init;
+mod exec_error_pipe;
+mod executable_lookup;
+mod inherited_process_state;
 mod launch;
-mod lookup;
 #[cfg(target_arch = "x86_64")]
-mod older_kernels;
+mod mount_setattr_fallback;
+mod oci_bundle;
+mod process_start_time;
 mod rootfs;
+mod seccomp;
 mod start;
-mod start_time;
-mod status_pipe;
 mod stdio;
-mod sys;
-mod users;
+mod syscalls;
+mod user_namespace;
 mod workdir;
 
 use std::path::Path;
@@ -37,6 +37,6 @@ pub static MONITOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skep-monit
 /// Runs `skep shim <run directory>` and returns [the shim's exit status](skep_monitor::exit_status).
 pub fn main(run_dir: &Path) -> u8 {
     #[cfg(target_arch = "x86_64")]
-    older_kernels::enable_mount_setattr_fallback();
-    skep_monitor::exit_status(start::run(run_dir))
+    mount_setattr_fallback::enable_mount_setattr_fallback();
+    skep_monitor::log_error_and_exit_code(start::run_shim(run_dir))
 }

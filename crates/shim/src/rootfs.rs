@@ -8,7 +8,7 @@ use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, fsconfig_create, fsconfig_set_string,
     fsmount, fsopen, move_mount, open_tree,
 };
-use skep_model::shim::{ImageMount, OverlayMount, SubpathMount, supports_lowerdir_append};
+use skep_model::shim_protocol::{ImageMount, OverlayMount, SubpathMount, supports_lowerdir_append};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -22,16 +22,21 @@ const PLAIN_LAYER_OPTIONS: [(&str, &str); 2] = [("index", "off"), ("redirect_dir
 /// Enters a new mount namespace with slave propagation, so that the shim's mounts never appear on the host. The host's
 /// mounts and unmounts still propagate in, so a shim never keeps an unmounted disk busy.
 pub(crate) fn enter_mount_namespace() -> Result<(), ShimError> {
-    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).map_err(ShimError::at("unshare mount namespace"))?;
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)
+        .map_err(ShimError::for_failed_step("unshare mount namespace"))?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
-        .map_err(ShimError::at("make mounts slaves"))
+        .map_err(ShimError::for_failed_step("make mounts slaves"))
 }
 
 /// Clones the mounts that must stay shared with the host. Called before the shim leaves the host's mount namespace.
 pub(crate) fn clone_shared_mounts(directories: &[PathBuf]) -> Result<Vec<(PathBuf, OwnedFd)>, ShimError> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let take = |path: &PathBuf| Ok((path.clone(), open_tree(CWD, path, flags)?));
-    directories.iter().map(take).collect::<rustix::io::Result<_>>().map_err(ShimError::at("copy shared mount"))
+    directories
+        .iter()
+        .map(take)
+        .collect::<rustix::io::Result<_>>()
+        .map_err(ShimError::for_failed_step("copy shared mount"))
 }
 
 /// Attaches the mounts from [`clone_shared_mounts`] at their original paths. They cover the slave mounts of the shim's
@@ -39,7 +44,7 @@ pub(crate) fn clone_shared_mounts(directories: &[PathBuf]) -> Result<Vec<(PathBu
 pub(crate) fn attach_shared_mounts(shared: &[(PathBuf, OwnedFd)]) -> Result<(), ShimError> {
     let put =
         |(path, tree): &(PathBuf, OwnedFd)| move_mount(tree, "", CWD, path, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH);
-    shared.iter().try_for_each(put).map_err(ShimError::at("place shared mount"))
+    shared.iter().try_for_each(put).map_err(ShimError::for_failed_step("place shared mount"))
 }
 
 /// Mounts `overlay` on `target`, which must exist.
@@ -54,7 +59,7 @@ pub(crate) fn mount_image(image: &ImageMount) -> Result<(), ShimError> {
 
 /// Mounts a volume subpath at the path that the container's spec refers to. Other containers can replace any component
 /// of the subpath with a symlink, so it is resolved only once and the opened descriptor is mounted.
-pub(crate) fn mount_subpath(mount: &SubpathMount) -> Result<(), ShimError> {
+pub(crate) fn mount_volume_subpath(mount: &SubpathMount) -> Result<(), ShimError> {
     let attach = || -> std::io::Result<()> {
         let source = std::fs::File::from(skep_os::open_subpath(&mount.root, &mount.subpath)?);
         if source.metadata()?.is_dir() {
@@ -73,20 +78,22 @@ pub(crate) fn mount_subpath(mount: &SubpathMount) -> Result<(), ShimError> {
 fn mount_layers(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &Path) -> Result<(), ShimError> {
     let release = rustix::system::uname();
     if !supports_lowerdir_append(&release.release().to_string_lossy()) {
-        return mount_classic(lower, writable, target);
+        return mount_overlay_with_legacy_api(lower, writable, target);
     }
-    match mount_with_layers_one_by_one(lower, writable, target) {
+    match mount_overlay_with_fsconfig(lower, writable, target) {
         // The kernel's version is recent, but it lacks the feature.
-        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => mount_classic(lower, writable, target),
-        other => other.map_err(ShimError::at(mount_step_name(writable))),
+        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
+            mount_overlay_with_legacy_api(lower, writable, target)
+        }
+        other => other.map_err(ShimError::for_failed_step(mount_error_context(writable))),
     }
 }
 
-fn mount_step_name(writable: Option<(&Path, &Path)>) -> &'static str {
+fn mount_error_context(writable: Option<(&Path, &Path)>) -> &'static str {
     if writable.is_some() { "mount root filesystem" } else { "mount an image" }
 }
 
-fn mount_with_layers_one_by_one(
+fn mount_overlay_with_fsconfig(
     lower: &[PathBuf],
     writable: Option<(&Path, &Path)>,
     target: &Path,
@@ -119,7 +126,11 @@ fn mount_with_layers_one_by_one(
 
 /// Mounts an overlayfs with mount(2). All options must fit in one page, so layers are named by descriptor numbers,
 /// which are short.
-fn mount_classic(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &Path) -> Result<(), ShimError> {
+fn mount_overlay_with_legacy_api(
+    lower: &[PathBuf],
+    writable: Option<(&Path, &Path)>,
+    target: &Path,
+) -> Result<(), ShimError> {
     let mut kept_open = Vec::new();
     let mut name = |path: &Path| -> rustix::io::Result<String> {
         let fd = open_directory(path)?;
@@ -131,21 +142,21 @@ fn mount_classic(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &P
         .iter()
         .map(|path| name(path))
         .collect::<rustix::io::Result<Vec<_>>>()
-        .map_err(ShimError::at("open image layer"))?;
+        .map_err(ShimError::for_failed_step("open image layer"))?;
     let mut options = format!("lowerdir={}", lower.join(":"));
     if let Some((upper, work)) = writable {
-        let upper = name(upper).map_err(ShimError::at("open writable layer"))?;
-        let work = name(work).map_err(ShimError::at("open work directory"))?;
+        let upper = name(upper).map_err(ShimError::for_failed_step("open writable layer"))?;
+        let work = name(work).map_err(ShimError::for_failed_step("open work directory"))?;
         options.push_str(&format!(",upperdir={upper},workdir={work}"));
     }
     for (key, value) in PLAIN_LAYER_OPTIONS {
         options.push_str(&format!(",{key}={value}"));
     }
     // Relative paths are resolved from the working directory.
-    std::env::set_current_dir("/proc/self/fd").map_err(ShimError::at("enter /proc/self/fd"))?;
+    std::env::set_current_dir("/proc/self/fd").map_err(ShimError::for_failed_step("enter /proc/self/fd"))?;
     let mounted = mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
-    std::env::set_current_dir("/").map_err(ShimError::at("leave /proc/self/fd"))?;
-    mounted.map_err(|errno: Errno| ShimError::System { step: mount_step_name(writable), source: errno.into() })
+    std::env::set_current_dir("/").map_err(ShimError::for_failed_step("leave /proc/self/fd"))?;
+    mounted.map_err(|errno: Errno| ShimError::System { step: mount_error_context(writable), source: errno.into() })
 }
 
 fn open_directory(path: &Path) -> rustix::io::Result<OwnedFd> {

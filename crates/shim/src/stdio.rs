@@ -1,45 +1,48 @@
 //! The standard streams of the process: pipes, or one terminal.
 
 use crate::error::ShimError;
-use crate::sys;
+use crate::syscalls;
 use nix::cmsg_space;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use nix::unistd::pipe2;
-use skep_monitor::ShimEnds;
+use skep_monitor::ShimStdioFds;
 use std::fs::OpenOptions;
 use std::io::IoSliceMut;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
 /// The process's ends of the standard stream pipes.
-pub(crate) struct ChildEnds {
+pub(crate) struct ChildPipeEnds {
     pub(crate) stdin: OwnedFd,
     pub(crate) stdout: OwnedFd,
     pub(crate) stderr: OwnedFd,
 }
 
 /// Creates the pipes for the standard streams. Without `open_stdin`, the process's stdin is `/dev/null`.
-pub(crate) fn make_pipes(open_stdin: bool) -> Result<(ChildEnds, ShimEnds), ShimError> {
+pub(crate) fn create_stdio_pipes(open_stdin: bool) -> Result<(ChildPipeEnds, ShimStdioFds), ShimError> {
     let (stdin_read, stdin_write) = if open_stdin {
-        let (read, write) = pipe2(OFlag::O_CLOEXEC).map_err(ShimError::at("make stdin pipe"))?;
+        let (read, write) = pipe2(OFlag::O_CLOEXEC).map_err(ShimError::for_failed_step("make stdin pipe"))?;
         (read, Some(write))
     } else {
-        let null = OpenOptions::new().read(true).open("/dev/null").map_err(ShimError::at("open /dev/null"))?;
+        let null =
+            OpenOptions::new().read(true).open("/dev/null").map_err(ShimError::for_failed_step("open /dev/null"))?;
         (null.into(), None)
     };
-    let (stdout_read, stdout_write) = pipe2(OFlag::O_CLOEXEC).map_err(ShimError::at("make stdout pipe"))?;
-    let (stderr_read, stderr_write) = pipe2(OFlag::O_CLOEXEC).map_err(ShimError::at("make stderr pipe"))?;
+    let (stdout_read, stdout_write) =
+        pipe2(OFlag::O_CLOEXEC).map_err(ShimError::for_failed_step("make stdout pipe"))?;
+    let (stderr_read, stderr_write) =
+        pipe2(OFlag::O_CLOEXEC).map_err(ShimError::for_failed_step("make stderr pipe"))?;
     for fd in stdin_write.iter().chain([&stdout_read, &stderr_read]) {
         set_nonblocking(fd)?;
     }
     Ok((
-        ChildEnds { stdin: stdin_read, stdout: stdout_write, stderr: stderr_write },
-        ShimEnds { stdin: stdin_write, stdout: Some(stdout_read), stderr: Some(stderr_read) },
+        ChildPipeEnds { stdin: stdin_read, stdout: stdout_write, stderr: stderr_write },
+        ShimStdioFds { stdin: stdin_write, stdout: Some(stdout_read), stderr: Some(stderr_read) },
     ))
 }
 
-impl ChildEnds {
+impl ChildPipeEnds {
     /// Changes the pipes' owner to `uid`, so that a non-root process can open `/dev/stdout` and similar paths.
     pub(crate) fn chown_to(&self, uid: u32) {
         for fd in [&self.stdin, &self.stdout, &self.stderr] {
@@ -56,24 +59,28 @@ impl ChildEnds {
 
 /// Returns the descriptors through which the shim writes a process's input and reads its output, given the master of
 /// its pseudoterminal.
-pub(crate) fn terminal_ends(master: OwnedFd, open_stdin: bool) -> Result<ShimEnds, ShimError> {
+pub(crate) fn stdio_from_pty_master(master: OwnedFd, open_stdin: bool) -> Result<ShimStdioFds, ShimError> {
     set_nonblocking(&master)?;
-    let stdin = if open_stdin { Some(master.try_clone().map_err(ShimError::at("duplicate terminal"))?) } else { None };
-    Ok(ShimEnds { stdin, stdout: Some(master), stderr: None })
+    let stdin = if open_stdin {
+        Some(master.try_clone().map_err(ShimError::for_failed_step("duplicate terminal"))?)
+    } else {
+        None
+    };
+    Ok(ShimStdioFds { stdin, stdout: Some(master), stderr: None })
 }
 
 /// Reopens stdin read-write if it is `/dev/null`, because libcontainer opens the container's `/dev/null` read-only.
-pub(crate) fn reopen_null_read_write() {
-    let is_null = nix::sys::stat::fstat(sys::STDIN)
+pub(crate) fn reopen_dev_null_read_write() {
+    let is_null = nix::sys::stat::fstat(syscalls::STDIN)
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == libc::makedev(1, 3));
     if is_null && let Ok(null) = OpenOptions::new().read(true).write(true).open("/dev/null") {
         // If this fails, stdin remains `/dev/null` in its previous mode.
-        let _ = sys::replace_standard_fd(null.as_raw_fd(), 0);
+        let _ = syscalls::dup_onto_stdio_fd(null.as_raw_fd(), 0);
     }
 }
 
 /// Receives one descriptor over `socket` (`SCM_RIGHTS`).
-pub(crate) fn receive_descriptor(socket: &UnixStream) -> Result<OwnedFd, ShimError> {
+pub(crate) fn receive_fd(socket: &UnixStream) -> Result<OwnedFd, ShimError> {
     let missing = || ShimError::System {
         step: "receive terminal",
         source: std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "no descriptor was received"),
@@ -82,12 +89,12 @@ pub(crate) fn receive_descriptor(socket: &UnixStream) -> Result<OwnedFd, ShimErr
     let mut buffers = [IoSliceMut::new(&mut byte)];
     let mut space = cmsg_space!([std::os::fd::RawFd; 1]);
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut buffers, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)
-        .map_err(ShimError::at("receive terminal"))?;
-    for control in message.cmsgs().map_err(ShimError::at("receive terminal"))? {
+        .map_err(ShimError::for_failed_step("receive terminal"))?;
+    for control in message.cmsgs().map_err(ShimError::for_failed_step("receive terminal"))? {
         if let ControlMessageOwned::ScmRights(fds) = control
             && let Some(&fd) = fds.first()
         {
-            return Ok(sys::own_received_fd(fd));
+            return Ok(syscalls::received_fd_to_owned(fd));
         }
     }
     Err(missing())
@@ -95,7 +102,7 @@ pub(crate) fn receive_descriptor(socket: &UnixStream) -> Result<OwnedFd, ShimErr
 
 /// Sets `O_NONBLOCK` on a descriptor.
 pub(crate) fn set_nonblocking(fd: &impl AsFd) -> Result<(), ShimError> {
-    let flags = fcntl(fd.as_fd(), FcntlArg::F_GETFL).map_err(ShimError::at("read descriptor flags"))?;
+    let flags = fcntl(fd.as_fd(), FcntlArg::F_GETFL).map_err(ShimError::for_failed_step("read descriptor flags"))?;
     let flags = OFlag::from_bits_truncate(flags) | OFlag::O_NONBLOCK;
-    fcntl(fd.as_fd(), FcntlArg::F_SETFL(flags)).map(drop).map_err(ShimError::at("set descriptor flags"))
+    fcntl(fd.as_fd(), FcntlArg::F_SETFL(flags)).map(drop).map_err(ShimError::for_failed_step("set descriptor flags"))
 }

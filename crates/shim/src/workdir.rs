@@ -11,20 +11,20 @@ const DIRECTORY: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CL
 
 /// Creates the process's working directory if it is missing. If the path lies within a bind mount, it is created in
 /// that mount's source. Otherwise it is created in `rootfs`, owned by the UID `owner`.
-pub(crate) fn ensure(rootfs: &Path, spec: &Spec, owner: u32) -> Result<(), LaunchError> {
+pub(crate) fn ensure_working_dir(rootfs: &Path, spec: &Spec, owner: u32) -> Result<(), LaunchError> {
     let Some(cwd) = spec.process().as_ref().map(|process| process.cwd().clone()) else { return Ok(()) };
     if cwd == Path::new("/") {
         return Ok(());
     }
-    let made = match covering_mount(&cwd, spec) {
+    let made = match find_bind_containing_cwd(&cwd, spec) {
         Some((source, rest)) => create_dirs_in_root(&source, &rest, 0),
         None => create_dirs_in_root(rootfs, &cwd, owner),
     };
-    made.map_err(|errno| LaunchError::runtime(format!("mkdir {}: {errno}", cwd.display())))
+    made.map_err(|errno| LaunchError::runtime_failure(format!("mkdir {}: {errno}", cwd.display())))
 }
 
 /// Finds the deepest bind mount that contains `cwd`. Returns the mount's source and the path of `cwd` relative to it.
-fn covering_mount(cwd: &Path, spec: &Spec) -> Option<(std::path::PathBuf, std::path::PathBuf)> {
+fn find_bind_containing_cwd(cwd: &Path, spec: &Spec) -> Option<(std::path::PathBuf, std::path::PathBuf)> {
     let mounts = spec.mounts().iter().flatten();
     let above = mounts.filter(|mount| mount.destination() != Path::new("/") && cwd.starts_with(mount.destination()));
     let deepest = above.max_by_key(|mount| mount.destination().components().count())?;
@@ -69,9 +69,9 @@ fn open_in_root(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
 }
 
 /// Changes to the process's working directory.
-pub(crate) fn enter_directory(cwd: &Path) -> Result<(), LaunchError> {
+pub(crate) fn enter_working_dir(cwd: &Path) -> Result<(), LaunchError> {
     nix::unistd::chdir(cwd).map_err(|errno| {
-        LaunchError::process(
+        LaunchError::exec_failure(
             crate::error::EXIT_NOT_EXECUTABLE,
             format!("chdir to cwd ({:?}) set in config.json failed: {}", cwd.display(), errno.desc().to_lowercase()),
         )
@@ -85,7 +85,7 @@ fn check_cwd_inside_root() -> Result<(), LaunchError> {
     // Use the raw system call, which prefixes a path outside the root with `(unreachable)`.
     let is_inside = rustix::process::getcwd(Vec::new()).is_ok_and(|cwd| cwd.to_bytes().starts_with(b"/"));
     is_inside.then_some(()).ok_or_else(|| {
-        LaunchError::process(
+        LaunchError::exec_failure(
             crate::error::EXIT_NOT_EXECUTABLE,
             "current working directory is outside of container mount namespace root -- possible container breakout \
              detected",

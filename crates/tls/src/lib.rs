@@ -1,17 +1,17 @@
 //! TLS for peers outside the swarm: registries, API clients and log servers. Trusted certificates and the local
 //! identity are read from PEM files, as in Docker.
 
-mod verifier;
+mod server_cert_verifier;
 
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use server_cert_verifier::{TrustStore, TrustStoreVerifier};
 use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
-use verifier::{TrustStore, Verifier};
 
 /// The local TLS identity: a certificate chain, leaf first, and its private key.
 #[derive(Debug)]
@@ -27,16 +27,16 @@ impl TlsIdentity {
     ///
     /// # Errors
     /// A file cannot be read, or contains no PEM block of the expected type.
-    pub fn read(certificate: &Path, key: &Path) -> Result<Self> {
+    pub fn from_pem_files(certificate: &Path, key: &Path) -> Result<Self> {
         let source = format!("the certificate {} and the key {}", certificate.display(), key.display());
-        Ok(Self { chain: certificates(certificate)?, key: read_key(key)?, source })
+        Ok(Self { chain: read_pem_certificates(certificate)?, key: read_private_key(key)?, source })
     }
 
     /// Parses the certificate chain and the key from PEM text. `source` identifies them in error messages.
     ///
     /// # Errors
     /// An input contains no PEM block of the expected type.
-    pub fn parse(certificate: &[u8], key: &[u8], source: &str) -> Result<Self> {
+    pub fn from_pem(certificate: &[u8], key: &[u8], source: &str) -> Result<Self> {
         let chain = parse_certificates(certificate, source)?;
         let key =
             PrivateKeyDer::from_pem_slice(key).map_err(|error| invalid_pem_error("key", source, &error.to_string()))?;
@@ -50,7 +50,7 @@ impl TlsIdentity {
 
 /// The policy for verifying a server.
 #[derive(Debug)]
-pub enum Trust {
+pub enum ServerTrustPolicy {
     /// Accepts any server.
     AnyServer,
     /// Accepts a server whose certificate is one of these or is signed by one of them.
@@ -64,17 +64,17 @@ pub enum Trust {
 ///
 /// # Errors
 /// The certificate and key do not match, or there is no certificate authority at all.
-pub fn client(trust: Trust, own: Option<TlsIdentity>) -> Result<ClientConfig> {
+pub fn build_client_config(trust: ServerTrustPolicy, own: Option<TlsIdentity>) -> Result<ClientConfig> {
     let provider = Arc::new(ring::default_provider());
     let known = match trust {
-        Trust::AnyServer => None,
-        Trust::These(certificates) => Some(TrustStore::new(certificates, &provider)?),
-        Trust::SystemAnd(mut certificates) => {
+        ServerTrustPolicy::AnyServer => None,
+        ServerTrustPolicy::These(certificates) => Some(TrustStore::new(certificates, &provider)?),
+        ServerTrustPolicy::SystemAnd(mut certificates) => {
             certificates.extend(rustls_native_certs::load_native_certs().certs);
             Some(TrustStore::new(certificates, &provider)?)
         }
     };
-    let verifier = Arc::new(Verifier::new(known, &provider));
+    let verifier = Arc::new(TrustStoreVerifier::new(known, &provider));
     let config =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(tls_error)?;
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
@@ -86,7 +86,10 @@ pub fn client(trust: Trust, own: Option<TlsIdentity>) -> Result<ClientConfig> {
 ///
 /// # Errors
 /// The certificate and key do not match, or there is no usable certificate authority.
-pub fn server(own: TlsIdentity, authorities: Option<Vec<CertificateDer<'static>>>) -> Result<ServerConfig> {
+pub fn build_server_config(
+    own: TlsIdentity,
+    authorities: Option<Vec<CertificateDer<'static>>>,
+) -> Result<ServerConfig> {
     let provider = Arc::new(ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone());
     let builder = builder.with_safe_default_protocol_versions().map_err(tls_error)?;
@@ -112,7 +115,7 @@ pub fn server(own: TlsIdentity, authorities: Option<Vec<CertificateDer<'static>>
 ///
 /// # Errors
 /// The file cannot be read or contains no certificate.
-pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+pub fn read_pem_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     let source = path.display().to_string();
     let pem = std::fs::read(path).map_err(|error| invalid_pem_error("certificate", &source, &error.to_string()))?;
     parse_certificates(&pem, &source)
@@ -132,7 +135,7 @@ pub fn parse_certificates(pem: &[u8], source: &str) -> Result<Vec<CertificateDer
     }
 }
 
-fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
+fn read_private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
     PrivateKeyDer::from_pem_file(path)
         .map_err(|e| invalid_pem_error("key", &path.display().to_string(), &e.to_string()))
 }

@@ -12,7 +12,7 @@ struct Made {
 
 impl Made {
     fn own(&self) -> TlsIdentity {
-        TlsIdentity::parse(self.certificate.as_bytes(), self.key.as_bytes(), "the test").unwrap()
+        TlsIdentity::from_pem(self.certificate.as_bytes(), self.key.as_bytes(), "the test").unwrap()
     }
 }
 
@@ -79,12 +79,17 @@ fn a_server_is_known_by_its_own_certificate_or_by_who_signed_it() {
     });
     let check = |made: &Made, trusted: &str, expect: &str| {
         let trusted = || parse_certificates(trusted.as_bytes(), "the test").unwrap();
-        for trust in [Trust::These(trusted()), Trust::SystemAnd(trusted())] {
-            let outcome = handshake(client(trust, None).unwrap(), server(made.own(), None).unwrap());
+        for trust in [ServerTrustPolicy::These(trusted()), ServerTrustPolicy::SystemAnd(trusted())] {
+            let outcome =
+                handshake(build_client_config(trust, None).unwrap(), build_server_config(made.own(), None).unwrap());
             assert!(outcome.as_ref().err().map_or("", |why| why).contains(expect), "{expect}: {outcome:?}");
             assert_eq!(outcome.is_ok(), expect.is_empty(), "{outcome:?}");
         }
-        handshake(client(Trust::AnyServer, None).unwrap(), server(made.own(), None).unwrap()).unwrap();
+        handshake(
+            build_client_config(ServerTrustPolicy::AnyServer, None).unwrap(),
+            build_server_config(made.own(), None).unwrap(),
+        )
+        .unwrap();
     };
     check(&signed, &authority.pem(), "");
     check(&signed, &own.certificate, "invalid peer certificate");
@@ -101,9 +106,9 @@ fn a_server_may_ask_who_its_clients_are() {
     let others = authority();
     let asks = || {
         let trusted = parse_certificates(ours.pem().as_bytes(), "the test").unwrap();
-        server(self_signed(|_| {}).own(), Some(trusted)).unwrap()
+        build_server_config(self_signed(|_| {}).own(), Some(trusted)).unwrap()
     };
-    let shows = |own: Option<&Made>| client(Trust::AnyServer, own.map(Made::own)).unwrap();
+    let shows = |own: Option<&Made>| build_client_config(ServerTrustPolicy::AnyServer, own.map(Made::own)).unwrap();
     handshake(shows(Some(&signed_by(&ours))), asks()).unwrap();
     let why = handshake(shows(None), asks()).unwrap_err();
     assert!(why.contains("peer sent no certificates"), "{why}");
@@ -117,7 +122,10 @@ fn files_that_do_not_fit_are_named() {
     let made = self_signed(|_| {});
     let other = self_signed(|_| {});
     let refused = |expect: &str| {
-        let why = TlsIdentity::read(&certificate, &key).and_then(|own| server(own, None)).unwrap_err().message;
+        let why = TlsIdentity::from_pem_files(&certificate, &key)
+            .and_then(|own| build_server_config(own, None))
+            .unwrap_err()
+            .message;
         assert!(why.contains(expect), "{expect}: {why}");
     };
     refused("cert.pem cannot be used");
@@ -128,5 +136,5 @@ fn files_that_do_not_fit_are_named() {
     std::fs::write(&key, &other.key).unwrap();
     refused("do not belong together");
     std::fs::write(&key, &made.key).unwrap();
-    assert!(TlsIdentity::read(&certificate, &key).is_ok());
+    assert!(TlsIdentity::from_pem_files(&certificate, &key).is_ok());
 }

@@ -15,19 +15,19 @@ pub fn parse(text: &str) -> Option<Duration> {
 
 /// Parses a duration like [`parse`], but returns nanoseconds, as the Engine API uses.
 pub fn parse_ns(text: &str) -> Option<i64> {
-    sum_components(text, go_unit)
+    parse_and_sum_components(text, go_unit_to_nanos)
 }
 
 /// Parses a duration like [`parse_ns`], and also accepts the days (`d`) and weeks (`w`) of Compose files.
 pub fn parse_ns_with_days(text: &str) -> Option<i64> {
-    sum_components(text, |name| match name {
+    parse_and_sum_components(text, |name| match name {
         "d" => Some(24 * HOUR),
         "w" => Some(7 * 24 * HOUR),
-        _ => go_unit(name),
+        _ => go_unit_to_nanos(name),
     })
 }
 
-fn go_unit(name: &str) -> Option<u64> {
+fn go_unit_to_nanos(name: &str) -> Option<u64> {
     match name {
         "ns" => Some(1),
         // The micro sign, and the Greek letter.
@@ -40,7 +40,7 @@ fn go_unit(name: &str) -> Option<u64> {
     }
 }
 
-fn sum_components(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
+fn parse_and_sum_components(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
     if text == "0" {
         return Some(0);
     }
@@ -50,7 +50,7 @@ fn sum_components(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        total = total.checked_add(multiply(number, unit_of(unit)?)?)?;
+        total = total.checked_add(decimal_to_nanos(number, unit_of(unit)?)?)?;
         if after.is_empty() {
             return Some(total);
         }
@@ -60,7 +60,7 @@ fn sum_components(text: &str, unit_of: fn(&str) -> Option<u64>) -> Option<i64> {
 
 /// Converts a decimal such as `4.35` to nanoseconds, where `unit` is the number of nanoseconds per unit. Uses integer
 /// arithmetic, because in floating point `4.35s` would come out one nanosecond short.
-fn multiply(number: &str, unit: u64) -> Option<i64> {
+fn decimal_to_nanos(number: &str, unit: u64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
@@ -68,7 +68,7 @@ fn multiply(number: &str, unit: u64) -> Option<i64> {
 }
 
 /// Formats nanoseconds as Go does: `1h0m0s`, `1.5s`, `-500ms`.
-pub fn text(nanoseconds: i64) -> String {
+pub fn format_go_duration(nanoseconds: i64) -> String {
     let sign = if nanoseconds < 0 { "-" } else { "" };
     let length = nanoseconds.unsigned_abs();
     let seconds = format!("{}.{:09}", length % MINUTE / SECOND, length % SECOND);
@@ -82,7 +82,7 @@ pub fn text(nanoseconds: i64) -> String {
 }
 
 /// Formats a duration as `docker ps` does: `5 minutes`, `About an hour`.
-pub fn human(duration: Duration) -> String {
+pub fn format_human_readable(duration: Duration) -> String {
     let seconds = duration.as_secs();
     // Hours are rounded; the other units are truncated.
     let hours = seconds.saturating_add(1800) / 3600;
@@ -108,9 +108,9 @@ mod tests {
     #[test]
     fn printed_durations_parse_to_the_nanosecond() {
         for printed in ["0s", "7ns", "1.5µs", "500ms", "4.35s", "1m10s", "1m0.001s", "1h0m0s", "26h2m3.5s"] {
-            assert_eq!(text(parse_ns(printed).unwrap()), printed);
+            assert_eq!(format_go_duration(parse_ns(printed).unwrap()), printed);
         }
-        assert_eq!(text(i64::MIN), "-2562047h47m16.854775808s");
+        assert_eq!(format_go_duration(i64::MIN), "-2562047h47m16.854775808s");
         assert_eq!(parse("1.5h.5s"), Some(Duration::from_millis(5_400_500)));
         assert_eq!(parse("0"), Some(Duration::ZERO));
         assert_eq!(parse_ns_with_days("1w1d"), parse_ns("192h"));
@@ -128,6 +128,6 @@ mod tests {
         let words = [0, 119, 3599, 5399, 5400, 48 * 3600, 14 * 86_400, 60 * 86_400, 730 * 86_400];
         let expected =
             "Less than a second,About a minute,59 minutes,About an hour,2 hours,2 days,2 weeks,2 months,2 years";
-        assert_eq!(words.map(Duration::from_secs).map(human).join(","), expected);
+        assert_eq!(words.map(Duration::from_secs).map(format_human_readable).join(","), expected);
     }
 }

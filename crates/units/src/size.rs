@@ -15,20 +15,20 @@ pub fn parse(text: &str) -> Option<i64> {
 
 /// Formats a size in decimal units with three significant digits: `4.86MB`.
 pub fn format_decimal(bytes: f64) -> String {
-    format_scaled(bytes, 1000.0, DECIMAL, 3)
+    format_with_units(bytes, 1000.0, DECIMAL, 3)
 }
 
 /// Formats a size in decimal units with four significant digits: `4.862MB`.
-pub fn format_precise(bytes: f64) -> String {
-    format_scaled(bytes, 1000.0, DECIMAL, 4)
+pub fn format_decimal_precise(bytes: f64) -> String {
+    format_with_units(bytes, 1000.0, DECIMAL, 4)
 }
 
 /// Formats a size in binary units with four significant digits: `23.54GiB`.
 pub fn format_binary(bytes: f64) -> String {
-    format_scaled(bytes, 1024.0, BINARY, 4)
+    format_with_units(bytes, 1024.0, BINARY, 4)
 }
 
-fn format_scaled(bytes: f64, base: f64, units: [&str; 7], digits: usize) -> String {
+fn format_with_units(bytes: f64, base: f64, units: [&str; 7], digits: usize) -> String {
     let mut value = bytes;
     let mut unit = 0;
     while value >= base && unit + 1 < units.len() {
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn significant_digits_are_kept_and_zeros_dropped() {
         assert_eq!([0.0, 100.0, 1e3, 9_760e3, 9_999e3].map(format_decimal), ["0B", "100B", "1kB", "9.76MB", "10MB"]);
-        assert_eq!(format_precise(1_984_400.0), "1.984MB");
+        assert_eq!(format_decimal_precise(1_984_400.0), "1.984MB");
         assert_eq!(format_binary(1023.0 * 1024.0), "1023KiB");
     }
 }

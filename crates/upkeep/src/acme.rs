@@ -1,7 +1,7 @@
 //! Orders a certificate through ACME with the HTTP-01 challenge. Every node's proxy can answer the challenge from the
 //! account's thumbprint, so the certificate authority may reach any node.
 
-use crate::context::{Context, http_client};
+use crate::job_context::{JobContext, build_http_client};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use http_body_util::{BodyExt, Full};
@@ -11,7 +11,7 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use skep_identity::root_cause_message;
-use skep_model::https::{ACCOUNT_SECRET, CHALLENGE_PATH, HTTP_PORT, THUMBPRINT_LABEL};
+use skep_model::https_routing::{ACCOUNT_SECRET, CHALLENGE_PATH, HTTP_PORT, THUMBPRINT_LABEL};
 use skep_model::node::NodeState;
 use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
@@ -32,10 +32,10 @@ const NODE_PAUSE: Duration = Duration::from_millis(200);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Orders a certificate for `host`. Returns the chain and its new private key as PEM.
-pub(crate) async fn order_certificate(context: &Context, host: &str) -> Result<String> {
+pub(crate) async fn order_certificate(context: &JobContext, host: &str) -> Result<String> {
     let ordered = async {
         let account = load_or_create_account(context).await?;
-        await_proxies(context, host, account.key_thumbprint()).await;
+        wait_for_challenge_responders(context, host, account.key_thumbprint()).await;
         let mut order =
             account.new_order(&NewOrder::new(&[Identifier::Dns(host.to_owned())])).await.map_err(acme_error)?;
         complete_challenges(&mut order).await?;
@@ -59,11 +59,11 @@ fn acme_error(error: instant_acme::Error) -> Error {
     Error::unavailable(root_cause_message(&error))
 }
 
-async fn load_or_create_account(context: &Context) -> Result<Account> {
+async fn load_or_create_account(context: &JobContext) -> Result<Account> {
     let _alone = context.account.lock().await;
     let settings = &context.acme;
-    let builder = Account::builder_with_http(Box::new(Client(http_client(settings.ca.as_deref())?)));
-    let stored = context.control.secret_for_upkeep(ACCOUNT_SECRET, None);
+    let builder = Account::builder_with_http(Box::new(AcmeHttpClient(build_http_client(settings.ca.as_deref())?)));
+    let stored = context.control.unredacted_secret(ACCOUNT_SECRET, None);
     let stored = stored.filter(|secret| secret.spec.labels.get(DIRECTORY_LABEL) == Some(&settings.directory));
     match stored.map(|secret| serde_json::from_slice(&secret.spec.data)) {
         Some(Ok(credentials)) => return builder.from_credentials(credentials).await.map_err(acme_error),
@@ -82,14 +82,14 @@ async fn load_or_create_account(context: &Context) -> Result<Account> {
     let data = serde_json::to_vec(&credentials).map_err(|error| Error::internal(error.to_string()))?;
     context
         .control
-        .put_own_secret(SecretSpec { name: ACCOUNT_SECRET.into(), labels, data, ..SecretSpec::default() })
+        .put_internal_secret(SecretSpec { name: ACCOUNT_SECRET.into(), labels, data, ..SecretSpec::default() })
         .await?;
     Ok(account)
 }
 
 /// Waits until the HTTPS proxy on every ready node answers ACME challenges for `host`. Ordering earlier could fail
 /// validation, and certificate authorities rate-limit failed validations.
-async fn await_proxies(context: &Context, host: &str, thumbprint: &str) {
+async fn wait_for_challenge_responders(context: &JobContext, host: &str, thumbprint: &str) {
     let probe = async |address: IpAddr| {
         let mut stream = tokio::net::TcpStream::connect(SocketAddr::new(address, HTTP_PORT)).await.ok()?;
         stream
@@ -143,9 +143,9 @@ async fn complete_challenges(order: &mut Order) -> Result<()> {
 }
 
 /// Adapts the daemon's HTTP client, including its proxy settings, for the ACME library.
-struct Client(reqwest::Client);
+struct AcmeHttpClient(reqwest::Client);
 
-impl HttpClient for Client {
+impl HttpClient for AcmeHttpClient {
     fn request(
         &self,
         request: http::Request<BodyWrapper<Bytes>>,

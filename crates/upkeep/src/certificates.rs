@@ -2,11 +2,11 @@
 //! they use with each other.
 
 use crate::acme;
-use crate::context::{Context, TICK};
+use crate::job_context::{JobContext, TICK};
 use rcgen::{CertificateParams, KeyPair};
-use skep_identity::{Validity, chain_validity};
-use skep_manager::routes;
-use skep_model::https::{PEER_NAME, PEER_SECRET, SECRET_LABEL, certificate_secret};
+use skep_identity::{ValidityPeriod, leaf_certificate_validity};
+use skep_manager::service_https_routes;
+use skep_model::https_routing::{PEER_NAME, PEER_SECRET, SECRET_LABEL, certificate_secret_name};
 use skep_model::id::ServiceId;
 use skep_model::secret::{Secret, SecretSpec};
 use skep_model::{Error, Result};
@@ -25,18 +25,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A user-provided certificate is reported as a problem once it expires within this time.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
-pub(crate) fn failure_key(host: &str) -> String {
+pub(crate) fn certificate_error_key(host: &str) -> String {
     format!("certificate of {host}")
 }
 
-fn validity(secret: &Secret) -> Result<Validity> {
-    Ok(chain_validity(&String::from_utf8_lossy(&secret.spec.data))?)
+fn certificate_validity(secret: &Secret) -> Result<ValidityPeriod> {
+    Ok(leaf_certificate_validity(&String::from_utf8_lossy(&secret.spec.data))?)
 }
 
 /// Creates the certificate with which the proxies authenticate each other, whenever it is missing.
-pub(crate) async fn ensure_peer_certificate(context: &Context) {
+pub(crate) async fn ensure_proxy_peer_certificate(context: &JobContext) {
     loop {
-        if context.control.secret_for_upkeep(PEER_SECRET, None).is_none() {
+        if context.control.unredacted_secret(PEER_SECRET, None).is_none() {
             let make = || {
                 let key = KeyPair::generate()?;
                 let certificate = CertificateParams::new([PEER_NAME.to_owned()])?.self_signed(&key)?;
@@ -46,7 +46,7 @@ pub(crate) async fn ensure_peer_certificate(context: &Context) {
                 Ok(pem) => {
                     context
                         .control
-                        .put_own_secret(SecretSpec {
+                        .put_internal_secret(SecretSpec {
                             name: PEER_SECRET.into(),
                             data: pem.into(),
                             ..SecretSpec::default()
@@ -63,26 +63,31 @@ pub(crate) async fn ensure_peer_certificate(context: &Context) {
 
 /// Keeps the HTTPS certificate for `host` valid. Orders a new one whenever there is none from the configured ACME
 /// authority, or the current one is two thirds through its lifetime.
-pub(crate) async fn keep(context: &Context, host: &str) {
-    let name = certificate_secret(host);
+pub(crate) async fn keep_certificate_renewed(context: &JobContext, host: &str) {
+    let name = certificate_secret_name(host);
     let mut backoff = ORDER_BACKOFF;
     loop {
-        let present = context.control.secret_for_upkeep(&name, None);
+        let present = context.control.unredacted_secret(&name, None);
         let present =
             present.filter(|secret| secret.spec.labels.get(acme::DIRECTORY_LABEL) == Some(&context.acme.directory));
-        let is_fresh = |life: Validity| now() < life.not_before.plus(life.not_after.since(life.not_before) * 2 / 3);
-        let outcome = match present.is_some_and(|secret| validity(&secret).is_ok_and(is_fresh)) {
+        let is_fresh = |life: ValidityPeriod| {
+            now() < life.not_before.saturating_add(life.not_after.duration_since(life.not_before) * 2 / 3)
+        };
+        let outcome = match present.is_some_and(|secret| certificate_validity(&secret).is_ok_and(is_fresh)) {
             true => Ok(()),
             false => {
                 tracing::debug!("the certificate is missing or due for renewal");
-                renew(context, host, &name).await
+                renew_certificate(context, host, &name).await
             }
         };
-        for service in
-            context.control.services().iter().filter(|service| routes(service).iter().any(|route| route.host == host))
+        for service in context
+            .control
+            .services()
+            .iter()
+            .filter(|service| service_https_routes(service).iter().any(|route| route.host == host))
         {
             if service.spec.labels.get(SECRET_LABEL).is_none_or(|name| name.trim().is_empty()) {
-                context.record_outcome(&service.id, &failure_key(host), &outcome).await;
+                context.record_job_outcome(&service.id, &certificate_error_key(host), &outcome).await;
             }
         }
         if outcome.is_ok() {
@@ -92,15 +97,15 @@ pub(crate) async fn keep(context: &Context, host: &str) {
     }
 }
 
-async fn renew(context: &Context, host: &str, name: &str) -> Result<()> {
+async fn renew_certificate(context: &JobContext, host: &str, name: &str) -> Result<()> {
     let pem = Box::pin(acme::order_certificate(context, host)).await?;
-    let expiry = chain_validity(&pem)?.not_after.to_rfc3339();
+    let expiry = leaf_certificate_validity(&pem)?.not_after.to_rfc3339();
     tracing::info!(host, expiry, "a host has a new certificate");
     let labels =
         [(acme::DIRECTORY_LABEL.to_owned(), context.acme.directory.clone()), (EXPIRY_LABEL.to_owned(), expiry)];
     context
         .control
-        .put_own_secret(SecretSpec {
+        .put_internal_secret(SecretSpec {
             name: name.into(),
             labels: labels.into(),
             data: pem.into(),
@@ -110,25 +115,25 @@ async fn renew(context: &Context, host: &str, name: &str) -> Result<()> {
 }
 
 /// Reports a problem on the service if its user-provided certificate is unusable or about to expire.
-pub(crate) async fn watch_user_certificate(context: &Context, id: &ServiceId) {
+pub(crate) async fn watch_user_certificate(context: &JobContext, id: &ServiceId) {
     while let Ok(service) = context.control.service(id.as_str()) {
         let name = service.spec.labels.get(SECRET_LABEL).map_or("", |name| name.trim());
         let check = || {
-            let secret = context.control.secret_for_upkeep(name, Some(&service));
+            let secret = context.control.unredacted_secret(name, Some(&service));
             let secret = secret.ok_or_else(|| Error::not_found(format!("secret not found: {name}")))?;
-            skep_tls::server(
-                TlsIdentity::parse(&secret.spec.data, &secret.spec.data, &format!("secret {name}"))?,
+            skep_tls::build_server_config(
+                TlsIdentity::from_pem(&secret.spec.data, &secret.spec.data, &format!("secret {name}"))?,
                 None,
             )?;
-            match validity(&secret)?.not_after {
-                end if end.since(now()) > EXPIRY_WARNING => Ok(()),
+            match certificate_validity(&secret)?.not_after {
+                end if end.duration_since(now()) > EXPIRY_WARNING => Ok(()),
                 end => Err(Error::invalid(format!(
                     "it holds until {}: renew it with skep secret update",
                     end.to_rfc3339()
                 ))),
             }
         };
-        context.record_outcome(id, USER_CERTIFICATE_TOPIC, &check()).await;
+        context.record_job_outcome(id, USER_CERTIFICATE_TOPIC, &check()).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -9,25 +9,25 @@ mod acme;
 mod backups;
 mod bucket;
 mod certificates;
-mod context;
-mod disk;
-mod moves;
-mod nodes;
-mod stale_copies;
-mod tags;
+mod follow_image_tags;
+mod image_pruning;
+mod job_context;
+mod node_requests;
+mod stale_volume_copies;
+mod volume_moves;
 
-pub use backups::Backups;
-pub use context::AcmeSettings;
-use context::Context;
-pub use disk::auto_prune_images;
+pub use backups::BackupRequestHandler;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+pub use image_pruning::auto_prune_images;
+pub use job_context::AcmeSettings;
+use job_context::JobContext;
 use skep_engine::Engine;
-use skep_manager::volumes::StaleMark;
-use skep_manager::{Control, backup_plan, follow_period, routes};
-use skep_model::https::SECRET_LABEL;
+use skep_manager::volumes::VolumeStalenessUpdate;
+use skep_manager::{ControlApi, backup_plan, parse_tag_poll_interval, service_https_routes};
+use skep_model::feature_level::FeatureLevel;
+use skep_model::https_routing::SECRET_LABEL;
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::level::Level;
 use skep_model::service::Service;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -49,16 +49,16 @@ enum UpkeepJob {
     Backups(ServiceId),
     /// Runs one phase of moving volumes to another node. Holds the source node, the move's ID and the phase's number.
     Move(NodeId, String, u8),
-    Mark(StaleMark),
+    Mark(VolumeStalenessUpdate),
 }
 
 /// Runs the upkeep jobs while this manager is the leader, until the future is dropped.
-pub async fn run(engine: Engine, control: Control, acme: AcmeSettings) -> Infallible {
-    let context = Arc::new(Context::new(engine, control.clone(), acme));
+pub async fn run_leader_jobs(engine: Engine, control: ControlApi, acme: AcmeSettings) -> Infallible {
+    let context = Arc::new(JobContext::new(engine, control.clone(), acme));
     let mut running = BTreeMap::<UpkeepJob, AbortOnDropHandle<()>>::new();
     let mut seen = None;
     loop {
-        let now = control.is_leader().then(|| *control.version().borrow());
+        let now = control.is_leader().then(|| *control.watch_store_version().borrow());
         if now != seen || running.values().any(|job| job.is_finished()) {
             seen = now;
             let desired_jobs = if now.is_some() { desired_jobs(&control).await } else { BTreeSet::new() };
@@ -69,7 +69,7 @@ pub async fn run(engine: Engine, control: Control, acme: AcmeSettings) -> Infall
             for job in desired_jobs {
                 running
                     .entry(job.clone())
-                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(run_logged_job(context.clone(), job))));
+                    .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(run_job_in_span(context.clone(), job))));
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -77,16 +77,18 @@ pub async fn run(engine: Engine, control: Control, acme: AcmeSettings) -> Infall
 }
 
 /// Lists the jobs that should be running, and clears the recorded failures of jobs that no longer exist.
-async fn desired_jobs(control: &Control) -> BTreeSet<UpkeepJob> {
+async fn desired_jobs(control: &ControlApi) -> BTreeSet<UpkeepJob> {
     let mut desired_jobs = BTreeSet::new();
-    for service in
-        control.services().iter().filter(|service| (Level::INVENTORIES..=Level::OWN).contains(&service.level))
+    for service in control
+        .services()
+        .iter()
+        .filter(|service| (FeatureLevel::INVENTORIES..=FeatureLevel::OWN).contains(&service.level))
     {
-        let jobs = jobs_of(service);
-        let topics: Vec<String> = jobs.iter().flat_map(topics).collect();
+        let jobs = jobs_for_service(service);
+        let topics: Vec<String> = jobs.iter().flat_map(job_error_keys).collect();
         if !service.troubles.keys().all(|topic| topics.contains(topic)) {
             let clear = |service: &mut Service| service.troubles.retain(|topic, _| topics.contains(topic));
-            if let Err(error) = control.note_service(&service.id, &clear).await {
+            if let Err(error) = control.update_service_status(&service.id, &clear).await {
                 // The next change in the store triggers a retry.
                 tracing::debug!(service = service.spec.name, %error, "cannot clear the failures of removed jobs");
             }
@@ -98,13 +100,13 @@ async fn desired_jobs(control: &Control) -> BTreeSet<UpkeepJob> {
             node.moves.iter().map(|moving| UpkeepJob::Move(node.id.clone(), moving.id.clone(), moving.phase as u8)),
         );
     }
-    desired_jobs.extend(control.stale_marks().into_iter().map(UpkeepJob::Mark));
+    desired_jobs.extend(control.pending_staleness_updates().into_iter().map(UpkeepJob::Mark));
     desired_jobs
 }
 
-fn jobs_of(service: &Service) -> Vec<UpkeepJob> {
+fn jobs_for_service(service: &Service) -> Vec<UpkeepJob> {
     let labels = &service.spec.labels;
-    let routes = routes(service);
+    let routes = service_https_routes(service);
     let id = || service.id.clone();
     let mut jobs = Vec::new();
     if !routes.is_empty() {
@@ -114,17 +116,17 @@ fn jobs_of(service: &Service) -> Vec<UpkeepJob> {
             false => jobs.extend(routes.into_iter().map(|route| UpkeepJob::Certificate { host: route.host })),
         }
     }
-    jobs.extend(follow_period(labels).ok().flatten().map(|_| UpkeepJob::Tag(id())));
+    jobs.extend(parse_tag_poll_interval(labels).ok().flatten().map(|_| UpkeepJob::Tag(id())));
     jobs.extend(backup_plan(labels).ok().flatten().map(|_| UpkeepJob::Backups(id())));
     jobs
 }
 
 /// Returns the keys under which a job's failures are recorded on its service.
-fn topics(job: &UpkeepJob) -> Vec<String> {
+fn job_error_keys(job: &UpkeepJob) -> Vec<String> {
     match job {
-        UpkeepJob::Certificate { host } => vec![certificates::failure_key(host)],
+        UpkeepJob::Certificate { host } => vec![certificates::certificate_error_key(host)],
         UpkeepJob::UserCertificate(_) => vec![certificates::USER_CERTIFICATE_TOPIC.into()],
-        UpkeepJob::Tag(_) => vec![tags::TOPIC.into()],
+        UpkeepJob::Tag(_) => vec![follow_image_tags::TOPIC.into()],
         UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),
         UpkeepJob::PeerCertificate | UpkeepJob::Move(..) | UpkeepJob::Mark(_) => Vec::new(),
     }
@@ -132,7 +134,7 @@ fn topics(job: &UpkeepJob) -> Vec<String> {
 
 /// Runs a job inside a span that names it.
 #[tracing::instrument(name = "upkeep", level = "debug", skip(context))]
-async fn run_logged_job(context: Arc<Context>, job: UpkeepJob) {
+async fn run_job_in_span(context: Arc<JobContext>, job: UpkeepJob) {
     tracing::debug!("job started");
     run_job(context, job).await;
     tracing::debug!("job finished");
@@ -140,16 +142,22 @@ async fn run_logged_job(context: Arc<Context>, job: UpkeepJob) {
 
 /// Returns the future that runs a background job. If the future finishes while the job is still needed, the caller
 /// starts the job again.
-fn run_job(context: Arc<Context>, job: UpkeepJob) -> BoxFuture<'static, ()> {
+fn run_job(context: Arc<JobContext>, job: UpkeepJob) -> BoxFuture<'static, ()> {
     match job {
-        UpkeepJob::PeerCertificate => async move { certificates::ensure_peer_certificate(&context).await }.boxed(),
-        UpkeepJob::Certificate { host } => async move { certificates::keep(&context, &host).await }.boxed(),
+        UpkeepJob::PeerCertificate => {
+            async move { certificates::ensure_proxy_peer_certificate(&context).await }.boxed()
+        }
+        UpkeepJob::Certificate { host } => {
+            async move { certificates::keep_certificate_renewed(&context, &host).await }.boxed()
+        }
         UpkeepJob::UserCertificate(service) => {
             async move { certificates::watch_user_certificate(&context, &service).await }.boxed()
         }
-        UpkeepJob::Tag(service) => async move { tags::follow_image_tag(&context, &service).await }.boxed(),
-        UpkeepJob::Backups(service) => async move { backups::keep(&context, &service).await }.boxed(),
-        UpkeepJob::Move(from, id, _) => async move { moves::advance_move(&context, &from, &id).await }.boxed(),
-        UpkeepJob::Mark(mark) => async move { stale_copies::mark(&context, &mark).await }.boxed(),
+        UpkeepJob::Tag(service) => async move { follow_image_tags::follow_image_tag(&context, &service).await }.boxed(),
+        UpkeepJob::Backups(service) => async move { backups::run_backup_schedule(&context, &service).await }.boxed(),
+        UpkeepJob::Move(from, id, _) => async move { volume_moves::run_move_phase(&context, &from, &id).await }.boxed(),
+        UpkeepJob::Mark(mark) => {
+            async move { stale_volume_copies::update_volume_stale_flag(&context, &mark).await }.boxed()
+        }
     }
 }

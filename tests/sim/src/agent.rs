@@ -3,9 +3,9 @@
 //! until stored.
 
 use crate::dice::Dice;
-use skep_cluster::assign::Assignments;
+use skep_cluster::node_assignments::Assignments;
 use skep_model::Timestamp;
-use skep_model::netstate::ClusterNetState;
+use skep_model::network_state::ClusterNetState;
 use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -3,7 +3,7 @@
 
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use skep_cluster::ids::IdSource;
+use skep_cluster::id_source::IdSource;
 
 pub struct Dice(ChaCha8Rng);
 
@@ -38,7 +38,7 @@ impl Dice {
 }
 
 impl IdSource for Dice {
-    fn next(&mut self) -> u128 {
+    fn next_u128(&mut self) -> u128 {
         self.0.random()
     }
 }

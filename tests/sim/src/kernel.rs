@@ -1,7 +1,7 @@
 //! A mock of a node's kernel that stores created objects and can fail operations at random.
 
 use crate::dice::Dice;
-use skep_model::netstate::ClusterNetState;
+use skep_model::network_state::ClusterNetState;
 use std::collections::BTreeMap;
 
 /// Objects by kind and name; equal objects need no work.

@@ -1,7 +1,7 @@
 //! The simulated network between nodes and managers, which delays, drops, duplicates, reorders and partitions messages.
 
 use crate::dice::Dice;
-use skep_cluster::assign::Assignments;
+use skep_cluster::node_assignments::Assignments;
 use skep_model::task::{TaskState, TaskStatus};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 
 use crate::dice::Dice;
 use skep_cluster::Command;
-use skep_cluster::store::{Applied, Rejection, Store};
+use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
 use skep_model::task::TaskStatus;
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub struct Committed {
     pub manager: usize,
     pub command: Arc<Command>,
     pub origin: Origin,
-    pub result: Result<Applied, Rejection>,
+    pub result: Result<ApplyOutcome, CommandRejection>,
 }
 
 pub struct Raft {

@@ -2,10 +2,10 @@
 //! found within a few seeds.
 
 use crate::workload::Workload;
-use skep_cluster::command::{Key, Kind, Object, Write};
-use skep_cluster::ids::IdSource;
+use skep_cluster::id_source::IdSource;
 use skep_cluster::store::Store;
-use skep_model::task::{AssignedResource, Task, TaskState};
+use skep_cluster::store_command::{Object, ObjectKey, ObjectKind, Write};
+use skep_model::task::{AssignedGenericResource, Task, TaskState};
 use skep_model::volume::VolumeMove;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,19 +139,21 @@ impl Sabotage {
             Self::ForgetResults => {
                 let result =
                     |task: &&Arc<Task>| task.job_iteration.is_some() && task.status.state == TaskState::Complete;
-                let removed =
-                    store.tasks().filter(result).map(|task| remove(Kind::Task, task.id.as_str(), task.meta.version));
+                let removed = store
+                    .tasks()
+                    .filter(result)
+                    .map(|task| remove(ObjectKind::Task, task.id.as_str(), task.meta.version));
                 beside_others(writes, removed.collect())
             }
             Self::StopBeforeRelief => beside_others(writes, stopped_early(store)),
             Self::HastyRemoval => {
                 let leaving = store.services().filter(|service| service.pending_delete);
-                let removed = leaving.map(|s| remove(Kind::Service, s.id.as_str(), s.meta.version));
+                let removed = leaving.map(|s| remove(ObjectKind::Service, s.id.as_str(), s.meta.version));
                 beside_others(writes, removed.collect())
             }
             Self::ShareCard => each_task(writes, |task, _| {
                 for given in task.resources.values_mut() {
-                    if let AssignedResource::Named(names) = given {
+                    if let AssignedGenericResource::Named(names) = given {
                         *names = ["red".to_owned()].into();
                     }
                 }
@@ -161,7 +163,7 @@ impl Sabotage {
                 let orphans = store
                     .volumes()
                     .filter(|record| record.users.keys().all(|name| store.service_by_name(name).is_none()));
-                let removed = orphans.map(|record| remove(Kind::Volume, record.id.as_str(), record.meta.version));
+                let removed = orphans.map(|record| remove(ObjectKind::Volume, record.id.as_str(), record.meta.version));
                 beside_others(writes, removed.collect())
             }
             Self::SplitUnit => each_new_move(writes, store, |moving| moving.volumes.retain(|name| name != "wal")),
@@ -225,7 +227,7 @@ fn jobs_twice(writes: Vec<Write>, ids: &mut dyn IdSource) -> Vec<Write> {
             && task.slot > 0
         {
             let mut twin = Task::clone(task);
-            twin.id = ids.swarm_id().into();
+            twin.id = ids.next_object_id().into();
             twin.slot += 1;
             twin.attachments.clear();
             doubled.push(Write::Put { object: Object::Task(twin.into()), expected: 0 });
@@ -235,8 +237,8 @@ fn jobs_twice(writes: Vec<Write>, ids: &mut dyn IdSource) -> Vec<Write> {
     doubled
 }
 
-fn remove(kind: Kind, id: &str, expected: u64) -> Write {
-    Write::Remove { key: Key::new(kind, id), expected }
+fn remove(kind: ObjectKind, id: &str, expected: u64) -> Write {
+    Write::Remove { key: ObjectKey::new(kind, id), expected }
 }
 
 /// Adds writes of objects that the plan does not touch.
@@ -248,14 +250,14 @@ fn beside_others(mut writes: Vec<Write>, more: Vec<Write>) -> Vec<Write> {
 }
 
 fn stopped_early(store: &Store) -> Vec<Write> {
-    let heirs = store.tasks().filter(|task| task.is_wanted());
+    let heirs = store.tasks().filter(|task| task.is_active());
     let relieved = heirs.filter_map(|heir| store.task(heir.beside.as_ref()?.as_str()));
     let stop = |old: &Arc<Task>| {
         let mut old = (**old).clone();
         old.desired_state = TaskState::Shutdown;
         Write::put(Object::Task(Arc::new(old)))
     };
-    relieved.filter(|old| old.is_wanted()).map(stop).collect()
+    relieved.filter(|old| old.is_active()).map(stop).collect()
 }
 
 fn fill_twice(writes: Vec<Write>, ids: &mut dyn IdSource) -> Vec<Write> {
@@ -263,7 +265,7 @@ fn fill_twice(writes: Vec<Write>, ids: &mut dyn IdSource) -> Vec<Write> {
     for write in writes {
         if let Write::Put { object: Object::Task(task), expected: 0 } = &write {
             let mut twin = Task::clone(task);
-            twin.id = ids.swarm_id().into();
+            twin.id = ids.next_object_id().into();
             twin.attachments.clear();
             doubled.push(Write::Put { object: Object::Task(twin.into()), expected: 0 });
         }

@@ -19,12 +19,12 @@ use check::Check;
 use faults::Faults;
 use load::Load;
 use sim_manager::SimManager;
-use skep_cluster::ids::IdSource;
+use skep_cluster::id_source::IdSource;
 use skep_cluster::store::Store;
 use skep_cluster::{Command, Write, edit};
 use skep_model::Timestamp;
+use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
-use skep_model::level::Level;
 use skep_model::node::{Node, NodeDescription, Platform, Role};
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
@@ -134,7 +134,10 @@ impl World {
                 world.storage = Some(Storage::new(seed, nodes));
                 world.operator = Some(Operator::new(seed));
                 // Only nodes of a known version move volumes.
-                world.nodes.iter_mut().for_each(|node| node.description.engine_version = format!("{}.0", Level::OWN));
+                world
+                    .nodes
+                    .iter_mut()
+                    .for_each(|node| node.description.engine_version = format!("{}.0", FeatureLevel::OWN));
             }
         }
         world
@@ -148,13 +151,13 @@ impl World {
         self.managers.iter_mut().for_each(SimManager::start);
         self.raft.leader = Some(0);
         self.managers[0].lead(0);
-        let facts = edit::Bootstrap { cluster: Default::default(), node: stored_node(&self.nodes[0], true) };
+        let facts = edit::SwarmInitParams { cluster: Default::default(), node: stored_node(&self.nodes[0], true) };
         let now = self.clock(0);
-        let first = edit::bootstrap(facts, now, &mut self.ids);
+        let first = edit::bootstrap_swarm(facts, now, &mut self.ids);
         self.append("bootstrap", first, now);
         for number in 1..nodes {
             let node = stored_node(&self.nodes[number], number < self.managers.len());
-            let writes = edit::join_node(&self.raft.truth, node).expect("ids are fresh");
+            let writes = edit::add_joining_node(&self.raft.truth, node).expect("ids are fresh");
             self.append(&format!("join-{number}"), writes, now);
         }
     }
@@ -173,7 +176,7 @@ impl World {
             ..NodeDescription::default()
         };
         SimNode {
-            id: NodeId(self.ids.swarm_id()),
+            id: NodeId(self.ids.next_object_id()),
             description,
             agent: Box::new(agent),
             kernel: Kernel::new(self.sabotage == Some(Sabotage::KernelForgets)),
@@ -253,13 +256,13 @@ impl World {
         let store = self.managers[leader].store.clone();
         let now = self.clock(leader);
         // Changes that are due to time alone, such as restart attempts expiring, are allowed.
-        let wake_at = skep_cluster::plan::plan(&store, &Default::default(), now, &mut self.ids).wake_at;
+        let wake_at = skep_cluster::plan::run_planners(&store, &Default::default(), now, &mut self.ids).wake_at;
         for round in 0..QUIET_ROUNDS {
-            let now = now.plus(std::time::Duration::from_secs(round));
+            let now = now.saturating_add(std::time::Duration::from_secs(round));
             if wake_at.is_some_and(|at| at <= now) {
                 break;
             }
-            let plan = skep_cluster::plan::plan(&store, &Default::default(), now, &mut self.ids);
+            let plan = skep_cluster::plan::run_planners(&store, &Default::default(), now, &mut self.ids);
             let writes = match self.sabotage {
                 Some(sabotage) => sabotage.spoil(plan.writes, &store, &mut self.ids),
                 None => plan.writes,
@@ -340,11 +343,11 @@ impl World {
     }
 
     fn apply_all(&mut self, manager: usize) {
-        let missing = self.raft.log[self.managers[manager].store.index() as usize..].to_vec();
+        let missing = self.raft.log[self.managers[manager].store.applied_index() as usize..].to_vec();
         for command in missing {
             let own = &mut self.managers[manager].store;
             // A refused command is as much part of the log as any other.
-            let _outcome = own.apply(own.index() + 1, &command);
+            let _outcome = own.apply(own.applied_index() + 1, &command);
         }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::manager::certificate;
 use crate::shared::{MANAGERS, Shared, agent_name};
-use skep_cluster::assign::Assignments;
+use skep_cluster::node_assignments::Assignments;
 use skep_identity::Identity;
 use skep_model::Timestamp;
 use skep_model::node::{NodeDescription, Platform};

@@ -1,7 +1,7 @@
 //! State that hosts and the world share, and that outlives a host's software.
 
 use crate::oracle::Oracle;
-use skep_cluster::assign::Assignments;
+use skep_cluster::node_assignments::Assignments;
 use skep_identity::Identity;
 use skep_manager::{Control, ManagerConfig};
 use skep_sim::agent::SmallAgent;

@@ -5,56 +5,56 @@
 
 use super::TemplateValues;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use skep_gotemplate::{Functions, Value};
+use skep_gotemplate::{FunctionRegistry, Value};
 use std::collections::BTreeMap;
 
 /// The ASCII characters that `urlquery` percent-encodes.
 const URL_ESCAPED: &AsciiSet =
     &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'#').add(b'`').add(b'?').add(b'{').add(b'}');
 
-type CallResult = Result<Value, String>;
+type TemplateFunctionResult = Result<Value, String>;
 
 /// Returns the functions for templates in a task's spec.
-pub(super) fn for_spec() -> Functions {
-    let mut functions = Functions::of_go();
-    functions.add("join", join);
-    functions.add("eq", equal);
-    functions.add("ne", not_equal);
-    functions.add("urlquery", url_query);
+pub(super) fn spec_template_functions() -> FunctionRegistry {
+    let mut functions = FunctionRegistry::go_builtins();
+    functions.add("join", join_strings);
+    functions.add("eq", template_eq);
+    functions.add("ne", template_ne);
+    functions.add("urlquery", url_query_escape);
     functions
 }
 
 /// Returns the template functions that are available when rendering a secret or config whose text is `template`.
-pub(super) fn for_file(template: &str, values: &TemplateValues) -> Functions {
-    let mut functions = for_spec();
+pub(super) fn file_template_functions(template: &str, values: &TemplateValues) -> FunctionRegistry {
+    let mut functions = spec_template_functions();
     let env = values.env.clone();
     functions.add("env", move |arguments| {
         let name = string_argument("env", arguments)?;
-        Ok(Value::text(env.get(name).map_or("", String::as_str)))
+        Ok(Value::new_string(env.get(name).map_or("", String::as_str)))
     });
     for (kind, contents) in [("secret", &values.secrets), ("config", &values.configs)] {
-        let files = FileLookup::new(kind, contents, template);
-        functions.add(kind, move |arguments| files.content(arguments));
+        let files = SecretOrConfigLookup::new(kind, contents, template);
+        functions.add(kind, move |arguments| files.look_up_content(arguments));
     }
     functions
 }
 
 /// Implements the template function `secret` or `config`, which returns a file's content by its target name.
-struct FileLookup {
+struct SecretOrConfigLookup {
     kind: &'static str,
     /// The contents by target name; `None` for a content that is not UTF-8.
     contents: BTreeMap<String, Option<Value>>,
     template: String,
 }
 
-impl FileLookup {
+impl SecretOrConfigLookup {
     fn new(kind: &'static str, contents: &BTreeMap<String, Vec<u8>>, template: &str) -> Self {
-        let as_text = |data: &[u8]| std::str::from_utf8(data).ok().map(Value::text);
+        let as_text = |data: &[u8]| std::str::from_utf8(data).ok().map(Value::new_string);
         let contents = contents.iter().map(|(name, data)| (name.clone(), as_text(data))).collect();
         Self { kind, contents, template: template.to_owned() }
     }
 
-    fn content(&self, arguments: &[Value]) -> CallResult {
+    fn look_up_content(&self, arguments: &[Value]) -> TemplateFunctionResult {
         let kind = self.kind;
         let name = string_argument(kind, arguments)?;
         match self.contents.get(name) {
@@ -75,7 +75,7 @@ fn string_argument<'a>(function: &str, arguments: &'a [Value]) -> Result<&'a str
 }
 
 /// Joins strings with the first argument, as in `join "-" .Service.Name .Task.Slot`.
-fn join(arguments: &[Value]) -> CallResult {
+fn join_strings(arguments: &[Value]) -> TemplateFunctionResult {
     let strings: Option<Vec<&str>> = arguments.iter().map(as_string).collect();
     let Some([separator, words @ ..]) = strings.as_deref() else {
         return Err("join requires a separator and strings".into());
@@ -94,22 +94,24 @@ fn as_string(value: &Value) -> Option<&str> {
 }
 
 /// Whether the first argument equals all others.
-fn equal(arguments: &[Value]) -> CallResult {
+fn template_eq(arguments: &[Value]) -> TemplateFunctionResult {
     match arguments {
-        [first, others @ ..] if !others.is_empty() => Ok(Value::Bool(others.iter().all(|other| is_same(first, other)))),
+        [first, others @ ..] if !others.is_empty() => {
+            Ok(Value::Bool(others.iter().all(|other| are_values_equal(first, other))))
+        }
         _ => Err(format!("wrong number of args for eq: want at least 2 got {}", arguments.len())),
     }
 }
 
-fn not_equal(arguments: &[Value]) -> CallResult {
+fn template_ne(arguments: &[Value]) -> TemplateFunctionResult {
     match arguments {
-        [left, right] => Ok(Value::Bool(!is_same(left, right))),
+        [left, right] => Ok(Value::Bool(!are_values_equal(left, right))),
         _ => Err(format!("wrong number of args for ne: want 2 got {}", arguments.len())),
     }
 }
 
 /// Compares two values. Values of different types are unequal, where Go would fail.
-fn is_same(left: &Value, right: &Value) -> bool {
+fn are_values_equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Text(left), Value::Text(right)) => left == right,
         (Value::Int(left), Value::Int(right)) => left == right,
@@ -121,7 +123,7 @@ fn is_same(left: &Value, right: &Value) -> bool {
     }
 }
 
-fn url_query(arguments: &[Value]) -> CallResult {
+fn url_query_escape(arguments: &[Value]) -> TemplateFunctionResult {
     let text = string_argument("urlquery", arguments)?;
     Ok(Value::from(utf8_percent_encode(text, URL_ESCAPED).to_string()))
 }

@@ -4,8 +4,8 @@ mod spec;
 
 pub use spec::*;
 
-use crate::meta::Version;
-use crate::meta::swarm_object;
+use crate::object_metadata::Version;
+use crate::object_metadata::swarm_object;
 use crate::{is_default, wire};
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ swarm_object! {
         #[serde(skip_serializing_if = "is_default")]
         job_status: Option<JobStatus>,
         /// skep-specific state that has no field in Docker's API.
-        #[serde(rename = "Skep", serialize_with = "crate::with_sorted_keys", skip_serializing_if = "is_default")]
+        #[serde(rename = "Skep", serialize_with = "crate::serialize_with_sorted_keys", skip_serializing_if = "is_default")]
         extensions: Option<ServiceExtensions>,
     }
 }
@@ -36,7 +36,7 @@ impl Service {
 
     /// Returns the ID of the image that the service is pinned to, if it runs an image that was built on a swarm node
     /// instead of pulled from a registry.
-    pub fn image_id(&self) -> Option<&str> {
+    pub fn pinned_image_id(&self) -> Option<&str> {
         self.extensions.as_ref()?.image_id.as_deref()
     }
 
@@ -130,13 +130,13 @@ wire! {
         zone: String,
         next: Option<String>,
         queued: Option<String>,
-        runs: Vec<Run>,
+        runs: Vec<JobRun>,
     }
 }
 
 wire! {
     /// One run of a scheduled job.
-    pub Run {
+    pub JobRun {
         /// The run's sequence number (Docker's `JobIteration`), or 0 if the run did not start.
         number: u64,
         due: Option<String>,

@@ -2,7 +2,7 @@
 
 use crate::container::{Healthcheck, Ulimit};
 use crate::mount::{Driver, Mount};
-use crate::{Empty, is_default, wire};
+use crate::{EmptyJsonObject, is_default, wire};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -30,11 +30,11 @@ wire! {
         #[serde(skip_serializing_if = "is_default")]
         replicated: Option<Replicated>,
         #[serde(skip_serializing_if = "is_default")]
-        global: Option<Empty>,
+        global: Option<EmptyJsonObject>,
         #[serde(skip_serializing_if = "is_default")]
         replicated_job: Option<ReplicatedJob>,
         #[serde(skip_serializing_if = "is_default")]
-        global_job: Option<Empty>,
+        global_job: Option<EmptyJsonObject>,
     }
 }
 
@@ -197,7 +197,7 @@ wire! {
         #[serde(skip_serializing_if = "is_default")]
         constraints: Vec<String>,
         #[serde(skip_serializing_if = "is_default")]
-        preferences: Vec<Preference>,
+        preferences: Vec<PlacementPreference>,
         #[serde(skip_serializing_if = "is_default")]
         max_replicas: u64,
         #[serde(skip_serializing_if = "is_default")]
@@ -206,7 +206,7 @@ wire! {
 }
 
 wire! {
-    pub Preference {
+    pub PlacementPreference {
         #[serde(skip_serializing_if = "is_default")]
         spread: Option<Spread>,
     }

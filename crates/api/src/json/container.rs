@@ -2,7 +2,7 @@
 
 pub(crate) use skep_api_types::container::ContainerCreated as Created;
 
-use super::config::Config;
+use super::container_config::Config;
 use super::host_config::{HostConfig, listen_addresses};
 use super::wire;
 use super::{FromModel, IntoModel};
@@ -10,13 +10,13 @@ use crate::version::ApiVersion;
 use serde::{Deserialize, Serialize};
 use skep_api_types::container::PortBinding;
 use skep_api_types::container::{ContainerState, Health, HealthProbe};
-use skep_api_types::endpoint::EndpointSettings;
 use skep_api_types::mount::MountPoint;
+use skep_api_types::network_endpoint::EndpointSettings;
 use skep_engine::network::link_parts;
 use skep_model::container::{
     ContainerInfo, ContainerSpec, ContainerStatus, EndpointConfig, HealthStatus, RestartPolicy,
 };
-use skep_model::network::{PortBinding as ModelBinding, PortKey};
+use skep_model::network::{PortAndProtocol, PortBinding as ModelBinding};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -28,12 +28,12 @@ pub(crate) const STORAGE_DRIVER: &str = "overlayfs";
 /// Body of `POST /containers/create`: a flattened `Config` plus `HostConfig` and `NetworkingConfig`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct CreateBody {
+pub(crate) struct ContainerCreateBody {
     #[serde(flatten)]
     pub(crate) config: Config,
-    #[serde(rename = "HostConfig", deserialize_with = "super::null_is_default")]
+    #[serde(rename = "HostConfig", deserialize_with = "super::deserialize_null_as_default")]
     pub(crate) host_config: HostConfig,
-    #[serde(rename = "NetworkingConfig", deserialize_with = "super::null_is_default")]
+    #[serde(rename = "NetworkingConfig", deserialize_with = "super::deserialize_null_as_default")]
     pub(crate) networking: NetworkingConfig,
 }
 
@@ -44,13 +44,13 @@ wire!(
     }
 );
 
-type Options = BTreeMap<String, String>;
+type DriverOptions = BTreeMap<String, String>;
 
 /// Returns warnings for options that are accepted but have no effect. `networks` yields network names with their driver
 /// options.
 pub(crate) fn ignored_option_warnings<'a>(
-    log_options: &Options,
-    networks: impl Iterator<Item = (&'a str, &'a Options)>,
+    log_options: &DriverOptions,
+    networks: impl Iterator<Item = (&'a str, &'a DriverOptions)>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     let compress =
@@ -67,7 +67,7 @@ pub(crate) fn ignored_option_warnings<'a>(
     warnings
 }
 
-impl CreateBody {
+impl ContainerCreateBody {
     /// Converts to the engine's container spec, plus warnings about ignored fields.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl CreateBody {
         let mut warnings = Vec::new();
         let name = name.strip_prefix('/').unwrap_or(name);
         if !name.is_empty() {
-            super::check_name("container", name)?;
+            super::validate_object_name("container", name)?;
         }
         let links = self.host_config.links.clone().unwrap_or_default();
         let config = self.config.into_model()?;
@@ -91,7 +91,7 @@ impl CreateBody {
             networks.insert(network, settings.unwrap_or_default().into_model()?);
         }
         if !links.is_empty() {
-            add_links(&host.network_mode, links, &mut networks)?;
+            add_links_to_endpoint(&host.network_mode, links, &mut networks)?;
         }
         let driver_options = networks.iter().map(|(name, config)| (name.as_str(), &config.driver_opts));
         warnings.extend(ignored_option_warnings(&host.log_config.options, driver_options));
@@ -100,7 +100,11 @@ impl CreateBody {
 }
 
 /// Adds `HostConfig.Links` to the endpoint on the container's primary network.
-fn add_links(mode: &str, links: Vec<String>, networks: &mut BTreeMap<String, EndpointConfig>) -> Result<()> {
+fn add_links_to_endpoint(
+    mode: &str,
+    links: Vec<String>,
+    networks: &mut BTreeMap<String, EndpointConfig>,
+) -> Result<()> {
     let network = match mode {
         "" | "default" => DEFAULT_NETWORK,
         "host" | "none" => {
@@ -121,14 +125,14 @@ fn add_links(mode: &str, links: Vec<String>, networks: &mut BTreeMap<String, End
 /// The body of `POST /containers/ID/update`: resource limits and a restart policy.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct UpdateBody {
+pub(crate) struct ContainerUpdateBody {
     #[serde(flatten)]
     limits: HostConfig,
     #[serde(rename = "RestartPolicy")]
     restart: Option<super::host_config::RestartPolicy>,
 }
 
-impl UpdateBody {
+impl ContainerUpdateBody {
     pub(crate) fn into_model(mut self) -> Result<(skep_model::container::Resources, Option<RestartPolicy>)> {
         // An absent or unnamed policy leaves the container's policy unchanged.
         let restart = self.restart.take().filter(|policy| !policy.name.is_empty());
@@ -141,7 +145,7 @@ impl UpdateBody {
 /// Response of `GET /containers/ID/json`, with fields in Docker's order.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Inspect {
+pub(crate) struct ContainerInspect {
     id: String,
     created: String,
     path: String,
@@ -213,16 +217,16 @@ struct NetworkSettings {
     networks: BTreeMap<String, EndpointSettings>,
 }
 
-impl Inspect {
+impl ContainerInspect {
     /// Builds the inspect response. `size`, if requested, holds the bytes of the writable layer and of the whole root
     /// filesystem.
-    pub(crate) fn of(info: &ContainerInfo, size: Option<(u64, u64)>, version: ApiVersion) -> Self {
+    pub(crate) fn from_model(info: &ContainerInfo, size: Option<(u64, u64)>, version: ApiVersion) -> Self {
         Self {
             id: info.id.to_string(),
             created: info.created.to_rfc3339(),
             path: info.path.clone(),
             args: info.args.clone(),
-            state: ContainerState::of(info),
+            state: ContainerState::from_model(info),
             image: info.image_id.clone(),
             resolv_conf_path: info.resolv_conf_path.clone(),
             hostname_path: info.hostname_path.clone(),
@@ -235,14 +239,14 @@ impl Inspect {
             mount_label: "",
             process_label: "",
             app_armor_profile: String::new(),
-            exec_ids: super::list_or_null(info.exec_ids.clone()),
-            host_config: HostConfig { links: format_links(info), ..HostConfig::of(&info.host) },
-            graph_driver: graph_driver(info),
+            exec_ids: super::none_if_empty_list(info.exec_ids.clone()),
+            host_config: HostConfig { links: format_links(info), ..HostConfig::from_model(&info.host) },
+            graph_driver: graph_driver_json(info),
             size_rw: size.map(|(writable, _)| writable),
             size_root_fs: size.map(|(_, root)| root),
-            mounts: info.mounts.iter().map(MountPoint::of).collect(),
-            config: Config::of_container(&info.config),
-            network_settings: NetworkSettings::of(info, version),
+            mounts: info.mounts.iter().map(MountPoint::from_model).collect(),
+            config: Config::from_container_config(&info.config),
+            network_settings: NetworkSettings::from_model(info, version),
         }
     }
 }
@@ -258,13 +262,13 @@ fn format_links(info: &ContainerInfo) -> Option<Vec<String>> {
         let (name, alias) = link_parts(link);
         format!("/{}:/{}/{alias}", name.trim_start_matches('/'), info.name)
     };
-    super::list_or_null(endpoint.config.links.iter().map(whole).collect())
+    super::none_if_empty_list(endpoint.config.links.iter().map(whole).collect())
 }
 
 impl FromModel for ContainerState {
     type Model = ContainerInfo;
 
-    fn of(info: &ContainerInfo) -> Self {
+    fn from_model(info: &ContainerInfo) -> Self {
         let state = &info.state;
         Self {
             status: state.status.as_str().into(),
@@ -305,7 +309,7 @@ pub(crate) fn health_status_name(status: HealthStatus) -> &'static str {
     }
 }
 
-fn graph_driver(info: &ContainerInfo) -> GraphDriver {
+fn graph_driver_json(info: &ContainerInfo) -> GraphDriver {
     let data = [
         ("ID", info.id.to_string()),
         ("LowerDir", info.lower_dir.clone()),
@@ -317,13 +321,13 @@ fn graph_driver(info: &ContainerInfo) -> GraphDriver {
 }
 
 impl NetworkSettings {
-    fn of(info: &ContainerInfo, version: ApiVersion) -> Self {
+    fn from_model(info: &ContainerInfo, version: ApiVersion) -> Self {
         let networks: BTreeMap<String, EndpointSettings> = info
             .endpoints
             .iter()
             .map(|(name, endpoint)| {
-                let mut settings = EndpointSettings::of(endpoint);
-                if !version.at_least(44) {
+                let mut settings = EndpointSettings::from_model(endpoint);
+                if !version.is_at_least(44) {
                     settings.dns_names = None;
                 }
                 (name.clone(), settings)
@@ -360,7 +364,7 @@ fn port_map(info: &ContainerInfo) -> BTreeMap<String, Option<Vec<PortBinding>>> 
     if !info.state.status.is_running() {
         return BTreeMap::new();
     }
-    let exposed = info.config.exposed_ports.iter().map(|port: &PortKey| (port.to_string(), None));
+    let exposed = info.config.exposed_ports.iter().map(|port: &PortAndProtocol| (port.to_string(), None));
     let at = |binding: &ModelBinding| {
         let host_port = binding.host_port.to_string();
         listen_addresses(binding).map(move |ip| PortBinding { host_ip: ip.to_string(), host_port: host_port.clone() })

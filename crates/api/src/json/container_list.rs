@@ -4,12 +4,12 @@ use super::container::health_status_name;
 use super::host_config::listen_addresses;
 use super::{FromModel, wrapper};
 use crate::filters::Filters;
-use skep_api_types::container::{ContainerSummary, Port, SummaryHost, SummaryNetworks};
-use skep_api_types::endpoint::EndpointSettings;
+use skep_api_types::container::{ContainerSummary, PortSummary, SummaryHostConfig, SummaryNetworks};
 use skep_api_types::mount::MountPoint;
+use skep_api_types::network_endpoint::EndpointSettings;
 use skep_model::container::{ContainerInfo, ContainerStatus, HealthStatus};
 use skep_model::image::ImageInfo;
-use skep_model::network::{PortBinding, PortKey};
+use skep_model::network::{PortAndProtocol, PortBinding};
 use skep_model::{Error, Result, Timestamp};
 use skep_units::duration;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ const TASK_LABEL: &str = "com.docker.swarm.task";
 wrapper!(Summary(ContainerSummary));
 
 impl Summary {
-    pub(crate) fn of(info: &ContainerInfo, size: Option<(u64, u64)>, now: Timestamp) -> Self {
+    pub(crate) fn from_model(info: &ContainerInfo, size: Option<(u64, u64)>, now: Timestamp) -> Self {
         let (size_rw, size_root_fs) = size.unwrap_or_default();
         let mode = &info.host.network_mode;
         Self(ContainerSummary {
@@ -55,8 +55,8 @@ impl Summary {
             size_root_fs: i64::try_from(size_root_fs).unwrap_or(i64::MAX),
             labels: info.config.labels.clone(),
             state: info.state.status.as_str().into(),
-            status: status_text(info, now),
-            host_config: SummaryHost {
+            status: format_status_column(info, now),
+            host_config: SummaryHostConfig {
                 network_mode: if mode.is_empty() { "default".into() } else { mode.clone() },
                 annotations: info.host.annotations.clone(),
             },
@@ -64,10 +64,10 @@ impl Summary {
                 networks: info
                     .endpoints
                     .iter()
-                    .map(|(name, endpoint)| (name.clone(), EndpointSettings::of(endpoint)))
+                    .map(|(name, endpoint)| (name.clone(), EndpointSettings::from_model(endpoint)))
                     .collect(),
             },
-            mounts: info.mounts.iter().map(MountPoint::of).collect(),
+            mounts: info.mounts.iter().map(MountPoint::from_model).collect(),
         })
     }
 }
@@ -78,36 +78,36 @@ fn format_command(info: &ContainerInfo) -> String {
     std::iter::once(info.path.clone()).chain(quoted).collect::<Vec<_>>().join(" ")
 }
 
-fn list_ports(info: &ContainerInfo) -> Vec<Port> {
+fn list_ports(info: &ContainerInfo) -> Vec<PortSummary> {
     if !info.state.status.is_running() {
         return vec![];
     }
-    let exposed = |key: &PortKey| Port {
+    let exposed = |key: &PortAndProtocol| PortSummary {
         ip: String::new(),
         private_port: key.port,
         public_port: 0,
         kind: key.protocol.as_str().into(),
     };
-    let bound = |key: PortKey, binding: &PortBinding| {
+    let bound = |key: PortAndProtocol, binding: &PortBinding| {
         let public_port = binding.host_port;
-        listen_addresses(binding).map(move |ip| Port { ip: ip.to_string(), public_port, ..exposed(&key) })
+        listen_addresses(binding).map(move |ip| PortSummary { ip: ip.to_string(), public_port, ..exposed(&key) })
     };
     let only_exposed = info.config.exposed_ports.iter().filter(|key| !info.ports.contains_key(key)).map(exposed);
     let published = info.ports.iter().flat_map(|(key, list)| list.iter().flat_map(|binding| bound(*key, binding)));
-    let mut all: Vec<Port> = only_exposed.chain(published).collect();
+    let mut all: Vec<PortSummary> = only_exposed.chain(published).collect();
     all.sort();
     all
 }
 
 /// Formats a container's status, such as `Up 2 minutes (healthy)` or `Exited (0) 3 hours ago`.
-pub(crate) fn status_text(info: &ContainerInfo, now: Timestamp) -> String {
-    let text = state_text(info, now);
+pub(crate) fn format_status_column(info: &ContainerInfo, now: Timestamp) -> String {
+    let text = format_state(info, now);
     if info.unreadable.is_some() { format!("{text} (its record cannot be read)") } else { text }
 }
 
-fn state_text(info: &ContainerInfo, now: Timestamp) -> String {
+fn format_state(info: &ContainerInfo, now: Timestamp) -> String {
     let state = &info.state;
-    let since = |at: Timestamp| duration::human(now.since(at));
+    let since = |at: Timestamp| duration::format_human_readable(now.duration_since(at));
     match state.status {
         ContainerStatus::Created => "Created".into(),
         ContainerStatus::Running => {
@@ -129,7 +129,7 @@ fn state_text(info: &ContainerInfo, now: Timestamp) -> String {
 
 /// The parameters of a container listing.
 #[derive(Debug, Default)]
-pub(crate) struct ListRequest {
+pub(crate) struct ContainerListRequest {
     pub(crate) all: bool,
     pub(crate) limit: Option<usize>,
     pub(crate) filters: Filters,
@@ -141,7 +141,7 @@ pub(crate) struct ListRequest {
 /// A filter value is invalid or names a container that does not exist.
 pub(crate) fn filter_containers(
     containers: &[Arc<ContainerInfo>],
-    request: &ListRequest,
+    request: &ContainerListRequest,
     image_of: impl Fn(&str) -> Option<ImageInfo>,
 ) -> Result<Vec<Arc<ContainerInfo>>> {
     let filters = &request.filters;
@@ -151,15 +151,15 @@ pub(crate) fn filter_containers(
     let since = bound("since")?;
     let ancestors: Vec<String> =
         filters.values("ancestor").filter_map(|name| image_of(name).map(|image| image.id)).collect();
-    let is_task = filters.boolean("is-task")?;
+    let is_task = filters.parse_bool("is-task")?;
     let all = request.all
         || request.limit.is_some()
-        || ["status", "exited", "before", "since"].iter().any(|key| filters.has(key));
+        || ["status", "exited", "before", "since"].iter().any(|key| filters.contains_key(key));
     let chosen = containers.iter().filter(|info| {
         (all || info.state.status.is_running())
             && before.as_ref().is_none_or(|other| info.created < other.created)
             && since.as_ref().is_none_or(|other| info.created > other.created)
-            && (!filters.has("ancestor") || ancestors.contains(&info.image_id))
+            && (!filters.contains_key("ancestor") || ancestors.contains(&info.image_id))
             && is_task.is_none_or(|wanted| info.config.labels.contains_key(TASK_LABEL) == wanted)
             && matches_filters(info, filters)
     });
@@ -204,31 +204,31 @@ fn find_container<'a>(containers: &'a [Arc<ContainerInfo>], name: &str) -> Resul
 fn matches_filters(info: &ContainerInfo, filters: &Filters) -> bool {
     let health = info.state.health.as_ref().map_or(HealthStatus::None, |health| health.status);
     let exited = info.state.status == ContainerStatus::Exited && info.state.finished_at.is_set();
-    filters.any("name", |wanted| {
-        let one = Filters::single("name", wanted);
-        one.pattern("name", &format!("/{}", info.name)) || one.pattern("name", &info.name)
-    }) && filters.prefix("id", info.id.as_str())
-        && filters.labels("label", &info.config.labels)
-        && filters.exact("status", info.state.status.as_str())
-        && filters.exact("health", health_status_name(health))
-        && filters.any("exited", |code| exited && code.parse() == Ok(info.state.exit_code))
-        && filters.any("network", |wanted| {
+    filters.matches_any("name", |wanted| {
+        let one = Filters::from_key_value("name", wanted);
+        one.matches_regex("name", &format!("/{}", info.name)) || one.matches_regex("name", &info.name)
+    }) && filters.matches_prefix("id", info.id.as_str())
+        && filters.matches_all_labels("label", &info.config.labels)
+        && filters.matches_exactly("status", info.state.status.as_str())
+        && filters.matches_exactly("health", health_status_name(health))
+        && filters.matches_any("exited", |code| exited && code.parse() == Ok(info.state.exit_code))
+        && filters.matches_any("network", |wanted| {
             info.endpoints.iter().any(|(name, endpoint)| name == wanted || endpoint.network_id.as_str() == wanted)
         })
-        && filters.any("volume", |wanted| {
+        && filters.matches_any("volume", |wanted| {
             info.mounts
                 .iter()
                 .any(|mount| mount.name == wanted || mount.destination == wanted || mount.source == wanted)
         })
-        && filters.any("publish", |wanted| {
+        && filters.matches_any("publish", |wanted| {
             info.ports.iter().any(|(key, list)| {
                 list.iter().any(|binding| is_port_in_range(wanted, binding.host_port, key.protocol.as_str()))
             })
         })
-        && filters.any("expose", |wanted| {
+        && filters.matches_any("expose", |wanted| {
             info.config.exposed_ports.iter().any(|key| is_port_in_range(wanted, key.port, key.protocol.as_str()))
         })
-        && filters.any("isolation", |wanted| matches!(wanted, "" | "default"))
+        && filters.matches_any("isolation", |wanted| matches!(wanted, "" | "default"))
 }
 
 /// Parses `80`, `80-90` or `80/udp` into first port, last port and protocol.

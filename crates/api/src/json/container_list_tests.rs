@@ -44,9 +44,9 @@ fn some() -> Vec<Arc<ContainerInfo>> {
 
 fn check(filters: &str, all: bool, expect: &[&str]) {
     let filters = Filters::parse(filters).unwrap();
-    filters.check(&FILTERS).unwrap();
+    filters.reject_unknown_keys(&FILTERS).unwrap();
     let image = |name: &str| (name == "busybox").then(|| ImageInfo { id: "sha256:1".into(), ..ImageInfo::default() });
-    let request = ListRequest { all, limit: None, filters };
+    let request = ContainerListRequest { all, limit: None, filters };
     let chosen = filter_containers(&some(), &request, image).unwrap();
     let names: Vec<_> = chosen.iter().map(|info| info.name.as_str()).collect();
     assert_eq!(names, expect, "{request:?}");
@@ -86,14 +86,14 @@ fn meaningless_values_are_refused() {
         r#"{"before":["nosuch"]}"#,
         r#"{"is-task":["maybe"]}"#,
     ] {
-        let request = ListRequest { filters: Filters::parse(bad).unwrap(), ..ListRequest::default() };
+        let request = ContainerListRequest { filters: Filters::parse(bad).unwrap(), ..ContainerListRequest::default() };
         assert!(filter_containers(&some(), &request, |_| None).is_err(), "{bad}");
     }
 }
 
 #[test]
 fn a_limit_counts_stopped_ones() {
-    let request = ListRequest { limit: Some(2), ..ListRequest::default() };
+    let request = ContainerListRequest { limit: Some(2), ..ContainerListRequest::default() };
     assert_eq!(filter_containers(&some(), &request, |_| None).unwrap().len(), 2);
 }
 
@@ -103,7 +103,7 @@ fn statuses_read_like_dockers() {
         let mut info = container("a", "a", status);
         info.state.finished_at = at(40);
         change(&mut info);
-        status_text(&info, NOW)
+        format_status_column(&info, NOW)
     };
     let health = |status| Some(Health { status, ..Health::default() });
     assert_eq!(text(ContainerStatus::Running, |_| {}), "Up 30 seconds");
@@ -113,14 +113,14 @@ fn statuses_read_like_dockers() {
     assert_eq!(text(ContainerStatus::Created, |_| {}), "Created");
     let mut info = container("a", "a", ContainerStatus::Running);
     info.state.health = health(HealthStatus::Starting);
-    assert_eq!(status_text(&info, NOW), "Up 30 seconds (health: starting)");
+    assert_eq!(format_status_column(&info, NOW), "Up 30 seconds (health: starting)");
     info.state.health = health(HealthStatus::Unhealthy);
-    assert_eq!(status_text(&info, NOW), "Up 30 seconds (unhealthy)");
+    assert_eq!(format_status_column(&info, NOW), "Up 30 seconds (unhealthy)");
 }
 
 #[test]
 fn a_summary_has_dockers_fields() {
-    let wire = serde_json::to_value(Summary::of(&some()[0], None, NOW)).unwrap();
+    let wire = serde_json::to_value(Summary::from_model(&some()[0], None, NOW)).unwrap();
     assert_eq!(wire["Names"], serde_json::json!(["/web"]));
     assert_eq!(
         wire["Ports"],

@@ -5,7 +5,7 @@ use skep_model::Timestamp;
 use skep_model::container::EndpointInfo;
 
 fn create(name: &str, body: serde_json::Value) -> Result<(ContainerSpec, Vec<String>)> {
-    serde_json::from_value::<CreateBody>(body).unwrap().into_spec(name)
+    serde_json::from_value::<ContainerCreateBody>(body).unwrap().into_spec(name)
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn odd_names_are_a_short_400() {
 
 #[test]
 fn update_keeps_the_policy_unless_one_is_named() {
-    let read = |value| serde_json::from_value::<UpdateBody>(value).unwrap().into_model();
+    let read = |value| serde_json::from_value::<ContainerUpdateBody>(value).unwrap().into_model();
     assert_eq!(read(json!({"Memory": 10_000_000})).unwrap().1, None);
     assert_eq!(read(json!({"RestartPolicy": {"Name": ""}})).unwrap().1, None);
     assert!(read(json!({"RestartPolicy": {"Name": "always"}})).unwrap().1.is_some());
@@ -96,7 +96,7 @@ fn running() -> ContainerInfo {
 
 #[test]
 fn inspect_has_dockers_fields() {
-    let wire = serde_json::to_value(Inspect::of(&running(), None, API_VERSION)).unwrap();
+    let wire = serde_json::to_value(ContainerInspect::from_model(&running(), None, API_VERSION)).unwrap();
     let settings = &wire["NetworkSettings"];
     assert_eq!(wire["Name"], "/c1");
     assert_eq!(wire["State"]["FinishedAt"], "0001-01-01T00:00:00Z");
@@ -118,7 +118,7 @@ fn a_stopped_container_has_no_ports() {
     let mut info = running();
     info.state.status = ContainerStatus::Exited;
     let old = ApiVersion { major: 1, minor: 41 };
-    let wire = serde_json::to_value(Inspect::of(&info, Some((1, 2)), old)).unwrap();
+    let wire = serde_json::to_value(ContainerInspect::from_model(&info, Some((1, 2)), old)).unwrap();
     assert_eq!(wire["NetworkSettings"]["Ports"], json!({}));
     assert_eq!(wire["NetworkSettings"]["Networks"]["bridge"]["DNSNames"], json!(null));
     assert_eq!((&wire["SizeRw"], &wire["SizeRootFs"]), (&json!(1), &json!(2)));

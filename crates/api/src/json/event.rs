@@ -1,9 +1,9 @@
 //! The JSON format and filters of events. Swarm events are derived by comparing two snapshots of the store.
 
 use crate::filters::Filters;
-use crate::json::node::{availability_name, state_name};
+use crate::json::node::{availability_name, node_state_name};
 use serde::Serialize;
-use skep_engine::events::{Event, Scope};
+use skep_engine::events::{Event, EventScope};
 use skep_model::Timestamp;
 use skep_model::node::Node;
 use skep_model::service::{Service, ServiceMode, UpdateState};
@@ -40,7 +40,7 @@ pub(crate) struct EventJson<'a> {
     #[serde(rename = "Action")]
     action: &'a str,
     #[serde(rename = "Actor")]
-    actor: Actor<'a>,
+    actor: EventActor<'a>,
     scope: &'static str,
     time: i64,
     #[serde(rename = "timeNano")]
@@ -48,7 +48,7 @@ pub(crate) struct EventJson<'a> {
 }
 
 #[derive(Debug, Serialize)]
-struct Actor<'a> {
+struct EventActor<'a> {
     #[serde(rename = "ID")]
     id: &'a str,
     #[serde(rename = "Attributes")]
@@ -56,7 +56,7 @@ struct Actor<'a> {
 }
 
 impl<'a> EventJson<'a> {
-    pub(crate) fn of(event: &'a Event) -> Self {
+    pub(crate) fn from_event(event: &'a Event) -> Self {
         let legacy = matches!(event.kind, "container" | "image");
         let from = (event.kind == "container").then(|| event.attributes.get("image").map(String::as_str)).flatten();
         Self {
@@ -65,7 +65,7 @@ impl<'a> EventJson<'a> {
             from,
             kind: event.kind,
             action: &event.action,
-            actor: Actor { id: &event.id, attributes: &event.attributes },
+            actor: EventActor { id: &event.id, attributes: &event.attributes },
             scope: scope_name(event.scope),
             time: event.at.as_secs(),
             time_nano: event.at.0,
@@ -73,10 +73,10 @@ impl<'a> EventJson<'a> {
     }
 }
 
-fn scope_name(scope: Scope) -> &'static str {
+fn scope_name(scope: EventScope) -> &'static str {
     match scope {
-        Scope::Local => "local",
-        Scope::Swarm => "swarm",
+        EventScope::Local => "local",
+        EventScope::Swarm => "swarm",
     }
 }
 
@@ -96,18 +96,19 @@ pub(crate) fn matches_filters(event: &Event, filters: &Filters) -> bool {
             || event.attributes.get("container").is_some_and(|id| event.kind != "container" && id.starts_with(wanted))
     };
     let plain = ["config", "daemon", "network", "node", "plugin", "secret", "service", "volume"];
-    filters.exact("type", event.kind)
-        && filters.exact("scope", scope_name(event.scope))
-        && filters.any("event", |wanted| event.action == wanted || event.action.split(':').next() == Some(wanted))
-        && filters.labels("label", &event.attributes)
-        && filters.any("image", image)
-        && filters.any("container", container)
-        && plain.iter().all(|kind| filters.any(kind, |wanted| is_object(kind, wanted)))
+    filters.matches_exactly("type", event.kind)
+        && filters.matches_exactly("scope", scope_name(event.scope))
+        && filters
+            .matches_any("event", |wanted| event.action == wanted || event.action.split(':').next() == Some(wanted))
+        && filters.matches_all_labels("label", &event.attributes)
+        && filters.matches_any("image", image)
+        && filters.matches_any("container", container)
+        && plain.iter().all(|kind| filters.matches_any(kind, |wanted| is_object(kind, wanted)))
 }
 
 /// A snapshot of a swarm object, used to detect changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ObjectSnapshot {
+pub(crate) struct SwarmObjectSnapshot {
     pub(crate) version: u64,
     pub(crate) name: String,
     /// Attributes whose changes are reported in events, such as `replicas`.
@@ -116,11 +117,11 @@ pub(crate) struct ObjectSnapshot {
 
 /// Derives a create, update or remove event by comparing two snapshots of a swarm object. A snapshot is `None` if the
 /// object did not exist at that time.
-pub(crate) fn event_between(
+pub(crate) fn event_from_snapshot_diff(
     kind: &'static str,
     id: &str,
-    before: Option<&ObjectSnapshot>,
-    after: Option<&ObjectSnapshot>,
+    before: Option<&SwarmObjectSnapshot>,
+    after: Option<&SwarmObjectSnapshot>,
     at: Timestamp,
 ) -> Option<Event> {
     let (action, seen) = match (before, after) {
@@ -133,10 +134,10 @@ pub(crate) fn event_between(
     if let (Some(old), Some(new)) = (before, after) {
         attributes.extend(changed_attributes(old, new));
     }
-    Some(Event { kind, action: action.to_owned(), id: id.to_owned(), attributes, at, scope: Scope::Swarm })
+    Some(Event { kind, action: action.to_owned(), id: id.to_owned(), attributes, at, scope: EventScope::Swarm })
 }
 
-fn changed_attributes(old: &ObjectSnapshot, new: &ObjectSnapshot) -> BTreeMap<String, String> {
+fn changed_attributes(old: &SwarmObjectSnapshot, new: &SwarmObjectSnapshot) -> BTreeMap<String, String> {
     let mut changed = BTreeMap::new();
     for (fact, value) in &new.facts {
         let was = old.facts.get(fact).cloned().unwrap_or_default();
@@ -149,34 +150,34 @@ fn changed_attributes(old: &ObjectSnapshot, new: &ObjectSnapshot) -> BTreeMap<St
     changed
 }
 
-pub(crate) fn snapshot_service(service: &Service) -> ObjectSnapshot {
+pub(crate) fn snapshot_service(service: &Service) -> SwarmObjectSnapshot {
     let mut facts = BTreeMap::from([("image", service.spec.task.container.image.clone())]);
     if let ServiceMode::Replicated { replicas } = service.spec.mode {
         facts.insert("replicas", replicas.to_string());
     }
-    let state = service.update_status.as_ref().map(|status| update_state_name(status.state));
+    let state = service.update_status.as_ref().map(|status| format_update_state(status.state));
     facts.insert("updatestate", state.unwrap_or_default().to_owned());
-    ObjectSnapshot { version: service.meta.version, name: service.spec.name.clone(), facts }
+    SwarmObjectSnapshot { version: service.meta.version, name: service.spec.name.clone(), facts }
 }
 
-pub(crate) fn snapshot_node(node: &Node) -> ObjectSnapshot {
+pub(crate) fn snapshot_node(node: &Node) -> SwarmObjectSnapshot {
     let manager = node.manager_status.as_ref();
     let reachability = manager.map(|m| if m.reachable { "reachable" } else { "unreachable" });
     let facts = BTreeMap::from([
         ("availability", availability_name(node.spec.availability).to_owned()),
         ("role", node.spec.role.as_str().to_owned()),
-        ("state", state_name(node.status.state).to_owned()),
+        ("state", node_state_name(node.status.state).to_owned()),
         ("leader", manager.map(|m| m.leader.to_string()).unwrap_or_default()),
         ("reachability", reachability.unwrap_or_default().to_owned()),
     ]);
-    ObjectSnapshot { version: node.meta.version, name: node.description.hostname.clone(), facts }
+    SwarmObjectSnapshot { version: node.meta.version, name: node.description.hostname.clone(), facts }
 }
 
-pub(crate) fn snapshot_named_object(version: u64, name: &str) -> ObjectSnapshot {
-    ObjectSnapshot { version, name: name.into(), facts: BTreeMap::new() }
+pub(crate) fn snapshot_named_object(version: u64, name: &str) -> SwarmObjectSnapshot {
+    SwarmObjectSnapshot { version, name: name.into(), facts: BTreeMap::new() }
 }
 
-pub(crate) fn update_state_name(state: UpdateState) -> &'static str {
+pub(crate) fn format_update_state(state: UpdateState) -> &'static str {
     match state {
         UpdateState::Updating => "updating",
         UpdateState::Paused => "paused",
@@ -196,14 +197,14 @@ mod tests {
         let action = action.into();
         let id = id.into();
         let at = Timestamp(1_500_000_000_000_000_007);
-        Event { kind, action, id, attributes, at, scope: Scope::Local }
+        Event { kind, action, id, attributes, at, scope: EventScope::Local }
     }
 
     #[test]
     fn a_line_has_dockers_fields() {
         let die = event("container", "die", "c0ffee", &[("image", "redis:6"), ("name", "r"), ("exitCode", "137")]);
         assert_eq!(
-            serde_json::to_string(&EventJson::of(&die)).unwrap(),
+            serde_json::to_string(&EventJson::from_event(&die)).unwrap(),
             r#"{"status":"die","id":"c0ffee","from":"redis:6","Type":"container","Action":"die","Actor":{"ID":"c0ffee","Attributes":{"exitCode":"137","image":"redis:6","name":"r"}},"scope":"local","time":1500000000,"timeNano":1500000000000000007}"#
         );
     }
@@ -224,13 +225,13 @@ mod tests {
 
     #[test]
     fn two_looks_make_events() {
-        let seen = |version, replicas: &str| ObjectSnapshot {
+        let seen = |version, replicas: &str| SwarmObjectSnapshot {
             version,
             name: "web".into(),
             facts: BTreeMap::from([("replicas", replicas.to_owned()), ("updatestate", String::new())]),
         };
-        let between = |before: Option<&ObjectSnapshot>, after: Option<&ObjectSnapshot>| {
-            let event = event_between("service", "s1", before, after, Timestamp(1))?;
+        let between = |before: Option<&SwarmObjectSnapshot>, after: Option<&SwarmObjectSnapshot>| {
+            let event = event_from_snapshot_diff("service", "s1", before, after, Timestamp(1))?;
             assert!(matches_filters(&event, &Filters::parse(r#"{"scope":["swarm"]}"#).unwrap()));
             Some((event.action, event.attributes))
         };

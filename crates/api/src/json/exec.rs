@@ -1,7 +1,7 @@
 //! API types for exec, which runs an additional process in a running container.
 
-use super::config::check_env;
-use super::{unsupported_error, wire};
+use super::container_config::validate_env;
+use super::{unsupported_field_error, wire};
 use serde::Serialize;
 use skep_model::container::{ExecConfig, ExecInfo};
 use skep_model::{Error, Result};
@@ -41,10 +41,10 @@ impl ExecCreate {
         if self.cmd.is_empty() {
             return Err(Error::invalid("No exec command specified"));
         }
-        check_env(&self.env)?;
-        crate::detach::DetachKeys::parse(&self.detach_keys)?;
+        validate_env(&self.env)?;
+        crate::detach_keys::DetachKeyDetector::parse(&self.detach_keys)?;
         if self.console_size.is_some() && !self.tty {
-            return Err(unsupported_error("ConsoleSize without Tty"));
+            return Err(unsupported_field_error("ConsoleSize without Tty"));
         }
         Ok(ExecConfig {
             cmd: self.cmd,
@@ -100,7 +100,7 @@ struct ProcessConfig {
 }
 
 impl ExecInspect {
-    pub(crate) fn of(info: &ExecInfo) -> Self {
+    pub(crate) fn from_model(info: &ExecInfo) -> Self {
         let config = &info.config;
         let mut words = config.cmd.iter().cloned();
         Self {
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn an_unfinished_exec_has_a_null_exit_code() {
         let config = ExecConfig { cmd: vec!["sh".into(), "-c".into()], ..ExecConfig::default() };
-        let wire = serde_json::to_value(ExecInspect::of(&ExecInfo { config, ..ExecInfo::default() })).unwrap();
+        let wire = serde_json::to_value(ExecInspect::from_model(&ExecInfo { config, ..ExecInfo::default() })).unwrap();
         assert_eq!(wire["ExitCode"], json!(null));
         assert_eq!(wire["ProcessConfig"]["arguments"], json!(["-c"]));
     }

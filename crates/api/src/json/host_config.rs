@@ -3,10 +3,10 @@
 mod limits;
 mod validate;
 
-use super::config::parse_port;
-use super::mount::{creates_source, to_short_bind};
+use super::container_config::parse_port;
+use super::mount::{creates_missing_source, mount_to_bind_string};
 use super::{FromModel, IntoModel};
-use super::{is_default, reject_unsupported, wire};
+use super::{is_default, reject_unsupported_fields, wire};
 use limits::{DeviceJson, DeviceRequest, ThrottleDevice, ThrottleDevices};
 use serde_json::Value;
 use skep_api_types::container::PortBinding;
@@ -15,11 +15,11 @@ use skep_api_types::mount::Mount;
 use skep_engine::container::{MASKED_PATHS, READONLY_PATHS};
 use skep_engine::network::host_has_ipv6;
 use skep_model::container::{
-    HostConfig as Model, LogConfig as ModelLog, RateKind, RestartMode, RestartPolicy as ModelRestart,
+    BlockIoRateKind, HostConfig as Model, LogConfig as ModelLog, RestartMode, RestartPolicy as ModelRestart,
     Ulimit as ModelUlimit,
 };
-use skep_model::network::{PortBinding as ModelBinding, PortKey};
-use skep_model::stored::Unknown;
+use skep_model::network::{PortAndProtocol, PortBinding as ModelBinding};
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -28,12 +28,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 const SHM_SIZE_DEFAULT: i64 = 64 << 20;
 
 /// A list of strings that may be `null`.
-type List = Option<Vec<String>>;
-type Device = Option<Vec<Value>>;
+type NullableStringList = Option<Vec<String>>;
+type NullableDeviceList = Option<Vec<Value>>;
 
 wire!(
     pub(crate) HostConfig {
-        binds: List,
+        binds: NullableStringList,
         #[serde(rename = "ContainerIDFile")]
         container_id_file: String,
         log_config: LogConfig,
@@ -42,27 +42,27 @@ wire!(
         restart_policy: RestartPolicy,
         auto_remove: bool,
         volume_driver: String,
-        volumes_from: List,
+        volumes_from: NullableStringList,
         console_size: Option<(u16, u16)>,
         #[serde(skip_serializing_if = "is_default")]
         annotations: BTreeMap<String, String>,
-        cap_add: List,
-        cap_drop: List,
+        cap_add: NullableStringList,
+        cap_drop: NullableStringList,
         cgroupns_mode: String,
         dns: Vec<String>,
         dns_options: Vec<String>,
         dns_search: Vec<String>,
-        extra_hosts: List,
-        group_add: List,
+        extra_hosts: NullableStringList,
+        group_add: NullableStringList,
         ipc_mode: String,
         cgroup: String,
-        links: List,
+        links: NullableStringList,
         oom_score_adj: i32,
         pid_mode: String,
         privileged: bool,
         publish_all_ports: bool,
         readonly_rootfs: bool,
-        security_opt: List,
+        security_opt: NullableStringList,
         #[serde(skip_serializing_if = "is_default")]
         storage_opt: BTreeMap<String, String>,
         #[serde(skip_serializing_if = "is_default")]
@@ -80,7 +80,7 @@ wire!(
         nano_cpus: i64,
         cgroup_parent: String,
         blkio_weight: u16,
-        blkio_weight_device: Device,
+        blkio_weight_device: NullableDeviceList,
         blkio_device_read_bps: ThrottleDevices,
         blkio_device_write_bps: ThrottleDevices,
         #[serde(rename = "BlkioDeviceReadIOps")]
@@ -94,7 +94,7 @@ wire!(
         cpuset_cpus: String,
         cpuset_mems: String,
         devices: Vec<DeviceJson>,
-        device_cgroup_rules: List,
+        device_cgroup_rules: NullableStringList,
         device_requests: Option<Vec<DeviceRequest>>,
         #[serde(skip_serializing_if = "is_default")]
         kernel_memory: i64,
@@ -114,8 +114,8 @@ wire!(
         io_maximum_bandwidth: u64,
         #[serde(skip_serializing_if = "is_default")]
         mounts: Vec<Mount>,
-        masked_paths: List,
-        readonly_paths: List,
+        masked_paths: NullableStringList,
+        readonly_paths: NullableStringList,
         #[serde(skip_serializing_if = "is_default")]
         init: Option<bool>,
     }
@@ -131,12 +131,12 @@ impl HostConfig {
     /// # Errors
     /// 400 for malformed or conflicting fields, 501 for features that skep does not support.
     pub(crate) fn into_model(self, warnings: &mut Vec<String>) -> Result<Model> {
-        self.refuse_unsupported()?;
-        validate::check(&self)?;
+        self.reject_unsupported_fields()?;
+        validate::validate_host_config(&self)?;
         if self.kernel_memory != 0 || self.kernel_memory_tcp != 0 {
             warnings.push("Kernel memory limits are obsolete and were discarded.".into());
         }
-        let resources = self.resources()?;
+        let resources = self.to_resource_limits()?;
         let restart_policy = self.restart_policy.into_model()?;
         if self.auto_remove && restart_policy.mode != RestartMode::No {
             return Err(Error::invalid("can't create 'AutoRemove' container with restart policy"));
@@ -144,8 +144,8 @@ impl HostConfig {
         let mut binds = self.binds.unwrap_or_default();
         let mut mounts = Vec::new();
         for mount in self.mounts {
-            if creates_source(&mount) {
-                binds.push(to_short_bind(mount)?);
+            if creates_missing_source(&mount) {
+                binds.push(mount_to_bind_string(mount)?);
             } else {
                 mounts.push(mount.into_model()?);
             }
@@ -202,19 +202,19 @@ impl HostConfig {
             runtime: self.runtime,
             isolation: self.isolation,
             console_size: self.console_size.unwrap_or_default(),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 
-    fn refuse_unsupported(&self) -> Result<()> {
-        let some = |list: &Device| list.as_ref().is_some_and(|items| !items.is_empty());
+    fn reject_unsupported_fields(&self) -> Result<()> {
+        let some = |list: &NullableDeviceList| list.as_ref().is_some_and(|items| !items.is_empty());
         if !matches!(self.isolation.as_str(), "" | "default") {
             return Err(Error::invalid(format!("invalid isolation ({}): linux does not support it", self.isolation)));
         }
         if !matches!(self.runtime.as_str(), "" | "skep" | "runc" | "io.containerd.runc.v2") {
             return Err(Error::invalid(format!("unknown or invalid runtime name: {}", self.runtime)));
         }
-        reject_unsupported(&[
+        reject_unsupported_fields(&[
             ("Cgroup", !self.cgroup.is_empty()),
             ("StorageOpt", !self.storage_opt.is_empty()),
             ("BlkioWeightDevice", some(&self.blkio_weight_device)),
@@ -228,17 +228,17 @@ impl HostConfig {
     }
 
     /// Converts the model type to the API type for `inspect`.
-    pub(crate) fn of(host: &Model) -> Self {
+    pub(crate) fn from_model(host: &Model) -> Self {
         let list = |items: &Vec<String>| (!items.is_empty()).then(|| items.clone());
         let resources = &host.resources;
-        let rates = |kind: RateKind| Some(ThrottleDevice::of(&resources.device_rates, kind));
+        let rates = |kind: BlockIoRateKind| Some(ThrottleDevice::from_rate_limits(&resources.device_rates, kind));
         let shm_size = i64::try_from(host.shm_size).unwrap_or(i64::MAX);
         Self {
             binds: list(&host.binds),
             log_config: LogConfig { kind: host.log_config.driver.clone(), config: host.log_config.options.clone() },
             network_mode: if host.network_mode.is_empty() { "default".into() } else { host.network_mode.clone() },
             port_bindings: port_bindings_json(&host.port_bindings).into_iter().map(|(k, v)| (k, Some(v))).collect(),
-            restart_policy: RestartPolicy::of(&host.restart_policy),
+            restart_policy: RestartPolicy::from_model(&host.restart_policy),
             auto_remove: host.auto_remove,
             volumes_from: list(&host.volumes_from),
             volume_driver: host.volume_driver.clone(),
@@ -246,13 +246,13 @@ impl HostConfig {
             annotations: host.annotations.clone(),
             cap_add: list(&host.cap_add),
             cap_drop: list(&host.cap_drop),
-            cgroupns_mode: or_default(&host.cgroupns_mode, "host"),
+            cgroupns_mode: default_if_empty(&host.cgroupns_mode, "host"),
             dns: host.dns.iter().map(ToString::to_string).collect(),
             dns_options: host.dns_options.clone(),
             dns_search: host.dns_search.clone(),
             extra_hosts: list(&host.extra_hosts),
             group_add: list(&host.group_add),
-            ipc_mode: or_default(&host.ipc_mode, "private"),
+            ipc_mode: default_if_empty(&host.ipc_mode, "private"),
             oom_score_adj: host.oom_score_adj,
             pid_mode: host.pid_mode.clone(),
             privileged: host.privileged,
@@ -265,7 +265,7 @@ impl HostConfig {
             shm_size: if shm_size == 0 { SHM_SIZE_DEFAULT } else { shm_size },
             sysctls: host.sysctls.clone(),
             // Tools expect Docker's name for the runtime.
-            runtime: or_default(&host.runtime, "runc"),
+            runtime: default_if_empty(&host.runtime, "runc"),
             isolation: host.isolation.clone(),
             cpu_shares: resources.cpu_shares,
             memory: resources.memory_bytes,
@@ -273,27 +273,27 @@ impl HostConfig {
             cgroup_parent: host.cgroup_parent.clone(),
             blkio_weight: resources.blkio_weight,
             blkio_weight_device: Some(vec![]),
-            blkio_device_read_bps: rates(RateKind::ReadBytes),
-            blkio_device_write_bps: rates(RateKind::WriteBytes),
-            blkio_device_read_iops: rates(RateKind::ReadOperations),
-            blkio_device_write_iops: rates(RateKind::WriteOperations),
+            blkio_device_read_bps: rates(BlockIoRateKind::ReadBytes),
+            blkio_device_write_bps: rates(BlockIoRateKind::WriteBytes),
+            blkio_device_read_iops: rates(BlockIoRateKind::ReadOperations),
+            blkio_device_write_iops: rates(BlockIoRateKind::WriteOperations),
             memory_swappiness: resources.memory_swappiness.map(i64::from),
             cpu_period: resources.cpu_period_us,
             cpu_quota: resources.cpu_quota_us,
             cpuset_cpus: resources.cpuset_cpus.clone(),
             cpuset_mems: resources.cpuset_mems.clone(),
-            devices: host.devices.iter().map(DeviceJson::of).collect(),
+            devices: host.devices.iter().map(DeviceJson::from_model).collect(),
             device_cgroup_rules: list(&host.device_cgroup_rules),
             device_requests: (!host.device_requests.is_empty())
-                .then(|| host.device_requests.iter().map(DeviceRequest::of).collect()),
+                .then(|| host.device_requests.iter().map(DeviceRequest::from_model).collect()),
             memory_reservation: resources.memory_reservation_bytes,
             memory_swap: resources.memory_swap_bytes,
             oom_kill_disable: Some(resources.oom_kill_disable),
             pids_limit: (resources.pids_limit != 0).then_some(resources.pids_limit),
-            ulimits: host.ulimits.iter().map(Ulimit::of).collect(),
-            mounts: host.mounts.iter().map(Mount::of).collect(),
-            masked_paths: restricted_paths(host.masked_paths.as_ref(), &MASKED_PATHS, host.privileged),
-            readonly_paths: restricted_paths(host.readonly_paths.as_ref(), &READONLY_PATHS, host.privileged),
+            ulimits: host.ulimits.iter().map(Ulimit::from_model).collect(),
+            mounts: host.mounts.iter().map(Mount::from_model).collect(),
+            masked_paths: masked_or_readonly_paths(host.masked_paths.as_ref(), &MASKED_PATHS, host.privileged),
+            readonly_paths: masked_or_readonly_paths(host.readonly_paths.as_ref(), &READONLY_PATHS, host.privileged),
             init: host.init,
             ..Self::default()
         }
@@ -302,12 +302,12 @@ impl HostConfig {
 
 /// Returns the value of `MaskedPaths` or `ReadonlyPaths`. This is `given` if the user set it. Otherwise it is the
 /// default list `usual`, or no paths for a privileged container.
-fn restricted_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> List {
+fn masked_or_readonly_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> NullableStringList {
     let usual = (!is_privileged).then(|| usual.iter().map(|path| (*path).to_owned()).collect());
     given.cloned().or(usual)
 }
 
-pub(crate) fn or_default(text: &str, default: &str) -> String {
+pub(crate) fn default_if_empty(text: &str, default: &str) -> String {
     if text.is_empty() { default.into() } else { text.into() }
 }
 
@@ -318,7 +318,7 @@ fn parse_dns_servers(servers: &[String]) -> Result<Vec<std::net::IpAddr>> {
 
 fn parse_port_bindings(
     wire: BTreeMap<String, Option<Vec<PortBinding>>>,
-) -> Result<BTreeMap<PortKey, Vec<ModelBinding>>> {
+) -> Result<BTreeMap<PortAndProtocol, Vec<ModelBinding>>> {
     let mut bindings = BTreeMap::new();
     for (key, wanted) in wire {
         let wanted = wanted.unwrap_or_default().into_iter().map(PortBinding::into_model).collect::<Result<Vec<_>>>()?;
@@ -328,7 +328,7 @@ fn parse_port_bindings(
 }
 
 /// Converts the requested port bindings to the API type.
-fn port_bindings_json(bindings: &BTreeMap<PortKey, Vec<ModelBinding>>) -> BTreeMap<String, Vec<PortBinding>> {
+fn port_bindings_json(bindings: &BTreeMap<PortAndProtocol, Vec<ModelBinding>>) -> BTreeMap<String, Vec<PortBinding>> {
     let write = |binding: &ModelBinding| PortBinding {
         host_ip: binding.host_ip.map(|ip| ip.to_string()).unwrap_or_default(),
         host_port: match (binding.host_port, binding.host_port_end) {
@@ -367,7 +367,7 @@ impl IntoModel for PortBinding {
             "" => None,
             text => Some(text.parse().map_err(|_| Error::invalid(format!("invalid IP address: {text}")))?),
         };
-        Ok(ModelBinding { host_ip, host_port, host_port_end, unknown: Unknown::NONE })
+        Ok(ModelBinding { host_ip, host_port, host_port_end, unknown: UnknownFields::NONE })
     }
 }
 
@@ -397,10 +397,10 @@ impl RestartPolicy {
                 "invalid restart policy: maximum retry count can only be used with 'on-failure'",
             ));
         }
-        Ok(ModelRestart { mode, maximum_retry_count, unknown: Unknown::NONE })
+        Ok(ModelRestart { mode, maximum_retry_count, unknown: UnknownFields::NONE })
     }
 
-    fn of(policy: &ModelRestart) -> Self {
+    fn from_model(policy: &ModelRestart) -> Self {
         let name = match policy.mode {
             RestartMode::No => "no",
             RestartMode::Always => "always",
@@ -414,18 +414,18 @@ impl RestartPolicy {
 impl LogConfig {
     fn into_model(self) -> ModelLog {
         let driver = if self.kind.is_empty() { ModelLog::default().driver } else { self.kind };
-        ModelLog { driver, options: self.config, unknown: Unknown::NONE }
+        ModelLog { driver, options: self.config, unknown: UnknownFields::NONE }
     }
 }
 
 pub(crate) fn ulimit_to_model(limit: Ulimit) -> ModelUlimit {
-    ModelUlimit { name: limit.name, soft: limit.soft, hard: limit.hard, unknown: Unknown::NONE }
+    ModelUlimit { name: limit.name, soft: limit.soft, hard: limit.hard, unknown: UnknownFields::NONE }
 }
 
 impl FromModel for Ulimit {
     type Model = ModelUlimit;
 
-    fn of(limit: &ModelUlimit) -> Self {
+    fn from_model(limit: &ModelUlimit) -> Self {
         Self { name: limit.name.clone(), soft: limit.soft, hard: limit.hard }
     }
 }

@@ -35,7 +35,7 @@ fn what_the_cli_sends_is_accepted_without_warnings() {
 
 #[test]
 fn inspect_prints_like_docker() {
-    let wire = serde_json::to_value(HostConfig::of(&read(cli_body()).unwrap().0)).unwrap();
+    let wire = serde_json::to_value(HostConfig::from_model(&read(cli_body()).unwrap().0)).unwrap();
     assert_eq!(wire["PortBindings"], json!({"80/tcp": [{"HostIp": "", "HostPort": "8099"}]}));
     assert_eq!(wire["RestartPolicy"], json!({"Name": "no", "MaximumRetryCount": 0}));
     assert_eq!((&wire["ShmSize"], &wire["PidsLimit"], &wire["Dns"]), (&json!(67_108_864), &json!(null), &json!([])));
@@ -55,7 +55,7 @@ fn what_is_set_comes_back() {
         "BlkioDeviceReadBps": [{"Path": "/dev/sda", "Rate": 1}], "MemorySwappiness": 60, "VolumeDriver": "shelf",
         "DeviceRequests": [{"Driver": "", "Count": -1, "DeviceIDs": [], "Capabilities": [["gpu"]], "Options": {}}]
     });
-    let back = serde_json::to_value(HostConfig::of(&read(wire.clone()).unwrap().0)).unwrap();
+    let back = serde_json::to_value(HostConfig::from_model(&read(wire.clone()).unwrap().0)).unwrap();
     for (key, value) in wire.as_object().unwrap() {
         assert_eq!(&back[key], value, "{key}");
     }

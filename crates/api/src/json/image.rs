@@ -1,16 +1,16 @@
 //! API types for images: the responses of list, inspect, history, removal and disk usage.
 
-use super::config::Config;
 use super::container::{GraphDriver, STORAGE_DRIVER};
-use super::{is_default, map_or_null, wrapper};
+use super::container_config::Config;
+use super::{is_default, none_if_empty_map, wrapper};
 use crate::filters::Filters;
 use crate::version::ApiVersion;
 use regex::Regex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_api_types::image as shared;
-use skep_engine::image::{RemoteDescriptor, Removed};
-use skep_model::image::{HistoryEntry, ImageInfo, Reference};
+use skep_engine::image::{RemoteDescriptor, UntaggedOrDeleted};
+use skep_model::image::{HistoryEntry, ImageInfo, ImageReference};
 use skep_model::{Error, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,10 +20,10 @@ pub(crate) const FILTERS: [&str; 7] = ["before", "dangling", "label", "label!", 
 wrapper!(Summary(shared::ImageSummary));
 
 impl Summary {
-    pub(crate) fn of(image: &ImageInfo, version: ApiVersion) -> Self {
+    pub(crate) fn from_model(image: &ImageInfo, version: ApiVersion) -> Self {
         let mut repo_tags = image.repo_tags.clone();
         let mut repo_digests = image.repo_digests.clone();
-        if !version.at_least(43) && repo_tags.is_empty() && repo_digests.is_empty() {
+        if !version.is_at_least(43) && repo_tags.is_empty() && repo_digests.is_empty() {
             repo_tags.push("<none>:<none>".into());
             repo_digests.push("<none>@<none>".into());
         }
@@ -32,13 +32,13 @@ impl Summary {
             containers: -1,
             created: image.created.as_secs(),
             id: image.id.clone(),
-            labels: map_or_null(image.config.labels.clone()),
+            labels: none_if_empty_map(image.config.labels.clone()),
             parent_id: image.parent.clone(),
             repo_digests,
             repo_tags,
             shared_size: -1,
             size,
-            virtual_size: if version.at_least(44) { 0 } else { size },
+            virtual_size: if version.is_at_least(44) { 0 } else { size },
         })
     }
 }
@@ -55,7 +55,7 @@ pub(crate) fn filter_images(
     until: Option<Timestamp>,
     find: impl Fn(&str) -> Result<ImageInfo>,
 ) -> Result<Vec<ImageInfo>> {
-    let dangling = filters.boolean("dangling")?;
+    let dangling = filters.parse_bool("dangling")?;
     let bound = |key: &str| filters.values(key).next().map(&find).transpose();
     let before = bound("before")?;
     let since = bound("since")?;
@@ -112,14 +112,14 @@ impl ReferencePattern {
         if self.has_tag {
             return self.regex.is_match(reference);
         }
-        Reference::parse(reference).is_ok_and(|parsed| self.regex.is_match(&parsed.familiar_name()))
+        ImageReference::parse(reference).is_ok_and(|parsed| self.regex.is_match(&parsed.familiar_name()))
     }
 }
 
 /// Response of `GET /images/NAME/json`, with fields in Docker's order.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Inspect {
+pub(crate) struct ImageInspect {
     id: String,
     repo_tags: Vec<String>,
     repo_digests: Vec<String>,
@@ -153,9 +153,9 @@ struct RootFs {
     layers: Vec<String>,
 }
 
-impl Inspect {
+impl ImageInspect {
     /// Builds the inspect response. `layers` are the image's unpacked layer directories, topmost first.
-    pub(crate) fn of(image: &ImageInfo, layers: &[PathBuf], version: ApiVersion) -> Self {
+    pub(crate) fn from_model(image: &ImageInfo, layers: &[PathBuf], version: ApiVersion) -> Self {
         let paths: Vec<String> = layers.iter().map(|path| path.display().to_string()).collect();
         let mut data = BTreeMap::new();
         if let Some((top, below)) = paths.split_first() {
@@ -173,13 +173,13 @@ impl Inspect {
             created: image.created.to_rfc3339(),
             docker_version: "",
             author: image.author.clone(),
-            config: Config::of_image(&image.config),
-            container_config: Config::of_image(&image.config),
+            config: Config::from_image_config(&image.config),
+            container_config: Config::from_image_config(&image.config),
             architecture: image.architecture.clone(),
             variant: image.variant.clone(),
             os: image.os.clone(),
             size: image.size,
-            virtual_size: if version.at_least(44) { 0 } else { image.size },
+            virtual_size: if version.is_at_least(44) { 0 } else { image.size },
             graph_driver: GraphDriver { data, name: STORAGE_DRIVER },
             root_fs: RootFs { kind: "layers", layers: image.diff_ids.clone() },
             metadata: json!({ "LastTagTime": image.last_tag_time.to_rfc3339() }),
@@ -190,29 +190,29 @@ impl Inspect {
 wrapper!(History(shared::HistoryEntry));
 
 impl History {
-    pub(crate) fn of(entry: &HistoryEntry) -> Self {
+    pub(crate) fn from_model(entry: &HistoryEntry) -> Self {
         Self(shared::HistoryEntry {
             comment: entry.comment.clone(),
             created: entry.created.as_secs(),
             created_by: entry.created_by.clone(),
             id: if entry.id.is_empty() { "<missing>".into() } else { entry.id.clone() },
             size: entry.size,
-            tags: super::list_or_null(entry.tags.clone()),
+            tags: super::none_if_empty_list(entry.tags.clone()),
         })
     }
 }
 
 /// Builds the image removal response, with one entry per untagged or deleted image.
-pub(crate) fn removal_response(done: &[Removed]) -> Vec<Value> {
-    let line = |one: &Removed| match one {
-        Removed::Untagged(name) => json!({ "Untagged": name }),
-        Removed::Deleted(id) => json!({ "Deleted": id }),
+pub(crate) fn removal_response(done: &[UntaggedOrDeleted]) -> Vec<Value> {
+    let line = |one: &UntaggedOrDeleted| match one {
+        UntaggedOrDeleted::Untagged(name) => json!({ "Untagged": name }),
+        UntaggedOrDeleted::Deleted(id) => json!({ "Deleted": id }),
     };
     done.iter().map(line).collect()
 }
 
 /// Builds the response of `GET /distribution/NAME/json`.
-pub(crate) fn distribution_response(remote: &RemoteDescriptor) -> Value {
+pub(crate) fn distribution_inspect_json(remote: &RemoteDescriptor) -> Value {
     let platforms: Vec<Value> =
         remote.platforms.iter().map(|(arch, os)| json!({ "architecture": arch, "os": os })).collect();
     json!({
@@ -223,7 +223,7 @@ pub(crate) fn distribution_response(remote: &RemoteDescriptor) -> Value {
 
 /// Disk usage of image layers in bytes: the total, and the shared part of each image.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct LayerUsage {
+pub(crate) struct LayerDiskUsage {
     pub(crate) total: u64,
     /// For each image, in the order in which the images were given, the size of the layers that it shares with other
     /// images.
@@ -232,7 +232,7 @@ pub(crate) struct LayerUsage {
 
 /// Computes the total and shared disk usage of image layers. `images` pairs each image with the sizes of its layers,
 /// bottom layer first.
-pub(crate) fn layer_usage(images: &[(ImageInfo, Vec<u64>)]) -> LayerUsage {
+pub(crate) fn compute_layer_disk_usage(images: &[(ImageInfo, Vec<u64>)]) -> LayerDiskUsage {
     // A layer is identified by its whole chain of diff IDs, not by its own alone.
     let mut users: BTreeMap<&[String], (u64, usize)> = BTreeMap::new();
     for (image, sizes) in images {
@@ -244,7 +244,7 @@ pub(crate) fn layer_usage(images: &[(ImageInfo, Vec<u64>)]) -> LayerUsage {
         let chains = (0..image.diff_ids.len()).filter_map(|index| users.get(&image.diff_ids[..=index]));
         chains.filter(|(_, count)| *count > 1).map(|(size, _)| size).sum()
     });
-    LayerUsage { shared: shared.collect(), total: users.values().map(|(size, _)| size).sum() }
+    LayerDiskUsage { shared: shared.collect(), total: users.values().map(|(size, _)| size).sum() }
 }
 
 /// Extracts the layer sizes from an image's history, bottom layer first.

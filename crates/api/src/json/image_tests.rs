@@ -27,7 +27,7 @@ fn some() -> Vec<ImageInfo> {
 
 fn check(filters: &str, all: bool, expect: &[&str]) {
     let filters = Filters::parse(filters).unwrap();
-    filters.check(&FILTERS).unwrap();
+    filters.reject_unknown_keys(&FILTERS).unwrap();
     let find = |name: &str| {
         some().into_iter().find(|i| i.id == name).ok_or_else(|| Error::not_found(format!("No such image: {name}")))
     };
@@ -62,8 +62,8 @@ fn a_reference_filter_hides_other_names() {
 #[test]
 fn unnamed_images_have_a_placeholder_in_old_versions() {
     let image = &some()[0];
-    assert_eq!(serde_json::to_value(Summary::of(image, OLD)).unwrap()["RepoTags"], json!(["<none>:<none>"]));
-    let wire = serde_json::to_value(Summary::of(image, API_VERSION)).unwrap();
+    assert_eq!(serde_json::to_value(Summary::from_model(image, OLD)).unwrap()["RepoTags"], json!(["<none>:<none>"]));
+    let wire = serde_json::to_value(Summary::from_model(image, API_VERSION)).unwrap();
     assert_eq!(wire["RepoTags"], json!([]));
     assert!(wire.get("VirtualSize").is_none());
     assert_eq!((&wire["Labels"], &wire["Containers"]), (&json!(null), &json!(-1)));
@@ -72,7 +72,7 @@ fn unnamed_images_have_a_placeholder_in_old_versions() {
 #[test]
 fn inspect_has_dockers_fields() {
     let layers = [PathBuf::from("/top"), PathBuf::from("/low")];
-    let wire = serde_json::to_value(Inspect::of(&some()[2], &layers, API_VERSION)).unwrap();
+    let wire = serde_json::to_value(ImageInspect::from_model(&some()[2], &layers, API_VERSION)).unwrap();
     assert_eq!(wire["RootFS"], json!({"Type": "layers", "Layers": []}));
     assert_eq!(wire["GraphDriver"]["Data"], json!({"UpperDir": "/top", "LowerDir": "/low"}));
     assert_eq!(wire["Created"], "1970-01-01T00:00:30Z");
@@ -81,7 +81,7 @@ fn inspect_has_dockers_fields() {
 
 #[test]
 fn history_prints_like_dockers() {
-    let wire = serde_json::to_value(History::of(&HistoryEntry::default())).unwrap();
+    let wire = serde_json::to_value(History::from_model(&HistoryEntry::default())).unwrap();
     assert_eq!((&wire["Id"], &wire["Tags"]), (&json!("<missing>"), &json!(null)));
 }
 
@@ -92,6 +92,7 @@ fn shared_layers_count_once() {
         let image = ImageInfo { diff_ids, ..ImageInfo::default() };
         (image, sizes.to_vec())
     };
-    let usage = layer_usage(&[with(&["base", "a"], &[10, 1]), with(&["base", "b"], &[10, 2]), with(&["b"], &[2])]);
-    assert_eq!(usage, LayerUsage { total: 15, shared: vec![10, 10, 0] });
+    let usage =
+        compute_layer_disk_usage(&[with(&["base", "a"], &[10, 1]), with(&["base", "b"], &[10, 2]), with(&["b"], &[2])]);
+    assert_eq!(usage, LayerDiskUsage { total: 15, shared: vec![10, 10, 0] });
 }

@@ -3,10 +3,10 @@
 //! The types that the CLI also reads are defined in `skep_api_types`. Those that only the server needs are defined here.
 
 pub(crate) mod build_event;
-pub(crate) mod config;
 pub(crate) mod container;
+pub(crate) mod container_config;
 pub(crate) mod container_list;
-pub(crate) mod endpoint;
+pub(crate) mod endpoint_settings;
 pub(crate) mod event;
 pub(crate) mod exec;
 pub(crate) mod host_config;
@@ -14,14 +14,14 @@ pub(crate) mod image;
 pub(crate) mod mount;
 pub(crate) mod network;
 pub(crate) mod node;
-pub(crate) mod orchestrate;
 pub(crate) mod plugin;
 pub(crate) mod privileges;
+pub(crate) mod rebalance_and_explain;
 pub(crate) mod secret;
 pub(crate) mod service;
+mod service_extensions;
 pub(crate) mod service_from_model;
-mod service_omitted;
-mod service_state;
+mod service_omitted_fields;
 pub(crate) mod service_to_model;
 pub(crate) mod stats;
 pub(crate) mod swarm;
@@ -29,7 +29,7 @@ pub(crate) mod system;
 pub(crate) mod task;
 pub(crate) mod volume;
 
-pub(crate) use skep_api_types::{Empty, Redacted, is_default, null_is_default, wire};
+pub(crate) use skep_api_types::{EmptyJsonObject, RedactedString, deserialize_null_as_default, is_default, wire};
 
 use serde::{Deserialize, Deserializer, Serialize};
 use skep_model::{Error, Result};
@@ -41,7 +41,7 @@ use std::time::Duration;
 pub(crate) trait FromModel {
     type Model;
 
-    fn of(model: &Self::Model) -> Self;
+    fn from_model(model: &Self::Model) -> Self;
 }
 
 /// Converts a type of `skep_api_types` to its counterpart in the model.
@@ -102,17 +102,17 @@ impl<'de> Deserialize<'de> for StringOrList {
 }
 
 /// Maps an empty list to `None`, which serializes as `null` like a nil slice in Go.
-pub(crate) fn list_or_null<T>(list: Vec<T>) -> Option<Vec<T>> {
+pub(crate) fn none_if_empty_list<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
 /// Maps an empty map to `None`, which serializes as `null`.
-pub(crate) fn map_or_null<V>(map: BTreeMap<String, V>) -> Option<BTreeMap<String, V>> {
+pub(crate) fn none_if_empty_map<V>(map: BTreeMap<String, V>) -> Option<BTreeMap<String, V>> {
     (!map.is_empty()).then_some(map)
 }
 
 /// Converts a duration to nanoseconds, saturating at about 292 years.
-pub(crate) fn to_nanos(duration: Duration) -> i64 {
+pub(crate) fn duration_to_nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
@@ -128,23 +128,23 @@ pub(crate) fn duration_from_nanos(what: &str, nanos: i64) -> Result<Duration> {
 }
 
 /// Returns the error for a field that is set but that skep does not support.
-pub(crate) fn unsupported_error(field: &str) -> Error {
+pub(crate) fn unsupported_field_error(field: &str) -> Error {
     Error::not_implemented(format!("{field} is not supported"))
 }
 
 /// Fails if the client set a field that skep does not support. `fields` pairs the name of each such field with whether
 /// it is set, and the error names the first one that is.
-pub(crate) fn reject_unsupported(fields: &[(&str, bool)]) -> Result<()> {
+pub(crate) fn reject_unsupported_fields(fields: &[(&str, bool)]) -> Result<()> {
     match fields.iter().find(|(_, set)| *set) {
-        Some((name, _)) => Err(unsupported_error(name)),
+        Some((name, _)) => Err(unsupported_field_error(name)),
         None => Ok(()),
     }
 }
 
 /// Validates an object name. Very long names are truncated in the error message.
-pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
+pub(crate) fn validate_object_name(kind: &str, name: &str) -> Result<()> {
     const NAME_SHOWN_MAX: usize = 300;
-    skep_model::validate::object_name(kind, name).map_err(|error| {
+    skep_model::name_validation::validate_object_name(kind, name).map_err(|error| {
         if name.chars().count() <= NAME_SHOWN_MAX {
             return error;
         }
@@ -154,7 +154,7 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<()> {
 }
 
 #[cfg(any(test, fuzzing))]
-pub(crate) mod feed;
+pub(crate) mod body_fuzzing;
 #[cfg(test)]
 mod random_tests;
 
@@ -162,7 +162,7 @@ mod random_tests;
 pub(crate) mod tests {
     use super::*;
 
-    wire!(pub(crate) Sample { name: String, words: StringOrList, number: Option<u64>, #[serde(skip_serializing_if = "crate::json::is_default")] set: BTreeMap<String, Empty> });
+    wire!(pub(crate) Sample { name: String, words: StringOrList, number: Option<u64>, #[serde(skip_serializing_if = "crate::json::is_default")] set: BTreeMap<String, EmptyJsonObject> });
 
     #[test]
     fn null_and_absent_are_zero() {

@@ -1,14 +1,14 @@
 //! Conversions for the API types `Mount` (the `--mount` form, used by both containers and services) and `MountPoint`.
 
-use super::{FromModel, IntoModel, reject_unsupported, unsupported_error};
+use super::{FromModel, IntoModel, reject_unsupported_fields, unsupported_field_error};
 use skep_api_types::mount::{BindOptions, Driver, ImageOptions, Mount, MountPoint, TmpfsOptions, VolumeOptions};
 use skep_model::container::{BindRecursion, Mount as ModelMount, MountKind, MountPoint as ModelMountPoint};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 
 /// Whether this is a bind mount that asks for its host path to be created if it is missing. The engine supports that
 /// only for the `source:target` strings in `Binds`.
-pub(crate) fn creates_source(mount: &Mount) -> bool {
+pub(crate) fn creates_missing_source(mount: &Mount) -> bool {
     mount.kind == "bind" && mount.bind_options.as_ref().is_some_and(|options| options.create_mountpoint)
 }
 
@@ -16,7 +16,7 @@ pub(crate) fn creates_source(mount: &Mount) -> bool {
 ///
 /// # Errors
 /// A path contains a colon, which the short form cannot represent.
-pub(crate) fn to_short_bind(mut bind: Mount) -> Result<String> {
+pub(crate) fn mount_to_bind_string(mut bind: Mount) -> Result<String> {
     if let Some(options) = &mut bind.bind_options {
         options.create_mountpoint = false;
     }
@@ -44,7 +44,7 @@ impl IntoModel for Mount {
             "volume" | "" => MountKind::Volume,
             "tmpfs" => MountKind::Tmpfs,
             "image" => MountKind::Image,
-            "npipe" | "cluster" => return Err(unsupported_error(&format!("mount type {:?}", self.kind))),
+            "npipe" | "cluster" => return Err(unsupported_field_error(&format!("mount type {:?}", self.kind))),
             other => return Err(Error::invalid(format!("mount type unknown: {other:?}"))),
         };
         let invalid = |why: &str| Err(Error::invalid(format!("invalid mount config for type {:?}: {why}", self.kind)));
@@ -67,9 +67,9 @@ impl IntoModel for Mount {
             MountKind::Tmpfs if !self.source.is_empty() => return invalid("field Source must not be specified"),
             MountKind::Bind | MountKind::Tmpfs | MountKind::Volume | MountKind::Image => {}
         }
-        reject_unsupported(&[("ClusterOptions", self.cluster_options.is_some())])?;
+        reject_unsupported_fields(&[("ClusterOptions", self.cluster_options.is_some())])?;
         let bind = self.bind_options.unwrap_or_default();
-        reject_unsupported(&[("BindOptions.CreateMountpoint", bind.create_mountpoint)])?;
+        reject_unsupported_fields(&[("BindOptions.CreateMountpoint", bind.create_mountpoint)])?;
         if bind.read_only_force_recursive && (bind.read_only_non_recursive || bind.non_recursive) {
             return invalid("ReadOnlyForceRecursive conflicts with the other options");
         }
@@ -78,7 +78,7 @@ impl IntoModel for Mount {
             (false, true) => BindRecursion::WritableBelow,
             (false, false) => BindRecursion::Whole,
         };
-        check_propagation(&bind.propagation)?;
+        validate_propagation_mode(&bind.propagation)?;
         let volume = self.volume_options.unwrap_or_default();
         let driver = volume.driver_config.unwrap_or_default();
         let tmpfs = self.tmpfs_options.unwrap_or_default();
@@ -101,7 +101,7 @@ impl IntoModel for Mount {
             tmpfs_mode: tmpfs.mode,
             tmpfs_options: tmpfs.options.iter().map(|words| words.join("=")).collect(),
             reach,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -109,7 +109,7 @@ impl IntoModel for Mount {
 impl FromModel for Mount {
     type Model = ModelMount;
 
-    fn of(mount: &ModelMount) -> Self {
+    fn from_model(mount: &ModelMount) -> Self {
         let (in_volume, in_image) = match mount.kind {
             MountKind::Image => (String::new(), mount.volume_subpath.clone()),
             _ => (mount.volume_subpath.clone(), String::new()),
@@ -125,7 +125,7 @@ impl FromModel for Mount {
             no_copy: mount.volume_no_copy,
             labels: mount.volume_labels.clone(),
             subpath: in_volume,
-            driver_config: set(driver),
+            driver_config: none_if_default(driver),
         };
         let tmpfs = TmpfsOptions {
             size_bytes: i64::try_from(mount.tmpfs_size_bytes).unwrap_or(i64::MAX),
@@ -137,16 +137,16 @@ impl FromModel for Mount {
             source: mount.source.clone(),
             target: mount.target.clone(),
             read_only: mount.readonly,
-            bind_options: set(bind),
-            volume_options: set(volume),
-            tmpfs_options: set(tmpfs),
-            image_options: set(ImageOptions { subpath: in_image }),
+            bind_options: none_if_default(bind),
+            volume_options: none_if_default(volume),
+            tmpfs_options: none_if_default(tmpfs),
+            image_options: none_if_default(ImageOptions { subpath: in_image }),
             ..Self::default()
         }
     }
 }
 
-fn set<T: Default + PartialEq>(value: T) -> Option<T> {
+fn none_if_default<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
@@ -159,7 +159,7 @@ fn mount_type_name(kind: MountKind) -> &'static str {
     }
 }
 
-fn check_propagation(text: &str) -> Result<()> {
+fn validate_propagation_mode(text: &str) -> Result<()> {
     match text {
         "" | "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => Ok(()),
         other => Err(Error::invalid(format!("invalid propagation mode: {other}"))),
@@ -169,7 +169,7 @@ fn check_propagation(text: &str) -> Result<()> {
 impl FromModel for MountPoint {
     type Model = ModelMountPoint;
 
-    fn of(point: &ModelMountPoint) -> Self {
+    fn from_model(point: &ModelMountPoint) -> Self {
         Self {
             kind: mount_type_name(point.kind).into(),
             name: point.name.clone(),
@@ -203,7 +203,7 @@ mod tests {
             json!({"Type": "bind", "Source": "/a", "Target": "/b", "BindOptions": {"NonRecursive": true}}),
             json!({"Type": "image", "Source": "busybox", "Target": "/b", "ImageOptions": {"Subpath": "bin"}}),
         ] {
-            assert_eq!(serde_json::to_value(Mount::of(&read(wire.clone()).unwrap())).unwrap(), wire);
+            assert_eq!(serde_json::to_value(Mount::from_model(&read(wire.clone()).unwrap())).unwrap(), wire);
         }
     }
 
@@ -229,7 +229,7 @@ mod tests {
         let wire = json!({"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": true,
             "BindOptions": {"CreateMountpoint": true, "Propagation": "rslave"}});
         let mount: Mount = serde_json::from_value(wire).unwrap();
-        assert!(creates_source(&mount));
-        assert_eq!(to_short_bind(mount).unwrap(), "/a:/b:ro,rslave");
+        assert!(creates_missing_source(&mount));
+        assert_eq!(mount_to_bind_string(mount).unwrap(), "/a:/b:ro,rslave");
     }
 }

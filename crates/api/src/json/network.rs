@@ -1,16 +1,16 @@
 //! API types for networks. Local and swarm networks share one representation.
 
-use super::{FromModel, IntoModel, map_or_null, reject_unsupported, wire, wrapper};
+use super::{FromModel, IntoModel, none_if_empty_map, reject_unsupported_fields, wire, wrapper};
 use crate::filters::Filters;
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_api_types::meta::Meta;
 use skep_api_types::mount::Driver;
 use skep_api_types::network::{self as shared, ConfigFrom, Ipam, IpamConfig, NetworkContainer};
+use skep_api_types::object_metadata::Meta;
 use skep_model::network::{IpamConfig as ModelIpam, NetworkInfo, NetworkScope, NetworkSpec};
 use skep_model::node::Node;
 use skep_model::service::{ClusterNetwork, PublishMode, Service};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskState};
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeMap;
@@ -45,7 +45,7 @@ wire!(
     }
 );
 
-wrapper!(EndpointSettings(skep_api_types::endpoint::EndpointSettings));
+wrapper!(EndpointSettings(skep_api_types::network_endpoint::EndpointSettings));
 
 impl EndpointSettings {
     /// Converts to the requested endpoint config.
@@ -66,7 +66,7 @@ impl CreateBody {
     /// # Errors
     /// A setting is malformed or unsupported.
     pub(crate) fn into_model(self) -> Result<(NetworkSpec, NetworkScope)> {
-        self.check()?;
+        self.validate()?;
         let driver = if self.driver.is_empty() { "bridge".to_owned() } else { self.driver };
         let scope = match (self.scope.as_str(), driver.as_str()) {
             ("swarm", "overlay") | ("", "overlay") => NetworkScope::Swarm,
@@ -98,16 +98,16 @@ impl CreateBody {
             ipam_driver: ipam.driver,
             ipam_options: ipam.options.unwrap_or_default(),
             ipam: ipam.config.into_iter().map(IpamConfig::into_model).collect::<Result<_>>()?,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         };
         Ok((spec, scope))
     }
 
-    fn check(&self) -> Result<()> {
+    fn validate(&self) -> Result<()> {
         if self.name.trim().is_empty() {
             return Err(Error::invalid("name is required"));
         }
-        skep_model::validate::network_name(&self.name)?;
+        skep_model::name_validation::validate_network_name(&self.name)?;
         if PREDEFINED.contains(&self.name.as_str()) {
             return Err(Error::forbidden(format!("operation is not permitted on predefined {} network", self.name)));
         }
@@ -131,7 +131,7 @@ impl CreateBody {
         }
         let has_name = |from: &ConfigFrom| !from.network.is_empty();
         let ipam_driver = self.ipam.as_ref().map_or("", |ipam| ipam.driver.as_str());
-        reject_unsupported(&[
+        reject_unsupported_fields(&[
             ("ConfigOnly in a swarm", self.driver == "overlay" && self.config_only),
             ("ConfigFrom in a swarm", self.driver == "overlay" && self.config_from.as_ref().is_some_and(has_name)),
             ("another IPAM driver than \"default\"", !matches!(ipam_driver, "" | "default")),
@@ -162,7 +162,7 @@ impl IntoModel for IpamConfig {
             ip_range: parse_optional(&self.ip_range, "ip-range")?,
             gateway: parse_optional(&self.gateway, "gateway address")?,
             aux_addresses,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         };
         let outside =
             |address: &std::net::IpAddr| config.subnet.is_some_and(|subnet: ipnet::IpNet| !subnet.contains(address));
@@ -179,7 +179,7 @@ impl IntoModel for IpamConfig {
 impl FromModel for IpamConfig {
     type Model = ModelIpam;
 
-    fn of(config: &ModelIpam) -> Self {
+    fn from_model(config: &ModelIpam) -> Self {
         fn text<T: ToString>(value: Option<T>) -> String {
             value.map(|v| v.to_string()).unwrap_or_default()
         }
@@ -195,14 +195,14 @@ impl FromModel for IpamConfig {
 /// A network in API responses.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-pub(crate) struct Network {
+pub(crate) struct NetworkResponse {
     shared: shared::Network,
     /// The creation time, for the `until` filter.
     #[serde(skip)]
     created_at: Timestamp,
 }
 
-impl std::ops::Deref for Network {
+impl std::ops::Deref for NetworkResponse {
     type Target = shared::Network;
 
     fn deref(&self) -> &shared::Network {
@@ -210,18 +210,18 @@ impl std::ops::Deref for Network {
     }
 }
 
-impl Network {
-    pub(crate) fn of_local(info: &NetworkInfo) -> Self {
+impl NetworkResponse {
+    pub(crate) fn from_local_network(info: &NetworkInfo) -> Self {
         let swarm = info.scope == NetworkScope::Swarm;
-        let mut network = Self::of_spec(&info.spec, info.id.to_string(), info.created, info.vni);
+        let mut network = Self::from_spec(&info.spec, info.id.to_string(), info.created, info.vni);
         network.shared.scope = if swarm { "swarm" } else { "local" }.into();
         let member = |(id, endpoint): (&skep_model::id::ContainerId, &skep_model::network::NetworkContainer)| {
-            (id.to_string(), NetworkContainer::of(endpoint))
+            (id.to_string(), NetworkContainer::from_model(endpoint))
         };
         let mut members: BTreeMap<String, NetworkContainer> = info.containers.iter().map(member).collect();
         if let Some(endpoint) = &info.balancer {
             let key = if info.spec.ingress { "ingress-sbox".to_owned() } else { format!("lb-{}", info.spec.name) };
-            members.insert(key, NetworkContainer::of(endpoint));
+            members.insert(key, NetworkContainer::from_model(endpoint));
         }
         network.shared.containers = Some(members);
         if swarm {
@@ -231,20 +231,20 @@ impl Network {
         network
     }
 
-    pub(crate) fn of_swarm(stored: &ClusterNetwork) -> Self {
-        Self::of_spec(&stored.spec, stored.id.to_string(), stored.meta.created_at, stored.vni)
+    pub(crate) fn from_swarm_network(stored: &ClusterNetwork) -> Self {
+        Self::from_spec(&stored.spec, stored.id.to_string(), stored.meta.created_at, stored.vni)
     }
 
     /// Combines a swarm network's stored state with its containers and peers on this node.
-    pub(crate) fn of_swarm_and_local(stored: &ClusterNetwork, local: &NetworkInfo) -> Self {
-        let local = Self::of_local(local).shared;
-        let mut network = Self::of_swarm(stored);
+    pub(crate) fn from_swarm_and_local_state(stored: &ClusterNetwork, local: &NetworkInfo) -> Self {
+        let local = Self::from_local_network(local).shared;
+        let mut network = Self::from_swarm_network(stored);
         network.shared.containers = local.containers;
         network.shared.peers = local.peers;
         network
     }
 
-    fn of_spec(spec: &NetworkSpec, id: String, created: Timestamp, vni: u32) -> Self {
+    fn from_spec(spec: &NetworkSpec, id: String, created: Timestamp, vni: u32) -> Self {
         let mut options = spec.options.clone();
         if vni != 0 {
             options.insert(VXLAN_OPTION.into(), vni.to_string());
@@ -259,8 +259,8 @@ impl Network {
             enable_ipv6: spec.enable_ipv6,
             ipam: Ipam {
                 driver: if spec.ipam_driver.is_empty() { "default".into() } else { spec.ipam_driver.clone() },
-                options: map_or_null(spec.ipam_options.clone()),
-                config: spec.ipam.iter().map(IpamConfig::of).collect(),
+                options: none_if_empty_map(spec.ipam_options.clone()),
+                config: spec.ipam.iter().map(IpamConfig::from_model).collect(),
             },
             internal: spec.internal,
             attachable: spec.attachable,
@@ -284,7 +284,12 @@ impl Network {
     }
 
     /// Adds the `--verbose` details: the services on this network and their tasks on all nodes.
-    pub(crate) fn add_services(&mut self, services: &[Arc<Service>], tasks: &[Arc<Task>], nodes: &[Arc<Node>]) {
+    pub(crate) fn add_verbose_service_info(
+        &mut self,
+        services: &[Arc<Service>],
+        tasks: &[Arc<Task>],
+        nodes: &[Arc<Node>],
+    ) {
         let on_network = |service: &&Arc<Service>| {
             let published = || service.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);
             service.spec.task.networks.iter().any(|network| network.target == self.id) || (self.ingress && published())
@@ -298,7 +303,7 @@ impl Network {
                 "VIP": vips.map(|vip| vip.address.addr().to_string()).next().unwrap_or_default(),
                 "Ports": ports.collect::<Vec<_>>(),
                 "LocalLBIndex": 0,
-                "Tasks": tasks.filter_map(|task| self.task(task, nodes)).collect::<Vec<_>>(),
+                "Tasks": tasks.filter_map(|task| self.running_task_json(task, nodes)).collect::<Vec<_>>(),
             });
             (service.spec.name.clone(), wire)
         });
@@ -307,7 +312,7 @@ impl Network {
 
     /// Describes a task by its address on this network and its node's address. Returns `None` unless the task is
     /// running.
-    fn task(&self, task: &Task, nodes: &[Arc<Node>]) -> Option<Value> {
+    fn running_task_json(&self, task: &Task, nodes: &[Arc<Node>]) -> Option<Value> {
         let endpoint = task.attachments.iter().find(|endpoint| endpoint.network.as_str() == self.id);
         let address = endpoint.and_then(|endpoint| endpoint.addresses.first()).map(|net| net.addr().to_string());
         let node = nodes.iter().find(|node| node.id == task.node_id)?;
@@ -321,7 +326,7 @@ impl Network {
         })
     }
 
-    pub(crate) fn is_of_swarm(&self) -> bool {
+    pub(crate) fn is_swarm_scoped(&self) -> bool {
         self.scope == "swarm"
     }
 
@@ -333,7 +338,7 @@ impl Network {
     ///
     /// # Errors
     /// A filter value is invalid.
-    pub(crate) fn matches(&self, filters: &Filters, in_use: bool) -> Result<bool> {
+    pub(crate) fn matches_filters(&self, filters: &Filters, in_use: bool) -> Result<bool> {
         for kind in filters.values("type") {
             if !matches!(kind, "builtin" | "custom") {
                 return Err(Error::invalid(format!("invalid filter: 'type'='{kind}'")));
@@ -341,18 +346,18 @@ impl Network {
         }
         let builtin = self.is_predefined() || self.ingress;
         let empty = BTreeMap::new();
-        let dangling = filters.boolean("dangling")?;
-        Ok(filters.exact("driver", &self.driver)
-            && filters.exact("scope", &self.scope)
-            && filters.prefix("id", &self.id)
-            && filters.pattern("name", &self.name)
-            && filters.labels("label", self.labels.as_ref().unwrap_or(&empty))
-            && filters.any("type", |kind| (kind == "builtin") == builtin)
+        let dangling = filters.parse_bool("dangling")?;
+        Ok(filters.matches_exactly("driver", &self.driver)
+            && filters.matches_exactly("scope", &self.scope)
+            && filters.matches_prefix("id", &self.id)
+            && filters.matches_regex("name", &self.name)
+            && filters.matches_all_labels("label", self.labels.as_ref().unwrap_or(&empty))
+            && filters.matches_any("type", |kind| (kind == "builtin") == builtin)
             && dangling.is_none_or(|wanted| wanted == (!in_use && !builtin)))
     }
 
     /// Whether the network matches the prune filters and is not built in. Does not check whether it is in use.
-    pub(crate) fn may_prune(&self, filters: &Filters, until: Option<Timestamp>) -> bool {
+    pub(crate) fn is_prune_candidate(&self, filters: &Filters, until: Option<Timestamp>) -> bool {
         let empty = BTreeMap::new();
         !self.is_predefined()
             && !self.ingress
@@ -364,7 +369,7 @@ impl Network {
 impl FromModel for NetworkContainer {
     type Model = skep_model::network::NetworkContainer;
 
-    fn of(endpoint: &skep_model::network::NetworkContainer) -> Self {
+    fn from_model(endpoint: &skep_model::network::NetworkContainer) -> Self {
         let text = |address: Option<ipnet::IpNet>| address.map(|a| a.to_string()).unwrap_or_default();
         Self {
             name: endpoint.name.clone(),
@@ -392,7 +397,7 @@ pub(crate) struct TaskNetwork {
 }
 
 impl TaskNetwork {
-    pub(crate) fn of(network: &ClusterNetwork) -> Self {
+    pub(crate) fn from_model(network: &ClusterNetwork) -> Self {
         let spec = &network.spec;
         let driver = Driver { name: spec.driver.clone(), options: spec.options.clone() };
         let mut wire = serde_json::Map::new();
@@ -411,14 +416,14 @@ impl TaskNetwork {
         }
         wire.insert("IPAMOptions".into(), json!({ "Driver": { "Name": "default" } }));
         wire.insert("Scope".into(), json!("swarm"));
-        let configs: Vec<Value> = spec.ipam.iter().map(|config| json!(IpamConfig::of(config))).collect();
+        let configs: Vec<Value> = spec.ipam.iter().map(|config| json!(IpamConfig::from_model(config))).collect();
         let mut state = Driver { name: spec.driver.clone(), options: BTreeMap::new() };
         if network.vni != 0 {
             state.options.insert(VXLAN_OPTION.into(), network.vni.to_string());
         }
         Self {
             id: network.id.to_string(),
-            meta: Meta::of(&network.meta),
+            meta: Meta::from_model(&network.meta),
             spec: wire.into(),
             driver_state: json!(state),
             ipam_options: json!({ "Driver": { "Name": "default" }, "Configs": configs }),

@@ -55,17 +55,19 @@ fn bridge() -> NetworkInfo {
 fn a_network_may_do_without_ipv4() {
     let (spec, _) = create(json!({"Name": "n1", "EnableIPv4": false, "EnableIPv6": true})).unwrap();
     assert!(spec.disable_ipv4 && spec.enable_ipv6);
-    let wire = serde_json::to_value(Network::of_local(&NetworkInfo { spec, ..NetworkInfo::default() })).unwrap();
+    let wire =
+        serde_json::to_value(NetworkResponse::from_local_network(&NetworkInfo { spec, ..NetworkInfo::default() }))
+            .unwrap();
     assert_eq!((&wire["EnableIPv4"], &wire["EnableIPv6"]), (&json!(false), &json!(true)));
 }
 
 #[test]
 fn a_bridge_prints_like_dockers() {
-    let wire = serde_json::to_value(Network::of_local(&bridge())).unwrap();
+    let wire = serde_json::to_value(NetworkResponse::from_local_network(&bridge())).unwrap();
     assert_eq!(wire["IPAM"], json!({"Driver": "default", "Options": null, "Config": [{"Subnet": "172.17.0.0/16"}]}));
     assert_eq!(wire["Containers"]["c1"]["IPv4Address"], "172.17.0.2/16");
     assert_eq!((&wire["Scope"], &wire["ConfigFrom"]), (&json!("local"), &json!({"Network": ""})));
-    let listed = serde_json::to_value(Network::of_local(&bridge()).without_containers()).unwrap();
+    let listed = serde_json::to_value(NetworkResponse::from_local_network(&bridge()).without_containers()).unwrap();
     assert_eq!(listed["Containers"], json!({}));
 }
 
@@ -79,12 +81,12 @@ fn overlay() -> ClusterNetwork {
 
 #[test]
 fn an_overlay_shows_its_identifier_and_local_containers() {
-    let wire = serde_json::to_value(Network::of_swarm(&overlay()).without_containers()).unwrap();
+    let wire = serde_json::to_value(NetworkResponse::from_swarm_network(&overlay()).without_containers()).unwrap();
     assert_eq!(wire["Options"], json!({"com.docker.network.driver.overlay.vxlanid_list": "4097"}));
     assert_eq!((&wire["Scope"], &wire["Containers"]), (&json!("swarm"), &json!(null)));
-    let both = serde_json::to_value(Network::of_swarm_and_local(&overlay(), &bridge())).unwrap();
+    let both = serde_json::to_value(NetworkResponse::from_swarm_and_local_state(&overlay(), &bridge())).unwrap();
     assert_eq!((&both["Name"], &both["Containers"]["c1"]["Name"]), (&json!("gnet"), &json!("web")));
-    let in_task = serde_json::to_value(TaskNetwork::of(&overlay())).unwrap();
+    let in_task = serde_json::to_value(TaskNetwork::from_model(&overlay())).unwrap();
     assert_eq!(in_task["DriverState"]["Name"], "overlay");
     assert_eq!(in_task["Spec"]["Attachable"], true);
 }
@@ -111,8 +113,8 @@ fn verbose_lists_the_services_and_where_their_tasks_are() {
     let mut node = Node { id: "n1".into(), ..Node::default() };
     node.status.address = "192.0.2.7".into();
     let other = Service { id: "s2".into(), ..Service::default() };
-    let mut network = Network::of_swarm(&overlay());
-    network.add_services(&[web.into(), other.into()], &[ended.into(), running.into()], &[node.into()]);
+    let mut network = NetworkResponse::from_swarm_network(&overlay());
+    network.add_verbose_service_info(&[web.into(), other.into()], &[ended.into(), running.into()], &[node.into()]);
     let task =
         json!({"Name": "web.1.t1", "EndpointID": "", "EndpointIP": "10.0.1.3", "Info": {"Host IP": "192.0.2.7"}});
     assert_eq!(
@@ -123,20 +125,29 @@ fn verbose_lists_the_services_and_where_their_tasks_are() {
 
 #[test]
 fn all_but_what_always_exists_may_be_pruned() {
-    let prunes = |network: Network| network.may_prune(&Filters::default(), None);
-    assert!(prunes(Network::of_local(&bridge())) && prunes(Network::of_swarm(&overlay())));
+    let prunes = |network: NetworkResponse| network.is_prune_candidate(&Filters::default(), None);
+    assert!(
+        prunes(NetworkResponse::from_local_network(&bridge()))
+            && prunes(NetworkResponse::from_swarm_network(&overlay()))
+    );
     let mut mesh = overlay();
     let mut host = overlay();
     mesh.spec.ingress = true;
     host.spec.name = "host".into();
-    assert!(!prunes(Network::of_swarm(&mesh)) && !prunes(Network::of_swarm(&host)));
+    assert!(!prunes(NetworkResponse::from_swarm_network(&mesh)) && !prunes(NetworkResponse::from_swarm_network(&host)));
 }
 
 #[test]
 fn filters_choose() {
-    let check = |text: &str| Network::of_local(&bridge()).matches(&Filters::parse(text).unwrap(), true).unwrap();
+    let check = |text: &str| {
+        NetworkResponse::from_local_network(&bridge()).matches_filters(&Filters::parse(text).unwrap(), true).unwrap()
+    };
     assert!(check(r#"{"name":["min"],"driver":["bridge"],"type":["custom"],"scope":["local"]}"#));
     assert!(check(r#"{"name":["^mine$"]}"#) && !check(r#"{"name":["^min$"]}"#));
     assert!(!check(r#"{"type":["builtin"]}"#) && !check(r#"{"dangling":["true"]}"#));
-    assert!(Network::of_local(&bridge()).matches(&Filters::parse(r#"{"type":["x"]}"#).unwrap(), true).is_err());
+    assert!(
+        NetworkResponse::from_local_network(&bridge())
+            .matches_filters(&Filters::parse(r#"{"type":["x"]}"#).unwrap(), true)
+            .is_err()
+    );
 }

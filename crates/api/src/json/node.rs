@@ -4,12 +4,14 @@ use super::swarm::parse_availability;
 use super::{FromModel, wrapper};
 use crate::filters::Filters;
 use serde_json::{Value, json};
-use skep_api_types::meta::Meta;
-use skep_api_types::node::{self as shared, Engine, EnginePlugin, ManagerStatus, NodePlatform, NodeResources};
+use skep_api_types::node::{
+    self as shared, EngineDescription, EnginePlugin, ManagerStatus, NodePlatform, NodeResources,
+};
+use skep_api_types::object_metadata::Meta;
 use skep_api_types::swarm::TlsInfo;
 use skep_model::node::{Availability, Node as Model, NodeDescription, NodeSpec as ModelSpec, NodeState, Role};
-use skep_model::stored::Unknown;
-use skep_model::task::AssignedResource;
+use skep_model::stored::UnknownFields;
+use skep_model::task::AssignedGenericResource;
 use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,11 +31,11 @@ impl NodeSpec {
             labels: spec.labels,
             role: parse_role(&spec.role)?,
             availability: parse_availability(&spec.availability)?,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 
-    pub(crate) fn of(spec: &ModelSpec) -> Self {
+    pub(crate) fn from_model(spec: &ModelSpec) -> Self {
         Self(shared::NodeSpec {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
@@ -59,7 +61,7 @@ pub(crate) fn availability_name(availability: Availability) -> &'static str {
     }
 }
 
-pub(crate) fn state_name(state: NodeState) -> &'static str {
+pub(crate) fn node_state_name(state: NodeState) -> &'static str {
     match state {
         NodeState::Unknown => "unknown",
         NodeState::Down => "down",
@@ -71,12 +73,12 @@ pub(crate) fn state_name(state: NodeState) -> &'static str {
 wrapper!(Node(shared::Node));
 
 impl Node {
-    pub(crate) fn of(node: &Model) -> Self {
+    pub(crate) fn from_model(node: &Model) -> Self {
         let description = &node.description;
         Self(shared::Node {
             id: node.id.to_string(),
-            meta: Meta::of(&node.meta),
-            spec: NodeSpec::of(&node.spec).0,
+            meta: Meta::from_model(&node.meta),
+            spec: NodeSpec::from_model(&node.spec).0,
             description: shared::NodeDescription {
                 hostname: description.hostname.clone(),
                 platform: NodePlatform {
@@ -88,7 +90,7 @@ impl Node {
                     memory_bytes: description.memory_bytes,
                     generic: generic_resources_json(description),
                 },
-                engine: Engine {
+                engine: EngineDescription {
                     engine_version: description.engine_version.clone(),
                     labels: description.engine_labels.clone(),
                     plugins: description
@@ -97,10 +99,10 @@ impl Node {
                         .map(|(kind, name)| EnginePlugin { name: name.clone(), kind: kind.clone() })
                         .collect(),
                 },
-                tls_info: TlsInfo::of(description),
+                tls_info: TlsInfo::from_model(description),
             },
             status: shared::NodeStatus {
-                state: state_name(node.status.state).into(),
+                state: node_state_name(node.status.state).into(),
                 message: node.status.message.clone(),
                 addr: node.status.address.clone(),
             },
@@ -122,10 +124,10 @@ fn generic_resources_json(description: &NodeDescription) -> Vec<Value> {
 }
 
 /// Lists the generic resources assigned to a task in the API's form.
-pub(crate) fn assigned_resources_json(resources: &BTreeMap<String, AssignedResource>) -> Vec<Value> {
-    let write = |(kind, given): (&String, &AssignedResource)| match given {
-        AssignedResource::Count(count) => vec![discrete_resource_json(kind, *count)],
-        AssignedResource::Named(names) => named_resources_json(kind, names),
+pub(crate) fn assigned_resources_json(resources: &BTreeMap<String, AssignedGenericResource>) -> Vec<Value> {
+    let write = |(kind, given): (&String, &AssignedGenericResource)| match given {
+        AssignedGenericResource::Count(count) => vec![discrete_resource_json(kind, *count)],
+        AssignedGenericResource::Named(names) => named_resources_json(kind, names),
     };
     resources.iter().flat_map(write).collect()
 }
@@ -151,14 +153,14 @@ pub(crate) fn matches_filters(node: &Model, filters: &Filters) -> Result<bool> {
             return Err(Error::invalid(format!("Invalid membership filter: '{membership}'")));
         }
     }
-    Ok(filters.prefix("id", node.id.as_str())
-        && filters.any("name", |name| node.spec.name.starts_with(name) || node.description.hostname.starts_with(name))
-        && filters.exact("role", node.spec.role.as_str())
-        && filters.labels("label", &node.description.engine_labels)
-        && filters.labels("engine.label", &node.description.engine_labels)
-        && filters.labels("node.label", &node.spec.labels)
+    Ok(filters.matches_prefix("id", node.id.as_str())
+        && filters.matches_any("name", |name| node.spec.name.starts_with(name) || node.description.hostname.starts_with(name))
+        && filters.matches_exactly("role", node.spec.role.as_str())
+        && filters.matches_all_labels("label", &node.description.engine_labels)
+        && filters.matches_all_labels("engine.label", &node.description.engine_labels)
+        && filters.matches_all_labels("node.label", &node.spec.labels)
         // Every node in the store was accepted.
-        && filters.exact("membership", "accepted"))
+        && filters.matches_exactly("membership", "accepted"))
 }
 
 #[cfg(test)]
@@ -192,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_manager_prints_like_dockers() {
-        let wire = serde_json::to_value(Node::of(&node())).unwrap();
+        let wire = serde_json::to_value(Node::from_model(&node())).unwrap();
         assert_eq!(wire["Spec"], json!({"Labels": {}, "Role": "manager", "Availability": "active"}));
         assert_eq!(wire["Status"], json!({"State": "ready", "Addr": "10.99.0.1"}));
         assert_eq!(
@@ -207,7 +209,7 @@ mod tests {
     fn specs_round_trip_and_roles_are_checked() {
         let read = |value| serde_json::from_value::<NodeSpec>(value).unwrap().into_model();
         let wire = json!({"Name": "n", "Labels": {"a": "b"}, "Role": "worker", "Availability": "drain"});
-        assert_eq!(serde_json::to_value(NodeSpec::of(&read(wire.clone()).unwrap())).unwrap(), wire);
+        assert_eq!(serde_json::to_value(NodeSpec::from_model(&read(wire.clone()).unwrap())).unwrap(), wire);
         assert!(read(json!({"Role": "boss", "Availability": "active"})).is_err());
         assert!(read(json!({"Role": "worker", "Availability": "x"})).is_err());
     }

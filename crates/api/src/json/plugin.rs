@@ -24,7 +24,7 @@ pub(crate) fn plugin_json(plugin: &PluginInfo) -> Value {
 /// # Errors
 /// A filter value is invalid.
 pub(crate) fn matches_filters(plugin: &PluginInfo, filters: &Filters) -> Result<bool> {
-    let enabled = filters.boolean("enabled")?;
+    let enabled = filters.parse_bool("enabled")?;
     // For example, `volumedriver` matches `docker.volumedriver/1.0`.
     let offers = |wanted: &str| {
         plugin.config.interface.types.iter().any(|kind| {
@@ -32,7 +32,7 @@ pub(crate) fn matches_filters(plugin: &PluginInfo, filters: &Filters) -> Result<
             name == wanted || name.strip_prefix("docker.") == Some(wanted)
         })
     };
-    Ok(enabled.is_none_or(|wanted| wanted == plugin.enabled) && filters.any("capability", offers))
+    Ok(enabled.is_none_or(|wanted| wanted == plugin.enabled) && filters.matches_any("capability", offers))
 }
 
 #[cfg(test)]

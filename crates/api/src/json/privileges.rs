@@ -1,7 +1,7 @@
 //! Converts between a service's `Privileges` and the `--security-opt` values of its containers.
 
-use super::reject_unsupported;
-use super::swarm::base64;
+use super::reject_unsupported_fields;
+use super::swarm::encode_base64;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ const LABEL_PARTS: [&str; 4] = ["User", "Role", "Type", "Level"];
 /// # Errors
 /// An option is for another operating system, or a mode is unknown.
 pub(crate) fn to_security_options(privileges: Privileges) -> Result<Vec<String>> {
-    reject_unsupported(&[("Privileges.CredentialSpec", privileges.credential_spec.is_some())])?;
+    reject_unsupported_fields(&[("Privileges.CredentialSpec", privileges.credential_spec.is_some())])?;
     let mut options = Vec::new();
     // As for containers, this has no effect if the kernel lacks SELinux.
     let context = privileges.selinux_context.unwrap_or_default();
@@ -36,7 +36,9 @@ pub(crate) fn to_security_options(privileges: Privileges) -> Result<Vec<String>>
     match (seccomp.mode.as_str(), seccomp.profile) {
         ("" | "default", _) => {}
         ("unconfined", _) => options.push(SECCOMP_UNCONFINED.to_owned()),
-        ("custom", Some(Value::String(profile))) => options.push(format!("{SECCOMP}{}", decode_profile(&profile)?)),
+        ("custom", Some(Value::String(profile))) => {
+            options.push(format!("{SECCOMP}{}", decode_seccomp_profile(&profile)?))
+        }
         (mode, _) => return Err(Error::invalid(format!("invalid seccomp mode {mode:?}"))),
     }
     match privileges.app_armor.unwrap_or_default().mode.as_str() {
@@ -64,7 +66,7 @@ pub(crate) fn from_security_options(options: &[String]) -> Option<Privileges> {
             SECCOMP_UNCONFINED => privileges.seccomp = mode("unconfined"),
             APPARMOR_UNCONFINED => privileges.app_armor = mode("disabled"),
             other => {
-                let profile = other.strip_prefix(SECCOMP).map(|profile| base64(profile.as_bytes()).into());
+                let profile = other.strip_prefix(SECCOMP).map(|profile| encode_base64(profile.as_bytes()).into());
                 privileges.seccomp = Some(PrivilegeMode { mode: "custom".to_owned(), profile });
             }
         }
@@ -72,7 +74,7 @@ pub(crate) fn from_security_options(options: &[String]) -> Option<Privileges> {
     (!options.is_empty()).then_some(privileges)
 }
 
-fn decode_profile(profile: &str) -> Result<String> {
+fn decode_seccomp_profile(profile: &str) -> Result<String> {
     let bytes = STANDARD.decode(profile).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     bytes.ok_or_else(|| Error::invalid("the seccomp profile is not base64 of a text"))
 }

@@ -1,7 +1,7 @@
 //! Checks that untrusted JSON never panics a conversion, using random values under known field names and valid bodies
 //! with one part mutated.
 
-use super::feed::parse_as_all_bodies;
+use super::body_fuzzing::parse_as_every_request_type;
 use super::image;
 use crate::filters::Filters;
 use rand::rngs::StdRng;
@@ -80,7 +80,7 @@ fn random_bodies_never_panic() {
     let names: Vec<&str> = NAMES.split_whitespace().collect();
     for seed in 0..ROUNDS {
         let mut rng = StdRng::seed_from_u64(seed);
-        parse_as_all_bodies(&random(&mut rng, &names, 6));
+        parse_as_every_request_type(&random(&mut rng, &names, 6));
     }
 }
 
@@ -102,7 +102,7 @@ fn known_bodies_with_one_odd_part_never_panic() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut body = known.choose(&mut rng).unwrap().clone();
         mutate(&mut body, &mut rng, &names);
-        parse_as_all_bodies(&body);
+        parse_as_every_request_type(&body);
     }
 }
 
@@ -113,7 +113,7 @@ fn random_filters_never_panic() {
         let mut rng = StdRng::seed_from_u64(seed);
         let Ok(filters) = Filters::parse(&random(&mut rng, &names, 3).to_string()) else { continue };
         for key in names {
-            let _ = (filters.boolean(key), filters.pattern(key, "text"), filters.prefix(key, "text"));
+            let _ = (filters.parse_bool(key), filters.matches_regex(key, "text"), filters.matches_prefix(key, "text"));
         }
         let _ = image::filter_images(vec![], true, &filters, None, |_| Err(skep_model::Error::not_found("")));
     }

@@ -1,17 +1,17 @@
 //! API types for secrets and configs. A secret's data is write-only and never returned.
 
-pub(crate) use skep_api_types::meta::ObjectId as Id;
+pub(crate) use skep_api_types::object_metadata::ObjectId as Id;
 
-use super::swarm::{base64, check_driver};
+use super::swarm::{encode_base64, require_supported_driver};
 use super::{FromModel, wrapper};
 use crate::filters::Filters;
 use base64::Engine as _;
 use serde::Deserialize;
-use skep_api_types::meta::Meta;
 use skep_api_types::mount::Driver;
+use skep_api_types::object_metadata::Meta;
 use skep_api_types::secret::{self as shared, SecretOrConfigSpec};
 use skep_model::secret::{Config as ModelConfig, ConfigSpec, Secret as ModelSecret, SecretSpec};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub(crate) const FILTERS: [&str; 4] = ["id", "label", "name", "names"];
 /// The create and update body for both secrets and configs. Does not implement `Debug`, because it may hold a secret.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct Body {
+pub(crate) struct SecretOrConfigBody {
     name: Option<String>,
     labels: Option<BTreeMap<String, String>>,
     data: Option<String>,
@@ -31,16 +31,16 @@ pub(crate) struct Body {
 }
 
 /// The fields that secret and config specs share: name, labels, data and the template driver's name.
-type SpecFields = (String, BTreeMap<String, String>, Vec<u8>, String);
+type SecretOrConfigFields = (String, BTreeMap<String, String>, Vec<u8>, String);
 
-impl Body {
+impl SecretOrConfigBody {
     /// Converts to a secret spec.
     ///
     /// # Errors
     /// The data is not base64, or a driver is unsupported.
     pub(crate) fn into_secret(self) -> Result<SecretSpec> {
         let (name, labels, data, template_driver) = self.into_parts()?;
-        Ok(SecretSpec { name, labels, data, template_driver, unknown: Unknown::NONE })
+        Ok(SecretSpec { name, labels, data, template_driver, unknown: UnknownFields::NONE })
     }
 
     /// Converts to a config spec.
@@ -49,12 +49,12 @@ impl Body {
     /// The data is not base64, or a driver is unsupported.
     pub(crate) fn into_config(self) -> Result<ConfigSpec> {
         let (name, labels, data, template_driver) = self.into_parts()?;
-        Ok(ConfigSpec { name, labels, data, template_driver, unknown: Unknown::NONE })
+        Ok(ConfigSpec { name, labels, data, template_driver, unknown: UnknownFields::NONE })
     }
 
-    fn into_parts(self) -> Result<SpecFields> {
-        check_driver("Driver", self.driver.as_ref(), &[""])?;
-        check_driver("Templating", self.templating.as_ref(), &["", TEMPLATE_DRIVER])?;
+    fn into_parts(self) -> Result<SecretOrConfigFields> {
+        require_supported_driver("Driver", self.driver.as_ref(), &[""])?;
+        require_supported_driver("Templating", self.templating.as_ref(), &["", TEMPLATE_DRIVER])?;
         let template_driver = self.templating.map(|driver| driver.name).unwrap_or_default();
         let text = self.data.unwrap_or_default();
         let engine = base64::engine::general_purpose::STANDARD;
@@ -83,7 +83,7 @@ fn templating_driver(driver: &str) -> Option<Driver> {
 }
 
 impl SecretOrConfig {
-    pub(crate) fn of_secret(secret: &ModelSecret) -> Self {
+    pub(crate) fn from_secret(secret: &ModelSecret) -> Self {
         let spec = SecretOrConfigSpec {
             name: secret.spec.name.clone(),
             labels: secret.spec.labels.clone(),
@@ -91,26 +91,26 @@ impl SecretOrConfig {
             driver: None,
             templating: templating_driver(&secret.spec.template_driver),
         };
-        Self(shared::SecretOrConfig { id: secret.id.to_string(), meta: Meta::of(&secret.meta), spec })
+        Self(shared::SecretOrConfig { id: secret.id.to_string(), meta: Meta::from_model(&secret.meta), spec })
     }
 
-    pub(crate) fn of_config(config: &ModelConfig) -> Self {
+    pub(crate) fn from_config(config: &ModelConfig) -> Self {
         let spec = SecretOrConfigSpec {
             name: config.spec.name.clone(),
             labels: config.spec.labels.clone(),
-            data: Some(base64(&config.spec.data)),
+            data: Some(encode_base64(&config.spec.data)),
             driver: None,
             templating: templating_driver(&config.spec.template_driver),
         };
-        Self(shared::SecretOrConfig { id: config.id.to_string(), meta: Meta::of(&config.meta), spec })
+        Self(shared::SecretOrConfig { id: config.id.to_string(), meta: Meta::from_model(&config.meta), spec })
     }
 }
 
 pub(crate) fn matches_filters(id: &str, name: &str, labels: &BTreeMap<String, String>, filters: &Filters) -> bool {
-    filters.prefix("id", id)
-        && filters.prefix("name", name)
-        && filters.exact("names", name)
-        && filters.labels("label", labels)
+    filters.matches_prefix("id", id)
+        && filters.matches_prefix("name", name)
+        && filters.matches_exactly("names", name)
+        && filters.matches_all_labels("label", labels)
 }
 
 #[cfg(test)]
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn body(value: serde_json::Value) -> Body {
+    fn body(value: serde_json::Value) -> SecretOrConfigBody {
         serde_json::from_value(value).unwrap()
     }
 
@@ -128,10 +128,10 @@ mod tests {
         let spec = body(wire.clone()).into_secret().unwrap();
         assert_eq!(spec.data, b"hunter2");
         let secret = ModelSecret { spec, ..ModelSecret::default() };
-        let out = serde_json::to_string(&SecretOrConfig::of_secret(&secret)).unwrap();
+        let out = serde_json::to_string(&SecretOrConfig::from_secret(&secret)).unwrap();
         assert!(!out.contains("aHVudGVyMg") && !out.contains("Data"), "{out}");
         let config = ModelConfig { spec: body(wire).into_config().unwrap(), ..ModelConfig::default() };
-        assert!(serde_json::to_string(&SecretOrConfig::of_config(&config)).unwrap().contains("aHVudGVyMg=="));
+        assert!(serde_json::to_string(&SecretOrConfig::from_config(&config)).unwrap().contains("aHVudGVyMg=="));
     }
 
     #[test]

@@ -1,22 +1,22 @@
 //! Converts a service from the model to the API type. The conversion loses nothing, so a client that sends the spec
 //! back does not change the service.
 
-use super::event::update_state_name;
+use super::event::format_update_state;
 use super::privileges::from_security_options;
 use super::service::{Service, ServiceStatus};
-use super::service_omitted::remove_parts;
-use super::{Empty, FromModel, to_nanos};
+use super::service_omitted_fields::remove_spec_fields;
+use super::{EmptyJsonObject, FromModel, duration_to_nanos};
 use skep_api_types::container::{Healthcheck, Ulimit};
-use skep_api_types::meta::{Meta, Version};
 use skep_api_types::mount::{Driver, Mount};
+use skep_api_types::object_metadata::{Meta, Version};
 use skep_api_types::service::{
     self as shared, ConfigReference, ContainerSpec, DiscreteResource, DnsConfig, Endpoint, EndpointSpec, FileTarget,
-    GenericResource, JobStatus, Limits, Mode, NetworkAttachment, Placement, Platform, PortConfig, Preference,
+    GenericResource, JobStatus, Limits, Mode, NetworkAttachment, Placement, PlacementPreference, Platform, PortConfig,
     Replicated, ReplicatedJob, Reservations, Resources, RestartPolicy, SecretReference, ServiceSpec, Spread, TaskSpec,
     UpdateConfig, UpdateStatus, VirtualIp,
 };
 use skep_model::host_access::GPU_RESOURCE;
-use skep_model::schedule::SENT_AS_SERVICE;
+use skep_model::job_schedule::SENT_AS_SERVICE;
 use skep_model::service as model;
 use skep_model::task::{Task, TaskState};
 use std::time::Duration;
@@ -27,35 +27,35 @@ const STOP_GRACE_DEFAULT: Duration = Duration::from_secs(10);
 impl Service {
     /// Converts a service to the API type. If `defaults` is set, unset spec fields show their defaults. `status` holds
     /// the task counts.
-    pub(crate) fn of(service: &model::Service, defaults: bool, status: Option<ServiceStatus>) -> Self {
-        let write = if defaults { spec_with_defaults } else { ServiceSpec::of };
+    pub(crate) fn from_model(service: &model::Service, defaults: bool, status: Option<ServiceStatus>) -> Self {
+        let write = if defaults { spec_with_defaults } else { ServiceSpec::from_model };
         Self(shared::Service {
             id: service.id.to_string(),
-            meta: Meta::of(&service.meta),
+            meta: Meta::from_model(&service.meta),
             spec: write(&service.spec),
             previous_spec: service.previous_spec.as_deref().map(write),
-            endpoint: Endpoint::of(&service.endpoint),
-            update_status: service.update_status.as_ref().map(UpdateStatus::of),
+            endpoint: Endpoint::from_model(&service.endpoint),
+            update_status: service.update_status.as_ref().map(UpdateStatus::from_model),
             status: status.map(|status| status.0),
             job_status: service
                 .job_status
                 .as_ref()
-                .map(JobStatus::of)
+                .map(JobStatus::from_model)
                 .filter(|_| !service.spec.left_out.contains(SENT_AS_SERVICE)),
-            extensions: super::service_state::of(service),
+            extensions: super::service_extensions::build_service_extensions(service),
         })
     }
 }
 
 /// Counts a service's running and desired tasks, as `service ls` shows them.
-pub fn replicas<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> (u64, u64) {
-    let status = ServiceStatus::of(service, tasks);
+pub fn count_running_and_desired<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> (u64, u64) {
+    let status = ServiceStatus::from_tasks(service, tasks);
     (status.running_tasks, status.desired_tasks)
 }
 
 impl ServiceStatus {
     /// Counts running, desired and completed tasks. `tasks` must all belong to `service`.
-    pub(crate) fn of<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> Self {
+    pub(crate) fn from_tasks<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> Self {
         let mut running_tasks = 0;
         let mut wanted = 0;
         let mut completed_tasks = 0;
@@ -67,7 +67,7 @@ impl ServiceStatus {
             completed_tasks += u64::from(complete);
             let counts = task.desired_state == TaskState::Running
                 || (task.desired_state == TaskState::Complete && !complete)
-                || (iteration.is_some() && task.is_wanted());
+                || (iteration.is_some() && task.is_active());
             wanted += u64::from(counts);
         }
         let desired_tasks = match service.spec.mode {
@@ -88,7 +88,7 @@ impl ServiceStatus {
 impl FromModel for JobStatus {
     type Model = model::JobStatus;
 
-    fn of(status: &model::JobStatus) -> Self {
+    fn from_model(status: &model::JobStatus) -> Self {
         Self { job_iteration: Version { index: status.iteration }, last_execution: status.last_execution.to_rfc3339() }
     }
 }
@@ -96,62 +96,62 @@ impl FromModel for JobStatus {
 impl FromModel for ServiceSpec {
     type Model = model::ServiceSpec;
 
-    fn of(spec: &model::ServiceSpec) -> Self {
-        let mut sent = spec_with_all_parts(spec);
-        remove_parts(&mut sent, &spec.left_out);
+    fn from_model(spec: &model::ServiceSpec) -> Self {
+        let mut sent = spec_with_all_fields(spec);
+        remove_spec_fields(&mut sent, &spec.left_out);
         sent
     }
 }
 
-fn spec_with_all_parts(spec: &model::ServiceSpec) -> ServiceSpec {
+fn spec_with_all_fields(spec: &model::ServiceSpec) -> ServiceSpec {
     ServiceSpec {
         name: spec.name.clone(),
         labels: spec.labels.clone(),
-        task_template: TaskSpec { runtime: "container".into(), ..TaskSpec::of(&spec.task) },
+        task_template: TaskSpec { runtime: "container".into(), ..TaskSpec::from_model(&spec.task) },
         mode: match spec.left_out.contains(SENT_AS_SERVICE) {
-            true => Mode::of(&model::ServiceMode::Replicated { replicas: 0 }),
-            false => Mode::of(&spec.mode),
+            true => Mode::from_model(&model::ServiceMode::Replicated { replicas: 0 }),
+            false => Mode::from_model(&spec.mode),
         },
-        update_config: spec.update.as_ref().map(UpdateConfig::of),
-        rollback_config: spec.rollback.as_ref().map(UpdateConfig::of),
+        update_config: spec.update.as_ref().map(UpdateConfig::from_model),
+        rollback_config: spec.rollback.as_ref().map(UpdateConfig::from_model),
         networks: vec![],
-        endpoint_spec: Some(EndpointSpec::of(&spec.endpoint)),
+        endpoint_spec: Some(EndpointSpec::from_model(&spec.endpoint)),
     }
 }
 
 fn spec_with_defaults(spec: &model::ServiceSpec) -> ServiceSpec {
-    let mut with_all_parts = spec_with_all_parts(spec);
+    let mut with_all_parts = spec_with_all_fields(spec);
     insert_defaults(&mut with_all_parts);
     with_all_parts
 }
 
 fn insert_defaults(spec: &mut ServiceSpec) {
-    let update = || Some(UpdateConfig::of(&model::UpdateConfig::default()));
+    let update = || Some(UpdateConfig::from_model(&model::UpdateConfig::default()));
     // Jobs have no update or rollback config.
     if spec.mode.replicated_job.is_none() && spec.mode.global_job.is_none() {
         spec.update_config = spec.update_config.take().or_else(update);
         spec.rollback_config = spec.rollback_config.take().or_else(update);
     }
     if let Some(container) = &mut spec.task_template.container_spec {
-        container.stop_grace_period.get_or_insert_with(|| to_nanos(STOP_GRACE_DEFAULT));
+        container.stop_grace_period.get_or_insert_with(|| duration_to_nanos(STOP_GRACE_DEFAULT));
     }
 }
 
 impl FromModel for Mode {
     type Model = model::ServiceMode;
 
-    fn of(mode: &model::ServiceMode) -> Self {
+    fn from_model(mode: &model::ServiceMode) -> Self {
         match *mode {
             model::ServiceMode::Replicated { replicas } => {
                 Self { replicated: Some(Replicated { replicas: Some(replicas) }), ..Self::default() }
             }
-            model::ServiceMode::Global => Self { global: Some(Empty), ..Self::default() },
+            model::ServiceMode::Global => Self { global: Some(EmptyJsonObject), ..Self::default() },
             model::ServiceMode::ReplicatedJob { max_concurrent, total_completions } => {
                 let job =
                     ReplicatedJob { max_concurrent: Some(max_concurrent), total_completions: Some(total_completions) };
                 Self { replicated_job: Some(job), ..Self::default() }
             }
-            model::ServiceMode::GlobalJob => Self { global_job: Some(Empty), ..Self::default() },
+            model::ServiceMode::GlobalJob => Self { global_job: Some(EmptyJsonObject), ..Self::default() },
         }
     }
 }
@@ -159,7 +159,7 @@ impl FromModel for Mode {
 impl FromModel for UpdateConfig {
     type Model = model::UpdateConfig;
 
-    fn of(config: &model::UpdateConfig) -> Self {
+    fn from_model(config: &model::UpdateConfig) -> Self {
         let failure_action = match config.failure_action {
             model::FailureAction::Pause => "pause",
             model::FailureAction::Continue => "continue",
@@ -171,9 +171,9 @@ impl FromModel for UpdateConfig {
         };
         Self {
             parallelism: config.parallelism,
-            delay: to_nanos(config.delay),
+            delay: duration_to_nanos(config.delay),
             failure_action: failure_action.into(),
-            monitor: to_nanos(config.monitor),
+            monitor: duration_to_nanos(config.monitor),
             max_failure_ratio: config.max_failure_ratio,
             order: order.into(),
         }
@@ -183,10 +183,10 @@ impl FromModel for UpdateConfig {
 impl FromModel for UpdateStatus {
     type Model = model::UpdateStatus;
 
-    fn of(status: &model::UpdateStatus) -> Self {
+    fn from_model(status: &model::UpdateStatus) -> Self {
         let time = |at: skep_model::Timestamp| at.is_set().then(|| at.to_rfc3339());
         Self {
-            state: update_state_name(status.state).into(),
+            state: format_update_state(status.state).into(),
             started_at: time(status.started_at),
             completed_at: time(status.completed_at),
             message: status.message.clone(),
@@ -197,19 +197,19 @@ impl FromModel for UpdateStatus {
 impl FromModel for EndpointSpec {
     type Model = model::EndpointSpec;
 
-    fn of(spec: &model::EndpointSpec) -> Self {
+    fn from_model(spec: &model::EndpointSpec) -> Self {
         let mode = match spec.mode {
             model::EndpointMode::Vip => "vip",
             model::EndpointMode::DnsRr => "dnsrr",
         };
-        Self { mode: mode.into(), ports: spec.ports.iter().map(PortConfig::of).collect() }
+        Self { mode: mode.into(), ports: spec.ports.iter().map(PortConfig::from_model).collect() }
     }
 }
 
 impl FromModel for PortConfig {
     type Model = model::PortConfig;
 
-    fn of(port: &model::PortConfig) -> Self {
+    fn from_model(port: &model::PortConfig) -> Self {
         let publish_mode = match port.publish_mode {
             model::PublishMode::Ingress => "ingress",
             model::PublishMode::Host => "host",
@@ -227,11 +227,11 @@ impl FromModel for PortConfig {
 impl FromModel for Endpoint {
     type Model = model::ServiceEndpoint;
 
-    fn of(endpoint: &model::ServiceEndpoint) -> Self {
+    fn from_model(endpoint: &model::ServiceEndpoint) -> Self {
         let allocated = !endpoint.ports.is_empty() || !endpoint.virtual_ips.is_empty();
         Self {
-            spec: if allocated { EndpointSpec::of(&endpoint.spec) } else { EndpointSpec::default() },
-            ports: endpoint.ports.iter().map(PortConfig::of).collect(),
+            spec: if allocated { EndpointSpec::from_model(&endpoint.spec) } else { EndpointSpec::default() },
+            ports: endpoint.ports.iter().map(PortConfig::from_model).collect(),
             virtual_ips: endpoint
                 .virtual_ips
                 .iter()
@@ -244,15 +244,15 @@ impl FromModel for Endpoint {
 impl FromModel for TaskSpec {
     type Model = model::TaskSpec;
 
-    fn of(task: &model::TaskSpec) -> Self {
+    fn from_model(task: &model::TaskSpec) -> Self {
         Self {
-            container_spec: Some(ContainerSpec::of(&task.container)),
+            container_spec: Some(ContainerSpec::from_model(&task.container)),
             plugin_spec: None,
             network_attachment_spec: None,
-            resources: Some(Resources::of(&task.resources)),
-            restart_policy: Some(RestartPolicy::of(&task.restart)),
-            placement: Some(Placement::of(&task.placement)),
-            networks: task.networks.iter().map(NetworkAttachment::of).collect(),
+            resources: Some(Resources::from_model(&task.resources)),
+            restart_policy: Some(RestartPolicy::from_model(&task.restart)),
+            placement: Some(Placement::from_model(&task.placement)),
+            networks: task.networks.iter().map(NetworkAttachment::from_model).collect(),
             log_driver: task.log_driver.clone().map(|(name, options)| Driver { name, options }),
             force_update: task.force_update,
             runtime: String::new(),
@@ -263,7 +263,7 @@ impl FromModel for TaskSpec {
 impl FromModel for Resources {
     type Model = model::TaskResources;
 
-    fn of(resources: &model::TaskResources) -> Self {
+    fn from_model(resources: &model::TaskResources) -> Self {
         // GPUs are reserved by a label.
         let generic =
             resources.reserve_generic.iter().filter(|(kind, _)| *kind != GPU_RESOURCE).map(|(kind, value)| {
@@ -292,7 +292,7 @@ impl FromModel for Resources {
 impl FromModel for RestartPolicy {
     type Model = model::RestartConfig;
 
-    fn of(restart: &model::RestartConfig) -> Self {
+    fn from_model(restart: &model::RestartConfig) -> Self {
         let condition = match restart.condition {
             model::RestartCondition::Any => "any",
             model::RestartCondition::OnFailure => "on-failure",
@@ -300,9 +300,9 @@ impl FromModel for RestartPolicy {
         };
         Self {
             condition: condition.into(),
-            delay: Some(to_nanos(restart.delay)),
+            delay: Some(duration_to_nanos(restart.delay)),
             max_attempts: Some(restart.max_attempts),
-            window: Some(to_nanos(restart.window)),
+            window: Some(duration_to_nanos(restart.window)),
         }
     }
 }
@@ -310,8 +310,8 @@ impl FromModel for RestartPolicy {
 impl FromModel for Placement {
     type Model = model::Placement;
 
-    fn of(placement: &model::Placement) -> Self {
-        let spread = |label: &String| Preference { spread: Some(Spread { spread_descriptor: label.clone() }) };
+    fn from_model(placement: &model::Placement) -> Self {
+        let spread = |label: &String| PlacementPreference { spread: Some(Spread { spread_descriptor: label.clone() }) };
         let platforms = placement.platforms.iter();
         Self {
             constraints: placement.constraints.clone(),
@@ -325,7 +325,7 @@ impl FromModel for Placement {
 impl FromModel for NetworkAttachment {
     type Model = model::NetworkAttachmentConfig;
 
-    fn of(network: &model::NetworkAttachmentConfig) -> Self {
+    fn from_model(network: &model::NetworkAttachmentConfig) -> Self {
         Self {
             target: network.target.clone(),
             aliases: network.aliases.clone(),
@@ -335,9 +335,9 @@ impl FromModel for NetworkAttachment {
 }
 
 impl FromModel for ContainerSpec {
-    type Model = model::TaskContainer;
+    type Model = model::TaskContainerSpec;
 
-    fn of(container: &model::TaskContainer) -> Self {
+    fn from_model(container: &model::TaskContainerSpec) -> Self {
         Self {
             image: container.image.clone(),
             labels: container.labels.clone(),
@@ -354,22 +354,22 @@ impl FromModel for ContainerSpec {
             tty: container.tty,
             open_stdin: container.open_stdin,
             read_only: container.read_only,
-            mounts: container.mounts.iter().map(Mount::of).collect(),
-            stop_grace_period: container.stop_grace_period.map(to_nanos),
-            healthcheck: container.healthcheck.as_ref().map(Healthcheck::of),
+            mounts: container.mounts.iter().map(Mount::from_model).collect(),
+            stop_grace_period: container.stop_grace_period.map(duration_to_nanos),
+            healthcheck: container.healthcheck.as_ref().map(Healthcheck::from_model),
             hosts: container.hosts.clone(),
             dns_config: Some(DnsConfig {
                 nameservers: container.dns_nameservers.clone(),
                 search: container.dns_search.clone(),
                 options: container.dns_options.clone(),
             }),
-            secrets: container.secrets.iter().map(SecretReference::of).collect(),
-            configs: container.configs.iter().map(ConfigReference::of).collect(),
+            secrets: container.secrets.iter().map(SecretReference::from_model).collect(),
+            configs: container.configs.iter().map(ConfigReference::from_model).collect(),
             isolation: "default".into(),
             sysctls: container.sysctls.clone(),
             capability_add: container.capability_add.clone(),
             capability_drop: container.capability_drop.clone(),
-            ulimits: container.ulimits.iter().map(Ulimit::of).collect(),
+            ulimits: container.ulimits.iter().map(Ulimit::from_model).collect(),
             oom_score_adj: container.oom_score_adj,
         }
     }
@@ -378,9 +378,9 @@ impl FromModel for ContainerSpec {
 impl FromModel for SecretReference {
     type Model = model::SecretReference;
 
-    fn of(secret: &model::SecretReference) -> Self {
+    fn from_model(secret: &model::SecretReference) -> Self {
         Self {
-            file: Some(FileTarget::of(&secret.file)),
+            file: Some(FileTarget::from_model(&secret.file)),
             secret_id: secret.secret_id.to_string(),
             secret_name: secret.secret_name.clone(),
         }
@@ -390,9 +390,9 @@ impl FromModel for SecretReference {
 impl FromModel for ConfigReference {
     type Model = model::ConfigReference;
 
-    fn of(config: &model::ConfigReference) -> Self {
+    fn from_model(config: &model::ConfigReference) -> Self {
         Self {
-            file: Some(FileTarget::of(&config.file)),
+            file: Some(FileTarget::from_model(&config.file)),
             runtime: None,
             config_id: config.config_id.to_string(),
             config_name: config.config_name.clone(),
@@ -401,9 +401,9 @@ impl FromModel for ConfigReference {
 }
 
 impl FromModel for FileTarget {
-    type Model = model::FileTarget;
+    type Model = model::SecretOrConfigTarget;
 
-    fn of(file: &model::FileTarget) -> Self {
+    fn from_model(file: &model::SecretOrConfigTarget) -> Self {
         Self { name: file.name.clone(), uid: file.uid.clone(), gid: file.gid.clone(), mode: file.mode }
     }
 }

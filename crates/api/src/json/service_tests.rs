@@ -54,7 +54,7 @@ pub(crate) fn full() -> Value {
 #[test]
 fn a_spec_comes_back_as_it_went_in() {
     let spec = read(full()).unwrap();
-    let wire = serde_json::to_value(ServiceSpec::of(&spec)).unwrap();
+    let wire = serde_json::to_value(ServiceSpec::from_model(&spec)).unwrap();
     assert_eq!(wire, full());
     assert_eq!(read(wire).unwrap(), spec);
 }
@@ -80,7 +80,7 @@ fn every_mode_comes_back() {
         let mut wire = with_container("User", json!("1"));
         wire["Mode"] = mode.clone();
         let spec = read(wire).unwrap();
-        assert_eq!(serde_json::to_value(ServiceSpec::of(&spec)).unwrap()["Mode"], mode);
+        assert_eq!(serde_json::to_value(ServiceSpec::from_model(&spec)).unwrap()["Mode"], mode);
     }
     let mut both = full();
     both["Mode"] = json!({"Global": {}, "Replicated": {}});
@@ -94,9 +94,9 @@ fn absent_parts_have_the_swarms_defaults() {
     assert_eq!(spec.task.restart, model::RestartConfig::default());
     assert_eq!((spec.update, spec.endpoint), (None, model::EndpointSpec::default()));
     let service = model::Service { spec: read(with_container("User", json!("1"))).unwrap(), ..Default::default() };
-    let plain = serde_json::to_value(Service::of(&service, false, None)).unwrap();
+    let plain = serde_json::to_value(Service::from_model(&service, false, None)).unwrap();
     assert!(plain["Spec"].get("UpdateConfig").is_none());
-    let filled = serde_json::to_value(Service::of(&service, true, None)).unwrap();
+    let filled = serde_json::to_value(Service::from_model(&service, true, None)).unwrap();
     assert_eq!(
         filled["Spec"]["UpdateConfig"],
         json!({"Parallelism": 1, "FailureAction": "pause", "Monitor": 5_000_000_000i64, "MaxFailureRatio": 0.0,
@@ -123,7 +123,7 @@ fn a_client_gets_back_what_it_sent() {
         sent["Networks"] = networks.clone();
         sent["TaskTemplate"]["RestartPolicy"] = policy.clone().unwrap_or_default();
         let service = model::Service { spec: read(sent.clone()).unwrap(), ..Default::default() };
-        let spec = &serde_json::to_value(Service::of(&service, false, None)).unwrap()["Spec"];
+        let spec = &serde_json::to_value(Service::from_model(&service, false, None)).unwrap()["Spec"];
         for part in ["Resources", "Placement"] {
             assert_eq!(spec["TaskTemplate"][part], Value::Null, "{part}");
         }
@@ -131,7 +131,7 @@ fn a_client_gets_back_what_it_sent() {
         assert_eq!(spec["TaskTemplate"]["ContainerSpec"]["DNSConfig"], Value::Null);
         assert_eq!(spec["TaskTemplate"]["RestartPolicy"], policy.unwrap_or_default());
         assert_eq!(spec["Networks"].as_array().map_or(0, Vec::len), networks.as_array().unwrap().len());
-        let filled = serde_json::to_value(Service::of(&service, true, None)).unwrap();
+        let filled = serde_json::to_value(Service::from_model(&service, true, None)).unwrap();
         assert_eq!(filled["Spec"]["EndpointSpec"]["Mode"], "vip");
     }
 }
@@ -176,7 +176,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
 #[test]
 fn an_unallocated_endpoint_is_empty() {
     let service = model::Service::default();
-    let wire = serde_json::to_value(Service::of(&service, false, None)).unwrap();
+    let wire = serde_json::to_value(Service::from_model(&service, false, None)).unwrap();
     assert_eq!(wire["Endpoint"], json!({"Spec": {}}));
 }
 
@@ -196,7 +196,7 @@ fn tasks_are_counted_by_mode() {
     let count = |mode| {
         let mut service = model::Service::default();
         service.spec.mode = mode;
-        let status = ServiceStatus::of(&service, tasks.iter());
+        let status = ServiceStatus::from_tasks(&service, tasks.iter());
         (status.running_tasks, status.desired_tasks, status.completed_tasks)
     };
     assert_eq!(count(model::ServiceMode::Replicated { replicas: 5 }), (1, 5, 0));
@@ -222,9 +222,9 @@ fn only_the_present_run_of_a_job_is_counted() {
         ..Default::default()
     };
     service.spec.mode = model::ServiceMode::GlobalJob;
-    let status = ServiceStatus::of(&service, tasks.iter());
+    let status = ServiceStatus::from_tasks(&service, tasks.iter());
     assert_eq!((status.running_tasks, status.desired_tasks, status.completed_tasks), (1, 2, 1));
-    let wire = serde_json::to_value(Service::of(&service, true, None)).unwrap();
+    let wire = serde_json::to_value(Service::from_model(&service, true, None)).unwrap();
     assert_eq!(wire["JobStatus"], json!({"JobIteration": {"Index": 1}, "LastExecution": "0001-01-01T00:00:00Z"}));
     assert!(wire["Spec"].get("UpdateConfig").is_none());
 }

@@ -1,10 +1,10 @@
 //! Converts a service from the API type to the model. Unsupported fields are rejected by name.
 
-use super::config::check_env;
+use super::container_config::validate_env;
 use super::host_config::ulimit_to_model;
 use super::privileges::to_security_options;
-use super::service_omitted::omitted_parts;
-use super::{IntoModel, duration_from_nanos, reject_unsupported, unsupported_error};
+use super::service_omitted_fields::omitted_field_names;
+use super::{IntoModel, duration_from_nanos, reject_unsupported_fields, unsupported_field_error};
 use skep_api_types::container::Healthcheck;
 use skep_api_types::mount::{Driver, Mount};
 use skep_api_types::service::{
@@ -13,17 +13,17 @@ use skep_api_types::service::{
 };
 use skep_model::node::Platform as ModelPlatform;
 use skep_model::service as model;
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn invalid(text: &str) -> Error {
+fn invalid_argument_error(text: &str) -> Error {
     Error::invalid(format!("rpc error: code = InvalidArgument desc = {text}"))
 }
 
 /// Converts nanoseconds in the task template to a duration, with Docker Swarm's error wording.
-fn task_duration(what: &str, nanos: i64) -> Result<Duration> {
+fn task_duration_from_nanos(what: &str, nanos: i64) -> Result<Duration> {
     duration_from_nanos(&format!("rpc error: code = InvalidArgument desc = TaskSpec: {what}"), nanos)
 }
 
@@ -35,7 +35,7 @@ impl IntoModel for ServiceSpec {
     /// # Errors
     /// Reports the first malformed or unsupported field.
     fn into_model(self) -> Result<model::ServiceSpec> {
-        let left_out = omitted_parts(&self);
+        let left_out = omitted_field_names(&self);
         let mut task = self.task_template;
         if task.networks.is_empty() {
             task.networks = self.networks;
@@ -51,7 +51,7 @@ impl IntoModel for ServiceSpec {
             endpoint: self.endpoint_spec.unwrap_or_default().into_model()?,
             left_out,
             followed_nodes: Default::default(),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -92,17 +92,17 @@ fn update_config_to_model(config: UpdateConfig, what: &str) -> Result<model::Upd
     // This also rejects NaN.
     if !(0.0..=1.0).contains(&config.max_failure_ratio) {
         let text = format!("TaskSpec: {what}-maxfailureratio cannot be less than 0 or bigger than 1");
-        return Err(invalid(&text));
+        return Err(invalid_argument_error(&text));
     }
-    let monitor = task_duration(&format!("{what}-monitor"), config.monitor)?;
+    let monitor = task_duration_from_nanos(&format!("{what}-monitor"), config.monitor)?;
     Ok(model::UpdateConfig {
         parallelism: config.parallelism,
-        delay: task_duration(&format!("{what}-delay"), config.delay)?,
+        delay: task_duration_from_nanos(&format!("{what}-delay"), config.delay)?,
         failure_action,
         monitor: if monitor.is_zero() { model::UpdateConfig::default().monitor } else { monitor },
         max_failure_ratio: config.max_failure_ratio,
         order,
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     })
 }
 
@@ -116,7 +116,7 @@ impl IntoModel for EndpointSpec {
             other => return Err(Error::invalid(format!("invalid ResolutionMode: {other:?}"))),
         };
         let ports = self.ports.into_iter().map(PortConfig::into_model).collect::<Result<_>>()?;
-        Ok(model::EndpointSpec { mode, ports, unknown: Unknown::NONE })
+        Ok(model::EndpointSpec { mode, ports, unknown: UnknownFields::NONE })
     }
 }
 
@@ -138,7 +138,7 @@ impl IntoModel for PortConfig {
             target_port: port(self.target_port)?,
             published_port: port(self.published_port)?,
             publish_mode,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -147,12 +147,12 @@ impl IntoModel for TaskSpec {
     type Model = model::TaskSpec;
 
     fn into_model(self) -> Result<model::TaskSpec> {
-        reject_unsupported(&[
+        reject_unsupported_fields(&[
             ("PluginSpec", self.plugin_spec.is_some()),
             ("NetworkAttachmentSpec", self.network_attachment_spec.is_some()),
         ])?;
         if !matches!(self.runtime.as_str(), "" | "container") {
-            return Err(unsupported_error(&format!("runtime {:?}", self.runtime)));
+            return Err(unsupported_field_error(&format!("runtime {:?}", self.runtime)));
         }
         let Some(container) = self.container_spec else {
             return Err(Error::invalid("rpc error: code = InvalidArgument desc = TaskSpec: missing runtime"));
@@ -162,11 +162,11 @@ impl IntoModel for TaskSpec {
             resources: self.resources.unwrap_or_default().into_model()?,
             restart: self.restart_policy.unwrap_or_default().into_model()?,
             placement: self.placement.unwrap_or_default().into_model()?,
-            networks: self.networks.into_iter().map(attachment_to_model).collect(),
+            networks: self.networks.into_iter().map(network_attachment_to_model).collect(),
             // Options without a driver name apply to the default driver.
             log_driver: self.log_driver.filter(|driver| *driver != Driver::default()).map(|d| (d.name, d.options)),
             force_update: self.force_update,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -175,7 +175,7 @@ impl IntoModel for Resources {
     type Model = model::TaskResources;
 
     fn into_model(self) -> Result<model::TaskResources> {
-        reject_unsupported(&[
+        reject_unsupported_fields(&[
             ("Resources.SwapBytes", self.swap_bytes.is_some_and(|bytes| bytes != 0)),
             ("Resources.MemorySwappiness", self.memory_swappiness.is_some_and(|value| value != -1)),
         ])?;
@@ -184,14 +184,14 @@ impl IntoModel for Resources {
         let mut reserve_generic = BTreeMap::new();
         for resource in reservations.generic_resources {
             if resource.named_resource_spec.is_some() {
-                return Err(invalid("only discrete generic resources can be reserved"));
+                return Err(invalid_argument_error("only discrete generic resources can be reserved"));
             }
             let discrete = resource.discrete_resource_spec.unwrap_or_default();
             if discrete.kind.is_empty() || discrete.value < 0 {
-                return Err(invalid("a generic resource needs a kind and a count"));
+                return Err(invalid_argument_error("a generic resource needs a kind and a count"));
             }
             if reserve_generic.insert(discrete.kind.clone(), discrete.value).is_some() {
-                return Err(invalid(&format!("generic resource {} is reserved twice", discrete.kind)));
+                return Err(invalid_argument_error(&format!("generic resource {} is reserved twice", discrete.kind)));
             }
         }
         Ok(model::TaskResources {
@@ -201,7 +201,7 @@ impl IntoModel for Resources {
             reserve_nano_cpus: reservations.nano_cpus,
             reserve_memory_bytes: reservations.memory_bytes,
             reserve_generic,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -219,14 +219,14 @@ impl IntoModel for RestartPolicy {
         let default = model::RestartConfig::default();
         let or = |what: &str, nanos: Option<i64>, default: Duration| match nanos {
             None => Ok(default),
-            Some(nanos) => task_duration(what, nanos),
+            Some(nanos) => task_duration_from_nanos(what, nanos),
         };
         Ok(model::RestartConfig {
             condition,
             delay: or("restart-delay", self.delay, default.delay)?,
             max_attempts: self.max_attempts.unwrap_or(default.max_attempts),
             window: or("restart-window", self.window, default.window)?,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -248,34 +248,34 @@ impl IntoModel for Placement {
             spread,
             max_replicas_per_node: self.max_replicas,
             platforms: platforms
-                .map(|p| ModelPlatform { architecture: p.architecture, os: p.os, unknown: Unknown::NONE })
+                .map(|p| ModelPlatform { architecture: p.architecture, os: p.os, unknown: UnknownFields::NONE })
                 .collect(),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
 
-fn attachment_to_model(attachment: NetworkAttachment) -> model::NetworkAttachmentConfig {
+fn network_attachment_to_model(attachment: NetworkAttachment) -> model::NetworkAttachmentConfig {
     model::NetworkAttachmentConfig {
         target: attachment.target,
         aliases: attachment.aliases,
         driver_opts: attachment.driver_opts,
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     }
 }
 
 impl IntoModel for ContainerSpec {
-    type Model = model::TaskContainer;
+    type Model = model::TaskContainerSpec;
 
-    fn into_model(self) -> Result<model::TaskContainer> {
+    fn into_model(self) -> Result<model::TaskContainerSpec> {
         let security_opt = to_security_options(self.privileges.unwrap_or_default())?;
         if !matches!(self.isolation.as_str(), "" | "default") {
             return Err(Error::invalid(format!("invalid isolation mode: {}", self.isolation)));
         }
-        check_env(&self.env)?;
+        validate_env(&self.env)?;
         let grace = self.stop_grace_period.map(|nanos| duration_from_nanos("StopGracePeriod", nanos)).transpose()?;
         let dns = self.dns_config.unwrap_or_default();
-        Ok(model::TaskContainer {
+        Ok(model::TaskContainerSpec {
             image: self.image,
             labels: self.labels,
             command: self.command,
@@ -306,11 +306,11 @@ impl IntoModel for ContainerSpec {
             oom_score_adj: self.oom_score_adj,
             security_opt,
             // Sent separately, in a request header.
-            pull_auth: model::PullAuth::default(),
+            pull_auth: model::PullCredentials::default(),
             // The managers derive both.
             image_pin: None,
             host_access: Default::default(),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -328,8 +328,8 @@ impl IntoModel for SecretReference {
         Ok(model::SecretReference {
             secret_id: self.secret_id.into(),
             secret_name: self.secret_name,
-            file: file_to_model(file),
-            unknown: Unknown::NONE,
+            file: file_target_to_model(file),
+            unknown: UnknownFields::NONE,
         })
     }
 }
@@ -338,7 +338,7 @@ impl IntoModel for ConfigReference {
     type Model = model::ConfigReference;
 
     fn into_model(self) -> Result<model::ConfigReference> {
-        reject_unsupported(&[("a config as runtime target", self.runtime.is_some())])?;
+        reject_unsupported_fields(&[("a config as runtime target", self.runtime.is_some())])?;
         let Some(file) = self.file else {
             return Err(Error::invalid(format!(
                 "invalid config reference {:?}: a file target is needed",
@@ -348,12 +348,18 @@ impl IntoModel for ConfigReference {
         Ok(model::ConfigReference {
             config_id: self.config_id.into(),
             config_name: self.config_name,
-            file: file_to_model(file),
-            unknown: Unknown::NONE,
+            file: file_target_to_model(file),
+            unknown: UnknownFields::NONE,
         })
     }
 }
 
-fn file_to_model(file: FileTarget) -> model::FileTarget {
-    model::FileTarget { name: file.name, uid: file.uid, gid: file.gid, mode: file.mode, unknown: Unknown::NONE }
+fn file_target_to_model(file: FileTarget) -> model::SecretOrConfigTarget {
+    model::SecretOrConfigTarget {
+        name: file.name,
+        uid: file.uid,
+        gid: file.gid,
+        mode: file.mode,
+        unknown: UnknownFields::NONE,
+    }
 }

@@ -3,13 +3,13 @@
 use super::is_default;
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_engine::container::{CpuCounters, Stats as Counters};
+use skep_engine::container::{ContainerUsage as Counters, CpuCounters};
 use skep_model::container::ContainerInfo;
 use std::collections::BTreeMap;
 
 /// A stats sample together with the previous sample, from which clients compute rates.
 #[derive(Debug, Serialize)]
-pub(crate) struct Stats {
+pub(crate) struct StatsResponse {
     name: String,
     id: String,
     read: String,
@@ -18,15 +18,15 @@ pub(crate) struct Stats {
     blkio_stats: Value,
     num_procs: u32,
     storage_stats: Value,
-    cpu_stats: Cpu,
-    precpu_stats: Cpu,
+    cpu_stats: CpuStats,
+    precpu_stats: CpuStats,
     memory_stats: Value,
     #[serde(skip_serializing_if = "is_default")]
     networks: BTreeMap<String, Value>,
 }
 
 #[derive(Debug, Serialize)]
-struct Cpu {
+struct CpuStats {
     cpu_usage: Value,
     #[serde(skip_serializing_if = "is_default")]
     system_cpu_usage: u64,
@@ -35,9 +35,9 @@ struct Cpu {
     throttling_data: Value,
 }
 
-impl Stats {
+impl StatsResponse {
     /// Builds a stats response. `before` is the previous sample, or `None` for the first.
-    pub(crate) fn of(info: &ContainerInfo, before: Option<&Counters>, now: &Counters) -> Self {
+    pub(crate) fn from_samples(info: &ContainerInfo, before: Option<&Counters>, now: &Counters) -> Self {
         let running = info.state.status.is_running();
         let none = CpuCounters::default();
         let mut pids = serde_json::Map::new();
@@ -56,16 +56,16 @@ impl Stats {
             blkio_stats: block_io_json(now, running),
             num_procs: 0,
             storage_stats: json!({}),
-            cpu_stats: Cpu::of(&now.cpu),
-            precpu_stats: Cpu::of(before.map_or(&none, |before| &before.cpu)),
+            cpu_stats: CpuStats::from_counters(&now.cpu),
+            precpu_stats: CpuStats::from_counters(before.map_or(&none, |before| &before.cpu)),
             memory_stats: memory_stats_json(now, running),
-            networks: now.interfaces.iter().map(|(name, i)| (name.clone(), interface_json(i))).collect(),
+            networks: now.interfaces.iter().map(|(name, i)| (name.clone(), interface_stats_json(i))).collect(),
         }
     }
 }
 
-impl Cpu {
-    fn of(cpu: &CpuCounters) -> Self {
+impl CpuStats {
+    fn from_counters(cpu: &CpuCounters) -> Self {
         Self {
             cpu_usage: json!({
                 "total_usage": cpu.total_ns, "usage_in_kernelmode": cpu.system_ns, "usage_in_usermode": cpu.user_ns
@@ -108,7 +108,7 @@ fn block_io_json(now: &Counters, running: bool) -> Value {
     })
 }
 
-fn interface_json(i: &skep_engine::container::InterfaceCounters) -> Value {
+fn interface_stats_json(i: &skep_engine::container::InterfaceCounters) -> Value {
     json!({
         "rx_bytes": i.rx_bytes, "rx_packets": i.rx_packets, "rx_errors": i.rx_errors, "rx_dropped": i.rx_dropped,
         "tx_bytes": i.tx_bytes, "tx_packets": i.tx_packets, "tx_errors": i.tx_errors, "tx_dropped": i.tx_dropped
@@ -118,7 +118,7 @@ fn interface_json(i: &skep_engine::container::InterfaceCounters) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_engine::container::{BlockCounters, InterfaceCounters};
+    use skep_engine::container::{BlockIoCounters, InterfaceCounters};
     use skep_model::container::ContainerStatus;
 
     fn counters() -> Counters {
@@ -126,7 +126,7 @@ mod tests {
         counters.cpu = CpuCounters { total_ns: 5, machine_ns: 100, online: 2, ..CpuCounters::default() };
         counters.memory.usage_bytes = 9;
         counters.memory.inactive_file_bytes = 4;
-        counters.block = BlockCounters { read_bytes: 1, write_bytes: 2 };
+        counters.block = BlockIoCounters { read_bytes: 1, write_bytes: 2 };
         counters.interfaces.insert("eth0".into(), InterfaceCounters { rx_bytes: 7, ..InterfaceCounters::default() });
         counters
     }
@@ -135,7 +135,7 @@ mod tests {
     fn a_running_container_has_its_counters() {
         let mut info = ContainerInfo { name: "c1".into(), ..ContainerInfo::default() };
         info.state.status = ContainerStatus::Running;
-        let wire = serde_json::to_value(Stats::of(&info, Some(&counters()), &counters())).unwrap();
+        let wire = serde_json::to_value(StatsResponse::from_samples(&info, Some(&counters()), &counters())).unwrap();
         assert_eq!((&wire["name"], &wire["pids_stats"]["current"]), (&json!("/c1"), &json!(3)));
         assert_eq!(wire["cpu_stats"]["cpu_usage"]["total_usage"], wire["precpu_stats"]["cpu_usage"]["total_usage"]);
         assert_eq!(wire["memory_stats"]["stats"]["total_inactive_file"], 4);
@@ -145,7 +145,9 @@ mod tests {
 
     #[test]
     fn a_stopped_one_has_none() {
-        let wire = serde_json::to_value(Stats::of(&ContainerInfo::default(), None, &Counters::default())).unwrap();
+        let wire =
+            serde_json::to_value(StatsResponse::from_samples(&ContainerInfo::default(), None, &Counters::default()))
+                .unwrap();
         assert_eq!((&wire["memory_stats"], &wire["pids_stats"]), (&json!({}), &json!({})));
         assert_eq!(wire["preread"], "0001-01-01T00:00:00Z");
         assert!(wire.get("networks").is_none());

@@ -1,16 +1,19 @@
 //! API types for swarm init, join, settings and tokens, and the metadata that all swarm objects share.
 
-use super::{FromModel, IntoModel, Redacted, duration_from_nanos, to_nanos, unsupported_error, wire, wrapper};
-use crate::backend::{InitRequest, JoinRequest};
-use skep_api_types::meta::{Meta, Version};
-use skep_api_types::mount::Driver;
-use skep_api_types::swarm::{
-    self as shared, CaConfig, Dispatcher, EncryptionConfig, ExternalCa, JoinTokens, Orchestration, Raft, TaskDefaults,
-    TlsInfo,
+use super::{
+    FromModel, IntoModel, RedactedString, duration_from_nanos, duration_to_nanos, unsupported_field_error, wire,
+    wrapper,
 };
-use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa as ModelExternalCa, Meta as ModelMeta, SecretBytes};
+use crate::backend::{SwarmInitRequest, SwarmJoinRequest};
+use skep_api_types::mount::Driver;
+use skep_api_types::object_metadata::{Meta, Version};
+use skep_api_types::swarm::{
+    self as shared, CaConfig, Dispatcher, EncryptionConfig, ExternalCa, JoinTokens, Orchestration, RaftSettings,
+    TaskDefaults, TlsInfo,
+};
+use skep_model::cluster::{Cluster, ClusterSpec, ExternalCa as ModelExternalCa, ObjectMeta as ModelMeta, SecretBytes};
 use skep_model::node::{Availability, NodeDescription};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 
 /// The only supported protocol for external CAs.
@@ -21,7 +24,7 @@ const DATA_PATH_PORTS: std::ops::RangeInclusive<u32> = 1024..=49151;
 impl FromModel for Meta {
     type Model = ModelMeta;
 
-    fn of(meta: &ModelMeta) -> Self {
+    fn from_model(meta: &ModelMeta) -> Self {
         Self {
             version: Version { index: meta.version },
             created_at: meta.created_at.to_rfc3339(),
@@ -38,12 +41,12 @@ impl SwarmSpec {
     ///
     /// # Errors
     /// A setting is malformed or unsupported.
-    pub(crate) fn merge(self, present: &ClusterSpec) -> Result<ClusterSpec> {
+    pub(crate) fn merge_into_cluster_spec(self, present: &ClusterSpec) -> Result<ClusterSpec> {
         let requested = self.0;
         if !matches!(requested.name.as_str(), "" | "default") {
             return Err(Error::invalid(r#"invalid swarm spec: expected name to be "default""#));
         }
-        super::reject_unsupported(&[(
+        super::reject_unsupported_fields(&[(
             "TaskDefaults.LogDriver",
             requested.task_defaults.log_driver.is_some_and(|d| d != Driver::default()),
         )])?;
@@ -59,8 +62,8 @@ impl SwarmSpec {
             spec.keep_old_snapshots = count;
         }
         set_if_nonzero(&mut spec.log_entries_for_slow_followers, requested.raft.log_entries_for_slow_followers);
-        check_tick_unchanged("ElectionTick", spec.election_tick, requested.raft.election_tick)?;
-        check_tick_unchanged("HeartbeatTick", spec.heartbeat_tick, requested.raft.heartbeat_tick)?;
+        reject_raft_tick_change("ElectionTick", spec.election_tick, requested.raft.election_tick)?;
+        reject_raft_tick_change("HeartbeatTick", spec.heartbeat_tick, requested.raft.heartbeat_tick)?;
         set_if_nonzero(
             &mut spec.heartbeat_period,
             duration_from_nanos("HeartbeatPeriod", requested.dispatcher.heartbeat_period)?,
@@ -78,23 +81,23 @@ impl SwarmSpec {
         Ok(spec)
     }
 
-    pub(crate) fn of(spec: &ClusterSpec) -> Self {
+    pub(crate) fn from_model(spec: &ClusterSpec) -> Self {
         Self(shared::SwarmSpec {
             name: spec.name.clone(),
             labels: Some(spec.labels.clone()),
             orchestration: Orchestration { task_history_retention_limit: Some(spec.task_history_retention_limit) },
-            raft: Raft {
+            raft: RaftSettings {
                 snapshot_interval: spec.snapshot_interval,
                 keep_old_snapshots: Some(spec.keep_old_snapshots),
                 log_entries_for_slow_followers: spec.log_entries_for_slow_followers,
                 election_tick: spec.election_tick,
                 heartbeat_tick: spec.heartbeat_tick,
             },
-            dispatcher: Dispatcher { heartbeat_period: to_nanos(spec.heartbeat_period) },
+            dispatcher: Dispatcher { heartbeat_period: duration_to_nanos(spec.heartbeat_period) },
             ca_config: CaConfig {
-                node_cert_expiry: to_nanos(spec.node_cert_expiry),
+                node_cert_expiry: duration_to_nanos(spec.node_cert_expiry),
                 force_rotate: spec.ca_force_rotate,
-                external_cas: spec.external_cas.iter().map(ExternalCa::of).collect(),
+                external_cas: spec.external_cas.iter().map(ExternalCa::from_model).collect(),
                 signing_ca_cert: spec.signing_ca_cert.clone(),
                 ..CaConfig::default()
             },
@@ -117,14 +120,19 @@ impl IntoModel for ExternalCa {
                 self.url
             )));
         }
-        Ok(ModelExternalCa { url: self.url, options: self.options, ca_cert: self.ca_cert, unknown: Unknown::NONE })
+        Ok(ModelExternalCa {
+            url: self.url,
+            options: self.options,
+            ca_cert: self.ca_cert,
+            unknown: UnknownFields::NONE,
+        })
     }
 }
 
 impl FromModel for ExternalCa {
     type Model = ModelExternalCa;
 
-    fn of(external: &ModelExternalCa) -> Self {
+    fn from_model(external: &ModelExternalCa) -> Self {
         let ModelExternalCa { url, options, ca_cert, .. } = external.clone();
         Self { protocol: CA_PROTOCOL.into(), url, options, ca_cert }
     }
@@ -135,7 +143,7 @@ impl FromModel for ExternalCa {
 /// # Errors
 /// The value differs from the current one. It cannot be changed, because managers choose their election timing
 /// themselves.
-fn check_tick_unchanged(name: &str, present: u32, wanted: u32) -> Result<()> {
+fn reject_raft_tick_change(name: &str, present: u32, wanted: u32) -> Result<()> {
     if wanted == 0 || wanted == present {
         return Ok(());
     }
@@ -170,7 +178,7 @@ impl InitBody {
     ///
     /// # Errors
     /// An address pool, port, subnet size or setting is malformed.
-    pub(crate) fn into_model(self) -> Result<InitRequest> {
+    pub(crate) fn into_model(self) -> Result<SwarmInitRequest> {
         if self.data_path_port != 0 && !DATA_PATH_PORTS.contains(&self.data_path_port) {
             return Err(Error::invalid(
                 "Datapath port number must be in valid range (>=1024 and <=49151) or can be 0 to use default port 4789",
@@ -186,9 +194,9 @@ impl InitBody {
             return Err(Error::invalid(format!("subnet size {subnet_size} must be between 8 and 29")));
         }
         let auto_lock = self.auto_lock_managers || self.spec.encryption_config.auto_lock_managers;
-        let mut spec = self.spec.merge(&ClusterSpec::default())?;
+        let mut spec = self.spec.merge_into_cluster_spec(&ClusterSpec::default())?;
         spec.auto_lock_managers = auto_lock;
-        Ok(InitRequest {
+        Ok(SwarmInitRequest {
             listen_addr: self.listen_addr,
             advertise_addr: self.advertise_addr,
             data_path_addr: self.data_path_addr,
@@ -209,7 +217,7 @@ wire!(
         advertise_addr: String,
         data_path_addr: String,
         remote_addrs: Vec<String>,
-        join_token: Redacted,
+        join_token: RedactedString,
         availability: String,
     }
 );
@@ -219,14 +227,14 @@ impl JoinBody {
     ///
     /// # Errors
     /// The manager address or join token is missing.
-    pub(crate) fn into_model(self) -> Result<JoinRequest> {
+    pub(crate) fn into_model(self) -> Result<SwarmJoinRequest> {
         if self.remote_addrs.is_empty() {
             return Err(Error::invalid("at least 1 RemoteAddr is required to join"));
         }
         if self.join_token.0.is_empty() {
             return Err(Error::invalid("a join token is required to join"));
         }
-        Ok(JoinRequest {
+        Ok(SwarmJoinRequest {
             listen_addr: self.listen_addr,
             advertise_addr: self.advertise_addr,
             data_path_addr: self.data_path_addr,
@@ -237,7 +245,7 @@ impl JoinBody {
     }
 }
 
-wire!(pub(crate) UnlockBody { unlock_key: Redacted });
+wire!(pub(crate) UnlockBody { unlock_key: RedactedString });
 wire!(pub(crate) AddressBody { advertise_addr: String, data_path_addr: String, manager_addr: String });
 
 /// Parses a node availability. Empty means `active`.
@@ -256,16 +264,16 @@ pub(crate) fn parse_availability(text: &str) -> Result<Availability> {
 impl FromModel for TlsInfo {
     type Model = NodeDescription;
 
-    fn of(description: &NodeDescription) -> Self {
+    fn from_model(description: &NodeDescription) -> Self {
         Self {
             trust_root: description.trust_root_pem.clone(),
-            cert_issuer_subject: base64(&description.cert_issuer_subject_der),
-            cert_issuer_public_key: base64(&description.cert_issuer_public_key_der),
+            cert_issuer_subject: encode_base64(&description.cert_issuer_subject_der),
+            cert_issuer_public_key: encode_base64(&description.cert_issuer_public_key_der),
         }
     }
 }
 
-pub(crate) fn base64(bytes: &[u8]) -> String {
+pub(crate) fn encode_base64(bytes: &[u8]) -> String {
     use base64::Engine as _;
     base64::engine::general_purpose::STANDARD.encode(bytes)
 }
@@ -275,15 +283,15 @@ wrapper!(ClusterInfo(shared::ClusterInfo));
 impl ClusterInfo {
     /// Builds the API's description of the swarm. Its `TLSInfo` is copied from `trust`, which must describe a node that
     /// already uses the swarm's desired root CA and certificate issuer.
-    pub(crate) fn of(cluster: &Cluster, trust: &NodeDescription, with_tokens: bool) -> Self {
+    pub(crate) fn from_model(cluster: &Cluster, trust: &NodeDescription, with_tokens: bool) -> Self {
         let pools: Vec<String> = cluster.default_address_pools.iter().map(ToString::to_string).collect();
         Self(shared::ClusterInfo {
             id: cluster.id.to_string(),
-            meta: Meta::of(&cluster.meta),
-            spec: SwarmSpec::of(&cluster.spec).0,
-            tls_info: TlsInfo::of(trust),
+            meta: Meta::from_model(&cluster.meta),
+            spec: SwarmSpec::from_model(&cluster.spec).0,
+            tls_info: TlsInfo::from_model(trust),
             root_rotation_in_progress: cluster.root_ca.rotation.is_some(),
-            default_addr_pool: super::list_or_null(pools),
+            default_addr_pool: super::none_if_empty_list(pools),
             subnet_size: cluster.subnet_size,
             data_path_port: cluster.data_path_port,
             join_tokens: with_tokens.then(|| JoinTokens {
@@ -295,10 +303,10 @@ impl ClusterInfo {
 }
 
 /// Rejects a driver whose name is not in `allowed`.
-pub(crate) fn check_driver(field: &str, driver: Option<&Driver>, allowed: &[&str]) -> Result<()> {
+pub(crate) fn require_supported_driver(field: &str, driver: Option<&Driver>, allowed: &[&str]) -> Result<()> {
     match driver {
         Some(driver) if !allowed.contains(&driver.name.as_str()) => {
-            Err(unsupported_error(&format!("{field} {:?}", driver.name)))
+            Err(unsupported_field_error(&format!("{field} {:?}", driver.name)))
         }
         _ => Ok(()),
     }
@@ -320,12 +328,12 @@ mod tests {
     }
 
     fn merge(value: Value) -> Result<ClusterSpec> {
-        serde_json::from_value::<SwarmSpec>(value).unwrap().merge(&ClusterSpec::default())
+        serde_json::from_value::<SwarmSpec>(value).unwrap().merge_into_cluster_spec(&ClusterSpec::default())
     }
 
     #[test]
     fn the_default_spec_prints_like_dockers_and_comes_back() {
-        assert_eq!(serde_json::to_value(SwarmSpec::of(&ClusterSpec::default())).unwrap(), sample_spec());
+        assert_eq!(serde_json::to_value(SwarmSpec::from_model(&ClusterSpec::default())).unwrap(), sample_spec());
         assert_eq!(merge(sample_spec()).unwrap(), ClusterSpec::default());
     }
 
@@ -358,7 +366,7 @@ mod tests {
         let given = json!([{"Protocol": "cfssl", "URL": "https://ca/sign", "Options": {"a": "b"}, "CACert": "PEM"}]);
         let spec = merge(json!({"CAConfig": {"ExternalCAs": given}})).unwrap();
         assert_eq!(spec.external_cas[0].ca_cert, "PEM");
-        assert_eq!(serde_json::to_value(SwarmSpec::of(&spec)).unwrap()["CAConfig"]["ExternalCAs"], given);
+        assert_eq!(serde_json::to_value(SwarmSpec::from_model(&spec)).unwrap()["CAConfig"]["ExternalCAs"], given);
     }
 
     #[test]
@@ -389,8 +397,10 @@ mod tests {
         let mut cluster = Cluster::default();
         cluster.root_ca.key_pem = "PRIVATE".into();
         cluster.root_ca.worker_token = "SWMTKN-w".into();
-        let with = serde_json::to_string(&ClusterInfo::of(&cluster, &NodeDescription::default(), true)).unwrap();
-        let without = serde_json::to_string(&ClusterInfo::of(&cluster, &NodeDescription::default(), false)).unwrap();
+        let with =
+            serde_json::to_string(&ClusterInfo::from_model(&cluster, &NodeDescription::default(), true)).unwrap();
+        let without =
+            serde_json::to_string(&ClusterInfo::from_model(&cluster, &NodeDescription::default(), false)).unwrap();
         assert!(with.contains("SWMTKN-w") && !without.contains("SWMTKN-w"));
         assert!(!with.contains("PRIVATE") && !without.contains("JoinTokens"));
     }

@@ -8,7 +8,7 @@ use crate::version::{API_VERSION, API_VERSION_MIN, SERVER_VERSION};
 use serde::Deserialize;
 use serde_json::json;
 use skep_api_types::system::{
-    self as shared, Component, Peer, Plugins, RegistryConfig, SwarmInfo, VersionInfo, VersionPlatform,
+    self as shared, ComponentVersion, Plugins, RegistryConfig, RemoteManager, SwarmInfo, VersionInfo, VersionPlatform,
 };
 use skep_model::Timestamp;
 use skep_model::image::host_architecture;
@@ -40,19 +40,19 @@ impl HostInfo {
             kernel: text("/proc/sys/kernel/osrelease").trim().to_owned(),
             os_name,
             os_version,
-            cpu_count: skep_engine::sys::kernel::processor_count(),
+            cpu_count: skep_engine::sys::kernel_features::processor_count(),
             memory_bytes: parse_memory_total(&text("/proc/meminfo")),
             cgroup_version,
             ipv4_forwarding: text("/proc/sys/net/ipv4/ip_forward").trim() == "1",
             swap_accounting: cgroup_version == 2
                 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
             proxies: ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"]
-                .map(|name| without_credentials(&std::env::var(name).unwrap_or_default())),
+                .map(|name| redact_url_credentials(&std::env::var(name).unwrap_or_default())),
         }
     }
 }
 
-fn without_credentials(address: &str) -> String {
+fn redact_url_credentials(address: &str) -> String {
     match url::Url::parse(address) {
         Ok(mut url) if !url.username().is_empty() || url.password().is_some() => {
             // These cannot fail on a URL that already has credentials.
@@ -82,7 +82,7 @@ fn parse_memory_total(text: &str) -> u64 {
 wrapper!(Version(VersionInfo));
 
 impl Version {
-    pub(crate) fn of(machine: &HostInfo) -> Self {
+    pub(crate) fn from_host_info(machine: &HostInfo) -> Self {
         let details = [
             ("ApiVersion", API_VERSION.to_string()),
             ("Arch", host_architecture().to_owned()),
@@ -95,7 +95,7 @@ impl Version {
             ("Os", "linux".to_owned()),
         ];
         let details = details.into_iter().map(|(key, value)| (key.to_owned(), value.into())).collect();
-        let engine = Component { name: "Engine".into(), version: SERVER_VERSION.into(), details };
+        let engine = ComponentVersion { name: "Engine".into(), version: SERVER_VERSION.into(), details };
         Self(VersionInfo {
             platform: VersionPlatform { name: concat!("skep ", env!("CARGO_PKG_VERSION")).into() },
             components: vec![engine],
@@ -123,7 +123,7 @@ pub(crate) struct ObjectCounts {
 
 /// The data for the `Swarm` section of `/info`, including fields that only managers can fill.
 #[derive(Debug, Default)]
-pub(crate) struct SwarmSection {
+pub(crate) struct SwarmInfoInputs {
     pub(crate) status: SwarmStatus,
     pub(crate) cluster: Option<ClusterInfo>,
     pub(crate) nodes: usize,
@@ -132,11 +132,11 @@ pub(crate) struct SwarmSection {
 }
 
 /// The inputs for building the `/info` response.
-pub(crate) struct InfoInputs<'a> {
+pub(crate) struct InfoResponseInputs<'a> {
     pub(crate) system: &'a SystemInfo,
     pub(crate) machine: &'a HostInfo,
     pub(crate) counts: ObjectCounts,
-    pub(crate) swarm: SwarmSection,
+    pub(crate) swarm: SwarmInfoInputs,
     /// The name of the service load balancer in use (`ipvs` or `nftables`), or the reason why it could not be
     /// determined.
     pub(crate) balancer: String,
@@ -149,8 +149,8 @@ pub(crate) struct InfoInputs<'a> {
 wrapper!(Info(shared::Info));
 
 impl Info {
-    pub(crate) fn of(facts: InfoInputs<'_>) -> Self {
-        let InfoInputs { system, machine, counts, swarm, balancer, apparmor, warnings, now } = facts;
+    pub(crate) fn from_inputs(facts: InfoResponseInputs<'_>) -> Self {
+        let InfoResponseInputs { system, machine, counts, swarm, balancer, apparmor, warnings, now } = facts;
         let pair = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let commit = || json!({ "ID": env!("CARGO_PKG_VERSION") });
         let v1 = machine.cgroup_version == 1;
@@ -230,22 +230,22 @@ impl Info {
                 .map(|(name, _)| name.to_owned())
                 .collect(),
             cdi_spec_dirs: system.cdi_directories.iter().map(|path| path.display().to_string()).collect(),
-            warnings: super::list_or_null(warnings),
+            warnings: super::none_if_empty_list(warnings),
         })
     }
 }
 
-fn swarm_info(section: SwarmSection) -> SwarmInfo {
-    let SwarmSection { status, cluster, nodes, feature_level, managers } = section;
+fn swarm_info(section: SwarmInfoInputs) -> SwarmInfo {
+    let SwarmInfoInputs { status, cluster, nodes, feature_level, managers } = section;
     let peers = status.remote_managers.into_iter();
-    let peers = peers.map(|(node_id, addr)| Peer { node_id: node_id.to_string(), addr });
+    let peers = peers.map(|(node_id, addr)| RemoteManager { node_id: node_id.to_string(), addr });
     SwarmInfo {
         node_id: status.node_id.to_string(),
         node_addr: status.node_addr,
-        local_node_state: state_name(status.state).into(),
+        local_node_state: local_node_state_name(status.state).into(),
         control_available: status.control_available,
         error: status.error,
-        remote_managers: super::list_or_null(peers.collect()),
+        remote_managers: super::none_if_empty_list(peers.collect()),
         nodes,
         feature_level,
         managers,
@@ -253,7 +253,7 @@ fn swarm_info(section: SwarmSection) -> SwarmInfo {
     }
 }
 
-pub(crate) fn state_name(state: LocalNodeState) -> &'static str {
+pub(crate) fn local_node_state_name(state: LocalNodeState) -> &'static str {
     match state {
         LocalNodeState::Inactive => "inactive",
         LocalNodeState::Pending => "pending",
@@ -264,11 +264,11 @@ pub(crate) fn state_name(state: LocalNodeState) -> &'static str {
 }
 
 /// Returns the `Swarm` header of `/_ping`, which clients use to show or hide commands.
-pub(crate) fn swarm_header(status: &SwarmStatus) -> &'static str {
+pub(crate) fn ping_swarm_header(status: &SwarmStatus) -> &'static str {
     match (status.state, status.control_available) {
         (LocalNodeState::Active, true) => "active/manager",
         (LocalNodeState::Active, false) => "active/worker",
-        (state, _) => state_name(state),
+        (state, _) => local_node_state_name(state),
     }
 }
 
@@ -313,10 +313,19 @@ mod tests {
         assert!(HostInfo::read().memory_bytes > 0);
     }
 
-    fn facts<'a>(system: &'a SystemInfo, machine: &'a HostInfo, swarm: SwarmSection) -> InfoInputs<'a> {
+    fn facts<'a>(system: &'a SystemInfo, machine: &'a HostInfo, swarm: SwarmInfoInputs) -> InfoResponseInputs<'a> {
         let counts = ObjectCounts { running: 2, paused: 0, stopped: 1, images: 3 };
         let balancer = "nftables".to_owned();
-        InfoInputs { system, machine, counts, swarm, balancer, apparmor: false, warnings: vec![], now: Timestamp(1) }
+        InfoResponseInputs {
+            system,
+            machine,
+            counts,
+            swarm,
+            balancer,
+            apparmor: false,
+            warnings: vec![],
+            now: Timestamp(1),
+        }
     }
 
     #[test]
@@ -327,7 +336,8 @@ mod tests {
             ..SystemInfo::default()
         };
         let machine = HostInfo { cgroup_version: 1, ..HostInfo::default() };
-        let wire = serde_json::to_value(Info::of(facts(&system, &machine, SwarmSection::default()))).unwrap();
+        let wire =
+            serde_json::to_value(Info::from_inputs(facts(&system, &machine, SwarmInfoInputs::default()))).unwrap();
         assert_eq!((&wire["Containers"], &wire["NCPU"], &wire["CgroupVersion"]), (&json!(3), &json!(0), &json!("1")));
         assert!(wire["DriverStatus"].as_array().unwrap().contains(&json!(["Load Balancer", "nftables"])));
         assert_eq!(wire["RegistryConfig"]["IndexConfigs"]["r:5000"]["Secure"], json!(false));
@@ -344,14 +354,14 @@ mod tests {
     #[test]
     fn the_ping_header_shows_the_role() {
         let status = |state, control_available| SwarmStatus { state, control_available, ..SwarmStatus::default() };
-        assert_eq!(swarm_header(&status(LocalNodeState::Active, true)), "active/manager");
-        assert_eq!(swarm_header(&status(LocalNodeState::Active, false)), "active/worker");
-        assert_eq!(swarm_header(&status(LocalNodeState::Locked, false)), "locked");
+        assert_eq!(ping_swarm_header(&status(LocalNodeState::Active, true)), "active/manager");
+        assert_eq!(ping_swarm_header(&status(LocalNodeState::Active, false)), "active/worker");
+        assert_eq!(ping_swarm_header(&status(LocalNodeState::Locked, false)), "locked");
     }
 
     #[test]
     fn version_names_the_engine_component() {
-        let wire = serde_json::to_value(Version::of(&HostInfo::default())).unwrap();
+        let wire = serde_json::to_value(Version::from_host_info(&HostInfo::default())).unwrap();
         assert_eq!((&wire["ApiVersion"], &wire["MinAPIVersion"]), (&json!("1.50"), &json!("1.24")));
         assert_eq!(wire["Components"][0]["Name"], "Engine");
     }

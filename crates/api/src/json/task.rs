@@ -2,11 +2,11 @@
 
 use super::network::TaskNetwork;
 use super::node::assigned_resources_json;
-use super::service_omitted::without_omitted_parts;
+use super::service_omitted_fields::without_omitted_fields;
 use super::{FromModel, wrapper};
 use crate::filters::Filters;
 use serde_json::{Value, json};
-use skep_api_types::meta::{Meta, Version};
+use skep_api_types::object_metadata::{Meta, Version};
 use skep_api_types::service::{PortConfig, TaskSpec};
 use skep_api_types::task::{self as shared, ContainerStatus, PortStatus, TaskStatus};
 use skep_model::node::Node;
@@ -26,7 +26,7 @@ impl Task {
     /// Converts a task to the API type. If the task's `service` still exists, the fields that the client omitted from
     /// its spec are omitted here too. The task's `node` and the swarm's `networks` are needed to describe its network
     /// attachments.
-    pub(crate) fn of(
+    pub(crate) fn from_model(
         task: &Model,
         service: Option<&Service>,
         node: Option<&Node>,
@@ -39,21 +39,21 @@ impl Task {
         let attachments = task.attachments.iter().filter_map(|attachment| {
             let network = networks.iter().find(|network| network.id == attachment.network)?;
             let addresses: Vec<String> = attachment.addresses.iter().map(ToString::to_string).collect();
-            Some(json!({ "Network": TaskNetwork::of(network), "Addresses": addresses }))
+            Some(json!({ "Network": TaskNetwork::from_model(network), "Addresses": addresses }))
         });
-        let attachments = ingress_attachment(task, node, networks).into_iter().chain(attachments).collect();
+        let attachments = ingress_attachment_json(task, node, networks).into_iter().chain(attachments).collect();
         Self(shared::Task {
             id: task.id.to_string(),
-            meta: Meta::of(&task.meta),
+            meta: Meta::from_model(&task.meta),
             labels: BTreeMap::new(),
             spec: match made_from {
-                Some(spec) => without_omitted_parts(TaskSpec::of(&task.spec), &spec.left_out),
-                None => TaskSpec::of(&task.spec),
+                Some(spec) => without_omitted_fields(TaskSpec::from_model(&task.spec), &spec.left_out),
+                None => TaskSpec::from_model(&task.spec),
             },
             service_id: task.service_id.to_string(),
-            slot: task.public_slot(),
+            slot: task.api_slot_number(),
             node_id: task.node_id.to_string(),
-            status: TaskStatus::of(task),
+            status: TaskStatus::from_model(task),
             desired_state: task.desired_state.as_str().into(),
             attachments,
             generic_resources: assigned_resources_json(&task.resources),
@@ -65,7 +65,7 @@ impl Task {
 /// Returns the `NetworksAttachments` entry for the ingress network, if the task publishes ports through the routing
 /// mesh. The address shown is that of the task's node. The entry is provided because monitoring tools use it to
 /// discover tasks.
-fn ingress_attachment(task: &Model, node: Option<&Node>, networks: &[Arc<ClusterNetwork>]) -> Option<Value> {
+fn ingress_attachment_json(task: &Model, node: Option<&Node>, networks: &[Arc<ClusterNetwork>]) -> Option<Value> {
     let is_served = |port: &Published| port.publish_mode == PublishMode::Ingress;
     let is_there = (TaskState::Starting..=TaskState::Running).contains(&task.status.state);
     if !is_there || !task.endpoint.ports.iter().any(is_served) {
@@ -73,20 +73,24 @@ fn ingress_attachment(task: &Model, node: Option<&Node>, networks: &[Arc<Cluster
     }
     let network = networks.iter().find(|network| network.spec.ingress)?;
     let address = node?.attachments.get(&network.id)?;
-    Some(json!({ "Network": TaskNetwork::of(network), "Addresses": [address.to_string()] }))
+    Some(json!({ "Network": TaskNetwork::from_model(network), "Addresses": [address.to_string()] }))
 }
 
 impl FromModel for TaskStatus {
     type Model = Model;
 
-    fn of(task: &Model) -> Self {
+    fn from_model(task: &Model) -> Self {
         let status = &task.status;
-        let ports: Vec<PortConfig> = status.ports.iter().map(PortConfig::of).collect();
+        let ports: Vec<PortConfig> = status.ports.iter().map(PortConfig::from_model).collect();
         Self {
             timestamp: status.timestamp.to_rfc3339(),
             state: status.state.as_str().into(),
             message: status.message.clone(),
-            err: if status.err.is_empty() { task.held_reason(now()).unwrap_or_default() } else { status.err.clone() },
+            err: if status.err.is_empty() {
+                task.start_delay_reason(now()).unwrap_or_default()
+            } else {
+                status.err.clone()
+            },
             container_status: status.container.as_ref().map(|container| ContainerStatus {
                 container_id: container.container_id.to_string(),
                 exit_code: container.exit_code.into(),
@@ -110,13 +114,13 @@ impl TaskFilters {
     ///
     /// # Errors
     /// A filter value is invalid.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub(crate) fn validate(&self) -> Result<()> {
         for state in self.filters.values("desired-state") {
             if !matches!(state, "running" | "shutdown" | "accepted" | "ready" | "complete" | "remove") {
                 return Err(Error::invalid(format!("invalid task filter: desired-state {state:?}")));
             }
         }
-        self.filters.boolean("_up-to-date").map(|_| ())
+        self.filters.parse_bool("_up-to-date").map(|_| ())
     }
 
     /// Whether a task matches the filters. `is_up_to_date` is expensive, so it is evaluated last.
@@ -128,12 +132,12 @@ impl TaskFilters {
         };
         let one_of = |list: &Option<Vec<String>>, id: &str| list.as_ref().is_none_or(|ids| ids.iter().any(|i| i == id));
         let filters = &self.filters;
-        let up_to_date = filters.boolean("_up-to-date").unwrap_or_default();
-        filters.prefix("id", task.id.as_str())
-            && filters.prefix("name", &task.container_name())
-            && filters.labels("label", &task.service_labels)
-            && filters.exact("runtime", "container")
-            && filters.any("desired-state", desired)
+        let up_to_date = filters.parse_bool("_up-to-date").unwrap_or_default();
+        filters.matches_prefix("id", task.id.as_str())
+            && filters.matches_prefix("name", &task.container_name())
+            && filters.matches_all_labels("label", &task.service_labels)
+            && filters.matches_exactly("runtime", "container")
+            && filters.matches_any("desired-state", desired)
             && one_of(&self.services, task.service_id.as_str())
             && one_of(&self.nodes, task.node_id.as_str())
             && up_to_date.is_none_or(|wanted| wanted == is_up_to_date())
@@ -175,8 +179,9 @@ mod tests {
         let mut held = task();
         held.status.state = TaskState::Ready;
         held.desired_state = TaskState::Ready;
-        let error =
-            |task: &Model| serde_json::to_value(Task::of(task, None, None, &[])).unwrap()["Status"]["Err"].clone();
+        let error = |task: &Model| {
+            serde_json::to_value(Task::from_model(task, None, None, &[])).unwrap()["Status"]["Err"].clone()
+        };
         held.replaces = Some("old".into());
         assert_eq!(error(&held), "is ready and waits until old has stopped");
         held.start_not_before = skep_model::Timestamp(i64::MAX);
@@ -188,7 +193,7 @@ mod tests {
     #[test]
     fn it_prints_like_dockers() {
         let network = ClusterNetwork { id: "n1".into(), vni: 4097, ..ClusterNetwork::default() };
-        let wire = serde_json::to_value(Task::of(&task(), None, None, &[network.into()])).unwrap();
+        let wire = serde_json::to_value(Task::from_model(&task(), None, None, &[network.into()])).unwrap();
         assert_eq!(
             wire["Status"],
             json!({"Timestamp": "0001-01-01T00:00:00Z", "State": "running", "Message": "started",
@@ -210,7 +215,8 @@ mod tests {
             let mut task = Model { attachments: Vec::new(), ..task() };
             task.status.state = state;
             task.endpoint.ports = vec![Published { publish_mode: mode, ..Published::default() }];
-            serde_json::to_value(Task::of(&task, None, Some(&node), &networks)).unwrap()["NetworksAttachments"].clone()
+            serde_json::to_value(Task::from_model(&task, None, Some(&node), &networks)).unwrap()["NetworksAttachments"]
+                .clone()
         };
         let shown = attachments(PublishMode::Ingress, TaskState::Running);
         assert_eq!(shown[0]["Addresses"], json!(["10.0.0.4/24"]));
@@ -233,7 +239,7 @@ mod tests {
         };
         let parts = |spec_version: u64, service: Option<&Service>| {
             let task = Model { spec_version, ..task() };
-            let wire = serde_json::to_value(Task::of(&task, service, None, &[])).unwrap();
+            let wire = serde_json::to_value(Task::from_model(&task, service, None, &[])).unwrap();
             ["RestartPolicy", "Resources"].map(|part| wire["Spec"].get(part).is_some())
         };
         assert_eq!(parts(7, Some(&service)), [false, true]);
@@ -245,7 +251,7 @@ mod tests {
     fn host_ports_are_reported() {
         let mut task = task();
         task.status.ports = vec![ModelPort { target_port: 80, published_port: 8080, ..ModelPort::default() }];
-        let wire = serde_json::to_value(Task::of(&task, None, None, &[])).unwrap();
+        let wire = serde_json::to_value(Task::from_model(&task, None, None, &[])).unwrap();
         assert_eq!(wire["Status"]["PortStatus"]["Ports"][0]["PublishedPort"], 8080);
     }
 
@@ -254,7 +260,7 @@ mod tests {
         let check = |filters: &str, services: Option<&[&str]>| {
             let services = services.map(|ids| ids.iter().map(|id| (*id).to_owned()).collect());
             let wanted = TaskFilters { filters: Filters::parse(filters).unwrap(), services, nodes: None };
-            wanted.check().unwrap();
+            wanted.validate().unwrap();
             wanted.matches(&task(), || true)
         };
         assert!(check(r#"{"desired-state":["running"],"name":["web.2"],"id":["05"]}"#, Some(&["vm69"])));
@@ -263,6 +269,6 @@ mod tests {
         assert!(!check(r#"{"_up-to-date":["false"]}"#, None));
         let odd =
             TaskFilters { filters: Filters::parse(r#"{"desired-state":["x"]}"#).unwrap(), ..TaskFilters::default() };
-        assert!(odd.check().is_err());
+        assert!(odd.validate().is_err());
     }
 }

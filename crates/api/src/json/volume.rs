@@ -1,8 +1,8 @@
 //! API types and filters for volumes.
 
-pub(crate) use skep_api_types::volume::Usage;
+pub(crate) use skep_api_types::volume::VolumeUsageData;
 
-use super::{map_or_null, reject_unsupported, wire, wrapper};
+use super::{none_if_empty_map, reject_unsupported_fields, wire, wrapper};
 use crate::filters::Filters;
 use serde::Serialize;
 use skep_api_types::volume::{self as shared, VolumeStatus};
@@ -28,18 +28,18 @@ impl CreateBody {
     ///
     /// # Errors
     /// The request is for a cluster volume, or the name is invalid.
-    pub(crate) fn check(&self) -> Result<()> {
-        reject_unsupported(&[("ClusterVolumeSpec", self.cluster_volume_spec.is_some())])?;
+    pub(crate) fn validate(&self) -> Result<()> {
+        reject_unsupported_fields(&[("ClusterVolumeSpec", self.cluster_volume_spec.is_some())])?;
         if self.name.is_empty() {
             return Ok(());
         }
-        super::check_name("volume", &self.name)
+        super::validate_object_name("volume", &self.name)
     }
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct List {
+pub(crate) struct VolumeListResponse {
     pub(crate) volumes: Vec<Volume>,
     pub(crate) warnings: Option<Vec<String>>,
 }
@@ -47,17 +47,17 @@ pub(crate) struct List {
 wrapper!(Volume(shared::Volume));
 
 impl Volume {
-    pub(crate) fn of(volume: &VolumeInfo) -> Self {
+    pub(crate) fn from_model(volume: &VolumeInfo) -> Self {
         // Volume timestamps are truncated to seconds.
         let created = skep_model::Timestamp(volume.created.as_secs() * 1_000_000_000);
         Self(shared::Volume {
             created_at: created.to_rfc3339(),
             driver: if volume.driver.is_empty() { "local".into() } else { volume.driver.clone() },
-            labels: map_or_null(volume.labels.clone()),
+            labels: none_if_empty_map(volume.labels.clone()),
             mountpoint: volume.mountpoint.clone(),
             name: volume.name.clone(),
-            options: map_or_null(volume.options.clone()),
-            status: status_fields(volume),
+            options: none_if_empty_map(volume.options.clone()),
+            status: volume_status_json(volume),
             scope: if volume.global { "global" } else { "local" }.into(),
             usage_data: None,
         })
@@ -69,14 +69,14 @@ impl Volume {
 /// # Errors
 /// A filter value is invalid.
 pub(crate) fn matches_filters(volume: &VolumeInfo, used: bool, filters: &Filters) -> Result<bool> {
-    let dangling = filters.boolean("dangling")?;
+    let dangling = filters.parse_bool("dangling")?;
     Ok(dangling.is_none_or(|wanted| wanted != used)
-        && filters.exact("driver", if volume.driver.is_empty() { "local" } else { &volume.driver })
-        && filters.pattern("name", &volume.name)
-        && filters.labels("label", &volume.labels))
+        && filters.matches_exactly("driver", if volume.driver.is_empty() { "local" } else { &volume.driver })
+        && filters.matches_regex("name", &volume.name)
+        && filters.matches_all_labels("label", &volume.labels))
 }
 
-fn status_fields(volume: &VolumeInfo) -> VolumeStatus {
+fn volume_status_json(volume: &VolumeInfo) -> VolumeStatus {
     VolumeStatus {
         stale_since: volume.stale_since.is_set().then(|| volume.stale_since.to_rfc3339()),
         used_by: (!volume.used_by.is_empty()).then(|| volume.used_by.clone()),
@@ -98,7 +98,7 @@ mod tests {
             ..VolumeInfo::default()
         };
         assert_eq!(
-            serde_json::to_value(Volume::of(&volume)).unwrap(),
+            serde_json::to_value(Volume::from_model(&volume)).unwrap(),
             json!({"CreatedAt": "2017-07-14T02:40:00Z", "Driver": "local", "Labels": null, "Mountpoint": "/m",
                    "Name": "gv", "Options": null, "Scope": "local"})
         );
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn odd_requests_are_refused() {
-        let check = |value| serde_json::from_value::<CreateBody>(value).unwrap().check();
+        let check = |value| serde_json::from_value::<CreateBody>(value).unwrap().validate();
         assert!(check(json!({})).is_ok() && check(json!({"Name": "ok1", "Driver": "local"})).is_ok());
         assert!(check(json!({"ClusterVolumeSpec": {}})).is_err());
         let long = check(json!({"Name": "é".repeat(10_000)})).unwrap_err();

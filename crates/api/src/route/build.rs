@@ -1,11 +1,11 @@
 //! Handlers for `POST /build` and its subpaths.
 
-use super::build_options::{json_parameter, read_options};
-use crate::backend::Backend;
-use crate::error::Reply;
-use crate::request::{Query, parse_time, registry_config};
-use crate::stream::with_progress;
-use crate::upload::body_reader;
+use super::build_options::{parse_build_options, parse_json_parameter};
+use crate::backend::ApiBackend;
+use crate::drain_request_body::body_reader;
+use crate::error::HandlerResult;
+use crate::extractors::{QueryParams, parse_registry_config_header, parse_time};
+use crate::streaming_responses::run_and_stream_progress;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
@@ -14,8 +14,10 @@ use base64::engine::general_purpose::STANDARD;
 use chrono::{DateTime, Utc};
 use http::HeaderMap;
 use serde_json::json;
-use skep_buildkit::BuildKit;
-use skep_engine::build::{BuildInput, Context, NamedContext, PruneOptions, StaticClient, Style, build as run_build};
+use skep_buildkit::BuildKitServer;
+use skep_engine::build::{
+    BuildInput, ContextSource, NamedContext, OutputStyle, PreloadedBuildClient, PruneOptions, build_image as run_build,
+};
 use skep_engine::progress::Progress;
 use skep_model::{Error, Result, Timestamp};
 use skep_units::duration;
@@ -30,27 +32,27 @@ const AGENTS_PARAMETER: &str = "ssh";
 /// `folder:PATH` inside the main context, or a URL.
 const CONTEXTS_PARAMETER: &str = "contexts";
 
-pub(crate) async fn build(
-    State(backend): State<Backend>,
-    Extension(buildkit): Extension<BuildKit>,
-    query: Query,
+pub(crate) async fn build_image(
+    State(backend): State<ApiBackend>,
+    Extension(buildkit): Extension<BuildKitServer>,
+    query: QueryParams,
     headers: HeaderMap,
     body: Body,
-) -> Reply {
+) -> HandlerResult {
     if query.get("version") == "2" {
-        return super::buildkit::build(&buildkit, &backend, &query, body).await;
+        return super::buildkit::run_buildkit_build(&buildkit, &backend, &query, body).await;
     }
-    let (options, warnings) = read_options(&query)?;
-    let client = StaticClient {
-        auth: registry_config(&headers),
+    let (options, warnings) = parse_build_options(&query)?;
+    let client = PreloadedBuildClient {
+        auth: parse_registry_config_header(&headers),
         secrets: parse_secrets_header(&headers)?,
-        agents: json_parameter(&query, AGENTS_PARAMETER)?,
+        agents: parse_json_parameter(&query, AGENTS_PARAMETER)?,
     };
-    let mut input = BuildInput::of_tar(Box::new(body_reader(body)), Arc::new(client));
-    if let Some(address) = query.nonempty("remote") {
-        input.context = Context::Address(address.to_owned());
+    let mut input = BuildInput::from_tar(Box::new(body_reader(body)), Arc::new(client));
+    if let Some(address) = query.get_nonempty("remote") {
+        input.context = ContextSource::Address(address.to_owned());
     }
-    input.named = json_parameter::<BTreeMap<String, String>>(&query, CONTEXTS_PARAMETER)?
+    input.named = parse_json_parameter::<BTreeMap<String, String>>(&query, CONTEXTS_PARAMETER)?
         .into_iter()
         .map(|(name, value)| (name, parse_named_context(&value)))
         .collect();
@@ -66,56 +68,68 @@ pub(crate) async fn build(
             // Fails only if the client has disconnected.
             let _ = result_sender.send(Progress::Images(built.images)).await;
         }
-        if style == Style::Events {
+        if style == OutputStyle::Events {
             // The other output styles already include the image ID.
             let _ = result_sender.send(Progress::ImageId(built.image)).await;
         }
         Ok(())
     };
     // The engine reports the image ID itself, in the format for the output style.
-    with_progress(work, false, |()| vec![]).await
+    run_and_stream_progress(work, false, |()| vec![]).await
 }
 
 fn parse_named_context(value: &str) -> NamedContext {
     match (value.strip_prefix("docker-image://"), value.strip_prefix("folder:")) {
         (Some(image), _) => NamedContext::Image(image.to_owned()),
         (_, Some(path)) => NamedContext::Folder(path.to_owned()),
-        _ => NamedContext::Files(Context::Address(value.to_owned())),
+        _ => NamedContext::Files(ContextSource::Address(value.to_owned())),
     }
 }
 
 /// `POST /build/check`: lints the Dockerfile in the request body.
-pub(crate) async fn check(State(backend): State<Backend>, query: Query, body: String) -> Reply {
-    let name = query.nonempty("dockerfile").unwrap_or("Dockerfile");
-    crate::error::ok(&skep_buildkit::lint(backend.engine.images(), &body, name, &BTreeMap::new()))
+pub(crate) async fn check_dockerfile(
+    State(backend): State<ApiBackend>,
+    query: QueryParams,
+    body: String,
+) -> HandlerResult {
+    let name = query.get_nonempty("dockerfile").unwrap_or("Dockerfile");
+    crate::error::ok_json(&skep_buildkit::lint_dockerfile_to_json(
+        backend.engine.images(),
+        &body,
+        name,
+        &BTreeMap::new(),
+    ))
 }
 
 /// `POST /build/cancel`: cancels a running BuildKit build.
-pub(crate) async fn cancel(Extension(buildkit): Extension<BuildKit>, query: Query) -> http::StatusCode {
-    buildkit.cancel(query.get("id"));
+pub(crate) async fn cancel_build(
+    Extension(buildkit): Extension<BuildKitServer>,
+    query: QueryParams,
+) -> http::StatusCode {
+    buildkit.cancel_build(query.get("id"));
     http::StatusCode::OK
 }
 
 /// `POST /build/prune`: removes build cache entries.
-pub(crate) async fn prune(State(backend): State<Backend>, query: Query) -> Reply {
-    let pruned = backend.engine.build_prune(prune_options(&query, chrono::Utc::now())?).await?;
-    let ids = crate::json::list_or_null(pruned.ids);
-    crate::error::ok(&json!({ "CachesDeleted": ids, "SpaceReclaimed": pruned.bytes }))
+pub(crate) async fn prune_build_cache(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let pruned = backend.engine.prune_build_cache(parse_prune_options(&query, chrono::Utc::now())?).await?;
+    let ids = crate::json::none_if_empty_list(pruned.ids);
+    crate::error::ok_json(&json!({ "CachesDeleted": ids, "SpaceReclaimed": pruned.bytes }))
 }
 
-fn prune_options(query: &Query, now: DateTime<Utc>) -> Result<PruneOptions> {
-    let filters = query.filters(&["until", "unused-for", "id"])?;
+fn parse_prune_options(query: &QueryParams, now: DateTime<Utc>) -> Result<PruneOptions> {
+    let filters = query.parse_filters(&["until", "unused-for", "id"])?;
     let first = |name: &str| filters.values(name).next().map(str::to_owned);
     let unused_since = match first("until").or_else(|| first("unused-for")) {
         Some(text) => Some(parse_time_or_age(&text, now)?),
         None => None,
     };
-    let keep = match query.integer("keep-storage")? {
+    let keep = match query.get_integer("keep-storage")? {
         Some(keep) => keep,
-        None => query.integer("reserved-space")?.unwrap_or_default(),
+        None => query.get_integer("reserved-space")?.unwrap_or_default(),
     };
     Ok(PruneOptions {
-        all: query.flag("all"),
+        all: query.get_bool("all"),
         keep_bytes: u64::try_from(keep).map_err(|_| Error::invalid("keep-storage cannot be negative"))?,
         unused_since,
         id: first("id"),
@@ -144,16 +158,16 @@ fn parse_secrets_header(headers: &HeaderMap) -> Result<BTreeMap<String, Vec<u8>>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::build_options::extra_hosts;
+    use crate::route::build_options::parse_extra_hosts;
 
     #[test]
     fn what_the_cli_sends_is_mapped() {
-        let query = Query::parse(
+        let query = QueryParams::parse(
             "buildargs=%7B%22A%22%3A%221%22%2C%22B%22%3Anull%7D&cachefrom=%5B%5D&cgroupparent=&cpuperiod=0&cpuquota=0\
              &cpusetcpus=&cpusetmems=&cpushares=0&dockerfile=Dockerfile-new&labels=%7B%7D&memory=0&memswap=0\
              &networkmode=default&rm=1&shmsize=0&t=hello&t=hello%3A2&target=&ulimits=null&version=1",
         );
-        let (options, warnings) = read_options(&query).unwrap();
+        let (options, warnings) = parse_build_options(&query).unwrap();
         assert!(warnings.is_empty(), "{warnings:?}");
         assert_eq!(options.tags, ["hello:latest", "hello:2"]);
         assert_eq!((options.build_args["A"].as_deref(), options.build_args["B"].as_deref()), (Some("1"), None));
@@ -162,17 +176,18 @@ mod tests {
 
     #[test]
     fn ignored_options_warn_and_invalid_ones_are_refused() {
-        let (options, warnings) = read_options(&Query::parse("cpuquota=5&cachefrom=%5B%22a%22%5D")).unwrap();
+        let (options, warnings) =
+            parse_build_options(&QueryParams::parse("cpuquota=5&cachefrom=%5B%22a%22%5D")).unwrap();
         assert_eq!((warnings.len(), options.cache_from), (1, vec!["a".to_owned()]));
         for bad in ["version=3", "squash=1", "outputs=x", "t=UP", "platform=windows", "labels=x", "memory=x"] {
-            assert!(read_options(&Query::parse(bad)).is_err(), "{bad}");
+            assert!(parse_build_options(&QueryParams::parse(bad)).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn prunes_spare_what_was_used_lately() {
         let now = DateTime::from_timestamp(10_000, 0).unwrap();
-        let options = |text: &str| prune_options(&Query::parse(text), now);
+        let options = |text: &str| parse_prune_options(&QueryParams::parse(text), now);
         let found = options("all=1&keep-storage=5&filters=%7B%22until%22%3A%7B%221h30m%22%3Atrue%7D%7D").unwrap();
         assert!(found.all && found.keep_bytes == 5);
         assert_eq!(found.unused_since, Some(Timestamp(4_600_000_000_000)));
@@ -195,8 +210,8 @@ mod tests {
 
     #[test]
     fn extra_hosts_come_in_two_forms() {
-        assert_eq!(extra_hosts(&Query::parse("extrahosts=a:1&extrahosts=b:2")), ["a:1", "b:2"]);
-        assert_eq!(extra_hosts(&Query::parse("extrahosts=%5B%22a:1%22%5D")), ["a:1"]);
-        assert!(extra_hosts(&Query::parse("extrahosts=null")).is_empty());
+        assert_eq!(parse_extra_hosts(&QueryParams::parse("extrahosts=a:1&extrahosts=b:2")), ["a:1", "b:2"]);
+        assert_eq!(parse_extra_hosts(&QueryParams::parse("extrahosts=%5B%22a:1%22%5D")), ["a:1"]);
+        assert!(parse_extra_hosts(&QueryParams::parse("extrahosts=null")).is_empty());
     }
 }

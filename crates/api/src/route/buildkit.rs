@@ -1,11 +1,11 @@
 //! BuildKit endpoints: `POST /session`, `POST /grpc`, and `POST /build` for clients with a session.
 
-use super::build_options::read_options;
-use crate::backend::Backend;
-use crate::error::{ApiError, Reply};
-use crate::request::Query;
-use crate::stream::{PROGRESS_QUEUE, error_line, json_line, streaming_response};
-use crate::upload::body_reader;
+use super::build_options::parse_build_options;
+use crate::backend::ApiBackend;
+use crate::drain_request_body::body_reader;
+use crate::error::{ApiError, HandlerResult};
+use crate::extractors::QueryParams;
+use crate::streaming_responses::{PROGRESS_QUEUE, encode_error_line, encode_json_line, streaming_response};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::Request;
@@ -16,9 +16,12 @@ use http::{HeaderMap, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
 use skep_buildkit::session::SessionInfo;
-use skep_buildkit::trace::StatusEncoder;
-use skep_buildkit::{BuildKit, Request as BuildRequest, RunningBuild};
-use skep_engine::build::{BuildInput, BuildOptions, BuilderRules, Built, StaticClient, Style, build as run_build};
+use skep_buildkit::status_encoder::StatusEncoder;
+use skep_buildkit::{BuildKitRequest, BuildKitServer, CancellableBuildGuard};
+use skep_engine::build::{
+    BuildInput, BuildOptions, BuilderSemantics, BuiltImages, OutputStyle, PreloadedBuildClient,
+    build_image as run_build,
+};
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
 use std::pin::Pin;
@@ -36,11 +39,11 @@ const SESSION_REMOTE: &str = "client-session";
 const UPLOAD_REMOTE: &str = "upload-request";
 
 /// `POST /session`: upgrades to a connection on which the client acts as the gRPC server.
-pub(crate) async fn session(
-    Extension(buildkit): Extension<BuildKit>,
+pub(crate) async fn serve_session(
+    Extension(buildkit): Extension<BuildKitServer>,
     mut request: Request,
 ) -> std::result::Result<Response, ApiError> {
-    let announced = SessionInfo::of(request.headers())?;
+    let announced = SessionInfo::from_headers(request.headers())?;
     upgrade_to_h2c(&mut request, |upgrade| async move {
         let served = match upgrade.await {
             Ok(connection) => buildkit.serve_session(announced, connection).await,
@@ -53,13 +56,13 @@ pub(crate) async fn session(
 }
 
 /// `POST /grpc`: upgrades to a connection on which the daemon serves the client's gRPC calls.
-pub(crate) async fn grpc(
-    Extension(buildkit): Extension<BuildKit>,
+pub(crate) async fn serve_grpc(
+    Extension(buildkit): Extension<BuildKitServer>,
     mut request: Request,
 ) -> std::result::Result<Response, ApiError> {
     upgrade_to_h2c(&mut request, |upgrade| async move {
         match upgrade.await {
-            Ok(connection) => buildkit.serve_calls(connection).await,
+            Ok(connection) => buildkit.serve_grpc(connection).await,
             Err(error) => tracing::debug!(%error, "client left before the upgrade"),
         }
     })
@@ -69,7 +72,7 @@ fn upgrade_to_h2c<F: Future<Output = ()> + Send + 'static>(
     request: &mut Request,
     serve: impl FnOnce(OnUpgrade) -> F,
 ) -> std::result::Result<Response, ApiError> {
-    let wants = wants_http2(request.headers());
+    let wants = is_h2c_upgrade_request(request.headers());
     let upgrade = request.extensions_mut().remove::<OnUpgrade>().filter(|_| wants);
     let upgrade =
         upgrade.ok_or_else(|| Error::invalid("this endpoint requires an upgrade of the connection to h2c"))?;
@@ -78,53 +81,63 @@ fn upgrade_to_h2c<F: Future<Output = ()> + Send + 'static>(
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-fn wants_http2(headers: &HeaderMap) -> bool {
+fn is_h2c_upgrade_request(headers: &HeaderMap) -> bool {
     headers.get(header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(HTTP2.as_bytes()))
 }
 
 /// Handles `POST /build?version=2`. Runs a build that reads the client's files through its BuildKit session, and
 /// reports progress as BuildKit status messages. A client that uploads its context instead does so in a separate
 /// request to this same endpoint.
-pub(crate) async fn build(buildkit: &BuildKit, backend: &Backend, query: &Query, body: Body) -> Reply {
+pub(crate) async fn run_buildkit_build(
+    buildkit: &BuildKitServer,
+    backend: &ApiBackend,
+    query: &QueryParams,
+    body: Body,
+) -> HandlerResult {
     let name = query.get("buildid").to_owned();
     if let Some(name) = name.strip_prefix(UPLOAD_PREFIX) {
         let (noted, taken) = NotifyOnDrop::new(body_reader(body));
-        buildkit.upload(name, Box::new(noted))?;
+        buildkit.deliver_uploaded_context(name, Box::new(noted))?;
         // The client treats the response as the end of its upload.
         let _ = taken.await;
         return Ok(StatusCode::OK.into_response());
     }
-    let (options, _) = read_options(query)?;
-    let quiet = options.style == Style::Quiet;
-    let request = BuildRequest::new(query.get("session"), options.clone());
-    let running = buildkit.begin(&name);
+    let (options, _) = parse_build_options(query)?;
+    let quiet = options.style == OutputStyle::Quiet;
+    let request = BuildKitRequest::new(query.get("session"), options.clone());
+    let running = buildkit.register_build(&name);
     let buildkit = buildkit.clone();
     let engine = backend.engine.clone();
     let remote = query.get("remote").to_owned();
     let work = move |progress: ProgressSender| async move {
         match remote.as_str() {
-            UPLOAD_REMOTE => buildkit.solve_upload(&name, request, progress).await,
+            UPLOAD_REMOTE => buildkit.build_from_uploaded_context(&name, request, progress).await,
             "" => {
-                let input = BuildInput::of_tar(Box::new(body_reader(body)), Arc::new(StaticClient::default()));
+                let input =
+                    BuildInput::from_tar(Box::new(body_reader(body)), Arc::new(PreloadedBuildClient::default()));
                 run_build(
                     &engine,
                     input,
-                    BuildOptions { style: Style::Events, rules: BuilderRules::BuildKit, ..options },
+                    BuildOptions { style: OutputStyle::Events, rules: BuilderSemantics::BuildKit, ..options },
                     progress,
                 )
                 .await
             }
-            SESSION_REMOTE => buildkit.solve(request, progress).await,
-            address => buildkit.solve(request.with_address(address), progress).await,
+            SESSION_REMOTE => buildkit.run_build(request, progress).await,
+            address => buildkit.run_build(request.with_context_url(address), progress).await,
         }
     };
     Ok(stream_build_traces(work, quiet, running))
 }
 
 /// Runs a build and streams its progress as BuildKit traces, followed by the image ID or the error.
-fn stream_build_traces<F>(work: impl FnOnce(ProgressSender) -> F, quiet: bool, running: RunningBuild) -> Response
+fn stream_build_traces<F>(
+    work: impl FnOnce(ProgressSender) -> F,
+    quiet: bool,
+    running: CancellableBuildGuard,
+) -> Response
 where
-    F: Future<Output = Result<Built>> + Send + 'static,
+    F: Future<Output = Result<BuiltImages>> + Send + 'static,
 {
     let (sender, mut reports) = mpsc::channel(PROGRESS_QUEUE);
     let (lines, body) = mpsc::channel(PROGRESS_QUEUE);
@@ -138,26 +151,26 @@ where
                 // Dropping the progress receiver cancels the build.
                 () = lines.closed() => return,
                 () = running.cancelled() => {
-                    let _ = lines.send(error_line(&Error::internal("context canceled"))).await;
+                    let _ = lines.send(encode_error_line(&Error::internal("context canceled"))).await;
                     return;
                 }
             };
             match report {
                 Some(Progress::Build(event)) => {
-                    let trace = STANDARD.encode(tracer.bytes(&event));
-                    let _ = lines.send(json_line(&json!({ "id": "moby.buildkit.trace", "aux": trace }))).await;
+                    let trace = STANDARD.encode(tracer.event_to_protobuf(&event));
+                    let _ = lines.send(encode_json_line(&json!({ "id": "moby.buildkit.trace", "aux": trace }))).await;
                 }
                 Some(_) => {}
                 None => break,
             }
         }
         let last = match task.await {
-            Ok(Ok(Built { image: id, .. })) => {
-                let _ = lines.send(json_line(&json!({ "id": "moby.image.id", "aux": { "ID": id } }))).await;
-                quiet.then(|| json_line(&json!({ "stream": format!("{id}\n") })))
+            Ok(Ok(BuiltImages { image: id, .. })) => {
+                let _ = lines.send(encode_json_line(&json!({ "id": "moby.image.id", "aux": { "ID": id } }))).await;
+                quiet.then(|| encode_json_line(&json!({ "stream": format!("{id}\n") })))
             }
-            Ok(Err(error)) => Some(error_line(&error.context("failed to solve"))),
-            Err(error) => Some(error_line(&Error::internal(format!("the build ended unexpectedly: {error}")))),
+            Ok(Err(error)) => Some(encode_error_line(&error.context("failed to solve"))),
+            Err(error) => Some(encode_error_line(&Error::internal(format!("the build ended unexpectedly: {error}")))),
         };
         if let Some(line) = last {
             let _ = lines.send(line).await;

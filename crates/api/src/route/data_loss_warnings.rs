@@ -1,11 +1,11 @@
 //! Warnings about data that would be lost when a service's task is replaced.
 
-use crate::backend::Backend;
-use skep_manager::Control;
+use crate::backend::ApiBackend;
+use skep_manager::ControlApi;
 use skep_model::container::{Mount, MountKind};
-use skep_model::inventory::has_registry_host;
-use skep_model::service::{ServiceSpec, TaskContainer};
-use skep_operations::pin::registry_auth;
+use skep_model::node_inventory::has_registry_host;
+use skep_model::service::{ServiceSpec, TaskContainerSpec};
+use skep_operations::image_pinning::pull_auth_to_registry_auth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
@@ -15,9 +15,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns warnings about data that a service would lose when its tasks are replaced. The image in `spec` must already
 /// be resolved. There are no warnings if only the replica count differs from the previous spec, `before`.
-pub(super) async fn data_warnings(
-    backend: &Backend,
-    control: &Control,
+pub(super) async fn collect_data_loss_warnings(
+    backend: &ApiBackend,
+    control: &ControlApi,
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
 ) -> Vec<String> {
@@ -29,9 +29,9 @@ pub(super) async fn data_warnings(
     let may_ask_registry = before
         .map(|before| &before.task.container)
         .is_none_or(|before| before.image != container.image || before.mounts != container.mounts);
-    let mut warnings = image_warnings(backend, control, spec, may_ask_registry).await;
-    if !spec.mode.is_per_node() && !control.is_constrained_to_one_node(&spec.task.placement) {
-        let bound = container.mounts.iter().filter(|mount| is_host_directory(backend, mount));
+    let mut warnings = image_volume_warnings(backend, control, spec, may_ask_registry).await;
+    if !spec.mode.is_one_task_per_node() && !control.is_constrained_to_one_node(&spec.task.placement) {
+        let bound = container.mounts.iter().filter(|mount| is_host_directory_volume(backend, mount));
         warnings.extend(bound.map(|mount| host_directory_warning(&spec.name, &mount.source)));
     }
     warnings
@@ -39,22 +39,22 @@ pub(super) async fn data_warnings(
 
 /// Returns a warning for each `VOLUME` path of a service's image whose data would be lost when a task is replaced.
 /// Returns no warnings if the image cannot be found.
-pub(super) async fn image_warnings(
-    backend: &Backend,
-    control: &Control,
+pub(super) async fn image_volume_warnings(
+    backend: &ApiBackend,
+    control: &ControlApi,
     spec: &ServiceSpec,
     may_ask_registry: bool,
 ) -> Vec<String> {
-    let volumes = image_volumes(backend, control, &spec.task.container, may_ask_registry).await;
+    let volumes = find_image_volume_paths(backend, control, &spec.task.container, may_ask_registry).await;
     unmounted_volume_warnings(spec, &volumes.unwrap_or_default())
 }
 
 /// Returns the `VOLUME` paths of a task's image. The image is looked up on this node, on other nodes and, if
 /// `may_ask_registry` is set, in its registry.
-async fn image_volumes(
-    backend: &Backend,
-    control: &Control,
-    container: &TaskContainer,
+async fn find_image_volume_paths(
+    backend: &ApiBackend,
+    control: &ControlApi,
+    container: &TaskContainerSpec,
     may_ask_registry: bool,
 ) -> Option<BTreeSet<String>> {
     let image = container.image.as_str();
@@ -81,7 +81,7 @@ async fn image_volumes(
     if !is_in_registry || !may_ask_registry {
         return None;
     }
-    let asked = images.remote_volumes(image, registry_auth(&container.pull_auth));
+    let asked = images.fetch_image_volume_paths(image, pull_auth_to_registry_auth(&container.pull_auth));
     tokio::time::timeout(LOOKUP_TIMEOUT, asked).await.ok()?.inspect_err(unknown).ok()
 }
 
@@ -109,7 +109,7 @@ fn unmounted_volume_warnings(spec: &ServiceSpec, volumes: &BTreeSet<String>) -> 
 
 /// Whether a mount uses a `local` volume that binds a host directory (`o=bind`). Both the mount's own driver options
 /// and those of this node's existing volume of that name are checked.
-fn is_host_directory(backend: &Backend, mount: &Mount) -> bool {
+fn is_host_directory_volume(backend: &ApiBackend, mount: &Mount) -> bool {
     if mount.kind != MountKind::Volume || mount.source.is_empty() {
         return false;
     }

@@ -1,11 +1,11 @@
 //! `/containers/ID/exec` and `/exec/ID/...`.
 
-use crate::backend::Backend;
-use crate::detach::DetachKeys;
-use crate::error::{ApiError, Reply, json_reply, ok};
+use crate::backend::ApiBackend;
+use crate::detach_keys::DetachKeyDetector;
+use crate::error::{ApiError, HandlerResult, json_reply, ok_json};
+use crate::extractors::{JsonBody, NameParam, QueryParams, decode_json_body};
 use crate::json::exec::{ExecCreate, ExecInspect, ExecStart};
-use crate::request::{Json, Name, Query, decode};
-use crate::stream::{AttachStreamOptions, serve_attach_stream, wants_upgrade};
+use crate::streaming_responses::{AttachStreamOptions, is_hijack_request, serve_attach_stream};
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::body::Body;
@@ -15,14 +15,18 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use serde_json::json;
-use skep_engine::container::{Attached, Chunk, Stream};
+use skep_engine::container::{AttachedStreams, OutputChunk, OutputStreamKind};
 use skep_model::Error;
 use tokio::sync::mpsc;
 
 /// Maximum size in bytes of the exec start body, which has three small fields.
 const START_BODY_MAX: usize = 4096;
 
-pub(crate) async fn create(State(backend): State<Backend>, Name(name): Name, Json(body): Json<ExecCreate>) -> Reply {
+pub(crate) async fn create(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    JsonBody(body): JsonBody<ExecCreate>,
+) -> HandlerResult {
     let id = backend.engine.exec_create(&name, body.into_model()?).await?;
     Ok(json_reply(StatusCode::CREATED, &json!({ "Id": id })))
 }
@@ -30,20 +34,20 @@ pub(crate) async fn create(State(backend): State<Backend>, Name(name): Name, Jso
 /// Starts an exec. The request body is read before the connection is hijacked, because only the bytes after it are the
 /// process's input.
 pub(crate) async fn start(
-    State(backend): State<Backend>,
-    Name(id): Name,
+    State(backend): State<ApiBackend>,
+    NameParam(id): NameParam,
     Extension(version): Extension<ApiVersion>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
-    let upgrading = wants_upgrade(&parts.headers);
+    let upgrading = is_hijack_request(&parts.headers);
     let body = match Limited::new(body, START_BODY_MAX).collect().await {
         Ok(collected) => collected.to_bytes(),
         Err(error) => return Err(Error::invalid(format!("cannot read the request body: {error}")).into()),
     };
-    let exec_config: ExecStart = if body.is_empty() { ExecStart::default() } else { decode(&body)? };
+    let exec_config: ExecStart = if body.is_empty() { ExecStart::default() } else { decode_json_body(&body)? };
     let config = backend.engine.exec_inspect(&id)?.config;
-    let keys = DetachKeys::parse(&config.detach_keys)?;
+    let keys = DetachKeyDetector::parse(&config.detach_keys)?;
     let size = exec_config.console_size.unwrap_or_default();
     if exec_config.detach {
         backend.engine.exec_start(&id, true, size).await?;
@@ -69,18 +73,23 @@ pub(crate) async fn start(
 
 /// Returns an output stream that contains only `text`, to report that an exec failed to start. Clients expect a stream
 /// even then: they print it and read the exit code from `inspect`.
-fn text_output_stream(tty: bool, text: &str) -> Attached {
+fn text_output_stream(tty: bool, text: &str) -> AttachedStreams {
     let (sender, output) = mpsc::channel(1);
     // The channel has capacity for this single chunk.
-    let _ = sender.try_send(Chunk { stream: Stream::Stdout, data: Bytes::copy_from_slice(text.as_bytes()) });
-    Attached { tty, output, input: None }
+    let _ = sender
+        .try_send(OutputChunk { stream: OutputStreamKind::Stdout, data: Bytes::copy_from_slice(text.as_bytes()) });
+    AttachedStreams { tty, output, input: None }
 }
 
-pub(crate) async fn inspect(State(backend): State<Backend>, Name(id): Name) -> Reply {
-    ok(&ExecInspect::of(&backend.engine.exec_inspect(&id)?))
+pub(crate) async fn inspect(State(backend): State<ApiBackend>, NameParam(id): NameParam) -> HandlerResult {
+    ok_json(&ExecInspect::from_model(&backend.engine.exec_inspect(&id)?))
 }
 
-pub(crate) async fn resize(State(backend): State<Backend>, Name(id): Name, query: Query) -> Reply {
+pub(crate) async fn resize_tty(
+    State(backend): State<ApiBackend>,
+    NameParam(id): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
     let (height, width) = query.terminal_size()?;
     backend.engine.exec_resize(&id, height, width).await?;
     Ok(StatusCode::OK.into_response())

@@ -1,16 +1,16 @@
 //! skep extension that compares the desired network state with the kernel's, on this node or on all nodes.
 
-use crate::backend::Backend;
-use crate::error::{Reply, ok};
-use crate::reach;
-use crate::request::Query;
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, ok_json};
+use crate::extractors::QueryParams;
+use crate::node_forwarding;
 use crate::version::API_VERSION;
 use axum::extract::State;
 use futures_util::StreamExt;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use serde_json::{Value, json};
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::node::Node;
 use skep_model::{Error, Result};
 use std::time::Duration;
@@ -25,17 +25,17 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// Reports where the kernel's network configuration differs from the desired state, on this node or, with `?all=1`, on
 /// every node.
-pub(crate) async fn verify(state: State<Backend>, query: Query) -> Reply {
-    if !query.flag("all") {
-        return verify_local(state).await;
+pub(crate) async fn verify_network_state(state: State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    if !query.get_bool("all") {
+        return verify_local_network_state(state).await;
     }
-    let responses = query_all_nodes(&state.0.swarm.control()?, PATH).await;
-    ok(&json!({ "Nodes": responses }))
+    let responses = query_all_nodes(&state.0.swarm.manager_handle()?, PATH).await;
+    ok_json(&json!({ "Nodes": responses }))
 }
 
 /// Sends a GET request for `path` to every node. Returns the responses, each with its node's ID and hostname, in the
 /// order in which the manager lists the nodes.
-pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value> {
+pub(super) async fn query_all_nodes(control: &ControlApi, path: &str) -> Vec<Value> {
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
         async move {
@@ -52,9 +52,9 @@ pub(super) async fn query_all_nodes(control: &Control, path: &str) -> Vec<Value>
 }
 
 /// Reports where this node's kernel network configuration differs from the desired state.
-pub(crate) async fn verify_local(State(backend): State<Backend>) -> Reply {
-    let lines = backend.network.verify().await?;
-    let status = backend.network.status().await?;
+pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>) -> HandlerResult {
+    let lines = backend.network.verify_kernel_state().await?;
+    let status = backend.network.netd_status().await?;
     let findings = status.host_findings.iter().map(|finding| {
         json!({
             "Subject": finding.subject, "Level": finding.severity, "Found": finding.found,
@@ -62,7 +62,7 @@ pub(crate) async fn verify_local(State(backend): State<Backend>) -> Reply {
         })
     });
     let findings: Vec<Value> = findings.collect();
-    ok(&json!({
+    ok_json(&json!({
         "Balancer": status.balancer,
         "Generation": status.cluster_generation,
         "Repairs": status.repairs,
@@ -79,8 +79,8 @@ pub(crate) async fn verify_local(State(backend): State<Backend>) -> Reply {
     }))
 }
 
-async fn query_node(control: &Control, node: &Node, path: &str) -> Result<Value> {
-    let response = reach::get(control, &node.id, &format!("/v{API_VERSION}{path}")).await?;
+async fn query_node(control: &ControlApi, node: &Node, path: &str) -> Result<Value> {
+    let response = node_forwarding::http_get_from_node(control, &node.id, &format!("/v{API_VERSION}{path}")).await?;
     let status = response.status();
     let malformed = || Error::internal("its response is malformed");
     let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await.map_err(|_| malformed())?;

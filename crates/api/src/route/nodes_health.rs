@@ -1,15 +1,15 @@
 //! skep extension that reports each node's clock offset from this node and its certificate expiry.
 
-use crate::backend::Backend;
-use crate::error::{Reply, ok};
-use crate::reach;
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, ok_json};
+use crate::node_forwarding;
 use crate::version::API_VERSION;
 use axum::extract::State;
 use chrono::{DateTime, Utc};
 use futures_util::StreamExt;
 use http::header::DATE;
 use serde_json::{Value, json};
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::node::{Node, NodeState};
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of nodes queried concurrently.
 const CONCURRENT_NODES_MAX: usize = 16;
 
-pub(crate) async fn health(State(backend): State<Backend>) -> Reply {
-    let control = backend.swarm.control()?;
+pub(crate) async fn get_nodes_health(State(backend): State<ApiBackend>) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
         async move {
@@ -30,7 +30,7 @@ pub(crate) async fn health(State(backend): State<Backend>) -> Reply {
         }
     });
     let nodes: Vec<Value> = futures_util::stream::iter(asked).buffered(CONCURRENT_NODES_MAX).collect().await;
-    ok(&json!({ "Leader": control.check_leader().is_ok(), "Nodes": nodes }))
+    ok_json(&json!({ "Leader": control.require_swarm_has_leader().is_ok(), "Nodes": nodes }))
 }
 
 fn node_health_json(node: &Node, ahead: Option<i64>) -> Value {
@@ -43,18 +43,21 @@ fn node_health_json(node: &Node, ahead: Option<i64>) -> Value {
 
 /// Measures by at least how many seconds the clock of `node` differs from the local clock. The result is positive if
 /// that node is ahead, negative if it is behind, and `None` if it does not respond.
-async fn clock_offset_seconds(control: &Control, node: &Node) -> Option<i64> {
+async fn clock_offset_seconds(control: &ControlApi, node: &Node) -> Option<i64> {
     // Every response has a `Date` header, even a 404.
     let path = format!("/v{API_VERSION}{PATH}");
     let before = Utc::now();
-    let response = tokio::time::timeout(NODE_TIMEOUT, reach::get(control, &node.id, &path)).await.ok()?.ok()?;
+    let response = tokio::time::timeout(NODE_TIMEOUT, node_forwarding::http_get_from_node(control, &node.id, &path))
+        .await
+        .ok()?
+        .ok()?;
     let date = DateTime::parse_from_rfc2822(response.headers().get(DATE)?.to_str().ok()?).ok()?;
-    Some(offset_seconds(before, date.into(), Utc::now()))
+    Some(seconds_outside_interval(before, date.into(), Utc::now()))
 }
 
 /// Returns how many seconds `node_time`, a time truncated to whole seconds, lies outside the interval from `before` to
 /// `after`.
-fn offset_seconds(before: DateTime<Utc>, node_time: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
+fn seconds_outside_interval(before: DateTime<Utc>, node_time: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
     let ahead = node_time - after;
     let behind = before - node_time - chrono::Duration::seconds(1);
     ahead.num_seconds().max(0) - behind.num_seconds().max(0)
@@ -68,7 +71,7 @@ mod tests {
     fn clock_offset_excludes_the_round_trip_time() {
         let at = |millis: i64| DateTime::from_timestamp_millis(1_000_000_000 + millis).unwrap();
         let check = |node_time: i64, expect: i64| {
-            assert_eq!(offset_seconds(at(500), at(node_time), at(2500)), expect, "{node_time}")
+            assert_eq!(seconds_outside_interval(at(500), at(node_time), at(2500)), expect, "{node_time}")
         };
         check(0, 0);
         check(2000, 0);

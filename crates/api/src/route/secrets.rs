@@ -1,9 +1,9 @@
 //! `/secrets` and `/configs`, which have the same endpoints.
 
-use crate::backend::Backend;
-use crate::error::{Reply, json_reply, no_content, ok};
-use crate::json::secret::{Body, FILTERS, Id, SecretOrConfig, matches_filters};
-use crate::request::{Json, Name, Query};
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, json_reply, no_content_response, ok_json};
+use crate::extractors::{JsonBody, NameParam, QueryParams};
+use crate::json::secret::{FILTERS, Id, SecretOrConfig, SecretOrConfigBody, matches_filters};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
@@ -12,16 +12,17 @@ use http::StatusCode;
 
 /// Whether a request is about secrets or configs.
 #[derive(Debug, Clone, Copy)]
-enum Kind {
+enum SecretOrConfigKind {
     Secret,
     Config,
 }
 
-pub(crate) fn paths() -> Router<Backend> {
-    paths_of("/secrets", Kind::Secret).merge(paths_of("/configs", Kind::Config))
+pub(crate) fn routes() -> Router<ApiBackend> {
+    routes_for_kind("/secrets", SecretOrConfigKind::Secret)
+        .merge(routes_for_kind("/configs", SecretOrConfigKind::Config))
 }
 
-fn paths_of(prefix: &str, kind: Kind) -> Router<Backend> {
+fn routes_for_kind(prefix: &str, kind: SecretOrConfigKind) -> Router<ApiBackend> {
     Router::new()
         .route(prefix, get(list))
         .route(&format!("{prefix}/create"), post(create))
@@ -30,66 +31,82 @@ fn paths_of(prefix: &str, kind: Kind) -> Router<Backend> {
         .route_layer(Extension(kind))
 }
 
-async fn list(State(backend): State<Backend>, Extension(kind): Extension<Kind>, query: Query) -> Reply {
-    let filters = query.filters(&FILTERS)?;
-    let control = backend.swarm.control()?;
+async fn list(
+    State(backend): State<ApiBackend>,
+    Extension(kind): Extension<SecretOrConfigKind>,
+    query: QueryParams,
+) -> HandlerResult {
+    let filters = query.parse_filters(&FILTERS)?;
+    let control = backend.swarm.manager_handle()?;
     let matching: Vec<SecretOrConfig> = match kind {
-        Kind::Secret => control
+        SecretOrConfigKind::Secret => control
             .secrets()
             .iter()
             .filter(|secret| matches_filters(secret.id.as_str(), &secret.spec.name, &secret.spec.labels, &filters))
-            .map(|secret| SecretOrConfig::of_secret(secret))
+            .map(|secret| SecretOrConfig::from_secret(secret))
             .collect(),
-        Kind::Config => control
+        SecretOrConfigKind::Config => control
             .configs()
             .iter()
             .filter(|config| matches_filters(config.id.as_str(), &config.spec.name, &config.spec.labels, &filters))
-            .map(|config| SecretOrConfig::of_config(config))
+            .map(|config| SecretOrConfig::from_config(config))
             .collect(),
     };
-    ok(&matching)
+    ok_json(&matching)
 }
 
-async fn create(State(backend): State<Backend>, Extension(kind): Extension<Kind>, Json(body): Json<Body>) -> Reply {
-    let control = backend.swarm.control()?;
+async fn create(
+    State(backend): State<ApiBackend>,
+    Extension(kind): Extension<SecretOrConfigKind>,
+    JsonBody(body): JsonBody<SecretOrConfigBody>,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     let id = match kind {
-        Kind::Secret => control.create_secret(body.into_secret()?).await?.to_string(),
-        Kind::Config => control.create_config(body.into_config()?).await?.to_string(),
+        SecretOrConfigKind::Secret => control.create_secret(body.into_secret()?).await?.to_string(),
+        SecretOrConfigKind::Config => control.create_config(body.into_config()?).await?.to_string(),
     };
     Ok(json_reply(StatusCode::CREATED, &Id { id }))
 }
 
-async fn inspect(State(backend): State<Backend>, Extension(kind): Extension<Kind>, Name(name): Name) -> Reply {
-    let control = backend.swarm.control()?;
+async fn inspect(
+    State(backend): State<ApiBackend>,
+    Extension(kind): Extension<SecretOrConfigKind>,
+    NameParam(name): NameParam,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     match kind {
-        Kind::Secret => ok(&SecretOrConfig::of_secret(&*control.secret(&name)?)),
-        Kind::Config => ok(&SecretOrConfig::of_config(&*control.config(&name)?)),
+        SecretOrConfigKind::Secret => ok_json(&SecretOrConfig::from_secret(&*control.secret(&name)?)),
+        SecretOrConfigKind::Config => ok_json(&SecretOrConfig::from_config(&*control.config(&name)?)),
     }
 }
 
-async fn remove(State(backend): State<Backend>, Extension(kind): Extension<Kind>, Name(name): Name) -> Reply {
-    let control = backend.swarm.control()?;
+async fn remove(
+    State(backend): State<ApiBackend>,
+    Extension(kind): Extension<SecretOrConfigKind>,
+    NameParam(name): NameParam,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     match kind {
-        Kind::Secret => control.remove_secret(&name).await?,
-        Kind::Config => control.remove_config(&name).await?,
+        SecretOrConfigKind::Secret => control.remove_secret(&name).await?,
+        SecretOrConfigKind::Config => control.remove_config(&name).await?,
     }
-    no_content()
+    no_content_response()
 }
 
 /// Updates the labels of a secret or config, and also its data if the request has any. Changing the data restarts the
 /// services that use it.
 async fn update(
-    State(backend): State<Backend>,
-    Extension(kind): Extension<Kind>,
-    Name(name): Name,
-    query: Query,
-    Json(body): Json<Body>,
-) -> Reply {
-    let control = backend.swarm.control()?;
+    State(backend): State<ApiBackend>,
+    Extension(kind): Extension<SecretOrConfigKind>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+    JsonBody(body): JsonBody<SecretOrConfigBody>,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     let version = query.object_version()?;
     match kind {
-        Kind::Secret => control.update_secret(&name, version, body.into_secret()?).await?,
-        Kind::Config => control.update_config(&name, version, body.into_config()?).await?,
+        SecretOrConfigKind::Secret => control.update_secret(&name, version, body.into_secret()?).await?,
+        SecretOrConfigKind::Config => control.update_config(&name, version, body.into_config()?).await?,
     }
     Ok(StatusCode::OK.into_response())
 }

@@ -1,19 +1,21 @@
 //! `GET /services/ID/logs` and `/tasks/ID/logs`: merges the logs of containers on many nodes into one stream. An
 //! unreachable node only affects its own lines.
 
-use crate::backend::Backend;
-use crate::error::Reply;
-use crate::log_query::log_options;
-use crate::reach::{RemoteLines, remote_lines};
-use crate::request::{Name, Query};
-use crate::stream::{LogFormat, encode_error_frame, log_line, stream_type, streaming_response};
+use crate::backend::ApiBackend;
+use crate::error::HandlerResult;
+use crate::extractors::{NameParam, QueryParams};
+use crate::log_query::parse_log_options;
+use crate::node_forwarding::{RemoteLogStream, open_remote_log};
+use crate::streaming_responses::{
+    LogFormat, encode_error_frame, encode_log_line, stream_content_type, streaming_response,
+};
 use crate::version::ApiVersion;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
-use skep_engine::container::{LogLine, LogOptions, Stream};
-use skep_manager::Control;
+use skep_engine::container::{LogLine, LogOptions, OutputStreamKind};
+use skep_manager::ControlApi;
 use skep_model::id::{ServiceId, TaskId};
 use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result, Timestamp};
@@ -34,43 +36,50 @@ const TASK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay before retrying an unreachable node.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn of_service(
-    State(backend): State<Backend>,
-    Name(name): Name,
-    query: Query,
+pub(crate) async fn service_logs(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
     Extension(version): Extension<ApiVersion>,
-) -> Reply {
-    let control = backend.swarm.control()?;
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     let service = control.service(&name)?;
     let tty = service.spec.task.container.tty;
-    let subject = LogTarget::Service(service.id.clone());
-    Ok(stream_logs(backend, control, subject, log_options(&query)?, format(&query, tty), version))
+    let subject = ServiceOrTask::Service(service.id.clone());
+    Ok(stream_logs(backend, control, subject, parse_log_options(&query)?, log_format_from_query(&query, tty), version))
 }
 
 pub(crate) async fn task_logs(
-    State(backend): State<Backend>,
-    Name(name): Name,
-    query: Query,
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
     Extension(version): Extension<ApiVersion>,
-) -> Reply {
-    let options = log_options(&query)?;
-    let control = backend.swarm.control()?;
-    let task = control.started_task(&name)?;
+) -> HandlerResult {
+    let options = parse_log_options(&query)?;
+    let control = backend.swarm.manager_handle()?;
+    let task = control.find_task_preferring_started(&name)?;
     if task.status.container.is_none() && !options.follow {
         return Err(Error::invalid(format!("task {name} has not been started yet")).into());
     }
     let tty = task.spec.container.tty;
-    Ok(stream_logs(backend, control, LogTarget::Task(task.id.clone()), options, format(&query, tty), version))
+    Ok(stream_logs(
+        backend,
+        control,
+        ServiceOrTask::Task(task.id.clone()),
+        options,
+        log_format_from_query(&query, tty),
+        version,
+    ))
 }
 
-fn format(query: &Query, tty: bool) -> LogFormat {
-    LogFormat { tty, timestamps: query.flag("timestamps"), details: query.flag("details") }
+fn log_format_from_query(query: &QueryParams, tty: bool) -> LogFormat {
+    LogFormat { tty, timestamps: query.get_bool("timestamps"), details: query.get_bool("details") }
 }
 
 fn stream_logs(
-    backend: Backend,
-    control: Control,
-    subject: LogTarget,
+    backend: ApiBackend,
+    control: ControlApi,
+    subject: ServiceOrTask,
     options: LogOptions,
     format: LogFormat,
     version: ApiVersion,
@@ -78,19 +87,19 @@ fn stream_logs(
     let (lines, body) = mpsc::channel(LINES_MAX);
     let slots = Arc::new(Semaphore::new(if options.follow { Semaphore::MAX_PERMITS } else { READERS_MAX }));
     tokio::spawn(collect_logs(subject, TaskLogReader { backend, control, options, format, lines, slots }));
-    streaming_response(stream_type(format.tty, version), ReceiverStream::new(body))
+    streaming_response(stream_content_type(format.tty, version), ReceiverStream::new(body))
 }
 
 /// The service or task whose logs are asked for.
-enum LogTarget {
+enum ServiceOrTask {
     Service(ServiceId),
     Task(TaskId),
 }
 
-impl LogTarget {
+impl ServiceOrTask {
     /// Returns the tasks of this log request that have a container. Returns `None` if there are no such tasks and none
     /// can appear later.
-    fn tasks(&self, control: &Control) -> Option<Vec<Arc<Task>>> {
+    fn tasks_with_containers(&self, control: &ControlApi) -> Option<Vec<Arc<Task>>> {
         let (all, more) = match self {
             Self::Service(id) => {
                 let mut tasks = control.tasks();
@@ -109,8 +118,8 @@ impl LogTarget {
 }
 
 /// Reads the tasks' logs concurrently. When following, new tasks are included as they start.
-async fn collect_logs(subject: LogTarget, reader: TaskLogReader) {
-    let mut version = reader.control.version();
+async fn collect_logs(subject: ServiceOrTask, reader: TaskLogReader) {
+    let mut version = reader.control.watch_store_version();
     let mut known = BTreeSet::new();
     let mut readers = JoinSet::new();
     let mut missing = Vec::new();
@@ -118,10 +127,10 @@ async fn collect_logs(subject: LogTarget, reader: TaskLogReader) {
     let mut tail = reader.options.tail;
     loop {
         version.borrow_and_update();
-        let tasks = subject.tasks(&reader.control);
+        let tasks = subject.tasks_with_containers(&reader.control);
         for task in tasks.iter().flatten() {
             if known.insert(task.id.clone()) {
-                readers.spawn(reader.clone().read(Arc::clone(task), tail));
+                readers.spawn(reader.clone().stream_task_log(Arc::clone(task), tail));
             }
         }
         tail = None;
@@ -130,12 +139,12 @@ async fn collect_logs(subject: LogTarget, reader: TaskLogReader) {
         }
         tokio::select! {
             () = reader.lines.closed() => return,
-            Some(ended) = readers.join_next() => missing.extend(failure_message(ended)),
-            () = wait_for_change(&mut version) => {}
+            Some(ended) = readers.join_next() => missing.extend(log_reader_error_message(ended)),
+            () = wait_for_store_change(&mut version) => {}
         }
     }
     while let Some(ended) = readers.join_next().await {
-        missing.extend(failure_message(ended));
+        missing.extend(log_reader_error_message(ended));
     }
     if !missing.is_empty() {
         // A send error only means that the client has disconnected.
@@ -143,7 +152,7 @@ async fn collect_logs(subject: LogTarget, reader: TaskLogReader) {
     }
 }
 
-async fn wait_for_change(version: &mut watch::Receiver<u64>) {
+async fn wait_for_store_change(version: &mut watch::Receiver<u64>) {
     tokio::time::sleep(TASK_POLL_INTERVAL).await;
     if version.changed().await.is_err() {
         // The manager has stopped, so no more changes will arrive.
@@ -151,7 +160,7 @@ async fn wait_for_change(version: &mut watch::Receiver<u64>) {
     }
 }
 
-fn failure_message(ended: Result<Result<()>, tokio::task::JoinError>) -> Option<String> {
+fn log_reader_error_message(ended: Result<Result<()>, tokio::task::JoinError>) -> Option<String> {
     match ended {
         Ok(Ok(())) => None,
         Ok(Err(error)) => Some(error.message),
@@ -169,8 +178,8 @@ fn incomplete_logs_warning(reasons: &[String]) -> String {
 /// Reads the logs of single tasks.
 #[derive(Clone)]
 struct TaskLogReader {
-    backend: Backend,
-    control: Control,
+    backend: ApiBackend,
+    control: ControlApi,
     options: LogOptions,
     format: LogFormat,
     lines: mpsc::Sender<Bytes>,
@@ -180,16 +189,16 @@ struct TaskLogReader {
 impl TaskLogReader {
     /// Sends a task's log lines to the client. With `--follow`, if the connection to the task's node is lost, this
     /// warns the client, reconnects and resumes after the last line received.
-    async fn read(self, task: Arc<Task>, tail: Option<u64>) -> Result<()> {
+    async fn stream_task_log(self, task: Arc<Task>, tail: Option<u64>) -> Result<()> {
         let _slot = self.slots.acquire().await;
         let mut options = LogOptions { tail, ..self.options };
         let details = task_log_details(&task);
         let mut away = false;
         loop {
-            let copied = match self.open(&task, options).await {
+            let copied = match self.open_task_log(&task, options).await {
                 Ok(source) => {
                     away = false;
-                    self.copy(source, &details, &mut options).await
+                    self.copy_lines_to_client(source, &details, &mut options).await
                 }
                 Err(error) => Err(error),
             };
@@ -202,7 +211,7 @@ impl TaskLogReader {
                 }
                 Err(error) if !away => {
                     away = true;
-                    self.warn(&error, &details).await;
+                    self.send_warning_line(&error, &details).await;
                 }
                 Err(_) => {}
             }
@@ -216,16 +225,16 @@ impl TaskLogReader {
         }
     }
 
-    async fn open(&self, task: &Task, options: LogOptions) -> Result<LogSource> {
+    async fn open_task_log(&self, task: &Task, options: LogOptions) -> Result<LogSource> {
         if task.node_id != *self.control.node_id() {
-            return remote_lines(&self.control, task, options).await.map(LogSource::There);
+            return open_remote_log(&self.control, task, options).await.map(LogSource::There);
         }
         let container = task.status.container.as_ref().map_or("", |container| container.container_id.as_str());
-        self.backend.engine.logs(container, options).await.map(LogSource::Here)
+        self.backend.engine.container_logs(container, options).await.map(LogSource::Here)
     }
 
     /// Copies lines until the source ends. Advances `options` so that a retry resumes after the last line.
-    async fn copy(&self, mut source: LogSource, details: &str, options: &mut LogOptions) -> Result<()> {
+    async fn copy_lines_to_client(&self, mut source: LogSource, details: &str, options: &mut LogOptions) -> Result<()> {
         loop {
             let line = tokio::select! {
                 line = source.next() => line?,
@@ -234,7 +243,7 @@ impl TaskLogReader {
             let Some(line) = line else { return Ok(()) };
             options.since = Some(Timestamp(line.at.0.saturating_add(1)));
             options.tail = None;
-            if self.lines.send(log_line(&line, details, self.format)).await.is_err() {
+            if self.lines.send(encode_log_line(&line, details, self.format)).await.is_err() {
                 return Ok(());
             }
         }
@@ -242,18 +251,18 @@ impl TaskLogReader {
 
     /// Sends `error` to the client as if it were a log line of the task. Errors are normally reported at the end of the
     /// stream, but with `--follow` there is no end.
-    async fn warn(&self, error: &Error, details: &str) {
+    async fn send_warning_line(&self, error: &Error, details: &str) {
         let data = format!("warning: this task's logs are interrupted and will resume when possible: {error}\n").into();
-        let line = LogLine { stream: Stream::Stderr, at: skep_os::now(), data };
+        let line = LogLine { stream: OutputStreamKind::Stderr, at: skep_os::now(), data };
         // A send error only means that the client has disconnected.
-        let _ = self.lines.send(log_line(&line, details, self.format)).await;
+        let _ = self.lines.send(encode_log_line(&line, details, self.format)).await;
     }
 }
 
 /// The source of a task's log lines.
 enum LogSource {
     Here(mpsc::Receiver<LogLine>),
-    There(RemoteLines),
+    There(RemoteLogStream),
 }
 
 impl LogSource {

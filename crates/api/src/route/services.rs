@@ -1,50 +1,50 @@
 //! `/services` and `/tasks`.
 
-use super::data_loss_warnings::data_warnings;
-use super::removed_settings::removed_settings_warning;
+use super::data_loss_warnings::collect_data_loss_warnings;
+use super::lost_settings_warning::removed_settings_warning;
 use super::service_backups;
-use crate::backend::Backend;
-use crate::error::{Reply, json_reply, ok};
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, json_reply, ok_json};
+use crate::extractors::{JsonBody, NameParam, QueryParams, parse_registry_auth_header};
 use crate::filters::Filters;
 use crate::json::container::ignored_option_warnings;
-use crate::json::list_or_null;
+use crate::json::none_if_empty_list;
 use crate::json::service::{Service, ServiceSpec, ServiceStatus};
 use crate::json::task::{FILTERS as TASK_FILTERS, Task, TaskFilters};
-use crate::request::{Json, Name, Query, registry_auth};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use http::{HeaderMap, StatusCode};
 use serde_json::json;
 use skep_engine::image::RegistryAuth;
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::container::MountKind;
-use skep_model::inventory::inventory_name;
-use skep_model::service::{ClusterNetwork, PullAuth, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
-use skep_model::stored::Unknown;
+use skep_model::node_inventory::normalise_image_name;
+use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
+use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
-use skep_operations::pin::{PinOutcome, PinTrigger, pin_image};
+use skep_operations::image_pinning::{ImageLookupTrigger, ImagePinOutcome, resolve_node_built_image};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 const FILTERS: [&str; 5] = ["id", "label", "mode", "name", "runtime"];
 
-pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply {
-    let filters = query.filters(&FILTERS)?;
-    check_modes(&filters)?;
-    let control = backend.swarm.control()?;
-    let tasks = if query.flag("status") { control.tasks() } else { vec![] };
+pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let filters = query.parse_filters(&FILTERS)?;
+    validate_mode_filter(&filters)?;
+    let control = backend.swarm.manager_handle()?;
+    let tasks = if query.get_bool("status") { control.tasks() } else { vec![] };
     let status = |service: &Model| {
         let own = tasks.iter().filter(|task| task.service_id == service.id).map(|task| &**task);
-        query.flag("status").then(|| ServiceStatus::of(service, own))
+        query.get_bool("status").then(|| ServiceStatus::from_tasks(service, own))
     };
     let services = control.services();
     let chosen = services.iter().filter(|service| matches_filters(service, &filters));
-    let defaults = query.flag("insertDefaults");
-    ok(&chosen.map(|service| Service::of(service, defaults, status(service))).collect::<Vec<_>>())
+    let defaults = query.get_bool("insertDefaults");
+    ok_json(&chosen.map(|service| Service::from_model(service, defaults, status(service))).collect::<Vec<_>>())
 }
 
-fn check_modes(filters: &Filters) -> Result<()> {
+fn validate_mode_filter(filters: &Filters) -> Result<()> {
     match filters.values("mode").find(|mode| !MODES.contains(mode)) {
         Some(mode) => Err(Error::invalid(format!("invalid filter 'mode={mode}'"))),
         None => Ok(()),
@@ -60,28 +60,36 @@ fn matches_filters(service: &Model, filters: &Filters) -> bool {
         ServiceMode::ReplicatedJob { .. } => "replicated-job",
         ServiceMode::GlobalJob => "global-job",
     };
-    filters.prefix("id", service.id.as_str())
-        && filters.prefix("name", &service.spec.name)
-        && filters.labels("label", &service.spec.labels)
-        && filters.exact("mode", mode)
-        && filters.exact("runtime", "container")
+    filters.matches_prefix("id", service.id.as_str())
+        && filters.matches_prefix("name", &service.spec.name)
+        && filters.matches_all_labels("label", &service.spec.labels)
+        && filters.matches_exactly("mode", mode)
+        && filters.matches_exactly("runtime", "container")
 }
 
-pub(crate) async fn inspect(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    let service = backend.swarm.control()?.service(&name)?;
-    ok(&Service::of(&service, query.flag("insertDefaults"), None))
+pub(crate) async fn inspect(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let service = backend.swarm.manager_handle()?.service(&name)?;
+    ok_json(&Service::from_model(&service, query.get_bool("insertDefaults"), None))
 }
 
-pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, Json(body): Json<ServiceSpec>) -> Reply {
-    let control = backend.swarm.control()?;
+pub(crate) async fn create(
+    State(backend): State<ApiBackend>,
+    headers: HeaderMap,
+    JsonBody(body): JsonBody<ServiceSpec>,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     let mut spec = body.into_model()?;
     if spec.name.is_empty() {
         spec.name = skep_engine::container::random_name();
     }
-    spec.task.container.pull_auth = pull_auth(&headers).unwrap_or_default();
-    let mut warnings = pin_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
+    spec.task.container.pull_auth = pull_auth_from_headers(&headers).unwrap_or_default();
+    let mut warnings = pin_image_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
     let id = control.create_service(spec).await?;
-    warnings.extend(service_backups::destination_warning(&backend, id.as_str(), None).await);
+    warnings.extend(service_backups::backup_destination_warning(&backend, id.as_str(), None).await);
     let response = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
     Ok(json_reply(StatusCode::CREATED, &response))
 }
@@ -89,48 +97,52 @@ pub(crate) async fn create(State(backend): State<Backend>, headers: HeaderMap, J
 /// Records in a new or updated service `spec` the exact image to run, if that image was built on a node rather than
 /// pulled from a registry. Returns all warnings about the spec for the API response. `present` is the service being
 /// updated, if any.
-async fn pin_and_collect_warnings(
-    backend: &Backend,
-    control: &Control,
+async fn pin_image_and_collect_warnings(
+    backend: &ApiBackend,
+    control: &ControlApi,
     spec: &mut ModelSpec,
     present: Option<&Model>,
     should_resolve: bool,
 ) -> Result<Vec<String>> {
     let before = present.map(|present| &present.spec);
-    spec.followed_nodes = control.followed_nodes(spec, before)?;
+    spec.followed_nodes = control.resolve_followed_nodes(spec, before)?;
     let container = &spec.task.container;
-    let same = present
-        .filter(|present| inventory_name(&present.spec.task.container.image) == inventory_name(&container.image));
-    let pinned = look_up_image(backend, control, spec, same, should_resolve).await;
-    let mut all = spec_warnings(spec, &control.networks());
-    all.extend(pinned.warning(&container.image));
-    all.extend(mount_warnings(backend, control, spec, before).await);
+    let same = present.filter(|present| {
+        normalise_image_name(&present.spec.task.container.image) == normalise_image_name(&container.image)
+    });
+    let pinned = resolve_image_to_pin(backend, control, spec, same, should_resolve).await;
+    let mut all = ineffective_setting_warnings(spec, &control.networks());
+    all.extend(pinned.warning_for_user(&container.image));
+    all.extend(image_mount_warnings(backend, control, spec, before).await);
     all.extend(control.volume_warnings(spec));
     all.extend(before.and_then(|before| removed_settings_warning(spec, before)));
     all.extend(control.cronjob_warnings(spec, present));
-    spec.task.container.image_pin = pinned.after(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
-    all.extend(Box::pin(data_warnings(backend, control, spec, before)).await);
+    spec.task.container.image_pin =
+        pinned.into_image_pin(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
+    all.extend(Box::pin(collect_data_loss_warnings(backend, control, spec, before)).await);
     Ok(all)
 }
 
 /// Looks among the images built on nodes for the one that a service should run. `same` is the existing service, if its
 /// image name is unchanged. In that case the lookup happens only for a forced update or a redeploy (`should_resolve`),
 /// so that scaling and other edits never roll out a different image.
-async fn look_up_image(
-    backend: &Backend,
-    control: &Control,
+async fn resolve_image_to_pin(
+    backend: &ApiBackend,
+    control: &ControlApi,
     spec: &ModelSpec,
     same: Option<&Model>,
     should_resolve: bool,
-) -> PinOutcome {
+) -> ImagePinOutcome {
     let unforced = same.map(|same| &same.spec).filter(|same| same.task.force_update == spec.task.force_update);
     if unforced.is_some() && !should_resolve {
-        return PinOutcome::Nowhere;
+        return ImagePinOutcome::Nowhere;
     }
-    match pin_image(&backend.engine, control, spec, same, PinTrigger::Request).await {
+    match resolve_node_built_image(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
-        PinOutcome::To { worker: None, .. } if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) => {
-            PinOutcome::Nowhere
+        ImagePinOutcome::To { worker: None, .. }
+            if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) =>
+        {
+            ImagePinOutcome::Nowhere
         }
         pinned => pinned,
     }
@@ -138,9 +150,9 @@ async fn look_up_image(
 
 /// Returns a warning for each newly added `type=image` mount whose image exists only on a worker. Other nodes cannot
 /// fetch that image, because the spec records an exact image ID only for the service's main image.
-async fn mount_warnings(
-    backend: &Backend,
-    control: &Control,
+async fn image_mount_warnings(
+    backend: &ApiBackend,
+    control: &ControlApi,
     spec: &ModelSpec,
     before: Option<&ModelSpec>,
 ) -> Vec<String> {
@@ -153,19 +165,20 @@ async fn mount_warnings(
         let mut mounted = ModelSpec::default();
         let image = &mount.source;
         mounted.task.container.image.clone_from(image);
-        let pinned = pin_image(&backend.engine, control, &mounted, None, PinTrigger::Request).await;
+        let pinned =
+            resolve_node_built_image(&backend.engine, control, &mounted, None, ImageLookupTrigger::Request).await;
         let of_worker = |worker| {
             format!(
                 "image {image} was built on worker {worker}, and other nodes cannot mount it: build it on a manager, or push it."
             )
         };
-        warnings.extend(pinned.worker().map(of_worker).or_else(|| pinned.warning(image)));
+        warnings.extend(pinned.building_worker_hostname().map(of_worker).or_else(|| pinned.warning_for_user(image)));
     }
     warnings
 }
 
 /// Warns of settings that have no effect.
-fn spec_warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
+fn ineffective_setting_warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<String> {
     let task = &spec.task;
     // Clients refer to networks by ID, but warnings should show names.
     let name = |target: &str| {
@@ -183,35 +196,35 @@ fn spec_warnings(spec: &ModelSpec, networks: &[Arc<ClusterNetwork>]) -> Vec<Stri
     warnings
 }
 
-fn pull_auth(headers: &HeaderMap) -> Option<PullAuth> {
-    let RegistryAuth { username, password, identity_token } = registry_auth(headers)?;
-    Some(PullAuth { username, password, identity_token, unknown: Unknown::NONE })
+fn pull_auth_from_headers(headers: &HeaderMap) -> Option<PullCredentials> {
+    let RegistryAuth { username, password, identity_token } = parse_registry_auth_header(headers)?;
+    Some(PullCredentials { username, password, identity_token, unknown: UnknownFields::NONE })
 }
 
 pub(crate) async fn update(
-    State(backend): State<Backend>,
-    Name(name): Name,
-    query: Query,
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
     headers: HeaderMap,
-    Json(body): Json<ServiceSpec>,
-) -> Reply {
-    let control = backend.swarm.control()?;
+    JsonBody(body): JsonBody<ServiceSpec>,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     let rollback = match query.get("rollback") {
         "" | "none" => false,
         "previous" => true,
         other => return Err(Error::invalid(format!("unrecognized rollback option {other}")).into()),
     };
     // Specs returned by the API always include the runtime. Specs built from a file never do.
-    let should_resolve = body.task_template.runtime.is_empty() || query.flag("resolveImage");
+    let should_resolve = body.task_template.runtime.is_empty() || query.get_bool("resolveImage");
     let mut spec = body.into_model()?;
-    spec.task.container.pull_auth = match pull_auth(&headers) {
+    spec.task.container.pull_auth = match pull_auth_from_headers(&headers) {
         Some(auth) => auth,
         None => stored_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,
     };
     let before = control.service(&name).ok();
     let mut warnings = match &before {
         Some(present) if !rollback => {
-            pin_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
+            pin_image_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
         }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
@@ -219,14 +232,14 @@ pub(crate) async fn update(
     // The client's object version also guards against changes since the reads above.
     control.update_service(&name, query.object_version()?, spec, rollback).await?;
     warnings.extend(
-        service_backups::destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
+        service_backups::backup_destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
     );
-    ok(&json!({ "Warnings": list_or_null(warnings) }))
+    ok_json(&json!({ "Warnings": none_if_empty_list(warnings) }))
 }
 
 /// Returns the registry credentials stored with a service, for an update request that includes none. `from` selects the
 /// current or the previous spec.
-fn stored_pull_auth(service: &Model, from: &str) -> Result<PullAuth> {
+fn stored_pull_auth(service: &Model, from: &str) -> Result<PullCredentials> {
     let spec = match from {
         "" | "spec" => &service.spec,
         "previous-spec" => {
@@ -238,31 +251,31 @@ fn stored_pull_auth(service: &Model, from: &str) -> Result<PullAuth> {
     Ok(spec.task.container.pull_auth.clone())
 }
 
-pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    backend.swarm.control()?.remove_service(&name).await?;
+pub(crate) async fn remove(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    backend.swarm.manager_handle()?.remove_service(&name).await?;
     Ok(StatusCode::OK.into_response())
 }
 
-pub(crate) async fn list_tasks(State(backend): State<Backend>, query: Query) -> Reply {
-    let control = backend.swarm.control()?;
-    let wanted = resolve_task_filters(&control, query.filters(&TASK_FILTERS)?)?;
+pub(crate) async fn list_tasks(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let wanted = resolve_task_filters(&control, query.parse_filters(&TASK_FILTERS)?)?;
     let networks = control.networks();
     let all = control.tasks();
-    let chosen = all.iter().filter(|task| wanted.matches(task, || control.is_up_to_date(task)));
+    let chosen = all.iter().filter(|task| wanted.matches(task, || control.is_task_up_to_date(task)));
     let services = control.services();
     let by_id: HashMap<_, _> = services.iter().map(|service| (&service.id, &**service)).collect();
     let nodes = control.nodes();
     let nodes: HashMap<_, _> = nodes.iter().map(|node| (&node.id, &**node)).collect();
     let shown = |task: &Arc<TaskModel>| {
-        Task::of(task, by_id.get(&task.service_id).copied(), nodes.get(&task.node_id).copied(), &networks)
+        Task::from_model(task, by_id.get(&task.service_id).copied(), nodes.get(&task.node_id).copied(), &networks)
     };
-    ok(&chosen.map(shown).collect::<Vec<_>>())
+    ok_json(&chosen.map(shown).collect::<Vec<_>>())
 }
 
 /// Builds the task filters, resolving service and node names to IDs.
-fn resolve_task_filters(control: &Control, filters: Filters) -> Result<TaskFilters> {
+fn resolve_task_filters(control: &ControlApi, filters: Filters) -> Result<TaskFilters> {
     let ids = |key: &str, find: &dyn Fn(&str) -> Result<String>| -> Result<Option<Vec<String>>> {
-        if !filters.has(key) {
+        if !filters.contains_key(key) {
             return Ok(None);
         }
         filters.values(key).map(find).collect::<Result<_>>().map(Some)
@@ -270,16 +283,16 @@ fn resolve_task_filters(control: &Control, filters: Filters) -> Result<TaskFilte
     let services = ids("service", &|name| control.service(name).map(|service| service.id.to_string()))?;
     let nodes = ids("node", &|name| control.node(name).map(|node| node.id.to_string()))?;
     let wanted = TaskFilters { filters, services, nodes };
-    wanted.check()?;
+    wanted.validate()?;
     Ok(wanted)
 }
 
-pub(crate) async fn inspect_task(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    let control = backend.swarm.control()?;
+pub(crate) async fn inspect_task(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
     let task = control.task(&name)?;
     let service = control.service(task.service_id.as_str()).ok();
     let node = control.node(task.node_id.as_str()).ok();
-    ok(&Task::of(&task, service.as_deref(), node.as_deref(), &control.networks()))
+    ok_json(&Task::from_model(&task, service.as_deref(), node.as_deref(), &control.networks()))
 }
 
 #[cfg(test)]
@@ -295,7 +308,7 @@ mod tests {
         let mut spec = ModelSpec::default();
         spec.task.log_driver = Some((String::new(), [("max-size".to_owned(), "10m".to_owned())].into()));
         spec.task.networks.push(NetworkAttachmentConfig { target: "n1".into(), ..Default::default() });
-        assert_eq!(spec_warnings(&spec, &networks), [""; 0]);
+        assert_eq!(ineffective_setting_warnings(&spec, &networks), [""; 0]);
         spec.task.log_driver = Some((String::new(), [("compress".to_owned(), "true".to_owned())].into()));
         spec.task.networks[0].driver_opts = [("mtu".to_owned(), "9000".to_owned())].into();
         spec.endpoint.ports.push(PortConfig::default());
@@ -304,7 +317,7 @@ mod tests {
             "Driver options of network host have no effect: mtu.",
             "Published ports are discarded when using host network mode.",
         ];
-        assert_eq!(spec_warnings(&spec, &networks), expected);
+        assert_eq!(ineffective_setting_warnings(&spec, &networks), expected);
     }
 
     #[test]
@@ -313,11 +326,11 @@ mod tests {
         service.spec.name = "web".into();
         let check = |text: &str| {
             let filters = Filters::parse(text).unwrap();
-            filters.check(&FILTERS).unwrap();
+            filters.reject_unknown_keys(&FILTERS).unwrap();
             matches_filters(&service, &filters)
         };
         assert!(check(r#"{"name":["we"],"id":["vm"],"mode":["replicated"]}"#));
         assert!(!check(r#"{"mode":["global"]}"#) && !check(r#"{"label":["a"]}"#));
-        assert!(check_modes(&Filters::parse(r#"{"mode":["x"]}"#).unwrap()).is_err());
+        assert!(validate_mode_filter(&Filters::parse(r#"{"mode":["x"]}"#).unwrap()).is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! `/swarm/backup` and `/swarm/restore`, which are skep extensions.
 
-use crate::backend::{Backend, InitRequest, Restore};
-use crate::error::{Reply, ok};
-use crate::request::Query;
+use crate::backend::{ApiBackend, SwarmInitRequest, SwarmRestoreRequest};
+use crate::error::{HandlerResult, ok_json};
+use crate::extractors::QueryParams;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::IntoResponse;
@@ -18,25 +18,30 @@ const SECRET_BYTES_MAX: usize = 4096;
 /// Maximum size of a backup in bytes. The whole backup is held in memory.
 const BACKUP_BYTES_MAX: usize = 512 << 20;
 
-pub(crate) async fn backup(State(backend): State<Backend>, headers: HeaderMap) -> Reply {
+pub(crate) async fn backup(State(backend): State<ApiBackend>, headers: HeaderMap) -> HandlerResult {
     let passphrase = passphrase_from_headers(&headers)?;
-    let file = backend.swarm.control()?.backup(passphrase).await?;
+    let file = backend.swarm.manager_handle()?.create_swarm_backup(passphrase).await?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], file).into_response())
 }
 
-pub(crate) async fn restore(State(backend): State<Backend>, query: Query, headers: HeaderMap, body: Body) -> Reply {
+pub(crate) async fn restore(
+    State(backend): State<ApiBackend>,
+    query: QueryParams,
+    headers: HeaderMap,
+    body: Body,
+) -> HandlerResult {
     let secret = passphrase_from_headers(&headers)?
         .ok_or_else(|| Error::invalid(format!("the header {SECRET_HEADER} is needed")))?;
     let read = Limited::new(body, BACKUP_BYTES_MAX).collect().await;
     let file = read.map_err(|e| Error::invalid(format!("cannot read the backup: {e}")))?.to_bytes().to_vec();
-    let request = InitRequest {
+    let request = SwarmInitRequest {
         listen_addr: query.get("listenAddr").to_owned(),
         advertise_addr: query.get("advertiseAddr").to_owned(),
         data_path_addr: query.get("dataPathAddr").to_owned(),
-        restore: Some(Restore { file, secret }),
-        ..InitRequest::default()
+        restore: Some(SwarmRestoreRequest { file, secret }),
+        ..SwarmInitRequest::default()
     };
-    ok(&backend.swarm.init(request).await?)
+    ok_json(&backend.swarm.init(request).await?)
 }
 
 fn passphrase_from_headers(headers: &HeaderMap) -> Result<Option<String>> {

@@ -1,58 +1,66 @@
 //! Handlers for `/volumes`.
 
-use crate::backend::Backend;
-use crate::error::{ApiError, Reply, json_reply, no_content, ok};
-use crate::json::volume::{CreateBody, FILTERS, List, PRUNE_FILTERS, Volume, matches_filters};
-use crate::request::{Json, Name, Query};
-use crate::route::disk::directory_size;
+use crate::backend::ApiBackend;
+use crate::error::{ApiError, HandlerResult, json_reply, no_content_response, ok_json};
+use crate::extractors::{JsonBody, NameParam, QueryParams};
+use crate::json::volume::{CreateBody, FILTERS, PRUNE_FILTERS, Volume, VolumeListResponse, matches_filters};
+use crate::route::disk_usage::directory_size;
 use axum::extract::State;
 use http::StatusCode;
 use serde_json::json;
 use skep_model::{Error, Timestamp};
 use std::path::PathBuf;
 
-pub(crate) async fn list(State(backend): State<Backend>, query: Query) -> Reply {
-    let filters = query.filters(&FILTERS)?;
+pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let filters = query.parse_filters(&FILTERS)?;
     let in_use = volumes_in_use(&backend);
     let mut volumes = Vec::new();
-    let (all, warnings) = backend.engine.volume_list_everywhere().await;
+    let (all, warnings) = backend.engine.list_local_and_plugin_volumes().await;
     for volume in all {
         if matches_filters(&volume, in_use.contains(&volume.name), &filters)? {
-            volumes.push(Volume::of(&volume));
+            volumes.push(Volume::from_model(&volume));
         }
     }
-    ok(&List { volumes, warnings: (!warnings.is_empty()).then_some(warnings) })
+    ok_json(&VolumeListResponse { volumes, warnings: (!warnings.is_empty()).then_some(warnings) })
 }
 
-fn volumes_in_use(backend: &Backend) -> Vec<String> {
-    let containers = backend.engine.list();
+fn volumes_in_use(backend: &ApiBackend) -> Vec<String> {
+    let containers = backend.engine.list_containers();
     let names = containers.iter().flat_map(|info| info.mounts.iter().map(|mount| mount.name.clone()));
     names.filter(|name| !name.is_empty()).collect()
 }
 
-pub(crate) async fn create(State(backend): State<Backend>, Json(body): Json<CreateBody>) -> Reply {
-    body.check()?;
+pub(crate) async fn create(State(backend): State<ApiBackend>, JsonBody(body): JsonBody<CreateBody>) -> HandlerResult {
+    body.validate()?;
     let driver = if body.driver.is_empty() { "local" } else { &body.driver };
     let volume = backend.engine.volume_create(&body.name, driver, body.driver_opts, body.labels).await?;
-    Ok(json_reply(StatusCode::CREATED, &Volume::of(&volume)))
+    Ok(json_reply(StatusCode::CREATED, &Volume::from_model(&volume)))
 }
 
-pub(crate) async fn inspect(State(backend): State<Backend>, Name(name): Name) -> Reply {
-    ok(&Volume::of(&backend.engine.volume_inspect(&name).await?))
+pub(crate) async fn inspect(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    ok_json(&Volume::from_model(&backend.engine.volume_inspect(&name).await?))
 }
 
-pub(crate) async fn update() -> ApiError {
+pub(crate) async fn reject_volume_update() -> ApiError {
     Error::not_implemented("cluster volumes are not supported").into()
 }
 
-pub(crate) async fn remove(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
-    backend.engine.volume_remove(&name, query.flag("force")).await?;
-    no_content()
+pub(crate) async fn remove(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    backend.engine.volume_remove(&name, query.get_bool("force")).await?;
+    no_content_response()
 }
 
 /// Sets or clears the flag that marks a volume on this node as outdated because services use the volume of the same
 /// name on another node. Only the leader calls this.
-pub(crate) async fn mark_stale(State(backend): State<Backend>, Name(name): Name, query: Query) -> Reply {
+pub(crate) async fn mark_volume_copy_stale(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
     let time = |key: &str| {
         query
             .get(key)
@@ -60,18 +68,18 @@ pub(crate) async fn mark_stale(State(backend): State<Backend>, Name(name): Name,
             .map(Timestamp)
             .map_err(|_| Error::invalid(format!("{key} must be a time in nanoseconds")))
     };
-    backend.engine.volume_mark_stale(&name, time("created")?, time("since")?).await?;
-    no_content()
+    backend.engine.mark_volume_copy_stale(&name, time("created")?, time("since")?).await?;
+    no_content_response()
 }
 
 /// Removes unused volumes. Since API 1.42, named volumes are only removed with the `all` filter.
 pub(crate) async fn prune(
-    State(backend): State<Backend>,
+    State(backend): State<ApiBackend>,
     axum::Extension(version): axum::Extension<crate::version::ApiVersion>,
-    query: Query,
-) -> Reply {
-    let filters = query.filters(&PRUNE_FILTERS)?;
-    let named_too = filters.boolean("all")?.unwrap_or_else(|| !version.at_least(42));
+    query: QueryParams,
+) -> HandlerResult {
+    let filters = query.parse_filters(&PRUNE_FILTERS)?;
+    let named_too = filters.parse_bool("all")?.unwrap_or_else(|| !version.is_at_least(42));
     let in_use = volumes_in_use(&backend);
     let mut deleted = Vec::new();
     let mut reclaimed = 0;
@@ -83,7 +91,7 @@ pub(crate) async fn prune(
             continue;
         }
         let path = PathBuf::from(&volume.mountpoint);
-        let size = match volume.is_on_this_disk() {
+        let size = match volume.is_stored_in_data_root() {
             true => tokio::task::spawn_blocking(move || directory_size(&path)).await.ok().flatten(),
             false => None,
         };
@@ -93,5 +101,5 @@ pub(crate) async fn prune(
             reclaimed += size.unwrap_or_default();
         }
     }
-    ok(&json!({ "VolumesDeleted": crate::json::list_or_null(deleted), "SpaceReclaimed": reclaimed }))
+    ok_json(&json!({ "VolumesDeleted": crate::json::none_if_empty_list(deleted), "SpaceReclaimed": reclaimed }))
 }

@@ -43,13 +43,13 @@ const REWORDINGS: [(&str, &str); 2] = [
 ];
 
 /// Applies the `REWORDINGS` replacements to a daemon message.
-pub(crate) fn reword_message(message: &str) -> String {
+pub(crate) fn reword_daemon_error(message: &str) -> String {
     REWORDINGS.iter().fold(message.to_owned(), |text, (theirs, ours)| text.replace(theirs, ours))
 }
 
 /// Formats a daemon error for display, appending a hint if one matches.
 pub(super) fn format_with_hint(message: &str) -> String {
-    let own = reword_message(message);
+    let own = reword_daemon_error(message);
     match HINTS.iter().find(|(part, _)| message.contains(part)) {
         Some((_, next)) => format!("{own}\n{next}"),
         None => own,

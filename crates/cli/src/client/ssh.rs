@@ -12,7 +12,7 @@ use url::Url;
 
 /// A parsed `ssh://[USER@]HOST[:PORT][/SOCKET]` address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Ssh {
+pub(super) struct SshAddress {
     user: String,
     host: String,
     port: Option<u16>,
@@ -20,7 +20,7 @@ pub(super) struct Ssh {
     socket: String,
 }
 
-impl Ssh {
+impl SshAddress {
     /// Parses an `ssh://` address.
     ///
     /// # Errors
@@ -38,7 +38,7 @@ impl Ssh {
     }
 
     /// Returns the arguments for `ssh`.
-    fn arguments(&self) -> Vec<String> {
+    fn ssh_arguments(&self) -> Vec<String> {
         let mut arguments: Vec<String> = ["-o", "ConnectTimeout=30", "-T"].map(str::to_owned).into();
         if !self.user.is_empty() {
             arguments.extend(["-l".to_owned(), self.user.clone()]);
@@ -60,9 +60,9 @@ impl Ssh {
     ///
     /// # Errors
     /// `ssh` cannot be started.
-    pub(super) fn connect(&self) -> Result<ChildConnection> {
+    pub(super) fn connect(&self) -> Result<ChildStdioConnection> {
         let mut child = Command::new("ssh")
-            .args(self.arguments())
+            .args(self.ssh_arguments())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -70,19 +70,19 @@ impl Ssh {
             .context("cannot start ssh, which ssh:// addresses need")?;
         let input = child.stdin.take();
         let output = child.stdout.take().context("ssh has no output")?;
-        Ok(ChildConnection { _child: child, input, output })
+        Ok(ChildStdioConnection { _child: child, input, output })
     }
 }
 
 /// A connection over a child process's stdin and stdout.
-pub(super) struct ChildConnection {
+pub(super) struct ChildStdioConnection {
     _child: Child,
     /// The child's stdin, or `None` after the write side has been shut down.
     input: Option<ChildStdin>,
     output: ChildStdout,
 }
 
-impl AsyncRead for ChildConnection {
+impl AsyncRead for ChildStdioConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut task::Context<'_>,
@@ -92,7 +92,7 @@ impl AsyncRead for ChildConnection {
     }
 }
 
-impl AsyncWrite for ChildConnection {
+impl AsyncWrite for ChildStdioConnection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut task::Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut self.input {
             Some(input) => Pin::new(input).poll_write(context, bytes),
@@ -119,14 +119,14 @@ mod tests {
 
     #[test]
     fn an_address_becomes_a_command_line() {
-        let line = |address: &str| Ssh::parse(address).unwrap().arguments().join(" ");
+        let line = |address: &str| SshAddress::parse(address).unwrap().ssh_arguments().join(" ");
         assert_eq!(line("ssh://h1"), "-o ConnectTimeout=30 -T -- h1 skep system dial-stdio");
         assert_eq!(line("ssh://me@h1:2222/"), "-o ConnectTimeout=30 -T -l me -p 2222 -- h1 skep system dial-stdio");
         let other = "-o ConnectTimeout=30 -T -- fe80::1 skep --host 'unix:///a$b.sock' system dial-stdio";
         assert_eq!(line("ssh://[fe80::1]/a$b.sock"), other);
         for bad in ["ssh://", "ssh://me:secret@h1", "ssh://h1?x=y", "ssh://-oProxyCommand=x", "ssh://h1:x"] {
-            assert!(Ssh::parse(bad).is_err(), "{bad}");
+            assert!(SshAddress::parse(bad).is_err(), "{bad}");
         }
-        assert!(!format!("{:#}", Ssh::parse("ssh://me:secret@h1").unwrap_err()).contains("secret"));
+        assert!(!format!("{:#}", SshAddress::parse("ssh://me:secret@h1").unwrap_err()).contains("secret"));
     }
 }

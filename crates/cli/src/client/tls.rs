@@ -3,7 +3,7 @@
 use crate::docker_config;
 use crate::flags::TlsFlags;
 use anyhow::Result;
-use skep_tls::{TlsIdentity, Trust};
+use skep_tls::{ServerTrustPolicy, TlsIdentity};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::TlsConnector;
@@ -29,17 +29,17 @@ pub(crate) fn connector_from_flags(flags: &TlsFlags) -> Result<Option<TlsConnect
         typed => Some(PathBuf::from(typed)),
     };
     let authorities = file(&flags.tlscacert, "ca.pem").filter(|_| checks);
-    let authorities = authorities.map(|path| skep_tls::certificates(&path)).transpose()?;
+    let authorities = authorities.map(|path| skep_tls::read_pem_certificates(&path)).transpose()?;
     let own = match (file(&flags.tlscert, "cert.pem"), file(&flags.tlskey, "key.pem")) {
-        (Some(certificate), Some(key)) => Some(TlsIdentity::read(&certificate, &key)?),
+        (Some(certificate), Some(key)) => Some(TlsIdentity::from_pem_files(&certificate, &key)?),
         _ => None,
     };
     let trust = match authorities {
-        Some(authorities) => Trust::These(authorities),
-        None if checks => Trust::SystemAnd(Vec::new()),
-        None => Trust::AnyServer,
+        Some(authorities) => ServerTrustPolicy::These(authorities),
+        None if checks => ServerTrustPolicy::SystemAnd(Vec::new()),
+        None => ServerTrustPolicy::AnyServer,
     };
-    Ok(Some(connector(trust, own)?))
+    Ok(Some(build_tls_connector(trust, own)?))
 }
 
 /// Builds the default connector for `https://` addresses, which trusts the system's CAs.
@@ -47,9 +47,9 @@ pub(crate) fn connector_from_flags(flags: &TlsFlags) -> Result<Option<TlsConnect
 /// # Errors
 /// The host has no CA certificates.
 pub(crate) fn default_connector() -> Result<TlsConnector> {
-    connector(Trust::SystemAnd(Vec::new()), None)
+    build_tls_connector(ServerTrustPolicy::SystemAnd(Vec::new()), None)
 }
 
-pub(crate) fn connector(trust: Trust, own: Option<TlsIdentity>) -> Result<TlsConnector> {
-    Ok(Arc::new(skep_tls::client(trust, own)?).into())
+pub(crate) fn build_tls_connector(trust: ServerTrustPolicy, own: Option<TlsIdentity>) -> Result<TlsConnector> {
+    Ok(Arc::new(skep_tls::build_client_config(trust, own)?).into())
 }

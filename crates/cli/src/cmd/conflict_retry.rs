@@ -1,6 +1,6 @@
 //! Retries read-modify-write updates on version conflicts, so that concurrent changes are not lost.
 
-use crate::{Failure, Outcome};
+use crate::{CommandError, CommandResult};
 use std::time::{Duration, Instant};
 
 /// The daemon's error for an update with a stale version.
@@ -16,14 +16,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// `attempt` fails for another reason, or still conflicts after `RETRY_TIMEOUT`.
-pub(crate) async fn retry_on_conflict<T, F>(mut attempt: impl FnMut() -> F) -> Outcome<T>
+pub(crate) async fn retry_on_conflict<T, F>(mut attempt: impl FnMut() -> F) -> CommandResult<T>
 where
-    F: Future<Output = Outcome<T>>,
+    F: Future<Output = CommandResult<T>>,
 {
     let begin = Instant::now();
     loop {
         match attempt().await {
-            Err(Failure::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) && begin.elapsed() < RETRY_TIMEOUT => {
+            Err(CommandError::Api(error))
+                if error.message.contains(OUT_OF_SEQUENCE) && begin.elapsed() < RETRY_TIMEOUT =>
+            {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             other => return other,

@@ -1,10 +1,16 @@
 //! The `context` subcommands, none of which contacts a daemon.
 
-use super::for_each;
-use crate::context::{ConnectionSettings, Context, DEFAULT, Store, TlsFile, check_name, pack, unpack};
-use crate::flags::context::{Context as Verb, Create, Export, Import, Inspect, Ls, Rm, Settings, Update};
-use crate::format::{Listing, effective_format, inspect as print_objects};
-use crate::{Client, Failure, Outcome, parse, raw_format, terminal};
+use super::run_for_each_name;
+use crate::context::{
+    ConnectionSettings, ContextStore, DEFAULT, DockerContext, TlsFile, read_context_tar, validate_context_name,
+    write_context_tar,
+};
+use crate::flags::context::{
+    ContextCommand, ContextCreateFlags, ContextInspectFlags, ContextSettingsFlags, ExportFlags, ImportFlags, LsFlags,
+    RmFlags, UpdateFlags,
+};
+use crate::format::{PrintableList, effective_format, print_inspect_output};
+use crate::{Client, CommandError, CommandResult, parse, raw_format, terminal};
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::json;
 use std::fs::{self, File, OpenOptions};
@@ -15,42 +21,42 @@ use std::os::unix::fs::OpenOptionsExt;
 const TABLE: &str = "table {{.Name}}{{if .Current}} *{{end}}\t{{.Description}}\t{{.DockerEndpoint}}\t{{.Error}}";
 const DEFAULT_DESCRIPTION: &str = "Current DOCKER_HOST based configuration";
 
-pub(crate) async fn dispatch(said: &ConnectionSettings, verb: Verb) -> Outcome {
+pub(crate) async fn dispatch(said: &ConnectionSettings, verb: ContextCommand) -> CommandResult {
     match verb {
-        Verb::Create(flags) => Ok(create(said, &flags)?),
-        Verb::Export(flags) => Ok(export(said, &flags)?),
-        Verb::Import(flags) => Ok(import(&flags)?),
-        Verb::Inspect(flags) => inspect(said, &flags),
-        Verb::Ls(flags) => list(said, &flags),
-        Verb::Rm(flags) => remove(said, &flags).await,
-        Verb::Show => {
-            println!("{}", said.current());
+        ContextCommand::Create(flags) => Ok(create(said, &flags)?),
+        ContextCommand::Export(flags) => Ok(export(said, &flags)?),
+        ContextCommand::Import(flags) => Ok(import(&flags)?),
+        ContextCommand::Inspect(flags) => inspect(said, &flags),
+        ContextCommand::Ls(flags) => list(said, &flags),
+        ContextCommand::Rm(flags) => remove(said, &flags).await,
+        ContextCommand::Show => {
+            println!("{}", said.current_context_name());
             Ok(())
         }
-        Verb::Update(flags) => Ok(update(&flags)?),
-        Verb::Use(flags) => Ok(use_context(said, &flags.name)?),
+        ContextCommand::Update(flags) => Ok(update(&flags)?),
+        ContextCommand::Use(flags) => Ok(use_context(said, &flags.name)?),
     }
 }
 
 /// Looks up a context by name. The default context is derived from the environment.
-fn find_context(said: &ConnectionSettings, store: &Store, name: &str) -> Result<Context> {
+fn find_context(said: &ConnectionSettings, store: &ContextStore, name: &str) -> Result<DockerContext> {
     if name != DEFAULT {
         return store.get(name);
     }
     let host = Client::new(Some(said.host.as_str()).filter(|host| !host.is_empty()), None)?.host().to_owned();
     let endpoints = json!({"docker": {"Host": host, "SkipTLSVerify": false}});
-    Ok(Context { name: DEFAULT.into(), endpoints, ..Context::default() })
+    Ok(DockerContext { name: DEFAULT.into(), endpoints, ..DockerContext::default() })
 }
 
-fn list(said: &ConnectionSettings, flags: &Ls) -> Outcome {
-    let store = Store::open()?;
+fn list(said: &ConnectionSettings, flags: &LsFlags) -> CommandResult {
+    let store = ContextStore::open()?;
     let default = find_context(said, &store, DEFAULT)?;
     let mut contexts = store.list()?;
-    contexts.push(Context { metadata: json!({"Description": DEFAULT_DESCRIPTION}), ..default });
+    contexts.push(DockerContext { metadata: json!({"Description": DEFAULT_DESCRIPTION}), ..default });
     contexts.sort_by(|a, b| a.name.cmp(&b.name));
-    let row = |context: &Context| {
+    let row = |context: &DockerContext| {
         json!({
-            "Name": context.name, "Current": context.name == said.current(), "Description": context.description(),
+            "Name": context.name, "Current": context.name == said.current_context_name(), "Description": context.description(),
             "DockerEndpoint": context.host().unwrap_or_default(), "Error": "",
         })
     };
@@ -67,7 +73,7 @@ fn list(said: &ConnectionSettings, flags: &Ls) -> Outcome {
         other => other.to_owned(),
     };
     let rows = contexts.iter().map(row).collect();
-    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&format, flags.quiet)?;
+    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&format, flags.quiet)?;
     if !said.host_variable.is_empty() && said.context.is_empty() {
         eprintln!(
             "Warning: DOCKER_HOST environment variable overrides the active context. To use a context, either set \
@@ -77,24 +83,24 @@ fn list(said: &ConnectionSettings, flags: &Ls) -> Outcome {
     Ok(())
 }
 
-fn inspect(said: &ConnectionSettings, flags: &Inspect) -> Outcome {
-    let store = Store::open()?;
-    let names = if flags.names.is_empty() { vec![said.current().to_owned()] } else { flags.names.clone() };
+fn inspect(said: &ConnectionSettings, flags: &ContextInspectFlags) -> CommandResult {
+    let store = ContextStore::open()?;
+    let names = if flags.names.is_empty() { vec![said.current_context_name().to_owned()] } else { flags.names.clone() };
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for name in &names {
         match find_context(said, &store, name) {
-            Ok(context) => found.push(("context", inspect_json(&store, &context).into())),
+            Ok(context) => found.push(("context", format_inspect_json(&store, &context).into())),
             Err(error) => missing.push(error),
         }
     }
-    print_objects(&found, &flags.format)?;
+    print_inspect_output(&found, &flags.format)?;
     missing.iter().for_each(|error| eprintln!("{error:#}"));
-    if missing.is_empty() { Ok(()) } else { Err(Failure::Code(1)) }
+    if missing.is_empty() { Ok(()) } else { Err(CommandError::Code(1)) }
 }
 
 /// Builds the `context inspect` JSON: the context's metadata, TLS files and storage paths.
-fn inspect_json(store: &Store, context: &Context) -> String {
+fn format_inspect_json(store: &ContextStore, context: &DockerContext) -> String {
     let place = |part: &str| match context.name.as_str() {
         DEFAULT => "<IN MEMORY>".to_owned(),
         name => store.directory_for(part, name).display().to_string(),
@@ -102,36 +108,36 @@ fn inspect_json(store: &Store, context: &Context) -> String {
     let keys: Vec<&str> = context.tls.iter().map(|file| file.name.as_str()).collect();
     let keys = if keys.is_empty() { json!({}) } else { json!({"docker": keys}) };
     let storage = json!({"MetadataPath": place("meta"), "TLSPath": place("tls")});
-    let meta = context.meta();
+    let meta = context.to_meta_json();
     format!("{},\"TLSMaterial\":{keys},\"Storage\":{storage}}}", meta.strip_suffix('}').unwrap_or(&meta))
 }
 
-fn create(said: &ConnectionSettings, flags: &Create) -> Result<()> {
-    let store = Store::open()?;
-    check_name(&flags.name)?;
+fn create(said: &ConnectionSettings, flags: &ContextCreateFlags) -> Result<()> {
+    let store = ContextStore::open()?;
+    validate_context_name(&flags.name)?;
     check_name_unused(&store, &flags.name)?;
     let from = match (flags.from.as_str(), flags.settings.docker.is_empty()) {
         ("", true) => DEFAULT,
         ("", false) => "",
         (from, _) => from,
     };
-    let begun = if from.is_empty() { Context::default() } else { find_context(said, &store, from)? };
-    let context = apply_settings(said, &store, Context { name: flags.name.clone(), ..begun }, &flags.settings)?;
-    store.put(&context)?;
+    let begun = if from.is_empty() { DockerContext::default() } else { find_context(said, &store, from)? };
+    let context = apply_settings(said, &store, DockerContext { name: flags.name.clone(), ..begun }, &flags.settings)?;
+    store.save(&context)?;
     println!("{}", flags.name);
     eprintln!("Successfully created context \"{}\"", flags.name);
     Ok(())
 }
 
-fn check_name_unused(store: &Store, name: &str) -> Result<()> {
-    if store.has(name) { Err(anyhow!("context \"{name}\" already exists")) } else { Ok(()) }
+fn check_name_unused(store: &ContextStore, name: &str) -> Result<()> {
+    if store.contains(name) { Err(anyhow!("context \"{name}\" already exists")) } else { Ok(()) }
 }
 
-fn update(flags: &Update) -> Result<()> {
-    let store = Store::open()?;
-    check_name(&flags.name)?;
+fn update(flags: &UpdateFlags) -> Result<()> {
+    let store = ContextStore::open()?;
+    validate_context_name(&flags.name)?;
     let context = apply_settings(&ConnectionSettings::default(), &store, store.get(&flags.name)?, &flags.settings)?;
-    store.put(&context)?;
+    store.save(&context)?;
     println!("{}", flags.name);
     eprintln!("Successfully updated context \"{}\"", flags.name);
     Ok(())
@@ -141,10 +147,10 @@ fn update(flags: &Update) -> Result<()> {
 /// instead of being merged with them.
 fn apply_settings(
     said: &ConnectionSettings,
-    store: &Store,
-    mut context: Context,
-    settings: &Settings,
-) -> Result<Context> {
+    store: &ContextStore,
+    mut context: DockerContext,
+    settings: &ContextSettingsFlags,
+) -> Result<DockerContext> {
     if let Some(description) = &settings.description {
         context.metadata = json!({"Description": description});
     }
@@ -154,7 +160,7 @@ fn apply_settings(
     context.tls = Vec::new();
     let mut endpoint = json!({"SkipTLSVerify": false});
     for text in &settings.docker {
-        for (key, value) in parse::key_value_fields(text)? {
+        for (key, value) in parse::split_key_value_fields(text)? {
             let file = |name: &str| -> Result<TlsFile> {
                 let content =
                     fs::read(&value).with_context(|| format!("unable to create docker endpoint config: {value}"))?;
@@ -166,7 +172,7 @@ fn apply_settings(
             };
             match key.as_str() {
                 "host" => endpoint["Host"] = validate_host(&value)?.into(),
-                "skip-tls-verify" => endpoint["SkipTLSVerify"] = parse::boolean(&value)?.into(),
+                "skip-tls-verify" => endpoint["SkipTLSVerify"] = parse::parse_go_bool(&value)?.into(),
                 "ca" | "cert" | "key" => context.tls.push(file(&format!("{key}.pem"))?),
                 "from" => {
                     let from = find_context(said, store, &value)?;
@@ -192,21 +198,21 @@ fn validate_host(host: &str) -> Result<String> {
     }
 }
 
-async fn remove(said: &ConnectionSettings, flags: &Rm) -> Outcome {
-    let store = Store::open()?;
+async fn remove(said: &ConnectionSettings, flags: &RmFlags) -> CommandResult {
+    let store = ContextStore::open()?;
     let store = &store;
-    for_each(&flags.names, |name| async move {
+    run_for_each_name(&flags.names, |name| async move {
         if name == DEFAULT {
             return Err(anyhow!("context \"{DEFAULT}\" cannot be removed").into());
         }
-        if !store.has(name) && !flags.force {
+        if !store.contains(name) && !flags.force {
             return Err(anyhow!("context \"{name}\" does not exist").into());
         }
         if name == said.used {
             if !flags.force {
                 return Err(anyhow!("context \"{name}\" is in use, set -f flag to force remove").into());
             }
-            store.choose(None)?;
+            store.set_current_context(None)?;
         }
         store.remove(name)?;
         Ok(Some(name.to_owned()))
@@ -215,11 +221,11 @@ async fn remove(said: &ConnectionSettings, flags: &Rm) -> Outcome {
 }
 
 fn use_context(said: &ConnectionSettings, name: &str) -> Result<()> {
-    let store = Store::open()?;
+    let store = ContextStore::open()?;
     if name != DEFAULT {
         store.get(name)?;
     }
-    store.choose(Some(name).filter(|name| *name != DEFAULT))?;
+    store.set_current_context(Some(name).filter(|name| *name != DEFAULT))?;
     println!("{name}");
     eprintln!("Current context is now \"{name}\"");
     if !said.host_variable.is_empty() && name != DEFAULT {
@@ -231,33 +237,33 @@ fn use_context(said: &ConnectionSettings, name: &str) -> Result<()> {
     Ok(())
 }
 
-fn export(said: &ConnectionSettings, flags: &Export) -> Result<()> {
-    let context = find_context(said, &Store::open()?, &flags.name)?;
+fn export(said: &ConnectionSettings, flags: &ExportFlags) -> Result<()> {
+    let context = find_context(said, &ContextStore::open()?, &flags.name)?;
     let own = format!("{}.dockercontext", flags.name);
     let path = flags.file.as_deref().unwrap_or(&own);
     if path == "-" {
         if terminal::output_is_terminal() {
             bail!("cowardly refusing to export to a terminal, specify a file path");
         }
-        return pack(&context, io::stdout().lock());
+        return write_context_tar(&context, io::stdout().lock());
     }
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     let mut file = file.with_context(|| format!("open {path}"))?;
-    pack(&context, &mut file)?;
+    write_context_tar(&context, &mut file)?;
     file.flush()?;
     println!("Written file \"{path}\"");
     Ok(())
 }
 
-fn import(flags: &Import) -> Result<()> {
-    let store = Store::open()?;
-    check_name(&flags.name)?;
+fn import(flags: &ImportFlags) -> Result<()> {
+    let store = ContextStore::open()?;
+    validate_context_name(&flags.name)?;
     check_name_unused(&store, &flags.name)?;
     let from: Box<dyn Read> = match flags.file.as_str() {
         "-" => Box::new(io::stdin().lock()),
         path => Box::new(File::open(path).with_context(|| format!("open {path}"))?),
     };
-    store.put(&unpack(&flags.name, from)?)?;
+    store.save(&read_context_tar(&flags.name, from)?)?;
     println!("{}", flags.name);
     eprintln!("Successfully imported context \"{}\"", flags.name);
     Ok(())
@@ -269,8 +275,8 @@ mod tests {
 
     #[test]
     fn a_daemon_that_is_given_takes_the_place_of_the_old_one() {
-        let store = Store::open().unwrap();
-        let old = Context {
+        let store = ContextStore::open().unwrap();
+        let old = DockerContext {
             name: "aa".into(),
             metadata: json!({"Description": "old"}),
             endpoints: json!({"docker": {"Host": "tcp://10.0.0.1:1", "SkipTLSVerify": true}}),
@@ -278,7 +284,7 @@ mod tests {
         };
         let change = |description: Option<&str>, docker: &[&str]| {
             let docker = docker.iter().map(|&text| text.to_owned()).collect();
-            let settings = Settings { description: description.map(str::to_owned), docker };
+            let settings = ContextSettingsFlags { description: description.map(str::to_owned), docker };
             apply_settings(&ConnectionSettings::default(), &store, old.clone(), &settings)
         };
         let renamed = change(Some("new"), &[]).unwrap();

@@ -1,66 +1,82 @@
 //! `inspect`, for objects of a given type or of any type.
 
-use crate::client::encode_segment;
+use crate::client::encode_path_segment;
 use crate::flags::InspectFlags;
-use crate::flags::system::Inspect;
-use crate::{Client, Failure, Outcome, format};
+use crate::flags::system::InspectAnyObjectFlags;
+use crate::{Client, CommandError, CommandResult, format};
 use anyhow::anyhow;
 use bytes::Bytes;
 
 /// An inspectable object type: its `--type` name, its API path and its Go type name for templates.
-pub(crate) struct Kind {
+pub(crate) struct ObjectKind {
     name: &'static str,
     path: &'static str,
     shape: &'static str,
 }
 
-pub(crate) const CONTAINER: Kind = kind("container", "/containers/{}/json", "container.InspectResponse");
-pub(crate) const IMAGE: Kind = kind("image", "/images/{}/json", "image.InspectResponse");
-pub(crate) const NETWORK: Kind = kind("network", "/networks/{}", "network.Inspect");
-pub(crate) const VOLUME: Kind = kind("volume", "/volumes/{}", "volume.Volume");
-pub(crate) const SERVICE: Kind = kind("service", "/services/{}?insertDefaults=true", "swarm.Service");
-pub(crate) const TASK: Kind = kind("task", "/tasks/{}", "swarm.Task");
-pub(crate) const NODE: Kind = kind("node", "/nodes/{}", "swarm.Node");
-pub(crate) const SECRET: Kind = kind("secret", "/secrets/{}", "swarm.Secret");
-pub(crate) const CONFIG: Kind = kind("config", "/configs/{}", "swarm.Config");
-pub(crate) const PLUGIN: Kind = kind("plugin", "/plugins/{}/json", "types.Plugin");
+pub(crate) const CONTAINER: ObjectKind = object_kind("container", "/containers/{}/json", "container.InspectResponse");
+pub(crate) const IMAGE: ObjectKind = object_kind("image", "/images/{}/json", "image.InspectResponse");
+pub(crate) const NETWORK: ObjectKind = object_kind("network", "/networks/{}", "network.Inspect");
+pub(crate) const VOLUME: ObjectKind = object_kind("volume", "/volumes/{}", "volume.Volume");
+pub(crate) const SERVICE: ObjectKind = object_kind("service", "/services/{}?insertDefaults=true", "swarm.Service");
+pub(crate) const TASK: ObjectKind = object_kind("task", "/tasks/{}", "swarm.Task");
+pub(crate) const NODE: ObjectKind = object_kind("node", "/nodes/{}", "swarm.Node");
+pub(crate) const SECRET: ObjectKind = object_kind("secret", "/secrets/{}", "swarm.Secret");
+pub(crate) const CONFIG: ObjectKind = object_kind("config", "/configs/{}", "swarm.Config");
+pub(crate) const PLUGIN: ObjectKind = object_kind("plugin", "/plugins/{}/json", "types.Plugin");
 
 /// All object types, in the order in which Docker looks up a name.
-const KINDS: [Kind; 10] = [CONTAINER, IMAGE, NETWORK, VOLUME, SERVICE, TASK, NODE, SECRET, CONFIG, PLUGIN];
+const KINDS: [ObjectKind; 10] = [CONTAINER, IMAGE, NETWORK, VOLUME, SERVICE, TASK, NODE, SECRET, CONFIG, PLUGIN];
 
-const fn kind(name: &'static str, path: &'static str, shape: &'static str) -> Kind {
-    Kind { name, path, shape }
+const fn object_kind(name: &'static str, path: &'static str, shape: &'static str) -> ObjectKind {
+    ObjectKind { name, path, shape }
 }
 
 /// Inspects objects of one type. Prints those that were found, then fails if any was missing.
-pub(crate) async fn inspect_kind(client: &Client, names: &[String], format: &str, kind: &Kind) -> Outcome {
+pub(crate) async fn inspect_objects_of_kind(
+    client: &Client,
+    names: &[String],
+    format: &str,
+    kind: &ObjectKind,
+) -> CommandResult {
     inspect_objects(client, names, format, kind, "").await
 }
 
-/// Like [`inspect_kind`], with an extra query parameter such as `size=1`.
-pub(crate) async fn inspect_with_query(client: &Client, flags: &InspectFlags, kind: &Kind, parameter: &str) -> Outcome {
+/// Like [`inspect_objects_of_kind`], with an extra query parameter such as `size=1`.
+pub(crate) async fn inspect_with_query(
+    client: &Client,
+    flags: &InspectFlags,
+    kind: &ObjectKind,
+    parameter: &str,
+) -> CommandResult {
     inspect_objects(client, &flags.names, &flags.format, kind, parameter).await
 }
 
-async fn inspect_objects(client: &Client, names: &[String], format: &str, kind: &Kind, parameter: &str) -> Outcome {
+async fn inspect_objects(
+    client: &Client,
+    names: &[String],
+    format: &str,
+    kind: &ObjectKind,
+    parameter: &str,
+) -> CommandResult {
     let parameter = if parameter.is_empty() { String::new() } else { format!("?{parameter}") };
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for name in names {
-        match client.get_raw(&format!("{}{parameter}", kind.path.replace("{}", &encode_segment(name)))).await {
+        match client.get_raw(&format!("{}{parameter}", kind.path.replace("{}", &encode_path_segment(name)))).await {
             Ok(bytes) => found.push((kind.shape, bytes)),
-            Err(failure @ Failure::Api(_)) => missing.push(failure),
+            Err(failure @ CommandError::Api(_)) => missing.push(failure),
             Err(failure) => return Err(failure),
         }
     }
-    format::inspect(&found, format)?;
+    format::print_inspect_output(&found, format)?;
     for failure in &missing {
         eprintln!("{failure}");
     }
-    if missing.is_empty() { Ok(()) } else { Err(Failure::Code(1)) }
+    if missing.is_empty() { Ok(()) } else { Err(CommandError::Code(1)) }
 }
 
-pub(crate) async fn inspect(client: &Client, flags: &Inspect) -> Outcome {
+pub(crate) async fn inspect_any_object(client: &Client, flags: &InspectAnyObjectFlags) -> CommandResult {
     if !flags.kind.is_empty() {
         let kind = KINDS.iter().find(|kind| kind.name == flags.kind);
         let kind = kind.ok_or_else(|| anyhow!("\"{}\" is not a valid value for --type", flags.kind))?;
@@ -75,20 +91,20 @@ pub(crate) async fn inspect(client: &Client, flags: &Inspect) -> Outcome {
             None => missing.push(name),
         }
     }
-    format::inspect(&found, &flags.format)?;
+    format::print_inspect_output(&found, &flags.format)?;
     for name in &missing {
         eprintln!("Error: No such object: {name}");
     }
-    if missing.is_empty() { Ok(()) } else { Err(Failure::Code(1)) }
+    if missing.is_empty() { Ok(()) } else { Err(CommandError::Code(1)) }
 }
 
-async fn find_object(client: &Client, name: &str, size: bool) -> Outcome<Option<(&'static str, Bytes)>> {
+async fn find_object(client: &Client, name: &str, size: bool) -> CommandResult<Option<(&'static str, Bytes)>> {
     for kind in &KINDS {
         let size = if size && kind.name == CONTAINER.name { "?size=1" } else { "" };
-        match client.get_raw(&format!("{}{size}", kind.path.replace("{}", &encode_segment(name)))).await {
+        match client.get_raw(&format!("{}{size}", kind.path.replace("{}", &encode_path_segment(name)))).await {
             Ok(bytes) => return Ok(Some((kind.shape, bytes))),
             // Not found, or this node is not a manager. Try the next type.
-            Err(Failure::Api(error)) if matches!(error.status, 404 | 503 | 400) => {}
+            Err(CommandError::Api(error)) if matches!(error.status, 404 | 503 | 400) => {}
             Err(failure) => return Err(failure),
         }
     }

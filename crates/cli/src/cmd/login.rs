@@ -1,19 +1,19 @@
 //! `login` and `logout`: manage registry credentials in Docker's config.
 
-use super::secret_text::without_line_end;
-use crate::cell::text;
-use crate::docker_config::{DockerConfig, LoginStorage, registry_key};
-use crate::flags::image::{Login, Logout};
-use crate::{Client, Outcome};
+use super::passphrase_file::strip_bom_and_newlines;
+use crate::docker_config::{DockerConfig, LoginStorage, normalize_registry_address};
+use crate::flags::image::{LoginFlags, LogoutFlags};
+use crate::table_cell::format_cell;
+use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use serde_json::json;
 use std::io::Read;
 
-pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {
+pub(crate) async fn login(client: &Client, flags: &LoginFlags) -> CommandResult {
     let password = if flags.password_stdin {
         let mut text = String::new();
         std::io::stdin().lock().read_to_string(&mut text)?;
-        without_line_end(&text).to_owned()
+        strip_bom_and_newlines(&text).to_owned()
     } else {
         flags.password.clone().unwrap_or_default()
     };
@@ -21,7 +21,7 @@ pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {
     if username.is_empty() || password.is_empty() {
         return Err(anyhow!("a username and a password are needed: give --username and --password-stdin").into());
     }
-    let server = registry_key(&flags.server);
+    let server = normalize_registry_address(&flags.server);
     // Read the config first, since the login could not be stored if it is unreadable.
     let mut config = DockerConfig::read()?;
     let body = json!({"username": username, "password": password, "serveraddress": server});
@@ -33,12 +33,12 @@ pub(crate) async fn login(client: &Client, flags: &Login) -> Outcome {
             path.display()
         );
     }
-    println!("{}", text(&response["Status"]));
+    println!("{}", format_cell(&response["Status"]));
     Ok(())
 }
 
-pub(crate) fn logout(flags: &Logout) -> Outcome {
-    let server = registry_key(&flags.server);
+pub(crate) fn logout(flags: &LogoutFlags) -> CommandResult {
+    let server = normalize_registry_address(&flags.server);
     if DockerConfig::read()?.log_out(&server)? {
         println!("Removing login credentials for {server}");
     } else {

@@ -8,152 +8,152 @@ mod console;
 pub(crate) mod container;
 mod context;
 mod image;
+mod image_platform;
 mod import;
 mod inspect;
 mod login;
+mod man_and_completion;
 mod manifest;
-mod manual;
 pub(crate) mod network;
 mod node;
-mod platform;
+mod passphrase_file;
 mod plugin;
-pub(crate) mod registry;
+pub(crate) mod pull_push;
 mod secret;
-mod secret_text;
 pub(crate) mod service;
 pub(crate) mod stack;
 mod swarm;
 pub(crate) mod system;
-mod task;
+mod task_table;
 mod top;
 mod volume;
 
-use crate::client::{encode_segment, query};
+use crate::client::{build_query_string, encode_path_segment};
 use crate::context::ConnectionSettings;
-use crate::flags::container::Top;
-use crate::flags::system::TopArgs;
-use crate::flags::{RemoveFlags, Skep, Verb};
-use crate::{Client, Failure, Outcome, docker_config};
+use crate::flags::container::TopFlags;
+use crate::flags::system::TopOrDashboardFlags;
+use crate::flags::{RemoveFlags, SkepCli, TopLevelCommand};
+use crate::{Client, CommandError, CommandResult, docker_config};
 use anyhow::anyhow;
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 
 /// Runs the subcommand of a parsed command line.
-pub(crate) async fn dispatch(parsed: Skep) -> Outcome {
+pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
     if let Some(directory) = parsed.config.clone() {
         docker_config::set_config_dir(directory);
     }
-    let said = ConnectionSettings::here(&parsed);
-    let program = console::self_with_connection_flags(&parsed);
+    let said = ConnectionSettings::from_flags_and_env(&parsed);
+    let program = console::current_exe_command(&parsed);
     let verb = match parsed.verb {
-        Verb::Context(verb) => return context::dispatch(&said, verb).await,
-        Verb::Manifest(verb) => return manifest::dispatch(verb).await,
-        Verb::Trust(_) => {
+        TopLevelCommand::Context(verb) => return context::dispatch(&said, verb).await,
+        TopLevelCommand::Manifest(verb) => return manifest::dispatch(verb).await,
+        TopLevelCommand::Trust(_) => {
             return Err(anyhow!(
                 "image signatures are not supported: refer to an image by its digest to pin its content"
             )
             .into());
         }
-        Verb::Checkpoint(_) => {
+        TopLevelCommand::Checkpoint(_) => {
             return Err(
                 anyhow!("checkpoints are not supported: 'skep pause' stops a container and keeps its memory").into()
             );
         }
-        Verb::Daemon(passed) => return exec_role("daemon", &passed.words),
-        Verb::Raft(passed) => return exec_role("raft", &passed.words),
+        TopLevelCommand::Daemon(passed) => return reexec_with_subcommand("daemon", &passed.words),
+        TopLevelCommand::Raft(passed) => return reexec_with_subcommand("raft", &passed.words),
         verb => verb,
     };
-    let (host, tls) = crate::context::endpoint(&said, &parsed.tls)?;
+    let (host, tls) = crate::context::resolve_daemon_endpoint(&said, &parsed.tls)?;
     let client = Client::new(host.as_deref(), tls)?;
     let client = &client;
     match verb {
-        Verb::Run(flags) => container::process::run(client, *flags).await,
-        Verb::Exec(flags) => container::process::exec(client, flags).await,
-        Verb::Attach(flags) => container::process::attach(client, &flags).await,
-        Verb::Start(flags) => container::process::start(client, &flags).await,
-        Verb::Create(flags) => container::process::create(client, *flags).await,
-        Verb::Commit(flags) => container::files::commit(client, &flags).await,
-        Verb::Cp(flags) => container::copy::cp(client, &flags).await,
-        Verb::Diff(flags) => container::files::diff(client, &flags).await,
-        Verb::Export(flags) => container::files::export(client, &flags).await,
-        Verb::Stats(flags) => container::resources::stats(client, &flags).await,
-        Verb::Update(flags) => container::resources::update(client, &flags).await,
-        Verb::Ps(flags) => container::list(client, &flags).await,
-        Verb::Kill(flags) => container::kill(client, &flags).await,
-        Verb::Logs(flags) => container::logs(client, &flags).await,
-        Verb::Pause(names) => container::apply_to_each(client, &names.names, "pause").await,
-        Verb::Unpause(names) => container::apply_to_each(client, &names.names, "unpause").await,
-        Verb::Port(flags) => container::port(client, &flags).await,
-        Verb::Rename(flags) => container::rename(client, &flags).await,
-        Verb::Restart(flags) => container::stop(client, &flags, "restart").await,
-        Verb::Stop(flags) => container::stop(client, &flags, "stop").await,
-        Verb::Rm(flags) => container::remove(client, &flags).await,
-        Verb::Top(TopArgs { container: Some(container), options }) => {
-            container::top(client, &Top { container, options }).await
+        TopLevelCommand::Run(flags) => container::run_and_attach::run_container(client, *flags).await,
+        TopLevelCommand::Exec(flags) => container::run_and_attach::exec_in_container(client, flags).await,
+        TopLevelCommand::Attach(flags) => container::run_and_attach::attach_to_container(client, &flags).await,
+        TopLevelCommand::Start(flags) => container::run_and_attach::start_containers(client, &flags).await,
+        TopLevelCommand::Create(flags) => container::run_and_attach::create_and_print_id(client, *flags).await,
+        TopLevelCommand::Commit(flags) => container::filesystem_commands::commit_container(client, &flags).await,
+        TopLevelCommand::Cp(flags) => container::copy::copy_files(client, &flags).await,
+        TopLevelCommand::Diff(flags) => container::filesystem_commands::print_filesystem_changes(client, &flags).await,
+        TopLevelCommand::Export(flags) => container::filesystem_commands::export_filesystem(client, &flags).await,
+        TopLevelCommand::Stats(flags) => container::stats_and_update::show_stats(client, &flags).await,
+        TopLevelCommand::Update(flags) => container::stats_and_update::update_containers(client, &flags).await,
+        TopLevelCommand::Ps(flags) => container::list(client, &flags).await,
+        TopLevelCommand::Kill(flags) => container::kill(client, &flags).await,
+        TopLevelCommand::Logs(flags) => container::show_logs(client, &flags).await,
+        TopLevelCommand::Pause(names) => container::apply_to_containers(client, &names.names, "pause").await,
+        TopLevelCommand::Unpause(names) => container::apply_to_containers(client, &names.names, "unpause").await,
+        TopLevelCommand::Port(flags) => container::print_port_mappings(client, &flags).await,
+        TopLevelCommand::Rename(flags) => container::rename(client, &flags).await,
+        TopLevelCommand::Restart(flags) => container::stop_or_restart(client, &flags, "restart").await,
+        TopLevelCommand::Stop(flags) => container::stop_or_restart(client, &flags, "stop").await,
+        TopLevelCommand::Rm(flags) => container::remove(client, &flags).await,
+        TopLevelCommand::Top(TopOrDashboardFlags { container: Some(container), options }) => {
+            container::list_processes(client, &TopFlags { container, options }).await
         }
-        Verb::Top(_) => top::run(client, &program).await,
-        Verb::Console(flags) => console::dispatch(client, program, flags).await,
-        Verb::Wait(names) => container::wait(client, &names.names).await,
-        Verb::Compose(flags) => compose::dispatch(client, *flags).await,
-        Verb::Container(verb) => container::dispatch(client, verb).await,
+        TopLevelCommand::Top(_) => top::run_dashboard(client, &program).await,
+        TopLevelCommand::Console(flags) => console::dispatch(client, program, flags).await,
+        TopLevelCommand::Wait(names) => container::wait(client, &names.names).await,
+        TopLevelCommand::Compose(flags) => compose::dispatch(client, *flags).await,
+        TopLevelCommand::Container(verb) => container::dispatch(client, verb).await,
         // Handled above, because they need no daemon.
-        Verb::Context(_)
-        | Verb::Manifest(_)
-        | Verb::Trust(_)
-        | Verb::Checkpoint(_)
-        | Verb::Daemon(_)
-        | Verb::Raft(_) => Ok(()),
-        Verb::Build(flags) => build::build(client, *flags).await,
-        Verb::Builder(verb) => build::dispatch(client, verb).await,
-        Verb::Pull(flags) => registry::pull(client, &flags).await,
-        Verb::Push(flags) => registry::push(client, &flags).await,
-        Verb::Login(flags) => login::login(client, &flags).await,
-        Verb::Logout(flags) => login::logout(&flags),
-        Verb::Images(flags) => image::list(client, &flags).await,
-        Verb::History(flags) => image::history(client, &flags).await,
-        Verb::Import(flags) => image::import(client, flags).await,
-        Verb::Load(flags) => image::load(client, &flags).await,
-        Verb::Save(flags) => image::save(client, &flags).await,
-        Verb::Search(flags) => registry::search(client, &flags).await,
-        Verb::Rmi(flags) => image::remove(client, &flags).await,
-        Verb::Tag(flags) => image::tag(client, &flags).await,
-        Verb::Image(verb) => image::dispatch(client, verb).await,
-        Verb::Network(verb) => network::dispatch(client, verb).await,
-        Verb::Volume(verb) => volume::dispatch(client, verb).await,
-        Verb::Plugin(verb) => plugin::dispatch(client, verb).await,
-        Verb::Swarm(verb) => swarm::dispatch(client, verb).await,
-        Verb::Node(verb) => node::dispatch(client, verb).await,
-        Verb::Service(verb) => service::dispatch(client, verb).await,
-        Verb::Stack(verb) => stack::dispatch(client, verb).await,
-        Verb::Secret(verb) => secret::dispatch_secret(client, verb).await,
-        Verb::Config(verb) => secret::dispatch_config(client, verb).await,
-        Verb::System(verb) => system::dispatch(client, verb).await,
-        Verb::ImportDocker(flags) => import::import_machine(client, &flags).await,
-        Verb::Doctor(flags) => crate::doctor::run(client, &flags).await,
-        Verb::Version(flags) => system::version(client, &flags.format).await,
-        Verb::Info(flags) => system::info(client, &flags.format).await,
-        Verb::Events(flags) => system::events(client, &flags).await,
-        Verb::Inspect(flags) => inspect::inspect(client, &flags).await,
-        Verb::Completion(flags) => {
-            manual::print_completion(flags.shell)?;
+        TopLevelCommand::Context(_)
+        | TopLevelCommand::Manifest(_)
+        | TopLevelCommand::Trust(_)
+        | TopLevelCommand::Checkpoint(_)
+        | TopLevelCommand::Daemon(_)
+        | TopLevelCommand::Raft(_) => Ok(()),
+        TopLevelCommand::Build(flags) => build::build_image(client, *flags).await,
+        TopLevelCommand::Builder(verb) => build::dispatch(client, verb).await,
+        TopLevelCommand::Pull(flags) => pull_push::pull(client, &flags).await,
+        TopLevelCommand::Push(flags) => pull_push::push(client, &flags).await,
+        TopLevelCommand::Login(flags) => login::login(client, &flags).await,
+        TopLevelCommand::Logout(flags) => login::logout(&flags),
+        TopLevelCommand::Images(flags) => image::list(client, &flags).await,
+        TopLevelCommand::History(flags) => image::show_history(client, &flags).await,
+        TopLevelCommand::Import(flags) => image::import(client, flags).await,
+        TopLevelCommand::Load(flags) => image::load(client, &flags).await,
+        TopLevelCommand::Save(flags) => image::save(client, &flags).await,
+        TopLevelCommand::Search(flags) => pull_push::search(client, &flags).await,
+        TopLevelCommand::Rmi(flags) => image::remove(client, &flags).await,
+        TopLevelCommand::Tag(flags) => image::tag(client, &flags).await,
+        TopLevelCommand::Image(verb) => image::dispatch(client, verb).await,
+        TopLevelCommand::Network(verb) => network::dispatch(client, verb).await,
+        TopLevelCommand::Volume(verb) => volume::dispatch(client, verb).await,
+        TopLevelCommand::Plugin(verb) => plugin::dispatch(client, verb).await,
+        TopLevelCommand::Swarm(verb) => swarm::dispatch(client, verb).await,
+        TopLevelCommand::Node(verb) => node::dispatch(client, verb).await,
+        TopLevelCommand::Service(verb) => service::dispatch(client, verb).await,
+        TopLevelCommand::Stack(verb) => stack::dispatch(client, verb).await,
+        TopLevelCommand::Secret(verb) => secret::dispatch_secret(client, verb).await,
+        TopLevelCommand::Config(verb) => secret::dispatch_config(client, verb).await,
+        TopLevelCommand::System(verb) => system::dispatch(client, verb).await,
+        TopLevelCommand::ImportDocker(flags) => import::import_machine(client, &flags).await,
+        TopLevelCommand::Doctor(flags) => crate::doctor::run_doctor(client, &flags).await,
+        TopLevelCommand::Version(flags) => system::show_version(client, &flags.format).await,
+        TopLevelCommand::Info(flags) => system::show_info(client, &flags.format).await,
+        TopLevelCommand::Events(flags) => system::stream_events(client, &flags).await,
+        TopLevelCommand::Inspect(flags) => inspect::inspect_any_object(client, &flags).await,
+        TopLevelCommand::Completion(flags) => {
+            man_and_completion::print_completion(flags.shell)?;
             Ok(())
         }
-        Verb::Man(flags) => manual::write_man_pages(&flags.folder),
+        TopLevelCommand::Man(flags) => man_and_completion::write_man_pages(&flags.folder),
     }
 }
 
 /// Re-executes this binary with `verb`, such as `daemon`, as its first argument, because the binary recognizes its
 /// non-client subcommands only in that position.
-fn exec_role(verb: &str, words: &[OsString]) -> Outcome {
+fn reexec_with_subcommand(verb: &str, words: &[OsString]) -> CommandResult {
     let program = std::env::current_exe()?;
     Err(std::process::Command::new(program).arg(verb).args(words).exec().into())
 }
 
 /// Runs `action` for each name and prints its output. Continues after errors, and fails at the end if any occurred.
-pub(crate) async fn for_each<'a, F, Fut>(names: &'a [String], mut action: F) -> Outcome
+pub(crate) async fn run_for_each_name<'a, F, Fut>(names: &'a [String], mut action: F) -> CommandResult
 where
     F: FnMut(&'a str) -> Fut,
-    Fut: Future<Output = Outcome<Option<String>>>,
+    Fut: Future<Output = CommandResult<Option<String>>>,
 {
     let mut failed = false;
     for name in names {
@@ -166,15 +166,15 @@ where
             }
         }
     }
-    if failed { Err(Failure::Code(1)) } else { Ok(()) }
+    if failed { Err(CommandError::Code(1)) } else { Ok(()) }
 }
 
 /// Removes each named object of one `kind`, such as `networks`, and prints its name.
-async fn remove_each(client: &Client, flags: &RemoveFlags, kind: &str) -> Outcome {
-    let options = query(&[("force", if flags.force { "1" } else { "" })]);
+async fn remove_named_objects(client: &Client, flags: &RemoveFlags, kind: &str) -> CommandResult {
+    let options = build_query_string(&[("force", if flags.force { "1" } else { "" })]);
     let options = &options;
-    for_each(&flags.names, |name| async move {
-        client.delete(&format!("/{kind}/{}{options}", encode_segment(name))).await?;
+    run_for_each_name(&flags.names, |name| async move {
+        client.delete(&format!("/{kind}/{}{options}", encode_path_segment(name))).await?;
         Ok(Some(name.to_owned()))
     })
     .await
@@ -187,13 +187,13 @@ fn print_warnings(warnings: &[String]) {
 }
 
 /// Asks the user to confirm a destructive action. `force` skips the prompt and returns `true`.
-pub(crate) fn confirm(force: bool, warning: &str) -> bool {
+pub(crate) fn ask_confirmation(force: bool, warning: &str) -> bool {
     if force {
         return true;
     }
     print!("WARNING! {warning}\nAre you sure you want to continue? [y/N] ");
     let mut response = String::new();
-    crate::output::flush().is_ok()
+    crate::output::flush_stdout().is_ok()
         && std::io::stdin().read_line(&mut response).is_ok()
         && response.trim().eq_ignore_ascii_case("y")
 }

@@ -1,72 +1,72 @@
 //! The `plugin` subcommands.
 
-use super::for_each;
-use super::inspect::{PLUGIN, inspect_kind};
-use super::registry::{Progress, auth_header, with_default_tag};
-use crate::cell::text;
-use crate::client::{Payload, encode_filters, encode_segment, query};
+use super::inspect::{PLUGIN, inspect_objects_of_kind};
+use super::pull_push::{TransferProgress, auth_header, with_default_tag};
+use super::run_for_each_name;
+use crate::client::{RequestPayload, build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::plugin::{Create, Install, Plugin, Push, Upgrade};
-use crate::format::Listing;
-use crate::pack::Pack;
-use crate::{Client, Outcome, humanize, raw_format, stream};
+use crate::flags::plugin::{InstallFlags, PluginCommand, PluginCreateFlags, PushFlags, UpgradeFlags};
+use crate::format::PrintableList;
+use crate::table_cell::format_cell;
+use crate::tar_packer::TarSource;
+use crate::{Client, CommandResult, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use serde_json::{Value, json};
 
-pub(crate) async fn dispatch(client: &Client, verb: Plugin) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: PluginCommand) -> CommandResult {
     match verb {
-        Plugin::Create(flags) => create(client, &flags).await,
-        Plugin::Disable(flags) => {
-            let options = query(&[("force", if flags.force { "1" } else { "" })]);
-            client.post(&format!("{}/disable{options}", plugin_path(&flags.name)), Value::Null).await?;
+        PluginCommand::Create(flags) => create(client, &flags).await,
+        PluginCommand::Disable(flags) => {
+            let options = build_query_string(&[("force", if flags.force { "1" } else { "" })]);
+            client.post(&format!("{}/disable{options}", plugin_api_path(&flags.name)), Value::Null).await?;
             println!("{}", flags.name);
             Ok(())
         }
-        Plugin::Enable(flags) => {
+        PluginCommand::Enable(flags) => {
             enable(client, &flags.name, flags.timeout).await?;
             println!("{}", flags.name);
             Ok(())
         }
-        Plugin::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &PLUGIN).await,
-        Plugin::Install(flags) => install(client, &flags).await,
-        Plugin::Ls(flags) => list(client, &flags).await,
-        Plugin::Push(flags) => push(client, &flags).await,
-        Plugin::Rm(flags) => {
-            let options = query(&[("force", if flags.force { "1" } else { "" })]);
+        PluginCommand::Inspect(flags) => inspect_objects_of_kind(client, &flags.names, &flags.format, &PLUGIN).await,
+        PluginCommand::Install(flags) => install(client, &flags).await,
+        PluginCommand::Ls(flags) => list(client, &flags).await,
+        PluginCommand::Push(flags) => push(client, &flags).await,
+        PluginCommand::Rm(flags) => {
+            let options = build_query_string(&[("force", if flags.force { "1" } else { "" })]);
             let options = &options;
-            for_each(&flags.names, |name| async move {
-                client.delete(&format!("{}{options}", plugin_path(name))).await?;
+            run_for_each_name(&flags.names, |name| async move {
+                client.delete(&format!("{}{options}", plugin_api_path(name))).await?;
                 Ok(Some(name.to_owned()))
             })
             .await
         }
-        Plugin::Set(flags) => set(client, &flags.name, &flags.settings).await,
-        Plugin::Upgrade(flags) => upgrade(client, &flags).await,
+        PluginCommand::Set(flags) => change_settings(client, &flags.name, &flags.settings).await,
+        PluginCommand::Upgrade(flags) => upgrade(client, &flags).await,
     }
 }
 
 /// Returns a plugin's API path, keeping the slashes in its name unescaped.
-fn plugin_path(name: &str) -> String {
-    format!("/plugins/{}", name.split('/').map(encode_segment).collect::<Vec<_>>().join("/"))
+fn plugin_api_path(name: &str) -> String {
+    format!("/plugins/{}", name.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/"))
 }
 
-async fn enable(client: &Client, name: &str, timeout_s: u64) -> Outcome {
-    let options = query(&[("timeout", &timeout_s.to_string())]);
-    client.post(&format!("{}/enable{options}", plugin_path(name)), Value::Null).await.map(drop)
+async fn enable(client: &Client, name: &str, timeout_s: u64) -> CommandResult {
+    let options = build_query_string(&[("timeout", &timeout_s.to_string())]);
+    client.post(&format!("{}/enable{options}", plugin_api_path(name)), Value::Null).await.map(drop)
 }
 
-async fn set(client: &Client, name: &str, settings: &[String]) -> Outcome {
-    client.post(&format!("{}/set", plugin_path(name)), json!(settings)).await.map(drop)
+async fn change_settings(client: &Client, name: &str, settings: &[String]) -> CommandResult {
+    client.post(&format!("{}/set", plugin_api_path(name)), json!(settings)).await.map(drop)
 }
 
-async fn install(client: &Client, flags: &Install) -> Outcome {
+async fn install(client: &Client, flags: &InstallFlags) -> CommandResult {
     let remote = with_default_tag(&flags.name);
     let name = if flags.alias.is_empty() { remote.clone() } else { with_default_tag(&flags.alias) };
-    let verb = format!("/plugins/pull{}", query(&[("remote", &remote), ("name", &name)]));
-    pull_with_privileges(client, &remote, &verb, flags.grant_all_permissions, "installing").await?;
+    let verb = format!("/plugins/pull{}", build_query_string(&[("remote", &remote), ("name", &name)]));
+    grant_privileges_and_pull(client, &remote, &verb, flags.grant_all_permissions, "installing").await?;
     if !flags.settings.is_empty() {
-        set(client, &name, &flags.settings).await?;
+        change_settings(client, &name, &flags.settings).await?;
     }
     if !flags.disable {
         enable(client, &name, 0).await?;
@@ -75,37 +75,43 @@ async fn install(client: &Client, flags: &Install) -> Outcome {
     Ok(())
 }
 
-async fn upgrade(client: &Client, flags: &Upgrade) -> Outcome {
-    let present = client.get(&format!("{}/json", plugin_path(&flags.name))).await?;
-    let from = text(&present["PluginReference"]);
+async fn upgrade(client: &Client, flags: &UpgradeFlags) -> CommandResult {
+    let present = client.get(&format!("{}/json", plugin_api_path(&flags.name))).await?;
+    let from = format_cell(&present["PluginReference"]);
     let remote = with_default_tag(if flags.remote.is_empty() { &from } else { &flags.remote });
-    if !flags.skip_remote_check && !repository(&from).ends_with(repository(&remote)) {
+    if !flags.skip_remote_check && !strip_tag(&from).ends_with(strip_tag(&remote)) {
         let next = "use --skip-remote-check to upgrade to another plugin";
         return Err(anyhow!("{remote} is not a version of {from}: {next}").into());
     }
-    let verb = format!("{}/upgrade{}", plugin_path(&flags.name), query(&[("remote", &remote)]));
-    pull_with_privileges(client, &remote, &verb, flags.grant_all_permissions, "upgrading").await?;
+    let verb = format!("{}/upgrade{}", plugin_api_path(&flags.name), build_query_string(&[("remote", &remote)]));
+    grant_privileges_and_pull(client, &remote, &verb, flags.grant_all_permissions, "upgrading").await?;
     println!("Upgraded plugin {} to {remote}", flags.name);
     Ok(())
 }
 
 /// Strips the tag from a plugin name.
-fn repository(name: &str) -> &str {
+fn strip_tag(name: &str) -> &str {
     name.rsplit_once(':').map_or(name, |(repository, _)| repository)
 }
 
 /// Downloads the plugin `remote` after the user has granted its privileges; `grant_all` skips the prompt. `verb` is the
 /// API path of the pull or upgrade endpoint, and `doing` names the operation in the error if the user declines.
-async fn pull_with_privileges(client: &Client, remote: &str, verb: &str, grant_all: bool, doing: &str) -> Outcome {
+async fn grant_privileges_and_pull(
+    client: &Client,
+    remote: &str,
+    verb: &str,
+    grant_all: bool,
+    doing: &str,
+) -> CommandResult {
     let auth = auth_header(remote);
-    let privileges = format!("/plugins/privileges{}", query(&[("remote", remote)]));
-    let wanted = client.request_json(Method::GET, &privileges, &auth, Payload::Empty).await?;
+    let privileges = format!("/plugins/privileges{}", build_query_string(&[("remote", remote)]));
+    let wanted = client.request_json(Method::GET, &privileges, &auth, RequestPayload::Empty).await?;
     if !grant_all && !confirm_privileges(remote, &wanted)? {
         return Err(anyhow!("permission denied while {doing} plugin {remote}").into());
     }
-    let response = client.send(Method::POST, verb, &auth, Payload::Json(wanted)).await?;
-    let mut progress = Progress::new(false, false);
-    stream::for_each_json_line(response, |line| progress.show(&line)).await
+    let response = client.send(Method::POST, verb, &auth, RequestPayload::Json(wanted)).await?;
+    let mut progress = TransferProgress::new(false, false);
+    stream::for_each_json_line(response, |line| progress.show_message(&line)).await
 }
 
 /// Asks the user to grant a plugin's privileges. Returns `true` without asking if it requests none.
@@ -117,40 +123,42 @@ fn confirm_privileges(name: &str, wanted: &Value) -> anyhow::Result<bool> {
     println!("Plugin \"{name}\" is requesting the following privileges:");
     lines.iter().for_each(|line| println!("{line}"));
     print!("Do you grant the above permissions? [y/N] ");
-    crate::output::flush()?;
+    crate::output::flush_stdout()?;
     let mut response = String::new();
     std::io::stdin().read_line(&mut response)?;
     Ok(response.trim().eq_ignore_ascii_case("y"))
 }
 
 fn format_privilege(privilege: &Value) -> String {
-    let values: Vec<String> = privilege["Value"].as_array().into_iter().flatten().map(text).collect();
-    format!(" - {}: [{}]", text(&privilege["Name"]), values.join(" "))
+    let values: Vec<String> = privilege["Value"].as_array().into_iter().flatten().map(format_cell).collect();
+    format!(" - {}: [{}]", format_cell(&privilege["Name"]), values.join(" "))
 }
 
-async fn create(client: &Client, flags: &Create) -> Outcome {
+async fn create(client: &Client, flags: &PluginCreateFlags) -> CommandResult {
     let source = std::fs::canonicalize(&flags.folder).with_context(|| flags.folder.clone())?;
-    let (reader, packing) = Pack { source, ..Pack::default() }.start();
-    let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
-    let options = query(&[("name", &flags.name)]);
+    let (reader, packing) = TarSource { source, ..TarSource::default() }.start_packing();
+    let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
+    let options = build_query_string(&[("name", &flags.name)]);
     let sent = client.send(Method::POST, &format!("/plugins/create{options}"), &[], payload).await;
-    packing.explain(sent)?;
+    packing.prefer_packing_error(sent)?;
     println!("{}", flags.name);
     Ok(())
 }
 
-async fn push(client: &Client, flags: &Push) -> Outcome {
+async fn push(client: &Client, flags: &PushFlags) -> CommandResult {
     let auth = auth_header(&flags.name);
-    let response =
-        client.send(Method::POST, &format!("{}/push", plugin_path(&flags.name)), &auth, Payload::Empty).await?;
-    let mut progress = Progress::new(false, false);
-    stream::for_each_json_line(response, |line| progress.show(&line)).await
+    let response = client
+        .send(Method::POST, &format!("{}/push", plugin_api_path(&flags.name)), &auth, RequestPayload::Empty)
+        .await?;
+    let mut progress = TransferProgress::new(false, false);
+    stream::for_each_json_line(response, |line| progress.show_message(&line)).await
 }
 
-async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let response = client.get(&format!("/plugins{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
+    let response =
+        client.get(&format!("/plugins{}", build_query_string(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
     let row = |plugin: &Value| {
-        let id = text(&plugin["Id"]);
+        let id = format_cell(&plugin["Id"]);
         json!({
             "ID": if flags.no_trunc { id } else { humanize::short_id(&id) }, "Name": plugin["Name"],
             "Description": plugin["Config"]["Description"], "Enabled": plugin["Enabled"],
@@ -158,9 +166,9 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
         })
     };
     let mut rows: Vec<Value> = response.as_array().into_iter().flatten().map(row).collect();
-    rows.sort_by_key(|row| text(&row["Name"]));
+    rows.sort_by_key(|row| format_cell(&row["Name"]));
     let columns = [("ID", "ID"), ("Name", "NAME"), ("Description", "DESCRIPTION"), ("Enabled", "ENABLED")];
-    Listing { columns: &columns, rows, id: "ID", formats: raw_format::PLUGINS }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::PLUGINS }.print(&flags.format, flags.quiet)
 }
 
 #[cfg(test)]
@@ -171,6 +179,6 @@ mod tests {
     fn what_a_plugin_wants_is_a_line_each() {
         let wanted = json!({"Name": "network", "Description": "permissions to access a network", "Value": ["host"]});
         assert_eq!(format_privilege(&wanted), " - network: [host]");
-        assert_eq!(plugin_path("127.0.0.1:5000/a/b:1"), "/plugins/127.0.0.1%3A5000/a/b%3A1");
+        assert_eq!(plugin_api_path("127.0.0.1:5000/a/b:1"), "/plugins/127.0.0.1%3A5000/a/b%3A1");
     }
 }

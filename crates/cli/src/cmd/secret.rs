@@ -1,18 +1,20 @@
 //! The `secret` and `config` subcommands, which differ mainly in their API path.
 
-use super::for_each;
-use super::inspect::{CONFIG, SECRET, inspect_kind};
-use crate::client::{encode_filters, encode_segment, query};
+use super::inspect::{CONFIG, SECRET, inspect_objects_of_kind};
+use super::run_for_each_name;
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::swarm::{Config, CreateFile, PrettyInspect, Secret, UpdateFile};
-use crate::format::{Listing, format_labels, format_pairs};
-use crate::{Client, Outcome, humanize, parse, raw_format};
+use crate::flags::swarm::{
+    ConfigCommand, PrettyInspectFlags, SecretCommand, SecretOrConfigCreateFlags, SecretOrConfigUpdateFlags,
+};
+use crate::format::{PrintableList, format_key_value_pairs, format_labels};
+use crate::{Client, CommandResult, humanize, parse, raw_format};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chrono::Utc;
 use serde_json::{Map, Value, json};
-use skep_api_types::meta::ObjectId;
+use skep_api_types::object_metadata::ObjectId;
 use skep_api_types::secret::SecretOrConfig;
 use std::io::Read;
 
@@ -20,46 +22,46 @@ use std::io::Read;
 /// rejected instead of being silently truncated.
 const CONTENT_BYTES_MAX: u64 = 1 << 20;
 
-pub(crate) async fn dispatch_secret(client: &Client, verb: Secret) -> Outcome {
+pub(crate) async fn dispatch_secret(client: &Client, verb: SecretCommand) -> CommandResult {
     match verb {
-        Secret::Create(flags) => create(client, &flags, "secrets").await,
-        Secret::Inspect(flags) => inspect(client, &flags, "secrets").await,
-        Secret::Ls(flags) => list(client, &flags, "secrets", true).await,
-        Secret::Rm(names) => remove(client, &names.names, "secrets").await,
-        Secret::Update(flags) => update(client, &flags, "secrets").await,
+        SecretCommand::Create(flags) => create(client, &flags, "secrets").await,
+        SecretCommand::Inspect(flags) => inspect(client, &flags, "secrets").await,
+        SecretCommand::Ls(flags) => list(client, &flags, "secrets", true).await,
+        SecretCommand::Rm(names) => remove(client, &names.names, "secrets").await,
+        SecretCommand::Update(flags) => update(client, &flags, "secrets").await,
     }
 }
 
-pub(crate) async fn dispatch_config(client: &Client, verb: Config) -> Outcome {
+pub(crate) async fn dispatch_config(client: &Client, verb: ConfigCommand) -> CommandResult {
     match verb {
-        Config::Create(flags) => create(client, &flags, "configs").await,
-        Config::Inspect(flags) => inspect(client, &flags, "configs").await,
-        Config::Ls(flags) => list(client, &flags, "configs", false).await,
-        Config::Rm(names) => remove(client, &names.names, "configs").await,
-        Config::Update(flags) => update(client, &flags, "configs").await,
+        ConfigCommand::Create(flags) => create(client, &flags, "configs").await,
+        ConfigCommand::Inspect(flags) => inspect(client, &flags, "configs").await,
+        ConfigCommand::Ls(flags) => list(client, &flags, "configs", false).await,
+        ConfigCommand::Rm(names) => remove(client, &names.names, "configs").await,
+        ConfigCommand::Update(flags) => update(client, &flags, "configs").await,
     }
 }
 
-async fn create(client: &Client, flags: &CreateFile, kind: &str) -> Outcome {
-    let mut body = json!({"Name": flags.name, "Labels": parse::labels(&flags.label)?});
+async fn create(client: &Client, flags: &SecretOrConfigCreateFlags, kind: &str) -> CommandResult {
+    let mut body = json!({"Name": flags.name, "Labels": parse::parse_labels(&flags.label)?});
     match (&flags.driver, &flags.file) {
         (Some(_), Some(_)) => {
             return Err(anyhow!("When using secret driver secret data must be empty").into());
         }
         (Some(driver), None) => body["Driver"] = json!({ "Name": driver }),
-        (None, Some(file)) => body["Data"] = STANDARD.encode(read_content(file)?).into(),
+        (None, Some(file)) => body["Data"] = STANDARD.encode(read_file_or_stdin(file)?).into(),
         (None, None) => return Err(anyhow!("a file is needed, or - for standard input").into()),
     }
     if let Some(driver) = &flags.template_driver {
         body["Templating"] = json!({ "Name": driver });
     }
-    println!("{}", client.post_as::<ObjectId>(&format!("/{kind}/create"), body).await?.id);
+    println!("{}", client.post_decoded::<ObjectId>(&format!("/{kind}/create"), body).await?.id);
     Ok(())
 }
 
 /// Reads a file, or stdin for `-`. Stops at `CONTENT_BYTES_MAX`, which is enough for the daemon to reject oversized
 /// data.
-fn read_content(file: &str) -> anyhow::Result<Vec<u8>> {
+fn read_file_or_stdin(file: &str) -> anyhow::Result<Vec<u8>> {
     let mut data = Vec::new();
     if file == "-" {
         std::io::stdin().lock().take(CONTENT_BYTES_MAX).read_to_end(&mut data).context("standard input")?;
@@ -73,19 +75,19 @@ fn read_content(file: &str) -> anyhow::Result<Vec<u8>> {
 
 /// Reads a secret or config, applies the flags and writes it back. The write carries the version that was read, so that
 /// it cannot overwrite a concurrent change.
-async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
-    let object: SecretOrConfig = client.get_as(&format!("/{kind}/{}", encode_segment(&flags.name))).await?;
+async fn update(client: &Client, flags: &SecretOrConfigUpdateFlags, kind: &str) -> CommandResult {
+    let object: SecretOrConfig = client.get_decoded(&format!("/{kind}/{}", encode_path_segment(&flags.name))).await?;
     let mut labels =
         object.spec.labels.into_iter().map(|(key, value)| (key, Value::from(value))).collect::<Map<_, _>>();
     for key in &flags.label_rm {
         labels.remove(key);
     }
-    if let Value::Object(added) = parse::labels(&flags.label_add)? {
+    if let Value::Object(added) = parse::parse_labels(&flags.label_add)? {
         labels.extend(added);
     }
     let mut body = json!({"Name": object.spec.name, "Labels": labels});
     if let Some(file) = &flags.file {
-        let data = read_content(file)?;
+        let data = read_file_or_stdin(file)?;
         if data.is_empty() {
             let word = kind.trim_end_matches('s');
             return Err(anyhow!("{word} data must be larger than 0: \"{file}\" is empty").into());
@@ -93,32 +95,34 @@ async fn update(client: &Client, flags: &UpdateFile, kind: &str) -> Outcome {
         body["Data"] = STANDARD.encode(data).into();
     }
     let version = object.meta.version.index.to_string();
-    let path = format!("/{kind}/{}/update{}", encode_segment(&object.id), query(&[("version", &version)]));
+    let path =
+        format!("/{kind}/{}/update{}", encode_path_segment(&object.id), build_query_string(&[("version", &version)]));
     client.post(&path, body).await?;
     println!("{}", flags.name);
     Ok(())
 }
 
-async fn list(client: &Client, flags: &ListFlags, kind: &str, with_driver: bool) -> Outcome {
-    let mut objects: Vec<SecretOrConfig> =
-        client.get_as(&format!("/{kind}{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+async fn list(client: &Client, flags: &ListFlags, kind: &str, with_driver: bool) -> CommandResult {
+    let mut objects: Vec<SecretOrConfig> = client
+        .get_decoded(&format!("/{kind}{}", build_query_string(&[("filters", &encode_filters(&flags.filter)?)])))
+        .await?;
     objects.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-    let rows = objects.iter().map(|object| row(object, with_driver)).collect();
+    let rows = objects.iter().map(|object| secret_or_config_row(object, with_driver)).collect();
     let mut columns = vec![("ID", "ID"), ("Name", "NAME"), ("CreatedAt", "CREATED"), ("UpdatedAt", "UPDATED")];
     if with_driver {
         columns.insert(2, ("Driver", "DRIVER"));
     }
     let formats = if with_driver { raw_format::SECRETS } else { raw_format::CONFIGS };
-    Listing { columns: &columns, rows, id: "ID", formats }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats }.print(&flags.format, flags.quiet)
 }
 
-fn row(object: &SecretOrConfig, with_driver: bool) -> Value {
+fn secret_or_config_row(object: &SecretOrConfig, with_driver: bool) -> Value {
     let now = Utc::now();
     let mut row = json!({
         "ID": object.id, "Name": object.spec.name,
         "Labels": format_labels(&object.spec.labels), "Label": object.spec.labels,
-        "CreatedAt": humanize::ago(&object.meta.created_at, now),
-        "UpdatedAt": humanize::ago(&object.meta.updated_at, now),
+        "CreatedAt": humanize::format_time_ago(&object.meta.created_at, now),
+        "UpdatedAt": humanize::format_time_ago(&object.meta.updated_at, now),
     });
     if with_driver {
         row["Driver"] = driver_name(object).into();
@@ -130,13 +134,13 @@ fn driver_name(secret: &SecretOrConfig) -> &str {
     secret.spec.driver.as_ref().map_or("", |driver| &driver.name)
 }
 
-async fn inspect(client: &Client, flags: &PrettyInspect, kind: &str) -> Outcome {
+async fn inspect(client: &Client, flags: &PrettyInspectFlags, kind: &str) -> CommandResult {
     if !flags.pretty {
         let kind = if kind == "configs" { &CONFIG } else { &SECRET };
-        return inspect_kind(client, &flags.names, &flags.format, kind).await;
+        return inspect_objects_of_kind(client, &flags.names, &flags.format, kind).await;
     }
     for name in &flags.names {
-        let object: SecretOrConfig = client.get_as(&format!("/{kind}/{}", encode_segment(name))).await?;
+        let object: SecretOrConfig = client.get_decoded(&format!("/{kind}/{}", encode_path_segment(name))).await?;
         print!("{}", format_pretty(&object, kind)?);
     }
     Ok(())
@@ -147,9 +151,9 @@ fn format_pretty(object: &SecretOrConfig, kind: &str) -> anyhow::Result<String> 
     let spec = &object.spec;
     let id = &object.id;
     let name = &spec.name;
-    let created = humanize::pretty_timestamp(&object.meta.created_at);
-    let updated = humanize::pretty_timestamp(&object.meta.updated_at);
-    let lines: String = format_pairs(&spec.labels).iter().map(|label| format!(" - {label}\n")).collect();
+    let created = humanize::format_pretty_timestamp(&object.meta.created_at);
+    let updated = humanize::format_pretty_timestamp(&object.meta.updated_at);
+    let lines: String = format_key_value_pairs(&spec.labels).iter().map(|label| format!(" - {label}\n")).collect();
     let labels = if lines.is_empty() { lines } else { format!("Labels:\n{lines}") };
     if kind == "secrets" {
         let driver = driver_name(object);
@@ -164,9 +168,9 @@ fn format_pretty(object: &SecretOrConfig, kind: &str) -> anyhow::Result<String> 
     ))
 }
 
-async fn remove(client: &Client, names: &[String], kind: &str) -> Outcome {
-    for_each(names, |name| async move {
-        client.delete(&format!("/{kind}/{}", encode_segment(name))).await?;
+async fn remove(client: &Client, names: &[String], kind: &str) -> CommandResult {
+    run_for_each_name(names, |name| async move {
+        client.delete(&format!("/{kind}/{}", encode_path_segment(name))).await?;
         Ok(Some(name.to_owned()))
     })
     .await
@@ -175,12 +179,12 @@ async fn remove(client: &Client, names: &[String], kind: &str) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
 
     #[test]
     fn people_see_what_docker_shows() {
         let at = "2026-11-24T04:05:32.043089871Z";
-        let object = typed(json!({"ID": "i", "CreatedAt": at, "UpdatedAt": at,
+        let object = decode_test_json(json!({"ID": "i", "CreatedAt": at, "UpdatedAt": at,
             "Spec": {"Name": "n", "Labels": {"a": "b", "c": ""}, "Data": "aGVsbG8K"}}));
         assert_eq!(
             format_pretty(&object, "secrets").unwrap(),

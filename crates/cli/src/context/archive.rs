@@ -1,6 +1,6 @@
 //! Exports and imports a context as a tar archive with `meta.json` and the keys under `tls`.
 
-use super::{Context, TlsFile};
+use super::{DockerContext, TlsFile};
 use anyhow::{Context as _, Result, bail};
 use std::io::{Read, Write};
 use std::path::Path;
@@ -14,7 +14,7 @@ const FILE_BYTES_MAX: u64 = 10 << 20;
 ///
 /// # Errors
 /// Writing fails.
-pub(crate) fn pack(context: &Context, to: impl Write) -> Result<()> {
+pub(crate) fn write_context_tar(context: &DockerContext, to: impl Write) -> Result<()> {
     let mut archive = tar::Builder::new(to);
     let mut add = |path: &str, kind: EntryType, mode: u32, content: &[u8]| {
         let mut header = Header::new_ustar();
@@ -23,7 +23,7 @@ pub(crate) fn pack(context: &Context, to: impl Write) -> Result<()> {
         header.set_size(content.len() as u64);
         archive.append_data(&mut header, path, content)
     };
-    add("meta.json", EntryType::Regular, 0o644, context.meta().as_bytes())?;
+    add("meta.json", EntryType::Regular, 0o644, context.to_meta_json().as_bytes())?;
     add("tls", EntryType::Directory, 0o700, &[])?;
     if !context.tls.is_empty() {
         add("tls/docker", EntryType::Directory, 0o700, &[])?;
@@ -39,7 +39,7 @@ pub(crate) fn pack(context: &Context, to: impl Write) -> Result<()> {
 ///
 /// # Errors
 /// The input is not a context archive, or contains unexpected files.
-pub(crate) fn unpack(name: &str, from: impl Read) -> Result<Context> {
+pub(crate) fn read_context_tar(name: &str, from: impl Read) -> Result<DockerContext> {
     let mut context = None;
     let mut tls = Vec::new();
     for entry in tar::Archive::new(from).entries()? {
@@ -52,7 +52,7 @@ pub(crate) fn unpack(name: &str, from: impl Read) -> Result<Context> {
         entry.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
         let file = |known: &str| path == Path::new("tls/docker").join(known);
         match path.to_str() {
-            Some("meta.json") => context = Some(Context::parse(&content).context("meta.json")?),
+            Some("meta.json") => context = Some(DockerContext::parse(&content).context("meta.json")?),
             _ if ["ca.pem", "cert.pem", "key.pem"].into_iter().any(file) => {
                 let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
                 tls.push(TlsFile { name, content });
@@ -61,7 +61,7 @@ pub(crate) fn unpack(name: &str, from: impl Read) -> Result<Context> {
         }
     }
     let context = context.context("invalid context: no metadata found")?;
-    Ok(Context { name: name.to_owned(), tls, ..context })
+    Ok(DockerContext { name: name.to_owned(), tls, ..context })
 }
 
 #[cfg(test)]
@@ -71,15 +71,15 @@ mod tests {
 
     #[test]
     fn what_is_packed_comes_out_under_its_new_name() {
-        let context = Context {
+        let context = DockerContext {
             name: "aa".into(),
             metadata: json!({}),
             endpoints: json!({"docker": {"Host": "tcp://10.0.0.1:2376"}}),
             tls: vec![TlsFile { name: "ca.pem".into(), content: b"ca".to_vec() }],
         };
         let mut file = Vec::new();
-        pack(&context, &mut file).unwrap();
-        assert_eq!(unpack("bb", &file[..]).unwrap(), Context { name: "bb".into(), ..context });
+        write_context_tar(&context, &mut file).unwrap();
+        assert_eq!(read_context_tar("bb", &file[..]).unwrap(), DockerContext { name: "bb".into(), ..context });
     }
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
         let mut header = Header::new_ustar();
         header.set_size(1);
         archive.append_data(&mut header, "etc/passwd", &b"x"[..]).unwrap();
-        assert!(unpack("bb", &archive.into_inner().unwrap()[..]).is_err());
-        assert!(unpack("bb", &b"PK\x03\x04"[..]).is_err() && unpack("bb", &b""[..]).is_err());
+        assert!(read_context_tar("bb", &archive.into_inner().unwrap()[..]).is_err());
+        assert!(read_context_tar("bb", &b"PK\x03\x04"[..]).is_err() && read_context_tar("bb", &b""[..]).is_err());
     }
 }

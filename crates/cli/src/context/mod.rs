@@ -3,14 +3,14 @@
 //! accident.
 
 mod archive;
-mod connector;
 mod store;
+mod tls_connector;
 
-pub(crate) use archive::{pack, unpack};
-pub(crate) use store::{Context, DEFAULT, Store, TlsFile, check_name};
+pub(crate) use archive::{read_context_tar, write_context_tar};
+pub(crate) use store::{ContextStore, DEFAULT, DockerContext, TlsFile, validate_context_name};
 
 use crate::client::tls;
-use crate::flags::{Skep, TlsFlags};
+use crate::flags::{SkepCli, TlsFlags};
 use anyhow::{Result, anyhow, bail};
 use tokio_rustls::TlsConnector;
 
@@ -31,20 +31,20 @@ pub(crate) struct ConnectionSettings {
 
 impl ConnectionSettings {
     /// Reads the settings from the command line, the environment and the user's configuration.
-    pub(crate) fn here(flags: &Skep) -> Self {
+    pub(crate) fn from_flags_and_env(flags: &SkepCli) -> Self {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         Self {
             host: flags.host.clone().unwrap_or_default(),
             context: flags.context.clone().unwrap_or_default(),
             host_variable: variable("SKEP_HOST").or_else(|| variable("DOCKER_HOST")).unwrap_or_default(),
             context_variable: variable("SKEP_CONTEXT").unwrap_or_default(),
-            used: Store::open().map(|store| store.chosen()).unwrap_or_default(),
+            used: ContextStore::open().map(|store| store.current_context_name()).unwrap_or_default(),
         }
     }
 
     /// Returns the name of the active context. Flags take precedence over the environment, which takes precedence over
     /// `context use`.
-    pub(crate) fn current(&self) -> &str {
+    pub(crate) fn current_context_name(&self) -> &str {
         let names = match (self.context.as_str(), self.host.as_str(), self.host_variable.as_str()) {
             ("", "", "") => [self.context_variable.as_str(), &self.used],
             ("", ..) => [DEFAULT, ""],
@@ -59,15 +59,18 @@ impl ConnectionSettings {
 ///
 /// # Errors
 /// The context does not exist, or a key cannot be used.
-pub(crate) fn endpoint(said: &ConnectionSettings, flags: &TlsFlags) -> Result<(Option<String>, Option<TlsConnector>)> {
+pub(crate) fn resolve_daemon_endpoint(
+    said: &ConnectionSettings,
+    flags: &TlsFlags,
+) -> Result<(Option<String>, Option<TlsConnector>)> {
     if !said.host.is_empty() && !said.context.is_empty() {
         bail!("conflicting options: cannot specify both --host and --context");
     }
-    let name = said.current();
+    let name = said.current_context_name();
     if name == DEFAULT {
         return Ok((Some(said.host.clone()).filter(|host| !host.is_empty()), tls::connector_from_flags(flags)?));
     }
-    let context = match Store::open()?.get(name) {
+    let context = match ContextStore::open()?.get(name) {
         Ok(context) => context,
         // The stored context was not requested for this command, so fall back to the local daemon.
         Err(error) if name == said.used && said.context.is_empty() && said.context_variable.is_empty() => {
@@ -79,7 +82,7 @@ pub(crate) fn endpoint(said: &ConnectionSettings, flags: &TlsFlags) -> Result<(O
     let host = context
         .host()
         .ok_or_else(|| anyhow!("context \"{name}\" has no docker endpoint: update it with --docker host="))?;
-    Ok((Some(host), connector::tls_connector(&context)?))
+    Ok((Some(host), tls_connector::tls_connector(&context)?))
 }
 
 #[cfg(test)]
@@ -99,10 +102,10 @@ mod tests {
             (host, DEFAULT),
             (typed, "typed"),
         ] {
-            assert_eq!(said.current(), expect, "{said:?}");
+            assert_eq!(said.current_context_name(), expect, "{said:?}");
         }
         let both =
             ConnectionSettings { host: "unix:///x".into(), context: "typed".into(), ..ConnectionSettings::default() };
-        assert!(super::endpoint(&both, &TlsFlags::default()).is_err());
+        assert!(super::resolve_daemon_endpoint(&both, &TlsFlags::default()).is_err());
     }
 }

@@ -18,7 +18,7 @@ const CURRENT_CONTEXT_FILE: &str = "used-by-skep";
 
 /// A named daemon endpoint with its metadata and TLS files.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Context {
+pub(crate) struct DockerContext {
     pub(crate) name: String,
     pub(crate) metadata: Value,
     pub(crate) endpoints: Value,
@@ -32,7 +32,7 @@ pub(crate) struct TlsFile {
     pub(crate) content: Vec<u8>,
 }
 
-impl Context {
+impl DockerContext {
     /// Parses a context's `meta.json`.
     ///
     /// # Errors
@@ -47,7 +47,7 @@ impl Context {
     }
 
     /// Serializes the context as `meta.json`, with fields in Docker's order.
-    pub(crate) fn meta(&self) -> String {
+    pub(crate) fn to_meta_json(&self) -> String {
         let or_empty = |value: &Value| if value.is_null() { json!({}) } else { value.clone() };
         let metadata = or_empty(&self.metadata);
         let endpoints = or_empty(&self.endpoints);
@@ -64,11 +64,11 @@ impl Context {
 }
 
 /// A directory of stored contexts.
-pub(crate) struct Store {
+pub(crate) struct ContextStore {
     directory: PathBuf,
 }
 
-impl Store {
+impl ContextStore {
     /// Opens the current user's context store.
     ///
     /// # Errors
@@ -78,7 +78,7 @@ impl Store {
     }
 
     /// Returns the context selected with `context use`, or an empty string for the default.
-    pub(crate) fn chosen(&self) -> String {
+    pub(crate) fn current_context_name(&self) -> String {
         fs::read_to_string(self.directory.join(CURRENT_CONTEXT_FILE))
             .map(|name| name.trim().to_owned())
             .unwrap_or_default()
@@ -88,9 +88,9 @@ impl Store {
     ///
     /// # Errors
     /// The selection cannot be saved.
-    pub(crate) fn choose(&self, name: Option<&str>) -> Result<()> {
+    pub(crate) fn set_current_context(&self, name: Option<&str>) -> Result<()> {
         match name {
-            Some(name) => write(&self.directory, CURRENT_CONTEXT_FILE, name.as_bytes()),
+            Some(name) => write_private_file(&self.directory, CURRENT_CONTEXT_FILE, name.as_bytes()),
             None => match fs::remove_file(self.directory.join(CURRENT_CONTEXT_FILE)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
                 _ => Ok(()),
@@ -107,7 +107,7 @@ impl Store {
     ///
     /// # Errors
     /// The context does not exist or cannot be read.
-    pub(crate) fn get(&self, name: &str) -> Result<Context> {
+    pub(crate) fn get(&self, name: &str) -> Result<DockerContext> {
         let path = self.directory_for("meta", name).join("meta.json");
         let text = fs::read(&path).map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
@@ -115,11 +115,11 @@ impl Store {
             }
             _ => anyhow!("context \"{name}\": {}: {error}", path.display()),
         })?;
-        let context = Context::parse(&text).map_err(|error| anyhow!("{}: {error}", path.display()))?;
-        Ok(Context { tls: self.tls(name)?, ..context })
+        let context = DockerContext::parse(&text).map_err(|error| anyhow!("{}: {error}", path.display()))?;
+        Ok(DockerContext { tls: self.read_tls_files(name)?, ..context })
     }
 
-    fn tls(&self, name: &str) -> Result<Vec<TlsFile>> {
+    fn read_tls_files(&self, name: &str) -> Result<Vec<TlsFile>> {
         let mut found = Vec::new();
         for name_of_file in ["ca.pem", "cert.pem", "key.pem"] {
             match fs::read(self.directory_for("tls", name).join("docker").join(name_of_file)) {
@@ -131,7 +131,7 @@ impl Store {
         Ok(found)
     }
 
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.directory_for("meta", name).join("meta.json").exists()
     }
 
@@ -139,7 +139,7 @@ impl Store {
     ///
     /// # Errors
     /// The directory cannot be read.
-    pub(crate) fn list(&self) -> Result<Vec<Context>> {
+    pub(crate) fn list(&self) -> Result<Vec<DockerContext>> {
         let entries = match fs::read_dir(self.directory.join("meta")) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
@@ -147,7 +147,7 @@ impl Store {
         let mut found = Vec::new();
         for entry in entries {
             let path = entry?.path().join("meta.json");
-            match fs::read(&path).map_err(anyhow::Error::from).and_then(|text| Context::parse(&text)) {
+            match fs::read(&path).map_err(anyhow::Error::from).and_then(|text| DockerContext::parse(&text)) {
                 Ok(context) => found.push(context),
                 Err(error) => eprintln!("WARNING: {} is no context: {error:#}", path.display()),
             }
@@ -160,13 +160,13 @@ impl Store {
     ///
     /// # Errors
     /// The files cannot be written.
-    pub(crate) fn put(&self, context: &Context) -> Result<()> {
+    pub(crate) fn save(&self, context: &DockerContext) -> Result<()> {
         let keys = self.directory_for("tls", &context.name);
-        remove(&keys)?;
+        remove_directory(&keys)?;
         for file in &context.tls {
-            write(&keys.join("docker"), &file.name, &file.content)?;
+            write_private_file(&keys.join("docker"), &file.name, &file.content)?;
         }
-        write(&self.directory_for("meta", &context.name), "meta.json", context.meta().as_bytes())
+        write_private_file(&self.directory_for("meta", &context.name), "meta.json", context.to_meta_json().as_bytes())
     }
 
     /// Removes a context with its TLS files.
@@ -174,8 +174,8 @@ impl Store {
     /// # Errors
     /// The files cannot be removed.
     pub(crate) fn remove(&self, name: &str) -> Result<()> {
-        remove(&self.directory_for("tls", name))?;
-        remove(&self.directory_for("meta", name))
+        remove_directory(&self.directory_for("tls", name))?;
+        remove_directory(&self.directory_for("meta", name))
     }
 }
 
@@ -183,7 +183,7 @@ impl Store {
 ///
 /// # Errors
 /// The name is `default`, or contains characters that Docker clients reject.
-pub(crate) fn check_name(name: &str) -> Result<()> {
+pub(crate) fn validate_context_name(name: &str) -> Result<()> {
     if name == DEFAULT {
         bail!("\"{DEFAULT}\" is a reserved context name");
     }
@@ -196,7 +196,7 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-fn remove(directory: &Path) -> Result<()> {
+fn remove_directory(directory: &Path) -> Result<()> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
         _ => Ok(()),
@@ -204,9 +204,12 @@ fn remove(directory: &Path) -> Result<()> {
 }
 
 /// Writes a file atomically into a directory that only the user can access, since it may hold keys.
-fn write(directory: &Path, name: &str, content: &[u8]) -> Result<()> {
+fn write_private_file(directory: &Path, name: &str, content: &[u8]) -> Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    Ok(AtomicFile::new(&directory.join(name)).shared().durability(Durability::Volatile).write(content)?)
+    Ok(AtomicFile::new(&directory.join(name))
+        .allow_concurrent_writers()
+        .durability(Durability::Volatile)
+        .write(content)?)
 }
 
 #[cfg(test)]
@@ -216,15 +219,15 @@ mod tests {
     #[test]
     fn a_context_lies_where_docker_looks_for_it() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store { directory: directory.path().to_owned() };
+        let store = ContextStore { directory: directory.path().to_owned() };
         let key = TlsFile { name: "key.pem".into(), content: b"secret".to_vec() };
-        let context = Context {
+        let context = DockerContext {
             name: "aa".into(),
             metadata: json!({"Description": "one"}),
             endpoints: json!({"docker": {"Host": "unix:///x", "SkipTLSVerify": false}}),
             tls: vec![key],
         };
-        store.put(&context).unwrap();
+        store.save(&context).unwrap();
         let id = "961b6dd3ede3cb8ecbaacbd68de040cd78eb2ed5889130cceb4c49268ea4d506";
         let meta = fs::read_to_string(directory.path().join("meta").join(id).join("meta.json")).unwrap();
         let docker = r#"{"docker":{"Host":"unix:///x","SkipTLSVerify":false}}"#;
@@ -232,14 +235,14 @@ mod tests {
         assert_eq!(store.get("aa").unwrap(), context);
         assert_eq!(store.list().unwrap().len(), 1);
         store.remove("aa").unwrap();
-        assert!(store.get("aa").unwrap_err().to_string().contains("context not found") && !store.has("aa"));
+        assert!(store.get("aa").unwrap_err().to_string().contains("context not found") && !store.contains("aa"));
     }
 
     #[test]
     fn names_are_those_that_docker_takes() {
-        assert!(check_name("a1").is_ok() && check_name("my.host_1+x-y").is_ok());
+        assert!(validate_context_name("a1").is_ok() && validate_context_name("my.host_1+x-y").is_ok());
         for bad in ["", "a", "x/y", "..", "-a", "default", "ä1"] {
-            assert!(check_name(bad).is_err(), "{bad}");
+            assert!(validate_context_name(bad).is_err(), "{bad}");
         }
     }
 }

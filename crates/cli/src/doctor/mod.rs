@@ -1,28 +1,28 @@
 //! `system doctor`: checks the host and its swarm for problems, and explains their consequences.
 //!
-//! [`facts`] collects the data, [`findings`] and [`swarm`] evaluate it without I/O, and this module prints the results.
+//! [`host_facts`] collects the data, [`host_checks`] and [`swarm_checks`] evaluate it without I/O, and this module prints the results.
 
-mod facts;
-mod findings;
-mod kernel;
-mod network;
-mod swarm;
-mod verdict;
-mod volumes;
+mod finding;
+mod host_checks;
+mod host_facts;
+mod kernel_features;
+mod network_checks;
+mod swarm_checks;
+mod volume_checks;
 
-use crate::cell::text;
-use crate::flags::system::Doctor;
-use crate::{Client, Failure, Outcome};
+use crate::flags::system::DoctorFlags;
+use crate::table_cell::format_cell;
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
+use finding::{Finding, Severity};
 use serde_json::{Value, json};
 use std::path::PathBuf;
-use swarm::SwarmFacts;
-use verdict::{Finding, Severity};
+use swarm_checks::SwarmFacts;
 
 /// The daemon's default data root.
 const DATA_ROOT: &str = "/var/lib/skep";
 
-pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
+pub(crate) async fn run_doctor(client: &Client, flags: &DoctorFlags) -> CommandResult {
     if !matches!(flags.format.as_str(), "" | "text" | "json") {
         return Err(anyhow!("unknown format \"{}\": text or json", flags.format).into());
     }
@@ -30,30 +30,30 @@ pub(crate) async fn run(client: &Client, flags: &Doctor) -> Outcome {
     let info = client.get("/info").await;
     let data_root = match (&flags.data_root, &info) {
         (Some(given), _) => PathBuf::from(given),
-        (None, Ok(info)) if info["DockerRootDir"].is_string() => PathBuf::from(text(&info["DockerRootDir"])),
+        (None, Ok(info)) if info["DockerRootDir"].is_string() => PathBuf::from(format_cell(&info["DockerRootDir"])),
         (None, _) => PathBuf::from(DATA_ROOT),
     };
     let daemon = info.as_ref().map_or_else(|failure| Err(failure.to_string()), |info| Ok(info.clone()));
     let swarm = match &info {
-        Ok(info) if info["Swarm"]["ControlAvailable"] == true => Some(swarm_facts(client).await),
+        Ok(info) if info["Swarm"]["ControlAvailable"] == true => Some(fetch_swarm_facts(client).await),
         _ => None,
     };
     // Ignore errors: an unreachable daemon is a separate finding, and Docker has no such endpoint.
     let network =
         if info.is_ok() { client.get("/skep/networks/verify").await.unwrap_or_default() } else { Value::Null };
-    let facts = facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
-    let found = findings::evaluate(&facts);
+    let facts = host_facts::collect_facts(&PathBuf::from("/"), &data_root, daemon, swarm, network)?;
+    let found = host_checks::run_all_checks(&facts);
     if flags.format == "json" {
-        println!("{}", serde_json::to_string_pretty(&found.iter().map(finding_json).collect::<Vec<_>>())?);
+        println!("{}", serde_json::to_string_pretty(&found.iter().map(finding_to_json).collect::<Vec<_>>())?);
     } else {
         print!("{}", format_findings(&found));
     }
-    if found.iter().any(|finding| finding.level == Severity::Problem) { Err(Failure::Code(1)) } else { Ok(()) }
+    if found.iter().any(|finding| finding.level == Severity::Problem) { Err(CommandError::Code(1)) } else { Ok(()) }
 }
 
 /// Fetches from a manager the API responses that the swarm checks need. A response is JSON `null` if the manager is too
 /// old to have that endpoint.
-async fn swarm_facts(client: &Client) -> SwarmFacts {
+async fn fetch_swarm_facts(client: &Client) -> SwarmFacts {
     let ask = async |path: &str| client.get(path).await.unwrap_or_default();
     let health = ask("/skep/nodes/health").await;
     let services = ask("/services").await;
@@ -61,9 +61,9 @@ async fn swarm_facts(client: &Client) -> SwarmFacts {
     SwarmFacts { nodes: ask("/nodes").await, health, swarm: ask("/swarm").await, services, volumes }
 }
 
-fn finding_json(finding: &Finding) -> Value {
+fn finding_to_json(finding: &Finding) -> Value {
     json!({
-        "Subject": finding.subject, "Level": finding.level.word(), "Found": finding.found,
+        "Subject": finding.subject, "Level": finding.level.as_str(), "Found": finding.found,
         "Cost": finding.cost, "Remedy": finding.remedy,
     })
 }
@@ -73,7 +73,7 @@ fn format_findings(found: &[Finding]) -> String {
     let width = found.iter().map(|finding| finding.subject.chars().count()).max().unwrap_or(0);
     let mut page = String::new();
     for finding in found {
-        page.push_str(&format!("{:<8} {:<width$}  {}\n", finding.level.word(), finding.subject, finding.found));
+        page.push_str(&format!("{:<8} {:<width$}  {}\n", finding.level.as_str(), finding.subject, finding.found));
         for (word, text) in [("costs", &finding.cost), ("do", &finding.remedy)] {
             if !text.is_empty() {
                 page.push_str(&format!("{:<8} {:<width$}  {word}: {text}\n", "", ""));

@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct BuildLimits {
+pub(crate) struct BuildLimitFlags {
     /// Memory plus swap limit for RUN steps (-1 for unlimited swap)
     #[arg(long)]
     pub(crate) memory_swap: Option<String>,

@@ -1,18 +1,18 @@
 //! Flags of the `builder` subcommands.
 
-use super::image::Build;
+use super::image::ImageBuildFlags;
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Builder {
+pub(crate) enum BuilderCommand {
     /// Build an image from a Dockerfile
-    Build(Box<Build>),
+    Build(Box<ImageBuildFlags>),
     /// Remove build caches
-    Prune(Prune),
+    Prune(BuilderPruneFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Prune {
+pub(crate) struct BuilderPruneFlags {
     /// Also remove cached build steps and the images that only they use
     #[arg(short, long)]
     pub(crate) all: bool,

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct Console {
+pub(crate) struct ConsoleFlags {
     #[command(subcommand)]
-    pub(crate) verb: Option<Account>,
+    pub(crate) verb: Option<ConsoleUserCommand>,
     /// Port to listen on at localhost (default: any free port)
     #[arg(short, long, default_value = "0", conflicts_with = "listen")]
     pub(crate) port: u16,
@@ -21,18 +21,18 @@ pub(crate) struct Console {
     #[arg(long, hide = true)]
     pub(crate) until_eof: bool,
     #[command(flatten)]
-    pub(crate) file: File,
+    pub(crate) file: UsersFileFlags,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct File {
+pub(crate) struct UsersFileFlags {
     /// File that stores the console's users
     #[arg(long, value_name = "FILE", default_value = "/etc/skep/console-users")]
     pub(crate) users: PathBuf,
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Account {
+pub(crate) enum ConsoleUserCommand {
     /// Add or update a console user on this host; prompts for the password, or reads it from standard input
     Adduser {
         /// Role of the user: "look" can read everything except secrets and files; "change" is equivalent to root on
@@ -42,15 +42,15 @@ pub(crate) enum Account {
         /// Name to log in with
         name: String,
         #[command(flatten)]
-        file: File,
+        file: UsersFileFlags,
     },
     /// Remove a user and end their sessions
     Rmuser {
         /// Name of the user
         name: String,
         #[command(flatten)]
-        file: File,
+        file: UsersFileFlags,
     },
     /// List the users
-    Users(File),
+    Users(UsersFileFlags),
 }

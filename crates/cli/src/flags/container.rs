@@ -1,69 +1,69 @@
 //! Flags of the `container` subcommands.
 
-use super::container_advanced::RareFlags;
-use super::container_limits::LimitFlags;
-use super::{InspectFlags, ListFlags, Names, PruneFlags};
+use super::container_advanced::AdvancedContainerFlags;
+use super::container_limits::ResourceLimitFlags;
+use super::{InspectFlags, ListFlags, ObjectNamesFlags, PruneFlags};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Container {
+pub(crate) enum ContainerCommand {
     /// Attach to a running container
-    Attach(Attach),
+    Attach(AttachFlags),
     /// Create an image from a container's changes
-    Commit(super::container_files::Commit),
+    Commit(super::container_files::CommitFlags),
     /// Copy files between a container and the local filesystem
-    Cp(super::container_files::Cp),
+    Cp(super::container_files::CpFlags),
     /// Create a new container without starting it
-    Create(Box<Create>),
+    Create(Box<ContainerCreateFlags>),
     /// List the changes to a container's filesystem
-    Diff(super::container_files::Diff),
+    Diff(super::container_files::DiffFlags),
     /// Run a command in a running container
-    Exec(Exec),
+    Exec(ExecFlags),
     /// Write a container's filesystem as a tar archive
-    Export(super::container_files::Export),
+    Export(super::container_files::ExportFlags),
     /// Show detailed information about containers
-    Inspect(ContainerInspect),
+    Inspect(ContainerInspectFlags),
     /// Kill running containers
-    Kill(Kill),
+    Kill(KillFlags),
     /// Show the logs of a container
-    Logs(Logs),
+    Logs(LogsFlags),
     /// List containers
     #[command(visible_aliases = ["ps", "list"])]
-    Ls(Ps),
+    Ls(PsFlags),
     /// Pause all processes of containers
-    Pause(Names),
+    Pause(ObjectNamesFlags),
     /// List port mappings of a container
-    Port(Port),
+    Port(PortFlags),
     /// Remove all stopped containers
     Prune(PruneFlags),
     /// Rename a container
-    Rename(Rename),
+    Rename(RenameFlags),
     /// Restart containers
-    Restart(Stop),
+    Restart(StopFlags),
     /// Remove containers
     #[command(visible_alias = "remove")]
-    Rm(Rm),
+    Rm(RmFlags),
     /// Create and run a new container from an image
-    Run(Box<Run>),
+    Run(Box<RunFlags>),
     /// Start stopped containers
-    Start(Start),
+    Start(StartFlags),
     /// Show live resource usage of containers
-    Stats(super::container_resources::Stats),
+    Stats(super::container_resources::StatsFlags),
     /// Stop running containers
-    Stop(Stop),
+    Stop(StopFlags),
     /// Show the processes of a container
-    Top(Top),
+    Top(TopFlags),
     /// Unpause all processes of containers
-    Unpause(Names),
+    Unpause(ObjectNamesFlags),
     /// Update the resource limits of containers
-    Update(Box<super::container_resources::Update>),
+    Update(Box<super::container_resources::UpdateFlags>),
     /// Wait until containers stop and print their exit codes
-    Wait(Names),
+    Wait(ObjectNamesFlags),
 }
 
 #[derive(Args, Debug)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Run {
+pub(crate) struct RunFlags {
     /// Run in the background and print the container's id
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -77,22 +77,22 @@ pub(crate) struct Run {
     #[arg(long, default_value_t = true)]
     pub(crate) sig_proxy: bool,
     #[command(flatten)]
-    pub(crate) create: CreateFlags,
+    pub(crate) create: ContainerConfigFlags,
 }
 
 #[derive(Args, Debug)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Create {
+pub(crate) struct ContainerCreateFlags {
     /// Remove the container when it exits
     #[arg(long)]
     pub(crate) rm: bool,
     #[command(flatten)]
-    pub(crate) create: CreateFlags,
+    pub(crate) create: ContainerConfigFlags,
 }
 
 /// Flags that `run` and `create` share.
 #[derive(Args, Debug, Default)]
-pub(crate) struct CreateFlags {
+pub(crate) struct ContainerConfigFlags {
     /// Print help
     #[arg(long, action = clap::ArgAction::HelpLong)]
     pub(crate) help: Option<bool>,
@@ -224,7 +224,7 @@ pub(crate) struct CreateFlags {
     pub(crate) shm_size: Option<String>,
 
     #[command(flatten)]
-    pub(crate) limits: LimitFlags,
+    pub(crate) limits: ResourceLimitFlags,
 
     /// Give the container all capabilities and devices
     #[arg(long)]
@@ -276,7 +276,7 @@ pub(crate) struct CreateFlags {
     pub(crate) runtime: String,
 
     #[command(flatten)]
-    pub(crate) rare: RareFlags,
+    pub(crate) rare: AdvancedContainerFlags,
     #[command(flatten)]
     pub(crate) health: HealthFlags,
     /// Logging driver for the container
@@ -317,7 +317,7 @@ pub(crate) struct HealthFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Exec {
+pub(crate) struct ExecFlags {
     /// Run in the background
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -351,7 +351,7 @@ pub(crate) struct Exec {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Ps {
+pub(crate) struct PsFlags {
     /// Include stopped containers
     #[arg(short, long)]
     pub(crate) all: bool,
@@ -369,7 +369,7 @@ pub(crate) struct Ps {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ContainerInspect {
+pub(crate) struct ContainerInspectFlags {
     /// Show the disk usage of each container
     #[arg(short, long)]
     pub(crate) size: bool,
@@ -378,7 +378,7 @@ pub(crate) struct ContainerInspect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Attach {
+pub(crate) struct AttachFlags {
     /// Key sequence for detaching from the container
     #[arg(long, default_value = "")]
     pub(crate) detach_keys: String,
@@ -393,7 +393,7 @@ pub(crate) struct Attach {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Start {
+pub(crate) struct StartFlags {
     /// Attach to the container's output
     #[arg(short, long)]
     pub(crate) attach: bool,
@@ -412,7 +412,7 @@ pub(crate) struct Start {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Stop {
+pub(crate) struct StopFlags {
     /// Signal to send instead of the container's stop signal
     #[arg(short, long, default_value = "")]
     pub(crate) signal: String,
@@ -425,7 +425,7 @@ pub(crate) struct Stop {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Kill {
+pub(crate) struct KillFlags {
     /// Signal to send to the containers
     #[arg(short, long, default_value = "KILL")]
     pub(crate) signal: String,
@@ -435,7 +435,7 @@ pub(crate) struct Kill {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rm {
+pub(crate) struct RmFlags {
     /// Also remove running containers
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -451,7 +451,7 @@ pub(crate) struct Rm {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Logs {
+pub(crate) struct LogsFlags {
     /// Follow the log output
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -475,7 +475,7 @@ pub(crate) struct Logs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Port {
+pub(crate) struct PortFlags {
     /// Container by name or id
     pub(crate) container: String,
     /// Show only this port (80 or 80/udp)
@@ -483,7 +483,7 @@ pub(crate) struct Port {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rename {
+pub(crate) struct RenameFlags {
     /// Container by name or id
     pub(crate) container: String,
     /// New name of the container
@@ -491,7 +491,7 @@ pub(crate) struct Rename {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Top {
+pub(crate) struct TopFlags {
     /// Container by name or id
     pub(crate) container: String,
     /// Options for the ps command that lists the processes

@@ -6,7 +6,7 @@ use clap::Args;
 #[command(
     override_usage = "skep cp [OPTIONS] CONTAINER:SRC_PATH DEST_PATH|-\n       skep cp [OPTIONS] SRC_PATH|- CONTAINER:DEST_PATH"
 )]
-pub(crate) struct Cp {
+pub(crate) struct CpFlags {
     /// Preserve file owners and groups
     #[arg(short, long)]
     pub(crate) archive: bool,
@@ -23,13 +23,13 @@ pub(crate) struct Cp {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Diff {
+pub(crate) struct DiffFlags {
     /// Container by name or id
     pub(crate) container: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Export {
+pub(crate) struct ExportFlags {
     /// File to write instead of standard output
     #[arg(short, long)]
     pub(crate) output: Option<String>,
@@ -38,7 +38,7 @@ pub(crate) struct Export {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Commit {
+pub(crate) struct CommitFlags {
     /// Author of the image
     #[arg(short, long, default_value = "")]
     pub(crate) author: String,

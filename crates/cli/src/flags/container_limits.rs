@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct LimitFlags {
+pub(crate) struct ResourceLimitFlags {
     /// Memory limit
     #[arg(short, long)]
     pub(crate) memory: Option<String>,

@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug)]
-pub(crate) struct Stats {
+pub(crate) struct StatsFlags {
     /// Include stopped containers
     #[arg(short, long)]
     pub(crate) all: bool,
@@ -21,7 +21,7 @@ pub(crate) struct Stats {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Update {
+pub(crate) struct UpdateFlags {
     /// Relative block IO weight (10 to 1000)
     #[arg(long)]
     pub(crate) blkio_weight: Option<u16>,

@@ -3,32 +3,32 @@
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Context {
+pub(crate) enum ContextCommand {
     /// Create a context
-    Create(Create),
+    Create(ContextCreateFlags),
     /// Write a context as a tar archive
-    Export(Export),
+    Export(ExportFlags),
     /// Read a context from a tar archive
-    Import(Import),
+    Import(ImportFlags),
     /// Show detailed information about contexts
-    Inspect(Inspect),
+    Inspect(ContextInspectFlags),
     /// List contexts
     #[command(visible_alias = "list")]
-    Ls(Ls),
+    Ls(LsFlags),
     /// Remove contexts
     #[command(visible_alias = "remove")]
-    Rm(Rm),
+    Rm(RmFlags),
     /// Print the name of the current context
     Show,
     /// Change a context
-    Update(Update),
+    Update(UpdateFlags),
     /// Make a context the current one
-    Use(Use),
+    Use(UseFlags),
 }
 
 /// The settings of a context.
 #[derive(Args, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct ContextSettingsFlags {
     /// Description of the context
     #[arg(long)]
     pub(crate) description: Option<String>,
@@ -38,9 +38,9 @@ pub(crate) struct Settings {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Create {
+pub(crate) struct ContextCreateFlags {
     #[command(flatten)]
-    pub(crate) settings: Settings,
+    pub(crate) settings: ContextSettingsFlags,
     /// Copy the settings of this existing context
     #[arg(long, default_value = "")]
     pub(crate) from: String,
@@ -49,15 +49,15 @@ pub(crate) struct Create {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Update {
+pub(crate) struct UpdateFlags {
     #[command(flatten)]
-    pub(crate) settings: Settings,
+    pub(crate) settings: ContextSettingsFlags,
     /// Name of the context to update
     pub(crate) name: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Export {
+pub(crate) struct ExportFlags {
     /// Name of the context to export
     pub(crate) name: String,
     /// File to write, or - for standard output (default: NAME.dockercontext)
@@ -65,7 +65,7 @@ pub(crate) struct Export {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Import {
+pub(crate) struct ImportFlags {
     /// Name for the imported context
     pub(crate) name: String,
     /// File to read, or - for standard input
@@ -73,7 +73,7 @@ pub(crate) struct Import {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Inspect {
+pub(crate) struct ContextInspectFlags {
     /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
@@ -82,7 +82,7 @@ pub(crate) struct Inspect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Ls {
+pub(crate) struct LsFlags {
     /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
@@ -92,7 +92,7 @@ pub(crate) struct Ls {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rm {
+pub(crate) struct RmFlags {
     /// Remove a context even if it is in use
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -102,7 +102,7 @@ pub(crate) struct Rm {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Use {
+pub(crate) struct UseFlags {
     /// Name of the context, or "default" for the local daemon
     pub(crate) name: String,
 }

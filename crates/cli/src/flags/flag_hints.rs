@@ -31,13 +31,13 @@ pub(super) fn error_with_hint(error: &Error, verb: Option<&str>) -> Option<Error
 
 #[cfg(test)]
 mod tests {
-    use crate::flags::Skep;
+    use crate::flags::SkepCli;
 
     #[test]
     fn services_say_what_they_have_instead() {
         let refusal = |words: &[&str]| {
             let words = [&["skep", "-H", "tcp://service:1"], words].concat();
-            Skep::read(words).unwrap_err().to_string()
+            SkepCli::parse_command_line(words).unwrap_err().to_string()
         };
         assert!(refusal(&["service", "update", "-v", "a:/b", "x"]).contains("--mount type=volume"));
         assert!(refusal(&["ps", "--device"]).contains("unexpected argument"));

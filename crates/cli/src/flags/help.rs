@@ -12,24 +12,24 @@ const NO_VALUES: [&str; 3] = ["", "0", "-1"];
 
 /// Adds examples and `--filter` keys to the help of a command and all its subcommands, and hides empty defaults.
 pub(super) fn extend_help(command: Command) -> Command {
-    complete_recursively(command, "")
+    extend_help_recursively(command, "")
 }
 
 /// Extends the help of `command` and its subcommands. `path` is the command's name without the program name, such as
 /// `service ls`.
-fn complete_recursively(command: Command, path: &str) -> Command {
+fn extend_help_recursively(command: Command, path: &str) -> Command {
     let command = command.mut_args(|arg| extend_argument_help(arg, path));
-    let command = match find_entry(EXAMPLES, path) {
+    let command = match find_command_entry(EXAMPLES, path) {
         Some(words) => command.after_help(format!("Example:\n  {}", format_example(path, words))),
         None => command,
     };
     command.mut_subcommands(|verb| {
         let path = format!("{path} {}", verb.get_name());
-        complete_recursively(verb, path.trim_start())
+        extend_help_recursively(verb, path.trim_start())
     })
 }
 
-fn find_entry(table: &[(&[&str], &'static str)], path: &str) -> Option<&'static str> {
+fn find_command_entry(table: &[(&[&str], &'static str)], path: &str) -> Option<&'static str> {
     table.iter().find(|(paths, _)| paths.contains(&path)).map(|(_, text)| *text)
 }
 
@@ -41,7 +41,7 @@ fn extend_argument_help(arg: Arg, path: &str) -> Arg {
     let defaults = arg.get_default_values();
     let is_none = !defaults.is_empty() && defaults.iter().all(|value| NO_VALUES.iter().any(|none| value == none));
     let arg = if is_none { arg.hide_default_value(true) } else { arg };
-    match find_entry(FILTERS, path) {
+    match find_command_entry(FILTERS, path) {
         Some(keys) if arg.get_id() == "filter" => {
             arg.value_name("KEY=VALUE").help(format!("Only what matches, by {keys} (repeatable)"))
         }
@@ -52,8 +52,8 @@ fn extend_argument_help(arg: Arg, path: &str) -> Arg {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::service::spec::split_words;
-    use crate::flags::Skep;
+    use crate::cmd::service::spec_from_flags::split_shell_words;
+    use crate::flags::SkepCli;
 
     /// Subcommands that are unsupported or have their own help.
     const WITHOUT_PAGE: [&str; 6] = ["trust", "checkpoint", "daemon", "raft", "compose bridge", "compose publish"];
@@ -72,11 +72,11 @@ mod tests {
             if takes_value && shows_default && (help.contains("default") || arg.get_default_values()[0].is_empty()) {
                 faults.push(format!("{path}: the default of {id} is none, or is said twice"));
             }
-            if id == "filter" && find_entry(FILTERS, path).is_none() {
+            if id == "filter" && find_command_entry(FILTERS, path).is_none() {
                 faults.push(format!("{path}: --filter does not name its keys"));
             }
         }
-        if command.get_subcommands().next().is_none() && find_entry(EXAMPLES, path).is_none() {
+        if command.get_subcommands().next().is_none() && find_command_entry(EXAMPLES, path).is_none() {
             faults.push(format!("{path}: there is no example"));
         }
         faults
@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn every_page_describes_its_arguments_with_true_defaults_keys_of_filters_and_an_example() {
         let mut found = Vec::new();
-        walk(&Skep::grammar(), "", &mut found);
+        walk(&SkepCli::command_for_help(), "", &mut found);
         assert!(found.is_empty(), "{}", found.join("\n"));
     }
 
@@ -104,9 +104,13 @@ mod tests {
             for path in *paths {
                 let line = format_example(path, words);
                 let typed = line.split(" > ").next().unwrap_or_default();
-                let typed = split_words(typed);
-                assert!(Skep::read(&typed).is_ok(), "{line}: {}", Skep::read(&typed).unwrap_err());
-                let mut matches = &Skep::grammar().try_get_matches_from(&typed).unwrap();
+                let typed = split_shell_words(typed);
+                assert!(
+                    SkepCli::parse_command_line(&typed).is_ok(),
+                    "{line}: {}",
+                    SkepCli::parse_command_line(&typed).unwrap_err()
+                );
+                let mut matches = &SkepCli::command_for_help().try_get_matches_from(&typed).unwrap();
                 let mut taken = Vec::new();
                 while let Some((name, complete_recursively)) = matches.subcommand() {
                     taken.push(name.to_owned());
@@ -119,7 +123,7 @@ mod tests {
 
     #[test]
     fn tables_name_only_commands_that_there_are() {
-        let grammar = Skep::grammar();
+        let grammar = SkepCli::command_for_help();
         for path in EXAMPLES.iter().chain(FILTERS).flat_map(|(paths, _)| *paths) {
             let found = path.split(' ').try_fold(&grammar, |command, name| command.find_subcommand(name));
             assert!(found.is_some_and(|found| path.ends_with(found.get_name())), "{path}");

@@ -1,41 +1,41 @@
 //! Flags of the `image` subcommands.
 
-use super::build_limits::BuildLimits;
+use super::build_limits::BuildLimitFlags;
 use super::{InspectFlags, ListFlags, PruneFlags};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Image {
+pub(crate) enum ImageCommand {
     /// Build an image from a Dockerfile
-    Build(Box<Build>),
+    Build(Box<ImageBuildFlags>),
     /// Show the history of an image
-    History(History),
+    History(HistoryFlags),
     /// Create an image from a root filesystem tarball
-    Import(Import),
+    Import(ImportFlags),
     /// Show detailed information about images
-    Inspect(ImageInspect),
+    Inspect(ImageInspectFlags),
     /// Load images from a tar archive or standard input
-    Load(Load),
+    Load(LoadFlags),
     /// List images
     #[command(visible_alias = "list")]
-    Ls(Images),
+    Ls(ImageListFlags),
     /// Remove unused images
     Prune(PruneFlags),
     /// Download an image from a registry
-    Pull(Pull),
+    Pull(PullFlags),
     /// Upload an image to a registry
-    Push(Push),
+    Push(PushFlags),
     /// Remove images
     #[command(visible_alias = "remove")]
-    Rm(Rmi),
+    Rm(RmiFlags),
     /// Save images to a tar archive
-    Save(Save),
+    Save(SaveFlags),
     /// Add a tag to an image
-    Tag(Tag),
+    Tag(TagFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Build {
+pub(crate) struct ImageBuildFlags {
     /// Name of the image (name:tag, repeatable)
     #[arg(short, long)]
     pub(crate) tag: Vec<String>,
@@ -115,13 +115,13 @@ pub(crate) struct Build {
     #[arg(long)]
     pub(crate) build_context: Vec<String>,
     #[command(flatten)]
-    pub(crate) limits: BuildLimits,
+    pub(crate) limits: BuildLimitFlags,
     /// Build context: a directory, the URL of a Git repository or an archive, or - for standard input
     pub(crate) context: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ImageInspect {
+pub(crate) struct ImageInspectFlags {
     /// Use only this platform of the image (os/arch)
     #[arg(long, default_value = "")]
     pub(crate) platform: String,
@@ -130,7 +130,7 @@ pub(crate) struct ImageInspect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Pull {
+pub(crate) struct PullFlags {
     /// Pull all tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
@@ -148,7 +148,7 @@ pub(crate) struct Pull {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Push {
+pub(crate) struct PushFlags {
     /// Push all tags of the repository
     #[arg(short, long)]
     pub(crate) all_tags: bool,
@@ -166,7 +166,7 @@ pub(crate) struct Push {
 }
 
 #[derive(Args)]
-pub(crate) struct Login {
+pub(crate) struct LoginFlags {
     /// User name
     #[arg(short, long)]
     pub(crate) username: Option<String>,
@@ -181,21 +181,21 @@ pub(crate) struct Login {
     pub(crate) server: String,
 }
 
-impl std::fmt::Debug for Login {
+impl std::fmt::Debug for LoginFlags {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Login").field("server", &self.server).finish_non_exhaustive()
     }
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Logout {
+pub(crate) struct LogoutFlags {
     /// Registry (host[:port])
     #[arg(default_value = "")]
     pub(crate) server: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Images {
+pub(crate) struct ImageListFlags {
     /// List the images of all live nodes, and which nodes have them
     #[arg(long, conflicts_with_all = ["filter", "digests"])]
     pub(crate) swarm: bool,
@@ -215,7 +215,7 @@ pub(crate) struct Images {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct History {
+pub(crate) struct HistoryFlags {
     /// Print sizes and times in human-readable form (default: true)
     #[arg(short = 'H', long, default_value_t = true)]
     pub(crate) human: bool,
@@ -236,7 +236,7 @@ pub(crate) struct History {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Import {
+pub(crate) struct ImportFlags {
     /// Dockerfile instruction for the image's config (repeatable)
     #[arg(short, long)]
     pub(crate) change: Vec<String>,
@@ -253,7 +253,7 @@ pub(crate) struct Import {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Load {
+pub(crate) struct LoadFlags {
     /// Read from this tar file instead of standard input
     #[arg(short, long)]
     pub(crate) input: Option<String>,
@@ -266,7 +266,7 @@ pub(crate) struct Load {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Save {
+pub(crate) struct SaveFlags {
     /// Write to this file instead of standard output
     #[arg(short, long)]
     pub(crate) output: Option<String>,
@@ -279,7 +279,7 @@ pub(crate) struct Save {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rmi {
+pub(crate) struct RmiFlags {
     /// Remove the image even if containers or other tags refer to it
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -295,7 +295,7 @@ pub(crate) struct Rmi {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Tag {
+pub(crate) struct TagFlags {
     /// Image by name or id
     pub(crate) source: String,
     /// New name of the image
@@ -303,7 +303,7 @@ pub(crate) struct Tag {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Search {
+pub(crate) struct SearchFlags {
     /// Maximum number of results
     #[arg(long, default_value_t = 25)]
     pub(crate) limit: u32,

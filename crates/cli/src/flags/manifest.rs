@@ -3,21 +3,21 @@
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Manifest {
+pub(crate) enum ManifestCommand {
     /// Set the platform of an image in a manifest list
-    Annotate(Annotate),
+    Annotate(AnnotateFlags),
     /// Create a local multi-platform manifest list for pushing
-    Create(Create),
+    Create(ManifestCreateFlags),
     /// Show an image manifest or a manifest list
-    Inspect(Inspect),
+    Inspect(ManifestInspectFlags),
     /// Push a manifest list to a registry
-    Push(Push),
+    Push(PushFlags),
     /// Remove local manifest lists
-    Rm(Rm),
+    Rm(RmFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Annotate {
+pub(crate) struct AnnotateFlags {
     /// Set the architecture
     #[arg(long, default_value = "")]
     pub(crate) arch: String,
@@ -40,7 +40,7 @@ pub(crate) struct Annotate {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Create {
+pub(crate) struct ManifestCreateFlags {
     /// Add to an existing manifest list
     #[arg(short, long)]
     pub(crate) amend: bool,
@@ -55,7 +55,7 @@ pub(crate) struct Create {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Inspect {
+pub(crate) struct ManifestInspectFlags {
     /// Allow a registry without TLS or with an untrusted certificate
     #[arg(long)]
     pub(crate) insecure: bool,
@@ -68,7 +68,7 @@ pub(crate) struct Inspect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Push {
+pub(crate) struct PushFlags {
     /// Allow a registry without TLS or with an untrusted certificate
     #[arg(long)]
     pub(crate) insecure: bool,
@@ -80,7 +80,7 @@ pub(crate) struct Push {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rm {
+pub(crate) struct RmFlags {
     /// Names of the manifest lists
     #[arg(required = true, value_name = "LIST")]
     pub(crate) lists: Vec<String>,

@@ -2,6 +2,7 @@
 
 pub(crate) mod build_limits;
 pub(crate) mod builder;
+mod choice_parser;
 pub(crate) mod compose;
 pub(crate) mod console;
 pub(crate) mod container;
@@ -24,7 +25,6 @@ pub(crate) mod stack;
 pub(crate) mod swarm;
 pub(crate) mod system;
 mod value_syntax;
-mod words;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -40,7 +40,7 @@ use std::ffi::OsString;
     arg_required_else_help = true,
     after_help = "Run 'skep COMMAND --help' for more on a command.\nThe daemon is started with 'skep daemon'; a first cluster with 'skep swarm init'."
 )]
-pub(crate) struct Skep {
+pub(crate) struct SkepCli {
     /// Daemon to connect to, given before the command: unix:///path, tcp://address:port or ssh://user@host
     // Not a global flag, because some subcommands have their own `--host`.
     #[arg(short = 'H', long, value_name = "HOST")]
@@ -56,7 +56,7 @@ pub(crate) struct Skep {
     #[command(flatten)]
     pub(crate) accepted: IgnoredFlags,
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) verb: TopLevelCommand,
 }
 
 /// Flags for TLS connections to a remote daemon.
@@ -90,53 +90,58 @@ pub(crate) struct IgnoredFlags {
     pub(crate) log_level: String,
 }
 
-impl Skep {
+impl SkepCli {
     /// Parses a command line whose first word is the program name.
     ///
     /// # Errors
     /// The command line is invalid, or asks for help or the version.
-    pub(crate) fn read(words: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Self, clap::Error> {
+    pub(crate) fn parse_command_line(
+        words: impl IntoIterator<Item = impl Into<OsString>>,
+    ) -> Result<Self, clap::Error> {
         let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
         let is_help = |error: &clap::Error| {
             matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
         };
-        let matches = value_syntax::read(Self::command()).try_get_matches_from(&words).map_err(|error| {
-            let shown = if is_help(&error) { Self::grammar().try_get_matches_from(&words).err() } else { None };
-            let error_with_hint = || flag_hints::error_with_hint(&error, subcommand_name(&words).as_deref());
-            shown.filter(is_help).or_else(error_with_hint).unwrap_or(error)
-        })?;
+        let matches =
+            value_syntax::adapt_for_parsing(Self::command()).try_get_matches_from(&words).map_err(|error| {
+                let shown =
+                    if is_help(&error) { Self::command_for_help().try_get_matches_from(&words).err() } else { None };
+                let error_with_hint = || flag_hints::error_with_hint(&error, subcommand_name(&words).as_deref());
+                shown.filter(is_help).or_else(error_with_hint).unwrap_or(error)
+            })?;
         Self::from_arg_matches(&matches)
     }
 
     /// Returns the command definition as shown in help, completion scripts and man pages.
-    pub(crate) fn grammar() -> clap::Command {
-        help::extend_help(value_syntax::shown(Self::command()))
+    pub(crate) fn command_for_help() -> clap::Command {
+        help::extend_help(value_syntax::adapt_for_help(Self::command()))
     }
 }
 
 /// Extracts the subcommand name from a command line that may be invalid.
 fn subcommand_name(words: &[OsString]) -> Option<String> {
-    let matches = value_syntax::read(Skep::command()).ignore_errors(true).try_get_matches_from(words).ok()?;
+    let matches =
+        value_syntax::adapt_for_parsing(SkepCli::command()).ignore_errors(true).try_get_matches_from(words).ok()?;
     matches.subcommand_name().map(str::to_owned)
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Verb {
+pub(crate) enum TopLevelCommand {
     // common commands
     /// Create and run a new container from an image
-    Run(Box<container::Run>),
+    Run(Box<container::RunFlags>),
     /// Run a command in a running container
-    Exec(container::Exec),
+    Exec(container::ExecFlags),
     /// List containers
-    Ps(container::Ps),
+    Ps(container::PsFlags),
     /// Build an image from a Dockerfile
-    Build(Box<image::Build>),
+    Build(Box<image::ImageBuildFlags>),
     /// Download an image from a registry
-    Pull(image::Pull),
+    Pull(image::PullFlags),
     /// Upload an image to a registry
-    Push(image::Push),
+    Push(image::PushFlags),
     /// List images
-    Images(image::Images),
+    Images(image::ImageListFlags),
     /// Show version information
     Version(FormatFlag),
     /// Show information about the daemon and its host
@@ -144,19 +149,19 @@ pub(crate) enum Verb {
 
     // management commands
     /// Manage compose projects on this host
-    Compose(Box<compose::Compose>),
+    Compose(Box<compose::ComposeFlags>),
     /// Manage containers
     #[command(subcommand)]
-    Container(container::Container),
+    Container(container::ContainerCommand),
     /// Manage contexts (named daemon endpoints)
     #[command(subcommand)]
-    Context(context::Context),
+    Context(context::ContextCommand),
     /// Manage images
     #[command(subcommand)]
-    Image(image::Image),
+    Image(image::ImageCommand),
     /// Manage manifests of images in registries
     #[command(subcommand)]
-    Manifest(manifest::Manifest),
+    Manifest(manifest::ManifestCommand),
     /// Sign images (not supported)
     #[command(disable_help_flag = true)]
     Trust(UnsupportedArgs),
@@ -165,42 +170,42 @@ pub(crate) enum Verb {
     Checkpoint(UnsupportedArgs),
     /// Manage builds
     #[command(subcommand)]
-    Builder(builder::Builder),
+    Builder(builder::BuilderCommand),
     /// Manage networks
     #[command(subcommand)]
-    Network(network::Network),
+    Network(network::NetworkCommand),
     /// Manage volumes
     #[command(subcommand)]
-    Volume(network::Volume),
+    Volume(network::VolumeCommand),
     /// Manage plugins
     #[command(subcommand)]
-    Plugin(plugin::Plugin),
+    Plugin(plugin::PluginCommand),
     /// Manage the swarm
     #[command(subcommand)]
-    Swarm(swarm::Swarm),
+    Swarm(swarm::SwarmCommand),
     /// Manage swarm nodes
     #[command(subcommand)]
-    Node(swarm::Node),
+    Node(swarm::NodeCommand),
     /// Manage services
     #[command(subcommand)]
-    Service(service::Service),
+    Service(service::ServiceCommand),
     /// Manage stacks of services
     #[command(subcommand)]
-    Stack(stack::Stack),
+    Stack(stack::StackCommand),
     /// Manage secrets
     #[command(subcommand)]
-    Secret(swarm::Secret),
+    Secret(swarm::SecretCommand),
     /// Manage configs
     #[command(subcommand)]
-    Config(swarm::Config),
+    Config(swarm::ConfigCommand),
     /// Manage the system
     #[command(subcommand)]
-    System(system::System),
+    System(system::SystemCommand),
 
     /// Check this host and its swarm for problems, and explain their consequences
-    Doctor(system::Doctor),
+    Doctor(system::DoctorFlags),
     /// Run the web console for the swarm
-    Console(console::Console),
+    Console(console::ConsoleFlags),
     /// Run the daemon
     #[command(disable_help_flag = true)]
     Daemon(PassthroughArgs),
@@ -210,73 +215,73 @@ pub(crate) enum Verb {
 
     // Docker's other top-level commands
     /// Attach to a running container
-    Attach(container::Attach),
+    Attach(container::AttachFlags),
     /// Create an image from a container's changes
-    Commit(container_files::Commit),
+    Commit(container_files::CommitFlags),
     /// Copy files between a container and the local filesystem
-    Cp(container_files::Cp),
+    Cp(container_files::CpFlags),
     /// Create a new container without starting it
-    Create(Box<container::Create>),
+    Create(Box<container::ContainerCreateFlags>),
     /// List the changes to a container's filesystem
-    Diff(container_files::Diff),
+    Diff(container_files::DiffFlags),
     /// Write a container's filesystem as a tar archive
-    Export(container_files::Export),
+    Export(container_files::ExportFlags),
     /// Show events as they happen
-    Events(system::Events),
+    Events(system::EventsFlags),
     /// Show the history of an image
-    History(image::History),
+    History(image::HistoryFlags),
     /// Create an image from a root filesystem tarball
-    Import(image::Import),
+    Import(image::ImportFlags),
     /// Show detailed information about objects of any type
-    Inspect(system::Inspect),
+    Inspect(system::InspectAnyObjectFlags),
     /// Kill running containers
-    Kill(container::Kill),
+    Kill(container::KillFlags),
     /// Load images from a tar archive or standard input
-    Load(image::Load),
+    Load(image::LoadFlags),
     /// Log in to a registry
-    Login(image::Login),
+    Login(image::LoginFlags),
     /// Log out from a registry
-    Logout(image::Logout),
+    Logout(image::LogoutFlags),
     /// Show the logs of a container
-    Logs(container::Logs),
+    Logs(container::LogsFlags),
     /// Pause all processes of containers
-    Pause(Names),
+    Pause(ObjectNamesFlags),
     /// List port mappings of a container
-    Port(container::Port),
+    Port(container::PortFlags),
     /// Rename a container
-    Rename(container::Rename),
+    Rename(container::RenameFlags),
     /// Restart containers
-    Restart(container::Stop),
+    Restart(container::StopFlags),
     /// Remove containers
-    Rm(container::Rm),
+    Rm(container::RmFlags),
     /// Remove images
-    Rmi(image::Rmi),
+    Rmi(image::RmiFlags),
     /// Save images to a tar archive
-    Save(image::Save),
+    Save(image::SaveFlags),
     /// Search a registry for images
-    Search(image::Search),
+    Search(image::SearchFlags),
     /// Start stopped containers
-    Start(container::Start),
+    Start(container::StartFlags),
     /// Show live resource usage of containers
-    Stats(container_resources::Stats),
+    Stats(container_resources::StatsFlags),
     /// Stop running containers
-    Stop(container::Stop),
+    Stop(container::StopFlags),
     /// Add a tag to an image
-    Tag(image::Tag),
+    Tag(image::TagFlags),
     /// Show a container's processes, or a live dashboard of nodes, services and tasks if none is given
-    Top(system::TopArgs),
+    Top(system::TopOrDashboardFlags),
     /// Unpause all processes of containers
-    Unpause(Names),
+    Unpause(ObjectNamesFlags),
     /// Update the resource limits of containers
-    Update(Box<container_resources::Update>),
+    Update(Box<container_resources::UpdateFlags>),
     /// Wait until containers stop and print their exit codes
-    Wait(Names),
+    Wait(ObjectNamesFlags),
     /// Import from a Docker host: images, volumes with their data, networks, containers and compose projects
-    ImportDocker(system::ImportDocker),
+    ImportDocker(system::ImportDockerFlags),
     /// Print a completion script for a shell
-    Completion(system::Completion),
+    Completion(system::CompletionFlags),
     /// Write man pages into a directory
-    Man(system::Man),
+    Man(system::ManPagesFlags),
 }
 
 /// The arguments of a Docker subcommand that skep does not support.
@@ -297,7 +302,7 @@ pub(crate) struct PassthroughArgs {
 
 /// Arguments that name one or more objects.
 #[derive(Args, Debug)]
-pub(crate) struct Names {
+pub(crate) struct ObjectNamesFlags {
     /// Names or ids
     #[arg(required = true, value_name = "NAME")]
     pub(crate) names: Vec<String>,

@@ -4,15 +4,15 @@ use super::{InspectFlags, ListFlags, PruneFlags, RemoveFlags};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Network {
+pub(crate) enum NetworkCommand {
     /// Connect a container to a network
-    Connect(Connect),
+    Connect(ConnectFlags),
     /// Create a network
-    Create(Box<NetworkCreate>),
+    Create(Box<NetworkCreateFlags>),
     /// Disconnect a container from a network
-    Disconnect(Disconnect),
+    Disconnect(DisconnectFlags),
     /// Show detailed information about networks
-    Inspect(NetworkInspect),
+    Inspect(NetworkInspectFlags),
     /// List networks
     #[command(visible_alias = "list")]
     Ls(ListFlags),
@@ -50,7 +50,7 @@ pub(crate) struct VerifyFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct NetworkCreate {
+pub(crate) struct NetworkCreateFlags {
     /// Allow standalone containers to attach (overlay)
     #[arg(long)]
     pub(crate) attachable: bool,
@@ -107,7 +107,7 @@ pub(crate) struct NetworkCreate {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct NetworkInspect {
+pub(crate) struct NetworkInspectFlags {
     /// Also show the network's services and their tasks
     #[arg(short, long)]
     pub(crate) verbose: bool,
@@ -116,7 +116,7 @@ pub(crate) struct NetworkInspect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Connect {
+pub(crate) struct ConnectFlags {
     /// Add a network alias for the container
     #[arg(long)]
     pub(crate) alias: Vec<String>,
@@ -145,7 +145,7 @@ pub(crate) struct Connect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Disconnect {
+pub(crate) struct DisconnectFlags {
     /// Disconnect even if the container is in a bad state
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -156,35 +156,35 @@ pub(crate) struct Disconnect {
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Volume {
+pub(crate) enum VolumeCommand {
     /// Abandon the data of volumes, so that their tasks start with empty ones
-    Abandon(VolumeAbandon),
+    Abandon(VolumeAbandonFlags),
     /// Write a volume's content to a compressed tar
-    Backup(VolumeBackup),
+    Backup(VolumeBackupFlags),
     /// Create a volume
-    Create(VolumeCreate),
+    Create(VolumeCreateFlags),
     /// Show detailed information about volumes
     Inspect(InspectFlags),
     /// List volumes
     #[command(visible_alias = "list")]
-    Ls(VolumeList),
+    Ls(VolumeListFlags),
     /// Move a volume, with the tasks that use it, to another node
-    Move(VolumeMove),
+    Move(VolumeMoveFlags),
     /// Remove unused volumes
     Prune(PruneFlags),
     /// Restore a volume's content from a tar archive
-    Restore(VolumeRestore),
+    Restore(VolumeRestoreFlags),
     /// Remove volumes
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
     /// Update a cluster volume (not supported)
-    Update(VolumeUpdate),
+    Update(VolumeUpdateFlags),
     /// Choose which node's copy of a volume services use
-    Use(VolumeUse),
+    Use(VolumeUseFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeList {
+pub(crate) struct VolumeListFlags {
     #[command(flatten)]
     pub(crate) list: ListFlags,
     /// List the named volumes on all nodes
@@ -193,7 +193,7 @@ pub(crate) struct VolumeList {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeBackup {
+pub(crate) struct VolumeBackupFlags {
     /// Command to run before the backup in a container that uses the volume (default: pause such containers instead)
     #[arg(long, default_value = "")]
     pub(crate) command: String,
@@ -207,7 +207,7 @@ pub(crate) struct VolumeBackup {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeRestore {
+pub(crate) struct VolumeRestoreFlags {
     /// Replace the content of a volume that is not empty; the old content is kept as another volume
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -224,7 +224,7 @@ pub(crate) struct VolumeRestore {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeMove {
+pub(crate) struct VolumeMoveFlags {
     /// Do not wait for the move to finish
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -238,7 +238,7 @@ pub(crate) struct VolumeMove {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeUse {
+pub(crate) struct VolumeUseFlags {
     /// Node whose copy services should stop using; needed if replicas on several nodes use volumes of this name
     #[arg(long)]
     pub(crate) from: Option<String>,
@@ -249,7 +249,7 @@ pub(crate) struct VolumeUse {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeAbandon {
+pub(crate) struct VolumeAbandonFlags {
     /// Node whose volume to abandon; needed if replicas on several nodes use volumes of this name
     #[arg(long)]
     pub(crate) from: Option<String>,
@@ -259,7 +259,7 @@ pub(crate) struct VolumeAbandon {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeUpdate {
+pub(crate) struct VolumeUpdateFlags {
     /// Availability of the volume: active, pause or drain
     #[arg(long)]
     pub(crate) availability: Option<String>,
@@ -268,7 +268,7 @@ pub(crate) struct VolumeUpdate {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VolumeCreate {
+pub(crate) struct VolumeCreateFlags {
     /// Volume driver
     #[arg(short, long, default_value = "local")]
     pub(crate) driver: String,

@@ -4,33 +4,33 @@ use super::{InspectFlags, ListFlags, RemoveFlags};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Plugin {
+pub(crate) enum PluginCommand {
     /// Create a plugin from a directory with config.json and rootfs/
-    Create(Create),
+    Create(PluginCreateFlags),
     /// Stop a plugin
-    Disable(Disable),
+    Disable(DisableFlags),
     /// Start a plugin
-    Enable(Enable),
+    Enable(EnableFlags),
     /// Show detailed information about plugins
     Inspect(InspectFlags),
     /// Install a plugin from a registry and start it
-    Install(Install),
+    Install(InstallFlags),
     /// List plugins
     #[command(visible_alias = "list")]
     Ls(ListFlags),
     /// Upload a plugin to a registry
-    Push(Push),
+    Push(PushFlags),
     /// Remove plugins
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
     /// Change the settings of a disabled plugin
-    Set(Set),
+    Set(PluginSetFlags),
     /// Upgrade a disabled plugin to another version
-    Upgrade(Upgrade),
+    Upgrade(UpgradeFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Create {
+pub(crate) struct PluginCreateFlags {
     /// Name of the plugin, also used for pushing it
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
@@ -39,7 +39,7 @@ pub(crate) struct Create {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Disable {
+pub(crate) struct DisableFlags {
     /// Disable the plugin even if volumes use it
     #[arg(short, long)]
     pub(crate) force: bool,
@@ -49,7 +49,7 @@ pub(crate) struct Disable {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Enable {
+pub(crate) struct EnableFlags {
     /// Seconds to wait for the plugin's first response
     #[arg(long, default_value_t = 30)]
     pub(crate) timeout: u64,
@@ -59,7 +59,7 @@ pub(crate) struct Enable {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Install {
+pub(crate) struct InstallFlags {
     /// Local name for the plugin
     #[arg(long, default_value = "")]
     pub(crate) alias: String,
@@ -78,14 +78,14 @@ pub(crate) struct Install {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Push {
+pub(crate) struct PushFlags {
     /// Plugin by name or id
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Set {
+pub(crate) struct PluginSetFlags {
     /// Plugin by name or id
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
@@ -95,7 +95,7 @@ pub(crate) struct Set {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Upgrade {
+pub(crate) struct UpgradeFlags {
     /// Grant all requested privileges without prompting
     #[arg(long)]
     pub(crate) grant_all_permissions: bool,

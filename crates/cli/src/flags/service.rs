@@ -1,54 +1,54 @@
 //! Flags of the `service` subcommands.
 
-use super::service_settings::{CommonFlags, ConvergenceFlags};
-use super::service_update::Update;
-use super::swarm::PrettyInspect;
-use super::words::one_of;
-use super::{ListFlags, Names};
+use super::choice_parser::one_of;
+use super::service_settings::{CommonServiceFlags, ConvergenceFlags};
+use super::service_update::ServiceUpdateFlags;
+use super::swarm::PrettyInspectFlags;
+use super::{ListFlags, ObjectNamesFlags};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Service {
+pub(crate) enum ServiceCommand {
     /// Back up a service's volumes now, using its --backup settings
-    Backup(Backup),
+    Backup(BackupFlags),
     /// Create a service
-    Create(Box<Create>),
+    Create(Box<ServiceCreateFlags>),
     /// Show detailed information about services
-    Inspect(PrettyInspect),
+    Inspect(PrettyInspectFlags),
     /// Show the logs of a service or a task
-    Logs(Logs),
+    Logs(LogsFlags),
     /// List services
     #[command(visible_alias = "list")]
     Ls(ListFlags),
     /// List the tasks of services
-    Ps(Ps),
+    Ps(PsFlags),
     /// Spread the tasks of services evenly across the nodes
-    Rebalance(Rebalance),
+    Rebalance(RebalanceFlags),
     /// Replace all tasks of services, following their update parallelism
-    Restart(Services),
+    Restart(ServiceNamesFlags),
     /// Remove services
     #[command(visible_alias = "remove")]
-    Rm(Names),
+    Rm(ObjectNamesFlags),
     /// Undo the last update of a service
-    Rollback(Rollback),
+    Rollback(RollbackOrRunFlags),
     /// Run a job now
-    Run(Rollback),
+    Run(RollbackOrRunFlags),
     /// List the last runs of a scheduled job
-    Runs(Runs),
+    Runs(JobRunsFlags),
     /// Change how many replicas services have (SERVICE=REPLICAS ...)
-    Scale(Scale),
+    Scale(ScaleFlags),
     /// Start stopped services with their previous number of replicas
-    Start(Services),
+    Start(ServiceNamesFlags),
     /// Stop all tasks of services, keeping the services until they are started again
-    Stop(Services),
+    Stop(ServiceNamesFlags),
     /// Change a service
-    Update(Box<Update>),
+    Update(Box<ServiceUpdateFlags>),
     /// Explain what a service or task is waiting for
     Why(WhyFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rebalance {
+pub(crate) struct RebalanceFlags {
     /// Rebalance all services, and also even out the total load across the nodes
     #[arg(long)]
     pub(crate) all: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Rebalance {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Backup {
+pub(crate) struct BackupFlags {
     /// A service's name or id
     pub(crate) service: String,
 }
@@ -76,7 +76,7 @@ pub(crate) struct WhyFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Create {
+pub(crate) struct ServiceCreateFlags {
     #[command(flatten)]
     pub(crate) convergence: ConvergenceFlags,
     /// Name of the service
@@ -161,14 +161,14 @@ pub(crate) struct Create {
     #[arg(long)]
     pub(crate) with_registry_auth: bool,
     #[command(flatten)]
-    pub(crate) common: CommonFlags,
+    pub(crate) common: CommonServiceFlags,
     /// Image, command and its arguments
     #[arg(required = true, trailing_var_arg = true, value_names = ["IMAGE", "COMMAND"])]
     pub(crate) words: Vec<String>,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Logs {
+pub(crate) struct LogsFlags {
     /// Show the extra attributes of each line (labels, environment variables)
     #[arg(long)]
     pub(crate) details: bool,
@@ -201,7 +201,7 @@ pub(crate) struct Logs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Ps {
+pub(crate) struct PsFlags {
     #[command(flatten)]
     pub(crate) list: ListFlags,
     /// Show IDs instead of names
@@ -213,7 +213,7 @@ pub(crate) struct Ps {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rollback {
+pub(crate) struct RollbackOrRunFlags {
     #[command(flatten)]
     pub(crate) convergence: ConvergenceFlags,
     /// Service by name or id
@@ -221,7 +221,7 @@ pub(crate) struct Rollback {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Runs {
+pub(crate) struct JobRunsFlags {
     /// Output format: "table", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
@@ -233,7 +233,7 @@ pub(crate) struct Runs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Scale {
+pub(crate) struct ScaleFlags {
     /// Do not wait for the service to converge
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -244,7 +244,7 @@ pub(crate) struct Scale {
 
 /// Services to stop, start or restart.
 #[derive(Args, Debug)]
-pub(crate) struct Services {
+pub(crate) struct ServiceNamesFlags {
     #[command(flatten)]
     pub(crate) convergence: ConvergenceFlags,
     /// Services by name or id

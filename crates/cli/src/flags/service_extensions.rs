@@ -75,7 +75,7 @@ pub(crate) struct ExtensionFlags {
 
 impl ExtensionFlags {
     /// Converts the flags that were given to service labels, as `(skep.FLAG, value)` pairs.
-    pub(crate) fn labels(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn to_labels(&self) -> impl Iterator<Item = (String, String)> {
         let list = |given: &[String]| (!given.is_empty()).then(|| given.join(","));
         let all = [
             ("schedule", self.schedule.clone()),

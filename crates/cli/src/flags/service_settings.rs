@@ -1,7 +1,7 @@
 //! Flags that `service create` and `service update` share.
 
+use super::choice_parser::one_of;
 use super::container::HealthFlags;
-use super::words::one_of;
 use clap::Args;
 
 /// Flags that control whether a command waits for tasks to converge.
@@ -17,7 +17,7 @@ pub(crate) struct ConvergenceFlags {
 
 /// Flags with the same meaning in `create` and `update`.
 #[derive(Args, Debug, Default)]
-pub(crate) struct CommonFlags {
+pub(crate) struct CommonServiceFlags {
     /// Endpoint mode: one virtual IP for all tasks (vip), or DNS round robin (dnsrr)
     #[arg(long, value_parser = one_of(&["vip", "dnsrr"]))]
     pub(crate) endpoint_mode: Option<String>,

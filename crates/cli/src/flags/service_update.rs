@@ -1,10 +1,10 @@
 //! Flags of `service update`: the single-value flags of `service create`, plus flags that add and remove list entries.
 
-use super::service_settings::{CommonFlags, ConvergenceFlags};
+use super::service_settings::{CommonServiceFlags, ConvergenceFlags};
 use clap::Args;
 
 #[derive(Args, Debug)]
-pub(crate) struct Update {
+pub(crate) struct ServiceUpdateFlags {
     #[command(flatten)]
     pub(crate) convergence: ConvergenceFlags,
     /// New image for the service
@@ -146,7 +146,7 @@ pub(crate) struct Update {
     #[arg(long)]
     pub(crate) dns_search_rm: Vec<String>,
     #[command(flatten)]
-    pub(crate) common: CommonFlags,
+    pub(crate) common: CommonServiceFlags,
     /// Service by name or id
     pub(crate) service: String,
 }

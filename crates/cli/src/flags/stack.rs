@@ -1,30 +1,30 @@
 //! Flags of the `stack` subcommands.
 
-use super::{ListFlags, Names};
+use super::{ListFlags, ObjectNamesFlags};
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Stack {
+pub(crate) enum StackCommand {
     /// Print the merged compose file
-    Config(Config),
+    Config(ConfigFlags),
     /// Deploy a new stack or update one
     #[command(visible_alias = "up")]
-    Deploy(Deploy),
+    Deploy(DeployFlags),
     /// List stacks
     #[command(visible_alias = "list")]
-    Ls(Ls),
+    Ls(LsFlags),
     /// List the tasks of a stack
-    Ps(Ps),
+    Ps(PsFlags),
     /// Remove stacks
     #[command(visible_aliases = ["down", "remove"])]
-    Rm(Rm),
+    Rm(RmFlags),
     /// List the services of a stack
-    Services(Services),
+    Services(StackServicesFlags),
 }
 
 /// Flags that select the compose files and profiles of a stack.
 #[derive(Args, Debug)]
-pub(crate) struct Files {
+pub(crate) struct ComposeFileFlags {
     /// Compose files, or - for standard input (repeatable or comma-separated; later ones win). Variables missing from
     /// the environment are read from .env next to the first file
     #[arg(short = 'c', long = "compose-file", required = true, value_delimiter = ',')]
@@ -35,18 +35,18 @@ pub(crate) struct Files {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Config {
+pub(crate) struct ConfigFlags {
     #[command(flatten)]
-    pub(crate) files: Files,
+    pub(crate) files: ComposeFileFlags,
     /// Do not interpolate environment variables
     #[arg(long)]
     pub(crate) skip_interpolation: bool,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Deploy {
+pub(crate) struct DeployFlags {
     #[command(flatten)]
-    pub(crate) files: Files,
+    pub(crate) files: ComposeFileFlags,
     /// Do not wait for the stack to converge (services still wait for their dependencies)
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     pub(crate) detach: bool,
@@ -70,14 +70,14 @@ pub(crate) struct Deploy {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Ls {
+pub(crate) struct LsFlags {
     /// Output format: "table", "table TEMPLATE", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Ps {
+pub(crate) struct PsFlags {
     #[command(flatten)]
     pub(crate) list: ListFlags,
     /// Show IDs instead of names
@@ -88,7 +88,7 @@ pub(crate) struct Ps {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Services {
+pub(crate) struct StackServicesFlags {
     #[command(flatten)]
     pub(crate) list: ListFlags,
     /// Name of the stack
@@ -96,10 +96,10 @@ pub(crate) struct Services {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rm {
+pub(crate) struct RmFlags {
     /// Do not wait until the stack is fully removed
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false")]
     pub(crate) detach: bool,
     #[command(flatten)]
-    pub(crate) stacks: Names,
+    pub(crate) stacks: ObjectNamesFlags,
 }

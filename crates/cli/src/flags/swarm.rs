@@ -1,40 +1,40 @@
 //! Flags of the `swarm`, `node`, `secret` and `config` subcommands.
 
-use super::words::one_of;
+use super::choice_parser::one_of;
 use super::{ListFlags, RemoveFlags};
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Swarm {
+pub(crate) enum SwarmCommand {
     /// Change this node's address, or the manager address that it connects to
-    Address(Address),
+    Address(ChangeAddressFlags),
     /// Write an encrypted backup of the swarm's state to a file
-    Backup(Backup),
+    Backup(BackupFlags),
     /// Show the swarm's root certificate, or replace it
-    Ca(Ca),
+    Ca(CaFlags),
     /// Import a running Docker swarm: networks, configs, secrets, services and node labels
-    Import(Import),
+    Import(ImportFlags),
     /// Start a new swarm
-    Init(Box<Init>),
+    Init(Box<InitFlags>),
     /// Join a swarm
-    Join(Join),
+    Join(JoinFlags),
     /// Show and rotate join tokens
-    JoinToken(JoinToken),
+    JoinToken(JoinTokenFlags),
     /// Leave the swarm
-    Leave(Leave),
+    Leave(LeaveFlags),
     /// Restore a swarm from a backup, with this node as its only manager
-    Restore(Restore),
+    Restore(RestoreFlags),
     /// Unlock this node's manager
     Unlock,
     /// Show and rotate the key that unlocks managers
-    UnlockKey(UnlockKey),
+    UnlockKey(UnlockKeyFlags),
     /// Change settings of the swarm
-    Update(Update),
+    Update(SwarmUpdateFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Backup {
+pub(crate) struct BackupFlags {
     /// File with the passphrase; without it, the swarm's unlock key is used if there is one
     #[arg(long)]
     pub(crate) passphrase_file: Option<PathBuf>,
@@ -43,7 +43,7 @@ pub(crate) struct Backup {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Address {
+pub(crate) struct ChangeAddressFlags {
     /// Address or interface advertised to other nodes (format: ADDRESS|INTERFACE[:PORT])
     #[arg(long, required_unless_present_any = ["data_path_addr", "manager"])]
     pub(crate) advertise_addr: Option<String>,
@@ -56,7 +56,7 @@ pub(crate) struct Address {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Import {
+pub(crate) struct ImportFlags {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
@@ -74,7 +74,7 @@ pub(crate) struct Import {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Restore {
+pub(crate) struct RestoreFlags {
     /// File with the passphrase or unlock key of the backup
     #[arg(long)]
     pub(crate) passphrase_file: Option<PathBuf>,
@@ -92,7 +92,7 @@ pub(crate) struct Restore {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Ca {
+pub(crate) struct CaFlags {
     /// Rotate the root certificate; a new one is generated unless you provide one
     #[arg(long)]
     pub(crate) rotate: bool,
@@ -117,7 +117,7 @@ pub(crate) struct Ca {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct UnlockKey {
+pub(crate) struct UnlockKeyFlags {
     /// Generate a new unlock key, invalidating the old one
     #[arg(long)]
     pub(crate) rotate: bool,
@@ -127,7 +127,7 @@ pub(crate) struct UnlockKey {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Init {
+pub(crate) struct InitFlags {
     /// Address advertised to other nodes (address or interface[:port])
     #[arg(long, default_value = "")]
     pub(crate) advertise_addr: String,
@@ -156,12 +156,12 @@ pub(crate) struct Init {
     #[arg(long)]
     pub(crate) autolock: bool,
     #[command(flatten)]
-    pub(crate) settings: Settings,
+    pub(crate) settings: SwarmSettingsFlags,
 }
 
 /// Flags that `init` and `update` share.
 #[derive(Args, Debug)]
-pub(crate) struct Settings {
+pub(crate) struct SwarmSettingsFlags {
     /// Validity period of node certificates
     #[arg(long)]
     pub(crate) cert_expiry: Option<String>,
@@ -183,7 +183,7 @@ pub(crate) struct Settings {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Join {
+pub(crate) struct JoinFlags {
     /// Join token, which determines whether the node becomes a worker or a manager
     #[arg(long)]
     pub(crate) token: String,
@@ -204,7 +204,7 @@ pub(crate) struct Join {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct JoinToken {
+pub(crate) struct JoinTokenFlags {
     /// Generate a new join token, invalidating the old one
     #[arg(long)]
     pub(crate) rotate: bool,
@@ -217,43 +217,43 @@ pub(crate) struct JoinToken {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Leave {
+pub(crate) struct LeaveFlags {
     /// Leave even if this node is a manager
     #[arg(short, long)]
     pub(crate) force: bool,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Update {
+pub(crate) struct SwarmUpdateFlags {
     /// Whether managers are locked after a restart
     #[arg(long)]
     pub(crate) autolock: Option<bool>,
     #[command(flatten)]
-    pub(crate) settings: Settings,
+    pub(crate) settings: SwarmSettingsFlags,
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Node {
+pub(crate) enum NodeCommand {
     /// Demote managers to workers
-    Demote(super::Names),
+    Demote(super::ObjectNamesFlags),
     /// Show detailed information about nodes
-    Inspect(PrettyInspect),
+    Inspect(PrettyInspectFlags),
     /// List nodes
     #[command(visible_alias = "list")]
     Ls(ListFlags),
     /// Promote workers to managers
-    Promote(super::Names),
+    Promote(super::ObjectNamesFlags),
     /// List the tasks of nodes
-    Ps(NodePs),
+    Ps(NodePsFlags),
     /// Remove nodes from the swarm
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
     /// Change a node
-    Update(NodeUpdate),
+    Update(NodeUpdateFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct PrettyInspect {
+pub(crate) struct PrettyInspectFlags {
     /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
@@ -266,7 +266,7 @@ pub(crate) struct PrettyInspect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct NodePs {
+pub(crate) struct NodePsFlags {
     /// Show IDs instead of names
     #[arg(long)]
     pub(crate) no_resolve: bool,
@@ -277,7 +277,7 @@ pub(crate) struct NodePs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct NodeUpdate {
+pub(crate) struct NodeUpdateFlags {
     /// Whether the node accepts new tasks; drain also moves its existing tasks away
     #[arg(long, value_parser = one_of(&["active", "pause", "drain"]))]
     pub(crate) availability: Option<String>,
@@ -295,39 +295,39 @@ pub(crate) struct NodeUpdate {
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Secret {
+pub(crate) enum SecretCommand {
     /// Create a secret from a file or standard input
-    Create(CreateFile),
+    Create(SecretOrConfigCreateFlags),
     /// Show detailed information about secrets (never their content)
-    Inspect(PrettyInspect),
+    Inspect(PrettyInspectFlags),
     /// List secrets
     #[command(visible_alias = "list")]
     Ls(ListFlags),
     /// Remove secrets
     #[command(visible_alias = "remove")]
-    Rm(super::Names),
+    Rm(super::ObjectNamesFlags),
     /// Update a secret's content; services that use it are restarted one by one
-    Update(UpdateFile),
+    Update(SecretOrConfigUpdateFlags),
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Config {
+pub(crate) enum ConfigCommand {
     /// Create a config from a file or standard input
-    Create(CreateFile),
+    Create(SecretOrConfigCreateFlags),
     /// Show detailed information about configs
-    Inspect(PrettyInspect),
+    Inspect(PrettyInspectFlags),
     /// List configs
     #[command(visible_alias = "list")]
     Ls(ListFlags),
     /// Remove configs
     #[command(visible_alias = "remove")]
-    Rm(super::Names),
+    Rm(super::ObjectNamesFlags),
     /// Update a config's content; services that use it are restarted one by one
-    Update(UpdateFile),
+    Update(SecretOrConfigUpdateFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct UpdateFile {
+pub(crate) struct SecretOrConfigUpdateFlags {
     /// Add or change a label
     #[arg(long)]
     pub(crate) label_add: Vec<String>,
@@ -342,7 +342,7 @@ pub(crate) struct UpdateFile {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct CreateFile {
+pub(crate) struct SecretOrConfigCreateFlags {
     /// Set a label
     #[arg(short, long)]
     pub(crate) label: Vec<String>,

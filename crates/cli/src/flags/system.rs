@@ -4,24 +4,24 @@ use super::FormatFlag;
 use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum System {
+pub(crate) enum SystemCommand {
     /// Proxy standard input and output to the daemon's socket, for SSH clients
     #[command(hide = true)]
     DialStdio,
     /// Show disk usage
-    Df(Df),
+    Df(DiskUsageFlags),
     /// Check this host for problems, and explain their consequences
-    Doctor(Doctor),
+    Doctor(DoctorFlags),
     /// Show events as they happen
-    Events(Events),
+    Events(EventsFlags),
     /// Show information about the daemon and its host
     Info(FormatFlag),
     /// Remove unused containers, networks and images
-    Prune(SystemPrune),
+    Prune(SystemPruneFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Df {
+pub(crate) struct DiskUsageFlags {
     /// Output format: "table", "json" or a Go template
     #[arg(long, default_value = "")]
     pub(crate) format: String,
@@ -31,7 +31,7 @@ pub(crate) struct Df {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Doctor {
+pub(crate) struct DoctorFlags {
     /// Output format: text or json
     #[arg(long, default_value = "")]
     pub(crate) format: String,
@@ -41,7 +41,7 @@ pub(crate) struct Doctor {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct SystemPrune {
+pub(crate) struct SystemPruneFlags {
     /// Prune on every node of the swarm
     #[arg(long)]
     pub(crate) all_nodes: bool,
@@ -60,7 +60,7 @@ pub(crate) struct SystemPrune {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Events {
+pub(crate) struct EventsFlags {
     /// Filter by key=value (repeatable)
     #[arg(short, long)]
     pub(crate) filter: Vec<String>,
@@ -76,7 +76,7 @@ pub(crate) struct Events {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Inspect {
+pub(crate) struct InspectAnyObjectFlags {
     /// Output format: a Go template or "json"
     #[arg(short, long, default_value = "")]
     pub(crate) format: String,
@@ -92,7 +92,7 @@ pub(crate) struct Inspect {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ImportDocker {
+pub(crate) struct ImportDockerFlags {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
@@ -105,19 +105,19 @@ pub(crate) struct ImportDocker {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Man {
+pub(crate) struct ManPagesFlags {
     /// Directory for skep.1 and the pages of the subcommands
     pub(crate) folder: String,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Completion {
+pub(crate) struct CompletionFlags {
     /// Shell to generate the script for: bash, zsh, fish, elvish or powershell
     pub(crate) shell: clap_complete::Shell,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct TopArgs {
+pub(crate) struct TopOrDashboardFlags {
     /// Container by name or id
     pub(crate) container: Option<String>,
     /// Options for the ps command that lists the processes

@@ -6,9 +6,9 @@ use std::any::TypeId;
 
 /// Configures a clap command to parse flags as Docker does. For example, if a single-value flag is repeated, the last
 /// value wins.
-pub(super) fn read(command: Command) -> Command {
-    map_args(command.args_override_self(true), |arg| match arg {
-        arg if is_boolean(&arg) => boolean(arg),
+pub(super) fn adapt_for_parsing(command: Command) -> Command {
+    map_args_recursively(command.args_override_self(true), |arg| match arg {
+        arg if is_boolean_flag(&arg) => allow_explicit_bool_value(arg),
         // The next argument is the flag's value, even if it starts with a hyphen.
         arg if !arg.is_positional() && arg.get_action().takes_values() => arg.allow_hyphen_values(true),
         arg => arg,
@@ -17,11 +17,11 @@ pub(super) fn read(command: Command) -> Command {
 
 /// Makes a boolean flag accept `--flag`, `--flag=true` and `--flag=false`. The `=` is required, or the flag would
 /// consume the next argument.
-fn boolean(arg: Arg) -> Arg {
+fn allow_explicit_bool_value(arg: Arg) -> Arg {
     let is_unset_false = matches!(arg.get_action(), ArgAction::SetTrue) && arg.get_default_values().is_empty();
     let arg = if is_unset_false { arg.default_value("false") } else { arg };
     arg.action(ArgAction::Set)
-        .value_parser(crate::parse::boolean)
+        .value_parser(crate::parse::parse_go_bool)
         .value_name("BOOL")
         .num_args(0..=1)
         .require_equals(true)
@@ -30,16 +30,16 @@ fn boolean(arg: Arg) -> Arg {
 
 /// Configures a clap command for help and completion output, so that boolean flags appear as `--flag` without the
 /// rarely used `=true` or `=false`.
-pub(super) fn shown(command: Command) -> Command {
+pub(super) fn adapt_for_help(command: Command) -> Command {
     let plain = |arg: Arg| arg.action(ArgAction::SetTrue).num_args(0).require_equals(false);
-    map_args(command, |arg| if is_boolean(&arg) { plain(arg) } else { arg })
+    map_args_recursively(command, |arg| if is_boolean_flag(&arg) { plain(arg) } else { arg })
 }
 
-fn map_args(command: Command, to: impl Fn(Arg) -> Arg + Copy) -> Command {
-    command.mut_args(to).mut_subcommands(|subcommand| map_args(subcommand, to))
+fn map_args_recursively(command: Command, to: impl Fn(Arg) -> Arg + Copy) -> Command {
+    command.mut_args(to).mut_subcommands(|subcommand| map_args_recursively(subcommand, to))
 }
 
-fn is_boolean(arg: &Arg) -> bool {
+fn is_boolean_flag(arg: &Arg) -> bool {
     arg.get_value_parser().type_id() == TypeId::of::<bool>()
         && matches!(arg.get_action(), ArgAction::Set | ArgAction::SetTrue)
 }
@@ -47,14 +47,14 @@ fn is_boolean(arg: &Arg) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::Skep;
+    use crate::flags::SkepCli;
     use clap::CommandFactory as _;
     use clap::parser::ValueSource;
 
     /// Checks the boolean flags of a command and its subcommands, and returns their number.
     fn check(path: &str, command: &Command) -> usize {
         let path = format!("{path} {}", command.get_name());
-        let booleans: Vec<&Arg> = command.get_arguments().filter(|arg| is_boolean(arg)).collect();
+        let booleans: Vec<&Arg> = command.get_arguments().filter(|arg| is_boolean_flag(arg)).collect();
         for arg in &booleans {
             let long = arg.get_long().map(|name| format!("--{name}"));
             let short = arg.get_short().map(|name| format!("-{name}"));
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn every_boolean_takes_all_three_forms_and_never_the_next_word() {
-        let mut grammar = read(Skep::command());
+        let mut grammar = adapt_for_parsing(SkepCli::command());
         grammar.build();
         let found = check("", &grammar);
         assert!(found > 150, "only {found} booleans were found");
@@ -89,7 +89,9 @@ mod tests {
 
     #[test]
     fn a_value_may_begin_with_a_dash() {
-        let crate::flags::Verb::Run(run) = Skep::read(["skep", "run", "--name", "-d", "busybox"]).unwrap().verb else {
+        let crate::flags::TopLevelCommand::Run(run) =
+            SkepCli::parse_command_line(["skep", "run", "--name", "-d", "busybox"]).unwrap().verb
+        else {
             panic!("run")
         };
         assert_eq!((run.create.name.as_str(), run.detach), ("-d", false));
@@ -97,7 +99,7 @@ mod tests {
 
     #[test]
     fn help_shows_plain_flags() {
-        let help = |words: &[&str]| Skep::read(words).unwrap_err().to_string();
+        let help = |words: &[&str]| SkepCli::parse_command_line(words).unwrap_err().to_string();
         let shown = help(&["skep", "service", "create", "--help"]);
         assert!(shown.contains("--read-only") && !shown.contains("BOOL"), "{shown}");
     }

@@ -1,18 +1,18 @@
 //! Stores manifest lists that have not been pushed yet, in the Docker client's `~/.docker/manifests`.
 
-use super::{Entry, full_name};
+use super::{ManifestListEntry, format_full_reference};
 use crate::docker_config;
 use anyhow::{Context, Result};
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-pub(crate) struct Store {
+pub(crate) struct ManifestListStore {
     directory: PathBuf,
 }
 
-impl Store {
+impl ManifestListStore {
     /// Opens the current user's manifest store.
     ///
     /// # Errors
@@ -21,16 +21,16 @@ impl Store {
         Ok(Self { directory: docker_config::config_dir()?.join("manifests") })
     }
 
-    fn list_directory(&self, list: &Reference) -> PathBuf {
-        self.directory.join(file_name(list))
+    fn manifest_list_dir(&self, list: &ImageReference) -> PathBuf {
+        self.directory.join(reference_to_file_name(list))
     }
 
     /// Returns the entries of a manifest list, sorted by name. Empty if the list does not exist.
     ///
     /// # Errors
     /// A file cannot be read.
-    pub(crate) fn entries(&self, list: &Reference) -> Result<Vec<Entry>> {
-        let entries = match fs::read_dir(self.list_directory(list)) {
+    pub(crate) fn entries(&self, list: &ImageReference) -> Result<Vec<ManifestListEntry>> {
+        let entries = match fs::read_dir(self.manifest_list_dir(list)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             other => other?,
         };
@@ -38,7 +38,7 @@ impl Store {
         paths.sort();
         let read = |path: &PathBuf| {
             let entry = serde_json::from_slice(&fs::read(path)?);
-            entry.map(Entry).with_context(|| format!("{} is not a manifest", path.display()))
+            entry.map(ManifestListEntry).with_context(|| format!("{} is not a manifest", path.display()))
         };
         paths.iter().map(read).collect()
     }
@@ -47,10 +47,15 @@ impl Store {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub(crate) fn put(&self, list: &Reference, image: &Reference, entry: &Entry) -> Result<()> {
-        let directory = self.list_directory(list);
+    pub(crate) fn save_entry(
+        &self,
+        list: &ImageReference,
+        image: &ImageReference,
+        entry: &ManifestListEntry,
+    ) -> Result<()> {
+        let directory = self.manifest_list_dir(list);
         fs::create_dir_all(&directory)?;
-        let path = directory.join(file_name(image));
+        let path = directory.join(reference_to_file_name(image));
         fs::write(&path, entry.0.to_string()).with_context(|| path.display().to_string())
     }
 
@@ -58,8 +63,8 @@ impl Store {
     ///
     /// # Errors
     /// The files cannot be removed.
-    pub(crate) fn remove(&self, list: &Reference) -> Result<bool> {
-        match fs::remove_dir_all(self.list_directory(list)) {
+    pub(crate) fn remove(&self, list: &ImageReference) -> Result<bool> {
+        match fs::remove_dir_all(self.manifest_list_dir(list)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
             other => Ok(other.map(|()| true)?),
         }
@@ -67,8 +72,8 @@ impl Store {
 }
 
 /// Converts a reference to a file name, such as `127.0.0.1:5000/a/b:1` to `127.0.0.1-5000_a_b-1`.
-fn file_name(image: &Reference) -> String {
-    full_name(image).replace(':', "-").replace('/', "_")
+fn reference_to_file_name(image: &ImageReference) -> String {
+    format_full_reference(image).replace(':', "-").replace('/', "_")
 }
 
 #[cfg(test)]
@@ -79,11 +84,11 @@ mod tests {
     #[test]
     fn a_list_lies_where_docker_looks_for_it() {
         let directory = tempfile::tempdir().unwrap();
-        let store = Store { directory: directory.path().to_owned() };
+        let store = ManifestListStore { directory: directory.path().to_owned() };
         let name = |text: &str| crate::manifest::parse_reference(text).unwrap();
         let list = name("127.0.0.1:5000/t/all:1");
         let image = name("busybox");
-        store.put(&list, &image, &Entry(json!({"Ref": "x"}))).unwrap();
+        store.save_entry(&list, &image, &ManifestListEntry(json!({"Ref": "x"}))).unwrap();
         assert!(directory.path().join("127.0.0.1-5000_t_all-1/docker.io_library_busybox-latest").exists());
         assert_eq!(store.entries(&list).unwrap().len(), 1);
         assert!(store.remove(&list).unwrap() && !store.remove(&list).unwrap());

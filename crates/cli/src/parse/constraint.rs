@@ -14,7 +14,7 @@ const SIMILARITY_MIN: f32 = 0.6;
 ///
 /// # Errors
 /// The key is not a node attribute or label.
-pub(crate) fn check_constraint(text: &str) -> Result<()> {
+pub(crate) fn validate_placement_constraint(text: &str) -> Result<()> {
     // The daemon reports other syntax errors.
     let Some(at) = [text.find("=="), text.find("!=")].into_iter().flatten().min() else { return Ok(()) };
     let key = text[..at].trim().to_ascii_lowercase();
@@ -46,7 +46,7 @@ mod tests {
         for good in
             ["node.labels.disk==ssd", "engine.labels.a.b != c", "node.role==manager", "Node.Hostname==a", "junk"]
         {
-            assert!(check_constraint(good).is_ok(), "{good}");
+            assert!(validate_placement_constraint(good).is_ok(), "{good}");
         }
         for (bad, guess) in [
             ("node.lables.disk==ssd", "did you mean node.labels.disk?"),
@@ -55,7 +55,7 @@ mod tests {
             ("engine.lable.x!=a", "did you mean engine.labels.x?"),
             ("disk==ssd", "node.labels.NAME"),
         ] {
-            let refusal = check_constraint(bad).unwrap_err().to_string();
+            let refusal = validate_placement_constraint(bad).unwrap_err().to_string();
             assert!(refusal.contains(guess), "{refusal}");
         }
     }

@@ -1,13 +1,13 @@
 //! Parses the long form of mounts (`--mount`).
 
-use super::{boolean, bytes, key_value_fields, mount_source};
+use super::{parse_byte_size, parse_go_bool, resolve_mount_source, split_key_value_fields};
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::{Map, Value};
 
 /// Parses `--mount type=...,source=...,target=...` into a `Mount` object.
-pub(crate) fn mount(text: &str) -> Result<Value> {
+pub(crate) fn parse_mount_flag(text: &str) -> Result<Value> {
     let flag = |value: &str| {
-        let value = if value.is_empty() { Ok(true) } else { boolean(value) };
+        let value = if value.is_empty() { Ok(true) } else { parse_go_bool(value) };
         value.with_context(|| format!("invalid argument \"{text}\" for \"--mount\" flag"))
     };
     let mut object = Map::new();
@@ -16,13 +16,13 @@ pub(crate) fn mount(text: &str) -> Result<Value> {
     let mut volume = Map::new();
     let mut tmpfs = Map::new();
     let mut image = Map::new();
-    for (key, value) in key_value_fields(text)? {
+    for (key, value) in split_key_value_fields(text)? {
         match key.as_str() {
             "type" => {
                 object.insert("Type".into(), value.to_ascii_lowercase().into());
             }
             "source" | "src" => {
-                object.insert("Source".into(), mount_source(&value).into());
+                object.insert("Source".into(), resolve_mount_source(&value).into());
             }
             "target" | "dst" | "destination" => {
                 object.insert("Target".into(), value.into());
@@ -67,7 +67,7 @@ pub(crate) fn mount(text: &str) -> Result<Value> {
                 image.insert("Subpath".into(), value.into());
             }
             "tmpfs-size" => {
-                tmpfs.insert("SizeBytes".into(), bytes(&value)?.into());
+                tmpfs.insert("SizeBytes".into(), parse_byte_size(&value)?.into());
             }
             "tmpfs-mode" => {
                 let mode =
@@ -108,18 +108,18 @@ mod tests {
 
     #[test]
     fn mounts() {
-        let value = mount("type=bind,source=/a,target=/b,readonly").unwrap();
+        let value = parse_mount_flag("type=bind,source=/a,target=/b,readonly").unwrap();
         assert_eq!(value, json!({"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": true}));
-        let value = mount("src=v,dst=/d,volume-opt=type=nfs,volume-opt=\"o=addr=1,rw\"").unwrap();
+        let value = parse_mount_flag("src=v,dst=/d,volume-opt=type=nfs,volume-opt=\"o=addr=1,rw\"").unwrap();
         assert_eq!(value["VolumeOptions"]["DriverConfig"]["Options"], json!({"type": "nfs", "o": "addr=1,rw"}));
-        let reach = |word: &str| mount(&format!("type=bind,src=/a,dst=/b,ro,bind-recursive={word}"));
+        let reach = |word: &str| parse_mount_flag(&format!("type=bind,src=/a,dst=/b,ro,bind-recursive={word}"));
         assert!(reach("enabled").unwrap()["BindOptions"].is_null() && reach("true").is_err());
         assert_eq!(reach("disabled").unwrap()["BindOptions"], json!({"NonRecursive": true}));
         assert_eq!(reach("writable").unwrap()["BindOptions"], json!({"ReadOnlyNonRecursive": true}));
         assert_eq!(reach("readonly").unwrap()["BindOptions"], json!({"ReadOnlyForceRecursive": true}));
-        let image = mount("type=image,src=busybox,dst=/b,image-subpath=bin").unwrap();
+        let image = parse_mount_flag("type=image,src=busybox,dst=/b,image-subpath=bin").unwrap();
         assert_eq!(image["ImageOptions"], json!({"Subpath": "bin"}));
-        assert!(mount("src=v,dst=/d,readonly=maybe").is_err());
-        assert!(mount("type=bind").is_err() && mount("target=/a,what=x").is_err());
+        assert!(parse_mount_flag("src=v,dst=/d,readonly=maybe").is_err());
+        assert!(parse_mount_flag("type=bind").is_err() && parse_mount_flag("target=/a,what=x").is_err());
     }
 }

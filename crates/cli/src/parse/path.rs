@@ -3,7 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 /// Makes a mount source absolute if it starts with a dot. Absolute paths and volume names are returned unchanged.
-pub(crate) fn mount_source(typed: &str) -> String {
+pub(crate) fn resolve_mount_source(typed: &str) -> String {
     match typed.starts_with('.') {
         true => working_dir().map_or_else(|| typed.to_owned(), |directory| join_lexically(&directory, typed)),
         false => typed.to_owned(),
@@ -55,8 +55,8 @@ mod tests {
             assert_eq!(join_lexically(directory, typed), expect, "{typed}");
         }
         for typed in ["data", "/data", "~/data", ""] {
-            assert_eq!(mount_source(typed), typed);
+            assert_eq!(resolve_mount_source(typed), typed);
         }
-        assert!(Path::new(&mount_source("./data")).is_absolute());
+        assert!(Path::new(&resolve_mount_source("./data")).is_absolute());
     }
 }

@@ -1,40 +1,43 @@
 //! Turns requests from users and nodes into writes, or into errors with Docker's wording. Pure: the caller proposes the
 //! writes.
 
-mod attachments;
-mod cluster;
-mod lock_out;
+mod cluster_settings;
+mod maintenance_writes;
 mod network;
+mod network_attachments;
 mod node;
+mod node_blocklist;
 mod node_reports;
 mod secret;
 mod secret_update;
 mod service;
-mod service_check;
 mod service_labels;
 mod service_schedules;
-mod upkeep;
+mod service_validation;
 mod volumes;
 
-pub use attachments::set_attachments;
-pub use cluster::{Bootstrap, bootstrap, check_spec, update_cluster};
-pub use lock_out::{is_locked_out, lock_out};
+pub use cluster_settings::{SwarmInitParams, bootstrap_swarm, update_cluster, validate_cluster_spec};
+pub use maintenance_writes::{put_internal_secret, update_registry_credentials, update_service_status};
 pub use network::{create_network, remove_network};
-pub use node::{admit_manager, demote_others, has_quorum, remove_node, update_node};
-pub use node_reports::{join_node, node_ready, node_state, task_status};
+pub use network_attachments::replace_node_attachments;
+pub use node::{admit_manager_to_raft, demote_other_managers, has_quorum, remove_node, update_node};
+pub use node_blocklist::{blocklist_removed_node, is_node_blocklisted};
+pub use node_reports::{add_joining_node, mark_node_ready, record_task_statuses, set_node_state};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};
 pub use secret_update::{update_config, update_secret};
-pub use service::{create_service, remove_service, run_job, update_service};
+pub use service::{create_service, remove_service, run_job_now, update_service};
 pub use service_schedules::cronjob_warnings;
-pub use upkeep::{note_service, put_own_secret, renew_login};
-pub use volumes::{abandon_volume, advance_move, move_volume, node_volumes, note_backup, use_copy};
+pub use volumes::{
+    abandon_volume, advance_volume_move, record_backup_time, record_node_volumes, set_current_volume_copy,
+    start_volume_move,
+};
 
 use crate::store::Store;
 use skep_model::{Error, Result};
 
 /// Builds an `InvalidArgument` error whose text includes the gRPC code, because Docker Swarm's errors do and scripts
 /// match on it.
-fn invalid(text: impl std::fmt::Display) -> Error {
+fn invalid_argument_error(text: impl std::fmt::Display) -> Error {
     Error::invalid(format!("rpc error: code = InvalidArgument desc = {text}"))
 }
 
@@ -46,23 +49,23 @@ fn already_exists_error(text: impl std::fmt::Display) -> Error {
     Error::conflict(format!("rpc error: code = AlreadyExists desc = {text}"))
 }
 
-fn not_found(kind: &str, id: &str) -> Error {
+fn not_found_error(kind: &str, id: &str) -> Error {
     Error::not_found(format!("{kind} {id} not found"))
 }
 
 /// Checks that the version a change is based on is the current one.
-fn check_version(present: u64, given: u64) -> Result<()> {
-    if present == given { Ok(()) } else { out_of_sequence() }
+fn require_current_version(present: u64, given: u64) -> Result<()> {
+    if present == given { Ok(()) } else { out_of_sequence_error() }
 }
 
-/// Checks that no user has changed a node or service since version `given`. Unlike [`check_version`], it ignores the
+/// Checks that no user has changed a node or service since version `given`. Unlike [`require_current_version`], it ignores the
 /// status updates that managers write to these objects.
-fn check_spec_version(store: &Store, id: &str, present: u64, given: u64) -> Result<()> {
+fn require_current_spec_version(store: &Store, id: &str, present: u64, given: u64) -> Result<()> {
     let missed_nothing = given < present && store.is_spec_unchanged_since(id, given);
-    if missed_nothing { Ok(()) } else { check_version(present, given) }
+    if missed_nothing { Ok(()) } else { require_current_version(present, given) }
 }
 
-fn out_of_sequence() -> Result<()> {
+fn out_of_sequence_error() -> Result<()> {
     Err(Error::internal("rpc error: code = Unknown desc = update out of sequence"))
 }
 

@@ -1,24 +1,24 @@
 //! Creation, validation and removal of swarm networks.
 
-use super::{not_found, precondition_error};
-use crate::assign::{ENCRYPTED_OPTION, MTU_OPTION, is_encrypted};
-use crate::command::{Key, Kind, Object, Write};
-use crate::ids::IdSource;
-use crate::overlay::Family;
+use super::{not_found_error, precondition_error};
+use crate::id_source::IdSource;
+use crate::node_assignments::{ENCRYPTED_OPTION, MTU_OPTION, is_network_encrypted};
+use crate::overlay_network::IpFamily;
 use crate::plan::{
-    VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, has_family, parse_requested_vni,
-    supports_encryption,
+    VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, has_subnet_of_family,
+    parse_requested_vni, supports_encryption,
 };
 use crate::store::Store;
+use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use skep_model::cluster::Meta;
+use skep_model::cluster::ObjectMeta;
 use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::node::Node;
 use skep_model::service::ClusterNetwork;
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::task::TaskState;
-use skep_model::{Error, Result, Timestamp, validate};
+use skep_model::{Error, Result, Timestamp, name_validation};
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub fn create_network(
     ids: &mut dyn IdSource,
 ) -> Result<(NetworkId, Vec<Write>)> {
     let mut spec = spec;
-    validate::service_name(&spec.name)?;
+    name_validation::validate_service_name(&spec.name)?;
     if store.network_by_name(&spec.name).is_some() {
         return Err(Error::conflict(format!("network with name {} already exists", spec.name)));
     }
@@ -68,23 +68,23 @@ pub fn create_network(
         "host" | "bridge" => true,
         other => return Err(Error::not_found(format!("plugin \"{other}\" not found"))),
     };
-    check_options(store, &spec)?;
+    validate_driver_options(store, &spec)?;
     if spec.ipam_driver.is_empty() {
         spec.ipam_driver = "default".into();
     }
-    let id = NetworkId(ids.swarm_id());
-    let meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
+    let id = NetworkId(ids.next_object_id());
+    let meta = ObjectMeta { version: 0, created_at: now, updated_at: now, unknown: UnknownFields::NONE };
     let network = ClusterNetwork { id: id.clone(), meta, spec, node_local, ..ClusterNetwork::default() };
     Ok((id, vec![Write::put(Object::Network(network.into()))]))
 }
 
-fn check_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
+fn validate_driver_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
     let overlay = spec.driver == "overlay";
     if let Some(key) = spec.options.keys().find(|key| overlay && !OPTIONS.contains(&key.as_str())) {
         return Err(Error::invalid(format!("unknown option {key} of an overlay network")));
     }
-    if is_encrypted(spec) {
-        check_encryption(store, spec)?;
+    if is_network_encrypted(spec) {
+        require_encryption_support(store, spec)?;
     }
     if !matches!(spec.ipam_driver.as_str(), "" | "default") {
         return Err(Error::not_implemented(format!("IPAM driver \"{}\" is not supported", spec.ipam_driver)));
@@ -92,20 +92,20 @@ fn check_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
     if let Some(key) = spec.ipam_options.keys().next() {
         return Err(Error::invalid(format!("unknown option {key} of the IPAM driver \"default\"")));
     }
-    check_mtu(spec)?;
+    validate_mtu(spec)?;
     if let Some(wanted) = spec.options.get(VNI_OPTION) {
         parse_requested_vni(store, wanted)
             .map_err(|reason| Error::invalid(format!("invalid network config: {reason}")))?;
     }
     for (at, config) in spec.ipam.iter().enumerate() {
-        check_subnet(store, spec, config, &spec.ipam[..at])?;
+        validate_subnet(store, spec, config, &spec.ipam[..at])?;
     }
     // Without a cluster object there are no networks that could have exhausted the pools.
-    if overlay && store.cluster().is_some() { check_free_subnets(store, spec) } else { Ok(()) }
+    if overlay && store.cluster().is_some() { require_free_subnets(store, spec) } else { Ok(()) }
 }
 
 /// Checks that at least one node supports encryption. Tasks are scheduled only on such nodes.
-fn check_encryption(store: &Store, spec: &NetworkSpec) -> Result<()> {
+fn require_encryption_support(store: &Store, spec: &NetworkSpec) -> Result<()> {
     if spec.ingress {
         return Err(Error::not_implemented("an encrypted ingress network is not supported"));
     }
@@ -120,21 +120,21 @@ fn check_encryption(store: &Store, spec: &NetworkSpec) -> Result<()> {
 }
 
 /// Checks that the address pools have a free subnet for each family that has none specified.
-fn check_free_subnets(store: &Store, spec: &NetworkSpec) -> Result<()> {
+fn require_free_subnets(store: &Store, spec: &NetworkSpec) -> Result<()> {
     let any_open = spec.ipam.iter().any(|config| config.subnet.is_none());
-    if (any_open || !has_family(spec, Family::V4)) && find_free_subnet(store).is_err() {
+    if (any_open || !has_subnet_of_family(spec, IpFamily::V4)) && find_free_subnet(store).is_err() {
         let text = "could not find an available, non-overlapping IPv4 address pool among the defaults to assign to \
                     the network";
         return Err(Error::forbidden(text));
     }
-    if spec.enable_ipv6 && !has_family(spec, Family::V6) {
+    if spec.enable_ipv6 && !has_subnet_of_family(spec, IpFamily::V6) {
         find_free_subnet_ipv6(store).map_err(Error::forbidden)?;
     }
     Ok(())
 }
 
 /// Checks that the MTU is at least the protocol's minimum and leaves room for the tunnel's overhead.
-fn check_mtu(spec: &NetworkSpec) -> Result<()> {
+fn validate_mtu(spec: &NetworkSpec) -> Result<()> {
     let Some(text) = spec.options.get(MTU_OPTION) else { return Ok(()) };
     // 0 is the default.
     let least = if spec.enable_ipv6 { MTU_MIN_IPV6 } else { MTU_MIN };
@@ -147,7 +147,7 @@ fn check_mtu(spec: &NetworkSpec) -> Result<()> {
     }
 }
 
-fn check_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: &[IpamConfig]) -> Result<()> {
+fn validate_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: &[IpamConfig]) -> Result<()> {
     let Some(subnet) = config.subnet else {
         let stray = config.gateway.is_some() || config.ip_range.is_some() || !config.aux_addresses.is_empty();
         let text = "invalid network config: a gateway, range or auxiliary address needs a subnet";
@@ -164,7 +164,7 @@ fn check_subnet(store: &Store, spec: &NetworkSpec, config: &IpamConfig, before: 
             return Err(unusable_subnet_error(subnet.into()));
         }
         IpNet::V4(_) => {}
-        IpNet::V6(subnet) => check_subnet_ipv6(spec, subnet)?,
+        IpNet::V6(subnet) => validate_ipv6_subnet(spec, subnet)?,
     }
     let addresses = config.gateway.iter().chain(config.aux_addresses.values());
     if let Some(outside) = addresses.into_iter().find(|address| !subnet.contains(*address)) {
@@ -193,7 +193,7 @@ fn unusable_subnet_error(subnet: IpNet) -> Error {
     Error::invalid(format!("invalid network config: subnet {subnet} is not a range of host addresses"))
 }
 
-fn check_subnet_ipv6(spec: &NetworkSpec, subnet: Ipv6Net) -> Result<()> {
+fn validate_ipv6_subnet(spec: &NetworkSpec, subnet: Ipv6Net) -> Result<()> {
     if !spec.enable_ipv6 {
         return Err(Error::invalid(format!("invalid network config: subnet {subnet} needs IPv6 to be enabled")));
     }
@@ -211,12 +211,12 @@ fn check_subnet_ipv6(spec: &NetworkSpec, subnet: Ipv6Net) -> Result<()> {
 /// A service, or a task that is meant to run, uses the network.
 pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
     let network = store.network(id.as_str()).filter(|network| !network.pending_delete);
-    let Some(network) = network else { return Err(not_found("network", id.as_str())) };
+    let Some(network) = network else { return Err(not_found_error("network", id.as_str())) };
     let users = store.services().filter(|service| !service.pending_delete);
     let uses =
         |networks: &[skep_model::service::NetworkAttachmentConfig]| networks.iter().any(|n| n.target == id.as_str());
     let published = |service: &skep_model::service::Service| {
-        network.spec.ingress && super::service::publishes_ingress(&service.spec.endpoint)
+        network.spec.ingress && super::service::publishes_ingress_port(&service.spec.endpoint)
     };
     for service in users {
         if published(service) {
@@ -238,11 +238,11 @@ pub fn remove_network(store: &Store, id: &NetworkId) -> Result<Vec<Write>> {
     if let Some(task) = store.tasks().filter(wanted).find(|task| uses(&task.spec.networks)) {
         return Err(precondition_error(format!("network {id} is in use by task {}", task.id)));
     }
-    if let Some(container) = store.describe_container_on(id.as_str()) {
+    if let Some(container) = store.describe_container_on_network(id.as_str()) {
         return Err(precondition_error(format!("network {id} is in use by {container}")));
     }
-    if store.addresses(id.as_str()).is_none() {
-        let key = Key::new(Kind::Network, id.as_str());
+    if store.allocated_addresses(id.as_str()).is_none() {
+        let key = ObjectKey::new(ObjectKind::Network, id.as_str());
         return Ok(vec![Write::Remove { key, expected: network.meta.version }]);
     }
     let mut leaving = (**network).clone();
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn options_that_cannot_work_are_refused() {
         let mut world = TestCluster::with_nodes(1);
-        world.work();
+        world.run_until_idle();
         let text = |mtu| format!("invalid network config: MTU \"{mtu}\" is not a number between 68 and 65485");
         for mtu in ["67", "65486", "many", "-1", ""] {
             check(&mut world, option(MTU_OPTION, mtu), Err(&text(mtu)));
@@ -293,14 +293,14 @@ mod tests {
     #[test]
     fn an_encrypted_network_needs_a_node_that_can_encrypt() {
         let mut world = TestCluster::with_nodes(2);
-        world.work();
+        world.run_until_idle();
         let name = |number| world.store.node(number).unwrap().description.hostname.clone();
         let text =
             format!("network net cannot be encrypted: no IPsec (ESP) in the kernel of {}, {}", name("n1"), name("n2"));
         check(&mut world, option("encrypted", ""), Err(&text));
         let mut node = (**world.store.node("n2").unwrap()).clone();
         node.description.plugins.push((ENCRYPTION_PLUGIN.0.into(), ENCRYPTION_PLUGIN.1.into()));
-        world.apply(vec![Write::put(Object::Node(node.into()))]).unwrap();
+        world.apply_writes(vec![Write::put(Object::Node(node.into()))]).unwrap();
         check(&mut world, option("encrypted", ""), Ok(()));
     }
 
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn subnets_of_both_families_are_checked_and_named() {
         let mut world = TestCluster::with_nodes(1);
-        world.work();
+        world.run_until_idle();
         let with = |ipv6, texts: &[&str]| {
             let ipam = subnets(texts);
             move |spec: &mut NetworkSpec| (spec.enable_ipv6, spec.ipam) = (ipv6, ipam)
@@ -343,13 +343,13 @@ mod tests {
         let mut spec = NetworkSpec { name: "first".into(), ..NetworkSpec::default() };
         with(true, &["fd00::/48"])(&mut spec);
         let (_, writes) = create_network(&world.store, spec, world.now, &mut world.ids).unwrap();
-        world.apply(writes).unwrap();
+        world.apply_writes(writes).unwrap();
         let text = "invalid pool request: Pool overlaps with other one on this address space: fd00:0:0:7::/64 with \
                     fd00::/48 of network first";
         check(&mut world, with(true, &["fd00:0:0:7::/64"]), Err(text));
         let mut leaving = (**world.store.network_by_name("first").unwrap()).clone();
         leaving.pending_delete = true;
-        world.apply(vec![Write::put(Object::Network(leaving.into()))]).unwrap();
+        world.apply_writes(vec![Write::put(Object::Network(leaving.into()))]).unwrap();
         let text = format!("{text}, which was removed but has tasks that are still stopping");
         check(&mut world, with(true, &["fd00:0:0:7::/64"]), Err(&text));
     }
@@ -360,12 +360,12 @@ mod tests {
         let Some(cluster) = world.store.cluster() else { panic!("no cluster") };
         let mut cluster = (**cluster).clone();
         cluster.default_address_pools = vec!["10.20.0.0/23".parse().unwrap()];
-        world.apply(vec![Write::put(Object::Cluster(cluster.into()))]).unwrap();
-        world.work();
+        world.apply_writes(vec![Write::put(Object::Cluster(cluster.into()))]).unwrap();
+        world.run_until_idle();
         for number in 0..3 {
             let spec = NetworkSpec { name: format!("net{number}"), ..NetworkSpec::default() };
             match create_network(&world.store, spec, world.now, &mut world.ids) {
-                Ok((_, writes)) if number < 2 => world.apply(writes).map(drop).unwrap(),
+                Ok((_, writes)) if number < 2 => world.apply_writes(writes).map(drop).unwrap(),
                 Ok(_) => panic!("three networks in two subnets"),
                 Err(error) => {
                     let text = "could not find an available, non-overlapping IPv4 address pool among the defaults to \
@@ -373,7 +373,7 @@ mod tests {
                     assert_eq!((number, error.message.as_str()), (2, text));
                 }
             }
-            world.work();
+            world.run_until_idle();
         }
     }
 }

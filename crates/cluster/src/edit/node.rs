@@ -1,12 +1,12 @@
 //! Updates, removal and manager admission of nodes.
 
-use super::{check_spec_version, not_found, precondition_error};
-use crate::command::{Key, Kind, Object, Write};
+use super::{not_found_error, precondition_error, require_current_spec_version};
 use crate::store::Store;
+use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use skep_model::Result;
 use skep_model::id::NodeId;
 use skep_model::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use std::sync::Arc;
 
 const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
@@ -16,17 +16,17 @@ const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would resu
 /// # Errors
 /// `version` is stale, or the update would demote the last manager or lose the quorum.
 pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> Result<Vec<Write>> {
-    let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
-    check_spec_version(store, id.as_str(), present.meta.version, version)?;
+    let Some(present) = store.node(id.as_str()) else { return Err(not_found_error("node", id.as_str())) };
+    require_current_spec_version(store, id.as_str(), present.meta.version, version)?;
     let demoted = present.spec.role == Role::Manager && spec.role == Role::Worker;
     if demoted && is_last_manager(store, present) {
         return Err(precondition_error("attempting to demote the last manager of the swarm"));
     }
-    if demoted && !others_have_quorum(store, present) {
+    if demoted && !has_quorum_without_node(store, present) {
         return Err(precondition_error(LOSS_OF_QUORUM));
     }
     let promoted = present.spec.role == Role::Worker && spec.role == Role::Manager;
-    if promoted && let Some(reason) = crate::levels::node_incompatibility(store, present) {
+    if promoted && let Some(reason) = crate::feature_levels::node_incompatibility_reason(store, present) {
         return Err(precondition_error(format!("node {id} cannot be promoted: {reason}")));
     }
     let mut node = (**present).clone();
@@ -41,20 +41,20 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
 /// Fails if the node is up and `force` is not set. A Raft member can be removed only if it is down, `force` is set and
 /// the other managers have a quorum.
 pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>> {
-    let Some(node) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
+    let Some(node) = store.node(id.as_str()) else { return Err(not_found_error("node", id.as_str())) };
     let is_lost = |status: &ManagerStatus| force && !status.reachable && node.status.state != NodeState::Ready;
     if is_last_manager(store, node) || node.manager_status.as_ref().is_some_and(|status| !is_lost(status)) {
         let text =
             "is a cluster manager and is a member of the raft cluster. It must be demoted to worker before removal";
         return Err(precondition_error(format!("node {id} {text}")));
     }
-    if !others_have_quorum(store, node) {
+    if !has_quorum_without_node(store, node) {
         return Err(precondition_error(LOSS_OF_QUORUM));
     }
     if !force && node.status.state == NodeState::Ready {
         return Err(precondition_error(format!("node {id} is not down and can't be removed")));
     }
-    let key = Key::new(Kind::Node, id.as_str());
+    let key = ObjectKey::new(ObjectKind::Node, id.as_str());
     Ok(vec![Write::Remove { key, expected: node.meta.version }])
 }
 
@@ -62,8 +62,8 @@ pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>
 ///
 /// # Errors
 /// The node is not in the swarm, or its desired role is not manager.
-pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) -> Result<Vec<Write>> {
-    let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
+pub fn admit_manager_to_raft(store: &Store, id: &NodeId, raft_id: u64, address: &str) -> Result<Vec<Write>> {
+    let Some(present) = store.node(id.as_str()) else { return Err(not_found_error("node", id.as_str())) };
     if present.spec.role != Role::Manager {
         return Err(precondition_error(format!("node {id} is not to be a manager")));
     }
@@ -77,7 +77,7 @@ pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) ->
         leader,
         reachable: true,
         learner,
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     };
     if before == Some(&status) {
         return Ok(Vec::new());
@@ -86,7 +86,7 @@ pub fn admit_manager(store: &Store, id: &NodeId, raft_id: u64, address: &str) ->
 }
 
 /// Demotes all managers except `remaining`, in their specs too, so that the swarm continues with a single manager.
-pub fn demote_others(store: &Store, remaining: &NodeId) -> Vec<Write> {
+pub fn demote_other_managers(store: &Store, remaining: &NodeId) -> Vec<Write> {
     let others = store.nodes().filter(|node| node.id != *remaining);
     let managers = others.filter(|node| node.spec.role == Role::Manager || node.manager_status.is_some());
     let demoted = managers.map(|node| {
@@ -103,16 +103,16 @@ fn is_last_manager(store: &Store, node: &Node) -> bool {
 }
 
 /// Whether the other reachable managers have a quorum without `leaving`. Always true if `leaving` is not a Raft voter.
-fn others_have_quorum(store: &Store, leaving: &Node) -> bool {
-    if voter_status(leaving).is_none() {
+fn has_quorum_without_node(store: &Store, leaving: &Node) -> bool {
+    if manager_status_if_voter(leaving).is_none() {
         return true;
     }
-    let others = store.nodes().filter(|node| node.id != leaving.id).filter_map(|node| voter_status(node));
+    let others = store.nodes().filter(|node| node.id != leaving.id).filter_map(|node| manager_status_if_voter(node));
     let (total, reachable) = others.fold((0, 0), |(total, up), status| (total + 1, up + usize::from(status.reachable)));
     has_quorum(total, reachable)
 }
 
-fn voter_status(node: &Node) -> Option<&ManagerStatus> {
+fn manager_status_if_voter(node: &Node) -> Option<&ManagerStatus> {
     node.manager_status.as_ref().filter(|status| !status.learner)
 }
 

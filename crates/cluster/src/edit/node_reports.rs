@@ -1,10 +1,10 @@
 //! Records the nodes' reports: their presence, their state and their tasks' status.
 
-use super::not_found;
-use crate::command::{Object, Write};
+use super::not_found_error;
 use crate::store::Store;
+use crate::store_command::{Object, Write};
+use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
-use skep_model::level::Level;
 use skep_model::node::{Node, NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
 use skep_model::{Error, Result};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// The node's id is already in use.
-pub fn join_node(store: &Store, node: Node) -> Result<Vec<Write>> {
+pub fn add_joining_node(store: &Store, node: Node) -> Result<Vec<Write>> {
     if store.node(node.id.as_str()).is_some() {
         return Err(super::already_exists_error(format!("node {} already exists", node.id)));
     }
@@ -26,18 +26,18 @@ pub fn join_node(store: &Store, node: Node) -> Result<Vec<Write>> {
 ///
 /// # Errors
 /// The node is not in the swarm.
-pub fn node_ready(
+pub fn mark_node_ready(
     store: &Store,
     id: &NodeId,
     description: NodeDescription,
     address: &str,
     data_path_address: &str,
 ) -> Result<Vec<Write>> {
-    change_node(store, id, |node| {
+    modify_node(store, id, |node| {
         node.description = description;
         node.data_path_address = data_path_address.to_owned();
         node.status.state = NodeState::Ready;
-        node.status.message = crate::levels::node_incompatibility(store, node).unwrap_or_default();
+        node.status.message = crate::feature_levels::node_incompatibility_reason(store, node).unwrap_or_default();
         node.status.address = address.to_owned();
     })
 }
@@ -46,15 +46,15 @@ pub fn node_ready(
 ///
 /// # Errors
 /// The node is not in the swarm.
-pub fn node_state(store: &Store, id: &NodeId, state: NodeState, message: &str) -> Result<Vec<Write>> {
-    change_node(store, id, |node| {
+pub fn set_node_state(store: &Store, id: &NodeId, state: NodeState, message: &str) -> Result<Vec<Write>> {
+    modify_node(store, id, |node| {
         node.status.state = state;
         node.status.message = message.to_owned();
     })
 }
 
-fn change_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Result<Vec<Write>> {
-    let Some(present) = store.node(id.as_str()) else { return Err(not_found("node", id.as_str())) };
+fn modify_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Result<Vec<Write>> {
+    let Some(present) = store.node(id.as_str()) else { return Err(not_found_error("node", id.as_str())) };
     let mut node = (**present).clone();
     change(&mut node);
     if node == **present {
@@ -71,7 +71,7 @@ fn change_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Re
 ///
 /// # Errors
 /// A task belongs to another node.
-pub fn task_status(store: &Store, node: &NodeId, updates: &[(String, TaskStatus)]) -> Result<Vec<Write>> {
+pub fn record_task_statuses(store: &Store, node: &NodeId, updates: &[(String, TaskStatus)]) -> Result<Vec<Write>> {
     let mut newest: std::collections::BTreeMap<&str, skep_model::task::Task> = Default::default();
     for (id, status) in updates {
         let Some(present) = store.task(id) else { continue };
@@ -85,7 +85,7 @@ pub fn task_status(store: &Store, node: &NodeId, updates: &[(String, TaskStatus)
             // A manager of 0.1 would drop the field, and its store would differ from the others'.
             if let Some(container) = task.status.container.as_mut().filter(|container| container.awaits_ports) {
                 let mut managers = store.nodes().filter(|node| node.manager_status.is_some());
-                container.awaits_ports = !managers.any(|node| node.level() == Some(Level::FIRST));
+                container.awaits_ports = !managers.any(|node| node.feature_level() == Some(FeatureLevel::FIRST));
             }
         }
     }

@@ -12,15 +12,16 @@ fn managers(count: usize, reachable: &[&str]) -> TestCluster {
     for number in 1..=count {
         let id = format!("n{number}");
         set_role(&mut world, &id, Role::Manager).unwrap();
-        let writes = admit_manager(&world.store, &NodeId::from(id.as_str()), number as u64, "10.0.0.1:2377").unwrap();
-        world.apply(writes).unwrap();
+        let writes =
+            admit_manager_to_raft(&world.store, &NodeId::from(id.as_str()), number as u64, "10.0.0.1:2377").unwrap();
+        world.apply_writes(writes).unwrap();
         let mut node = Node::clone(world.store.node(&id).unwrap());
         let status = node.manager_status.as_mut().unwrap();
         status.reachable = reachable.contains(&id.as_str());
         status.learner = false;
-        world.apply(vec![Write::put(Object::Node(Arc::new(node)))]).unwrap();
+        world.apply_writes(vec![Write::put(Object::Node(Arc::new(node)))]).unwrap();
     }
-    world.settle();
+    world.plan_until_idle();
     world
 }
 
@@ -28,7 +29,7 @@ fn set_role(world: &mut TestCluster, id: &str, role: Role) -> Result<(), Error> 
     let node = world.store.node(id).unwrap().clone();
     let spec = NodeSpec { role, ..node.spec.clone() };
     let writes = update_node(&world.store, &node.id, node.meta.version, spec)?;
-    world.apply(writes).unwrap();
+    world.apply_writes(writes).unwrap();
     Ok(())
 }
 
@@ -40,14 +41,14 @@ fn role(world: &TestCluster, id: &str) -> Role {
 fn a_promotion_shows_at_once_and_a_demotion_when_the_node_is_out_of_raft() {
     let mut world = managers(3, &["n1", "n2", "n3"]);
     set_role(&mut world, "n4", Role::Manager).unwrap();
-    world.settle();
+    world.plan_until_idle();
     assert_eq!(role(&world, "n4"), Role::Manager);
     set_role(&mut world, "n3", Role::Worker).unwrap();
-    world.settle();
+    world.plan_until_idle();
     assert_eq!(role(&world, "n3"), Role::Manager, "it still votes");
     let out = Node { manager_status: None, ..Node::clone(world.store.node("n3").unwrap()) };
-    world.apply(vec![Write::put(Object::Node(Arc::new(out)))]).unwrap();
-    world.settle();
+    world.apply_writes(vec![Write::put(Object::Node(Arc::new(out)))]).unwrap();
+    world.plan_until_idle();
     assert_eq!(role(&world, "n3"), Role::Worker);
 }
 
@@ -79,7 +80,7 @@ fn who_does_not_vote_yet_does_not_count() {
     for id in ["n2", "n3"] {
         let mut node = Node::clone(world.store.node(id).unwrap());
         node.manager_status.as_mut().unwrap().learner = true;
-        world.apply(vec![Write::put(Object::Node(Arc::new(node)))]).unwrap();
+        world.apply_writes(vec![Write::put(Object::Node(Arc::new(node)))]).unwrap();
     }
     assert_eq!(set_role(&mut world, "n1", Role::Worker).unwrap_err().message, QUORUM);
     set_role(&mut world, "n2", Role::Worker).unwrap();
@@ -89,7 +90,7 @@ fn who_does_not_vote_yet_does_not_count() {
 fn a_manager_is_removed_only_when_it_is_lost_and_by_force() {
     let check = |state: NodeState, reachable: &[&str], force: bool, expect: Result<(), &str>| {
         let mut world = managers(3, reachable);
-        world.node_state("n3", state);
+        world.set_node_state("n3", state);
         let result = remove_node(&world.store, &"n3".into(), force).map_err(|error| error.message);
         assert_eq!(result.map(|_| ()), expect.map_err(str::to_owned), "{state:?} {reachable:?} {force}");
     };
@@ -105,19 +106,19 @@ fn a_manager_is_removed_only_when_it_is_lost_and_by_force() {
 #[test]
 fn only_nodes_that_are_to_be_managers_are_admitted() {
     let world = managers(1, &["n1"]);
-    let kind = |id: &str| admit_manager(&world.store, &NodeId::from(id), 7, "10.0.0.2:2377").unwrap_err().kind;
+    let kind = |id: &str| admit_manager_to_raft(&world.store, &NodeId::from(id), 7, "10.0.0.2:2377").unwrap_err().kind;
     assert_eq!(kind("n2"), ErrorKind::InvalidArgument);
     assert_eq!(kind("nobody"), ErrorKind::NotFound);
     let known = world.store.node("n1").unwrap().manager_status.clone().unwrap();
-    let again = admit_manager(&world.store, &"n1".into(), known.raft_id, &known.address).unwrap();
+    let again = admit_manager_to_raft(&world.store, &"n1".into(), known.raft_id, &known.address).unwrap();
     assert_eq!(again, []);
 }
 
 #[test]
 fn one_manager_left_alone_demotes_the_others() {
     let mut world = managers(3, &["n2"]);
-    let writes = demote_others(&world.store, &"n2".into());
-    world.apply(writes).unwrap();
+    let writes = demote_other_managers(&world.store, &"n2".into());
+    world.apply_writes(writes).unwrap();
     let roles: Vec<_> =
         world.store.nodes().map(|node| (node.role, node.spec.role, node.manager_status.is_some())).collect();
     let worker = (Role::Worker, Role::Worker, false);
@@ -132,13 +133,13 @@ fn only_another_users_change_is_in_the_way_of_a_change() {
     let promoted = NodeSpec { role: Role::Manager, ..seen.spec.clone() };
     let mut reported = Node::clone(&seen);
     reported.description.hostname = "renamed".into();
-    world.apply(vec![Write::put(Object::Node(Arc::new(reported)))]).unwrap();
+    world.apply_writes(vec![Write::put(Object::Node(Arc::new(reported)))]).unwrap();
     let promote = |store: &Store| update_node(store, &seen.id, seen.meta.version, promoted.clone());
     // A snapshot does not record the last user change, so an old version is rejected.
     let restored = Store::from_bytes(&world.store.to_bytes()).unwrap();
     assert!(promote(&restored).unwrap_err().message.ends_with("update out of sequence"));
     let writes = promote(&world.store).unwrap();
-    world.apply(writes).unwrap();
+    world.apply_writes(writes).unwrap();
     assert_eq!(world.store.node("n4").unwrap().description.hostname, "renamed", "nothing is written back");
     assert!(promote(&world.store).unwrap_err().message.ends_with("update out of sequence"));
 }

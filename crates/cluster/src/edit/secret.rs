@@ -1,10 +1,12 @@
 //! Creation and removal of secrets and configs.
 
-use super::{already_exists_error, invalid, not_found};
-use crate::command::{Key, Kind, Object, Write};
-use crate::ids::IdSource;
-use crate::previous_versions::{FileKind, is_needed_for_rollback, removed_config, removed_secret};
+use super::{already_exists_error, invalid_argument_error, not_found_error};
+use crate::id_source::IdSource;
+use crate::secret_config_history::{
+    SecretOrConfigKind, archive_removed_config, archive_removed_secret, is_needed_for_rollback,
+};
 use crate::store::Store;
+use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
 use skep_model::secret::{Config, ConfigSpec, Secret, SecretSpec};
@@ -21,12 +23,12 @@ pub(super) const CONFIG_BYTES_LIMIT: usize = 1_024_000;
 /// # Errors
 /// The name is taken or invalid, or the data is empty or too large.
 pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) -> Result<(SecretId, Vec<Write>)> {
-    check_name(&spec.name)?;
-    check_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
+    validate_name(&spec.name)?;
+    validate_data_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
     if store.secret_by_name(&spec.name).is_some() {
         return Err(already_exists_error(format!("secret {} already exists", spec.name)));
     }
-    let id = SecretId(ids.swarm_id());
+    let id = SecretId(ids.next_object_id());
     let secret = Secret { id: id.clone(), spec, ..Secret::default() };
     Ok((id, vec![Write::put(Object::Secret(secret.into()))]))
 }
@@ -36,23 +38,27 @@ pub fn create_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) ->
 /// # Errors
 /// A service uses the secret.
 pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
-    let Some(secret) = store.secret(id.as_str()) else { return Err(not_found("secret", id.as_str())) };
-    let uses = |spec: &TaskSpec| FileKind::Secret.is_used(store, &spec.container, id.as_str());
-    check_unused(store, "secret", &secret.spec.name, uses)?;
+    let Some(secret) = store.secret(id.as_str()) else { return Err(not_found_error("secret", id.as_str())) };
+    let uses =
+        |spec: &TaskSpec| SecretOrConfigKind::Secret.is_referenced_by_container(store, &spec.container, id.as_str());
+    require_unused_by_services(store, "secret", &secret.spec.name, uses)?;
     let names_it = |service: &&std::sync::Arc<skep_model::service::Service>| {
         let given = &service.spec.labels;
-        let mut named = crate::labels::secret_names(given).filter_map(|name| crate::labels::secret(store, given, name));
+        let mut named = crate::service_label_parsing::referenced_secret_names(given)
+            .filter_map(|name| crate::service_label_parsing::find_referenced_secret(store, given, name));
         !service.pending_delete && named.any(|named| named.id == *id)
     };
     if let Some(service) = store.services().find(names_it) {
         let name = &secret.spec.name;
         let user = &service.spec.name;
-        return Err(super::invalid(format!("secret '{name}' is in use by the following service: {user}")));
+        return Err(super::invalid_argument_error(format!(
+            "secret '{name}' is in use by the following service: {user}"
+        )));
     }
-    if is_needed_for_rollback(store, FileKind::Secret, id.as_str()) {
-        return Ok(vec![Write::put(Object::Secret(removed_secret(secret).into()))]);
+    if is_needed_for_rollback(store, SecretOrConfigKind::Secret, id.as_str()) {
+        return Ok(vec![Write::put(Object::Secret(archive_removed_secret(secret).into()))]);
     }
-    let key = Key::new(Kind::Secret, id.as_str());
+    let key = ObjectKey::new(ObjectKind::Secret, id.as_str());
     Ok(vec![Write::Remove { key, expected: secret.meta.version }])
 }
 
@@ -61,12 +67,12 @@ pub fn remove_secret(store: &Store, id: &SecretId) -> Result<Vec<Write>> {
 /// # Errors
 /// The name is taken or invalid, or the data is empty or too large.
 pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) -> Result<(ConfigId, Vec<Write>)> {
-    check_name(&spec.name)?;
-    check_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
+    validate_name(&spec.name)?;
+    validate_data_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
     if store.config_by_name(&spec.name).is_some() {
         return Err(already_exists_error(format!("config {} already exists", spec.name)));
     }
-    let id = ConfigId(ids.swarm_id());
+    let id = ConfigId(ids.next_object_id());
     let config = Config { id: id.clone(), spec, ..Config::default() };
     Ok((id, vec![Write::put(Object::Config(config.into()))]))
 }
@@ -76,41 +82,42 @@ pub fn create_config(store: &Store, spec: ConfigSpec, ids: &mut dyn IdSource) ->
 /// # Errors
 /// A service uses the config.
 pub fn remove_config(store: &Store, id: &ConfigId) -> Result<Vec<Write>> {
-    let Some(config) = store.config(id.as_str()) else { return Err(not_found("config", id.as_str())) };
-    let uses = |spec: &TaskSpec| FileKind::Config.is_used(store, &spec.container, id.as_str());
-    check_unused(store, "config", &config.spec.name, uses)?;
-    if is_needed_for_rollback(store, FileKind::Config, id.as_str()) {
-        return Ok(vec![Write::put(Object::Config(removed_config(config).into()))]);
+    let Some(config) = store.config(id.as_str()) else { return Err(not_found_error("config", id.as_str())) };
+    let uses =
+        |spec: &TaskSpec| SecretOrConfigKind::Config.is_referenced_by_container(store, &spec.container, id.as_str());
+    require_unused_by_services(store, "config", &config.spec.name, uses)?;
+    if is_needed_for_rollback(store, SecretOrConfigKind::Config, id.as_str()) {
+        return Ok(vec![Write::put(Object::Config(archive_removed_config(config).into()))]);
     }
-    let key = Key::new(Kind::Config, id.as_str());
+    let key = ObjectKey::new(ObjectKind::Config, id.as_str());
     Ok(vec![Write::Remove { key, expected: config.meta.version }])
 }
 
-fn check_name(name: &str) -> Result<()> {
+fn validate_name(name: &str) -> Result<()> {
     let alphanumeric = |c: char| c.is_ascii_alphanumeric();
     let shaped = name.starts_with(alphanumeric) && name.ends_with(alphanumeric);
     let legal = name.chars().all(|c| alphanumeric(c) || "-_.".contains(c));
     if shaped && legal && name.len() <= NAME_LENGTH_MAX {
         return Ok(());
     }
-    Err(invalid(
+    Err(invalid_argument_error(
         "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
     ))
 }
 
-pub(super) fn check_size(kind: &str, length: usize, limit: usize) -> Result<()> {
+pub(super) fn validate_data_size(kind: &str, length: usize, limit: usize) -> Result<()> {
     if length > 0 && length < limit {
         return Ok(());
     }
-    Err(invalid(format!("{kind} data must be larger than 0 and less than {limit} bytes")))
+    Err(invalid_argument_error(format!("{kind} data must be larger than 0 and less than {limit} bytes")))
 }
 
 /// Fails if a service uses the secret or config. As in Docker Swarm, only current specs count, not previous ones.
-fn check_unused(store: &Store, kind: &str, name: &str, uses: impl Fn(&TaskSpec) -> bool) -> Result<()> {
+fn require_unused_by_services(store: &Store, kind: &str, name: &str, uses: impl Fn(&TaskSpec) -> bool) -> Result<()> {
     let users = store.service_names_where(|service: &Service| uses(&service.spec.task));
     if users.is_empty() {
         return Ok(());
     }
     let services = if users.len() == 1 { "service" } else { "services" };
-    Err(invalid(format!("{kind} '{name}' is in use by the following {services}: {}", users.join(", "))))
+    Err(invalid_argument_error(format!("{kind} '{name}' is in use by the following {services}: {}", users.join(", "))))
 }

@@ -1,11 +1,13 @@
 //! In-place updates of secrets and configs. The new content and the rolling update of the services that use it are
 //! written in one command.
 
-use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, check_size};
-use super::{check_version, invalid, not_found};
-use crate::command::{Object, Write};
-use crate::previous_versions::{FileKind, previous_config, previous_secret, update_dependent_services};
+use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, validate_data_size};
+use super::{invalid_argument_error, not_found_error, require_current_version};
+use crate::secret_config_history::{
+    SecretOrConfigKind, archive_config_version, archive_secret_version, update_dependent_services,
+};
 use crate::store::Store;
+use crate::store_command::{Object, Write};
 use skep_model::Result;
 use skep_model::id::{ConfigId, SecretId};
 use skep_model::secret::{ConfigSpec, SecretSpec};
@@ -15,22 +17,23 @@ use skep_model::secret::{ConfigSpec, SecretSpec};
 /// # Errors
 /// `version` is stale, the name differs, or the content is too large.
 pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpec) -> Result<Vec<Write>> {
-    let Some(present) = store.secret(id.as_str()) else { return Err(not_found("secret", id.as_str())) };
-    check_version(present.meta.version, version)?;
-    check_same_name(&present.spec.name, &spec.name)?;
+    let Some(present) = store.secret(id.as_str()) else { return Err(not_found_error("secret", id.as_str())) };
+    require_current_version(present.meta.version, version)?;
+    require_unchanged_name(&present.spec.name, &spec.name)?;
     let mut secret = (**present).clone();
     secret.spec.labels = spec.labels;
     let given = (&spec.data, &spec.template_driver);
     let renewed = !spec.data.is_empty() && given != (&present.spec.data, &present.spec.template_driver);
     if renewed {
-        check_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
+        validate_data_size("secret", spec.data.len(), SECRET_BYTES_LIMIT)?;
         secret.spec.data = spec.data;
         secret.spec.template_driver = spec.template_driver;
     }
     let mut writes = vec![Write::put(Object::Secret(secret.into()))];
     if renewed {
-        let previous_version = previous_secret(present);
-        let users = update_dependent_services(store, FileKind::Secret, id.as_str(), previous_version.id.as_str());
+        let previous_version = archive_secret_version(present);
+        let users =
+            update_dependent_services(store, SecretOrConfigKind::Secret, id.as_str(), previous_version.id.as_str());
         if !users.is_empty() {
             writes.push(Write::put(Object::Secret(previous_version.into())));
         }
@@ -44,22 +47,23 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
 /// # Errors
 /// `version` is stale, the name differs, or the content is too large.
 pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpec) -> Result<Vec<Write>> {
-    let Some(present) = store.config(id.as_str()) else { return Err(not_found("config", id.as_str())) };
-    check_version(present.meta.version, version)?;
-    check_same_name(&present.spec.name, &spec.name)?;
+    let Some(present) = store.config(id.as_str()) else { return Err(not_found_error("config", id.as_str())) };
+    require_current_version(present.meta.version, version)?;
+    require_unchanged_name(&present.spec.name, &spec.name)?;
     let mut config = (**present).clone();
     config.spec.labels = spec.labels;
     let given = (&spec.data, &spec.template_driver);
     let renewed = !spec.data.is_empty() && given != (&present.spec.data, &present.spec.template_driver);
     if renewed {
-        check_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
+        validate_data_size("config", spec.data.len(), CONFIG_BYTES_LIMIT)?;
         config.spec.data = spec.data;
         config.spec.template_driver = spec.template_driver;
     }
     let mut writes = vec![Write::put(Object::Config(config.into()))];
     if renewed {
-        let previous_version = previous_config(present);
-        let users = update_dependent_services(store, FileKind::Config, id.as_str(), previous_version.id.as_str());
+        let previous_version = archive_config_version(present);
+        let users =
+            update_dependent_services(store, SecretOrConfigKind::Config, id.as_str(), previous_version.id.as_str());
         if !users.is_empty() {
             writes.push(Write::put(Object::Config(previous_version.into())));
         }
@@ -68,9 +72,9 @@ pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpe
     Ok(writes)
 }
 
-fn check_same_name(present: &str, given: &str) -> Result<()> {
+fn require_unchanged_name(present: &str, given: &str) -> Result<()> {
     if present == given {
         return Ok(());
     }
-    Err(invalid("only updates to Labels are allowed"))
+    Err(invalid_argument_error("only updates to Labels are allowed"))
 }

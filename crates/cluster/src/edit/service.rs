@@ -1,22 +1,22 @@
 //! Creation, update and removal of services.
 
-use super::service_check::{check, check_change};
 use super::service_labels;
-use super::{already_exists_error, check_spec_version, invalid, precondition_error};
-use crate::command::{Object, Write};
-use crate::ids::IdSource;
-use crate::previous_versions::previous_spec;
+use super::service_validation::{reject_immutable_changes, validate_service_spec};
+use super::{already_exists_error, invalid_argument_error, precondition_error, require_current_spec_version};
+use crate::id_source::IdSource;
+use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
-use crate::{backups, job_runs, labels, levels, volumes};
-use skep_model::cluster::Meta;
+use crate::store_command::{Object, Write};
+use crate::{backup_plan, feature_levels, job_runs, service_label_parsing, volumes};
+use skep_model::cluster::ObjectMeta;
 use skep_model::id::{NetworkId, ServiceId};
+use skep_model::job_schedule::RunOverlapPolicy;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
-use skep_model::schedule::Overlap;
 use skep_model::service::{
     EndpointSpec, JobStatus, PortConfig, PublishMode, Service, ServiceSpec, UpdateState, UpdateStatus,
 };
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 
@@ -30,25 +30,25 @@ pub fn create_service(
     now: Timestamp,
     ids: &mut dyn IdSource,
 ) -> Result<(ServiceId, Vec<Write>)> {
-    let spec = service_labels::derive(store, spec, None)?;
-    check(store, &spec)?;
-    backups::check_new_backup_plan(&spec, None)?;
-    let spec = with_network_ids(store, spec)?;
-    check_host_network(store, &spec)?;
-    check_ports(store, &spec.endpoint, None)?;
-    check_ingress(store, &spec.endpoint)?;
+    let spec = service_labels::fill_spec_from_labels(store, spec, None)?;
+    validate_service_spec(store, &spec)?;
+    backup_plan::validate_new_backup_plan(&spec, None)?;
+    let spec = resolve_network_names(store, spec)?;
+    reject_ingress_on_host_network(store, &spec)?;
+    reject_port_conflicts(store, &spec.endpoint, None)?;
+    require_ingress_network(store, &spec.endpoint)?;
     if store.service_by_name(&spec.name).is_some() {
         let text = format!("name conflicts with an existing object: service {} already exists", spec.name);
         return Err(already_exists_error(text));
     }
-    let id = ServiceId(ids.swarm_id());
-    let meta = Meta { version: 0, created_at: now, updated_at: now, unknown: Unknown::NONE };
+    let id = ServiceId(ids.next_object_id());
+    let meta = ObjectMeta { version: 0, created_at: now, updated_at: now, unknown: UnknownFields::NONE };
     let job_status =
-        spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: Unknown::NONE });
+        spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: UnknownFields::NONE });
     let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
     service.has_single_writer = volumes::has_single_writer(store, &service.spec, None);
     apply_service_labels(store, &mut service, None, now)?;
-    Ok((id, put_with_feature_level(store, service)?))
+    Ok((id, write_service_and_feature_level(store, service)?))
 }
 
 /// Updates a service to `spec`. With `rollback`, restores the previous spec and ignores `spec`.
@@ -64,10 +64,10 @@ pub fn update_service(
     now: Timestamp,
 ) -> Result<Vec<Write>> {
     let present = find_service(store, id)?;
-    if let Some(reason) = levels::too_new_reason(present) {
+    if let Some(reason) = feature_levels::service_too_new_reason(present) {
         return Err(precondition_error(reason));
     }
-    check_spec_version(store, id.as_str(), present.meta.version, version)?;
+    require_current_spec_version(store, id.as_str(), present.meta.version, version)?;
     let mut service = (**present).clone();
     let before = service.spec.clone();
     if rollback {
@@ -80,22 +80,22 @@ pub fn update_service(
             started_at: now,
             completed_at: Timestamp::NEVER,
             message: "manually requested rollback".into(),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         });
     } else {
-        let spec = service_labels::derive(store, spec, Some(present))?;
-        check(store, &spec)?;
-        check_change(&before, &spec)?;
-        backups::check_new_backup_plan(&spec, Some(&before))?;
-        service.spec = with_network_ids(store, spec)?;
+        let spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
+        validate_service_spec(store, &spec)?;
+        reject_immutable_changes(&before, &spec)?;
+        backup_plan::validate_new_backup_plan(&spec, Some(&before))?;
+        service.spec = resolve_network_names(store, spec)?;
         // A service that already has such a port can still be updated.
-        if check_host_network(store, &before).is_ok() {
-            check_host_network(store, &service.spec)?;
+        if reject_ingress_on_host_network(store, &before).is_ok() {
+            reject_ingress_on_host_network(store, &service.spec)?;
         }
         service.update_status = None;
     }
-    check_ports(store, &service.spec.endpoint, Some(id))?;
-    check_ingress(store, &service.spec.endpoint)?;
+    reject_port_conflicts(store, &service.spec.endpoint, Some(id))?;
+    require_ingress_network(store, &service.spec.endpoint)?;
     if service.spec.task != before.task || before.mode.is_job() {
         service.restarts.clear();
     }
@@ -104,31 +104,35 @@ pub fn update_service(
     if service.schedule.is_some() {
         // `--force` is the stock client's only way to ask for a run now.
         let is_forced = service.spec.task.force_update > before.task.force_update && !rollback;
-        if is_forced && labels::get(&service.spec.labels, labels::SCHEDULE).is_some() {
-            job_runs::trigger_run(&mut service, now, now);
+        if is_forced
+            && service_label_parsing::non_empty_label(&service.spec.labels, service_label_parsing::SCHEDULE).is_some()
+        {
+            job_runs::trigger_job_run(&mut service, now, now);
         }
     } else if let Some(job) = &mut service.job_status {
         // Every update of a job runs it again, as in Docker Swarm.
         job.iteration += 1;
         job.last_execution = now;
     }
-    service.previous_spec = Some(Box::new(if rollback { before } else { previous_spec(store, present, before) }));
-    put_with_feature_level(store, service)
+    service.previous_spec = Some(Box::new(if rollback { before } else { spec_for_rollback(store, present, before) }));
+    write_service_and_feature_level(store, service)
 }
 
 /// Runs a job now, independently of its schedule.
 ///
 /// # Errors
 /// The service is not a job, or its previous run is still in progress and must not be overlapped.
-pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Write>> {
+pub fn run_job_now(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Write>> {
     let mut service = (**find_service(store, id)?).clone();
     let name = service.spec.name.clone();
-    if let Some(reason) = levels::too_new_reason(&service) {
+    if let Some(reason) = feature_levels::service_too_new_reason(&service) {
         return Err(precondition_error(reason));
     }
     match (&service.schedule, &mut service.job_status) {
         (_, None) => {
-            return Err(invalid(format!("service {name} is not a job: skep service restart replaces its tasks")));
+            return Err(invalid_argument_error(format!(
+                "service {name} is not a job: skep service restart replaces its tasks"
+            )));
         }
         (None, Some(job)) => {
             job.iteration += 1;
@@ -136,15 +140,15 @@ pub fn run_job(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Writ
             service.restarts.clear();
         }
         (Some(schedule), Some(_)) => {
-            let has_room = schedule.overlap == Overlap::Replace
-                || (schedule.overlap == Overlap::Queue && !schedule.queued.is_set());
-            if let Some(run) = schedule.running().filter(|_| !has_room) {
+            let has_room = schedule.overlap == RunOverlapPolicy::Replace
+                || (schedule.overlap == RunOverlapPolicy::Queue && !schedule.queued.is_set());
+            if let Some(run) = schedule.run_in_progress().filter(|_| !has_room) {
                 return Err(precondition_error(format!(
                     "run {} of service {name} is in progress: wait until it finishes",
                     run.number
                 )));
             }
-            job_runs::trigger_run(&mut service, now, now);
+            job_runs::trigger_job_run(&mut service, now, now);
         }
     }
     Ok(vec![Write::put(Object::Service(Arc::new(service)))])
@@ -156,13 +160,13 @@ fn apply_service_labels(
     before: Option<&ServiceSpec>,
     now: Timestamp,
 ) -> Result<()> {
-    service_labels::check(store, service)?;
-    backups::sync_backup_status(service, before, now);
-    service_labels::set_schedule(service, now)
+    service_labels::validate_secrets_and_routes(store, service)?;
+    backup_plan::sync_backup_status(service, before, now);
+    service_labels::set_schedule_from_labels(service, now)
 }
 
-fn put_with_feature_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
-    let first_use = levels::set_required_level(store, &mut service).map_err(precondition_error)?;
+fn write_service_and_feature_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
+    let first_use = feature_levels::set_required_feature_level(store, &mut service).map_err(precondition_error)?;
     Ok([Write::put(Object::Service(Arc::new(service)))].into_iter().chain(first_use).collect())
 }
 
@@ -182,7 +186,7 @@ fn find_service<'a>(store: &'a Store, id: &ServiceId) -> Result<&'a Arc<Service>
 }
 
 /// Resolves the spec's network names to ids, which are what is stored.
-fn with_network_ids(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec> {
+fn resolve_network_names(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec> {
     let mut seen: Vec<NetworkId> = Vec::new();
     for config in &mut spec.task.networks {
         let by_id = store.network(&config.target).filter(|network| !network.pending_delete);
@@ -192,10 +196,12 @@ fn with_network_ids(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec>
         };
         if network.spec.ingress {
             let name = &network.spec.name;
-            return Err(invalid(format!("Service cannot be explicitly attached to the ingress network \"{name}\"")));
+            return Err(invalid_argument_error(format!(
+                "Service cannot be explicitly attached to the ingress network \"{name}\""
+            )));
         }
         if seen.contains(&network.id) {
-            return Err(invalid(format!("network {} is given more than once", network.spec.name)));
+            return Err(invalid_argument_error(format!("network {} is given more than once", network.spec.name)));
         }
         seen.push(network.id.clone());
         config.target = network.id.0.clone();
@@ -205,12 +211,12 @@ fn with_network_ids(store: &Store, mut spec: ServiceSpec) -> Result<ServiceSpec>
 
 /// Rejects ingress ports on the host network. They would not work, since the routing mesh forwards to a task's endpoint
 /// on the gateway bridge.
-fn check_host_network(store: &Store, spec: &ServiceSpec) -> Result<()> {
+fn reject_ingress_on_host_network(store: &Store, spec: &ServiceSpec) -> Result<()> {
     let mut networks = spec.task.networks.iter().filter_map(|config| store.network(&config.target));
     let on_host = networks.any(|network| network.spec.driver == "host");
     match spec.endpoint.ports.iter().find(|port| on_host && port.publish_mode == PublishMode::Ingress) {
         None => Ok(()),
-        Some(PortConfig { target_port, .. }) => Err(invalid(format!(
+        Some(PortConfig { target_port, .. }) => Err(invalid_argument_error(format!(
             "service {} cannot publish port {target_port} through the routing mesh, because it is on the host's \
              network: remove the port, and each task listens on port {target_port} of its node; or remove the network",
             spec.name
@@ -220,8 +226,8 @@ fn check_host_network(store: &Store, spec: &ServiceSpec) -> Result<()> {
 
 /// Checks for port conflicts with other services. An ingress port is exclusive swarm-wide; a host-mode port conflicts
 /// only with ingress ports.
-fn check_ports(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) -> Result<()> {
-    check_ports_of_swarm(store, endpoint)?;
+fn reject_port_conflicts(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) -> Result<()> {
+    reject_swarm_reserved_ports(store, endpoint)?;
     if endpoint.ports.iter().all(|port| port.published_port == 0) {
         return Ok(());
     }
@@ -236,7 +242,9 @@ fn check_ports(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) 
             let what = if mode == PublishMode::Ingress { "an ingress port" } else { "a host-published port" };
             let name = &other.spec.name;
             let id = &other.id;
-            return Err(invalid(format!("port '{number}' is already in use by service '{name}' ({id}) as {what}")));
+            return Err(invalid_argument_error(format!(
+                "port '{number}' is already in use by service '{name}' ({id}) as {what}"
+            )));
         }
     }
     Ok(())
@@ -244,7 +252,7 @@ fn check_ports(store: &Store, endpoint: &EndpointSpec, own: Option<&ServiceId>) 
 
 /// Rejects ingress ports that the swarm itself uses. The routing mesh would capture them on every node and cut the
 /// nodes off from each other.
-fn check_ports_of_swarm(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
+fn reject_swarm_reserved_ports(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
     let port_of = |node: &Arc<Node>| node.manager_status.as_ref()?.address.rsplit_once(':')?.1.parse().ok();
     let managers = store.nodes().filter_map(port_of).map(|port| (Protocol::Tcp, port, "managers"));
     let tunnels = store.cluster().map(|cluster| (Protocol::Udp, cluster.data_path_port, "tunnels between nodes"));
@@ -254,15 +262,15 @@ fn check_ports_of_swarm(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
         };
         if endpoint.ports.iter().any(is_it) {
             let text = format!("port '{number}' is already in use by the swarm's {user}: publish another one");
-            return Err(invalid(text));
+            return Err(invalid_argument_error(text));
         }
     }
     Ok(())
 }
 
 /// Checks that the ingress network exists if the service needs it. A user may have removed it.
-fn check_ingress(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
-    if publishes_ingress(endpoint) && store.ingress_network().is_none() {
+fn require_ingress_network(store: &Store, endpoint: &EndpointSpec) -> Result<()> {
+    if publishes_ingress_port(endpoint) && store.ingress_network().is_none() {
         return Err(precondition_error("service needs ingress network, but no ingress network is present"));
     }
     Ok(())
@@ -276,6 +284,6 @@ fn published_ports(service: &Service) -> impl Iterator<Item = (Protocol, u16, Pu
 }
 
 /// Whether a service takes part in the routing mesh.
-pub(super) fn publishes_ingress(endpoint: &EndpointSpec) -> bool {
+pub(super) fn publishes_ingress_port(endpoint: &EndpointSpec) -> bool {
     endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress)
 }

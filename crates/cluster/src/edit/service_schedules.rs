@@ -1,10 +1,10 @@
 //! Validates the schedules in a service's labels, and decides whether swarm-cronjob's labels apply.
 
-use crate::labels::{self, BACKUP, CRONJOB, SCHEDULE, ZONE};
-use crate::levels;
+use crate::cron_schedule::CronSchedule;
+use crate::feature_levels;
+use crate::service_label_parsing::{self, BACKUP, CRONJOB, SCHEDULE, ZONE};
 use crate::store::Store;
-use crate::timetable::Timetable;
-use skep_model::schedule::SENT_AS_SERVICE;
+use skep_model::job_schedule::SENT_AS_SERVICE;
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
 
 /// The boolean spellings that Go, and thus swarm-cronjob, accepts.
@@ -15,18 +15,18 @@ const BOOLEANS: [&str; 12] = ["1", "t", "T", "true", "True", "TRUE", "0", "f", "
 ///
 /// # Errors
 /// A pattern is malformed or would not do what it says.
-pub(super) fn check_cron_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
-    let zone = labels::get(&spec.labels, ZONE).unwrap_or_default();
+pub(super) fn validate_cron_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
+    let zone = service_label_parsing::non_empty_label(&spec.labels, ZONE).unwrap_or_default();
     let of_cronjob = format!("{CRONJOB}schedule");
     let counts = has_cronjob_labels(spec) || before.is_some_and(|before| before.left_out.contains(SENT_AS_SERVICE));
     let keys = [SCHEDULE, BACKUP].into_iter().chain(counts.then_some(of_cronjob.as_str()));
     for key in keys {
-        let Some(pattern) = labels::get(&spec.labels, key) else { continue };
-        let same = before.filter(|before| labels::get(&before.labels, key) == Some(pattern));
+        let Some(pattern) = service_label_parsing::non_empty_label(&spec.labels, key) else { continue };
+        let same = before.filter(|before| service_label_parsing::non_empty_label(&before.labels, key) == Some(pattern));
         // A pattern that was disabled may never have been validated.
         let is_enabled_now = key == of_cronjob && has_cronjob_labels(spec) && !same.is_some_and(has_cronjob_labels);
-        if same.is_none() || (is_enabled_now && Timetable::parse(pattern, zone).is_err()) {
-            Timetable::check(pattern, zone).map_err(|reason| format!("label {key}: {reason}"))?;
+        if same.is_none() || (is_enabled_now && CronSchedule::parse(pattern, zone).is_err()) {
+            CronSchedule::validate_new_pattern(pattern, zone).map_err(|reason| format!("label {key}: {reason}"))?;
         }
     }
     Ok(())
@@ -34,7 +34,7 @@ pub(super) fn check_cron_patterns(spec: &ServiceSpec, before: Option<&ServiceSpe
 
 /// Whether swarm-cronjob's labels are enabled and have a pattern.
 fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
-    !labels::cronjob(&spec.labels).0.pattern.is_empty()
+    !service_label_parsing::parse_cronjob_labels(&spec.labels).0.pattern.is_empty()
 }
 
 /// Whether skep should run the service on the schedule in its labels for the third-party tool swarm-cronjob. `present`
@@ -43,7 +43,7 @@ fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
 /// The answer is fixed when the service is created, because that tool may still be running too. The tool goes on
 /// triggering the services that skep does not schedule. For the services that skep schedules, the tool's updates start
 /// no run.
-pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
+pub(super) fn should_run_as_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),
         None => has_cronjob_labels(spec) && cronjob_unsupported_reason(store, spec).is_none(),
@@ -53,11 +53,11 @@ pub(super) fn is_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Ser
 /// Explains why skep cannot schedule a new service that has enabled labels for the swarm-cronjob tool, and how to fix
 /// that. Returns `None` if it can.
 fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<String> {
-    let (schedule, _) = labels::cronjob(&spec.labels);
-    if let Err(reason) = Timetable::parse(&schedule.pattern, &schedule.zone) {
+    let (schedule, _) = service_label_parsing::parse_cronjob_labels(&spec.labels);
+    if let Err(reason) = CronSchedule::parse(&schedule.pattern, &schedule.zone) {
         return Some(format!("they cannot be read: {reason}"));
     }
-    let needed = Timetable::level(&schedule.pattern);
+    let needed = CronSchedule::required_feature_level(&schedule.pattern);
     match spec.mode {
         ServiceMode::Global => {
             Some(format!("it is global: create it with the mode global-job and the label {SCHEDULE}"))
@@ -68,7 +68,7 @@ fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<Strin
         ServiceMode::Replicated { replicas: 1.. } => {
             Some("it has replicas: remove it and create it with 0 replicas".into())
         }
-        ServiceMode::Replicated { .. } => (levels::of_swarm(store) < needed)
+        ServiceMode::Replicated { .. } => (feature_levels::swarm_feature_level(store) < needed)
             .then(|| format!("its schedule needs skep {needed} on every node: upgrade them and create it again")),
     }
 }
@@ -76,7 +76,7 @@ fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<Strin
 /// Returns warnings about swarm-cronjob labels that skep will ignore. `present` is the service being updated, if any.
 pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
     let name = &spec.name;
-    let value = |key: &str| labels::get(&spec.labels, &format!("{CRONJOB}{key}"));
+    let value = |key: &str| service_label_parsing::non_empty_label(&spec.labels, &format!("{CRONJOB}{key}"));
     let mut warnings = Vec::new();
     for key in ["enable", "skip-running"] {
         if let Some(text) = value(key).filter(|text| !BOOLEANS.contains(text)) {
@@ -88,12 +88,12 @@ pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Serv
             .push(format!("service {name}: label {CRONJOB}replicas is {text:?}, which counts as 1: write a number."));
     }
     let is_on = value("enable").is_some_and(|text| BOOLEANS[..6].contains(&text));
-    if !is_on || labels::get(&spec.labels, SCHEDULE).is_some() {
+    if !is_on || service_label_parsing::non_empty_label(&spec.labels, SCHEDULE).is_some() {
         return warnings;
     }
     if !has_cronjob_labels(spec) {
         warnings.push(format!("service {name} will not run on a schedule: add the label {CRONJOB}schedule."));
-    } else if !is_cronjob(store, spec, present) {
+    } else if !should_run_as_cronjob(store, spec, present) {
         let too_late = || "they count only when a service is created: remove it and create it again".to_owned();
         let reason = cronjob_unsupported_reason(store, spec).unwrap_or_else(too_late);
         warnings.push(format!("skep will not run service {name} by its swarm-cronjob labels, because {reason}."));
@@ -104,11 +104,11 @@ pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Serv
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{TestCluster, spec};
+    use crate::testing::{TestCluster, replicated_spec};
 
     fn labelled(replicas: u64, labels: &[(&str, &str)]) -> ServiceSpec {
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        ServiceSpec { labels, ..spec("job", replicas) }
+        ServiceSpec { labels, ..replicated_spec("job", replicas) }
     }
 
     fn cronjob(replicas: u64, pattern: &str) -> ServiceSpec {
@@ -120,20 +120,26 @@ mod tests {
         for key in [SCHEDULE, BACKUP, "swarm.cronjob.schedule"] {
             let with = |pattern| labelled(0, &[("swarm.cronjob.enable", "true"), (key, pattern)]);
             for bad in ["*/90 * * * *", "at night"] {
-                assert!(check_cron_patterns(&with(bad), None).unwrap_err().contains(key));
-                assert!(check_cron_patterns(&with(bad), Some(&with("@daily"))).is_err());
-                assert_eq!(check_cron_patterns(&with(bad), Some(&with(bad))), Ok(()));
+                assert!(validate_cron_patterns(&with(bad), None).unwrap_err().contains(key));
+                assert!(validate_cron_patterns(&with(bad), Some(&with("@daily"))).is_err());
+                assert_eq!(validate_cron_patterns(&with(bad), Some(&with(bad))), Ok(()));
             }
         }
         let disabled = labelled(0, &[("swarm.cronjob.schedule", "at night")]);
-        assert_eq!(check_cron_patterns(&disabled, None), Ok(()));
-        assert!(check_cron_patterns(&cronjob(0, "at night"), Some(&disabled)).is_err());
-        assert!(TestCluster::current(1).try_create(cronjob(0, "at night")).unwrap_err().message.contains("0 3 * * *"));
+        assert_eq!(validate_cron_patterns(&disabled, None), Ok(()));
+        assert!(validate_cron_patterns(&cronjob(0, "at night"), Some(&disabled)).is_err());
+        assert!(
+            TestCluster::with_current_version_nodes(1)
+                .try_create_service(cronjob(0, "at night"))
+                .unwrap_err()
+                .message
+                .contains("0 3 * * *")
+        );
     }
 
     #[test]
     fn labels_that_skep_does_not_act_on_get_a_warning_with_the_reason() {
-        let world = TestCluster::current(1);
+        let world = TestCluster::with_current_version_nodes(1);
         let warned = |spec: &ServiceSpec, present| cronjob_warnings(&world.store, spec, present).concat();
         let good = cronjob(0, "0/30 * * * * *");
         let stored = Service::default();
@@ -148,15 +154,15 @@ mod tests {
 
     #[test]
     fn a_new_notation_waits_until_no_manager_can_misread_it() {
-        let mut world = TestCluster::current(2);
-        world.describe("n2", |node| node.engine_version = "0.3.0".into());
+        let mut world = TestCluster::with_current_version_nodes(2);
+        world.change_node_description("n2", |node| node.engine_version = "0.3.0".into());
         let sent = cronjob(0, "0/30 * * * * *");
         assert!(cronjob_warnings(&world.store, &sent, None).concat().contains("needs skep 0.4"));
         let mode = ServiceMode::GlobalJob;
         let job = ServiceSpec { mode, ..labelled(0, &[(SCHEDULE, "@every 1d")]) };
-        assert!(world.try_create(job).unwrap_err().message.contains("needs skep 0.4"));
-        world.describe("n2", |node| node.engine_version = "0.4.0".into());
-        let id = world.create(sent);
+        assert!(world.try_create_service(job).unwrap_err().message.contains("needs skep 0.4"));
+        world.change_node_description("n2", |node| node.engine_version = "0.4.0".into());
+        let id = world.create_service(sent);
         assert!(world.store.service(id.as_str()).unwrap().schedule.as_ref().unwrap().next.is_set());
     }
 }

@@ -1,22 +1,23 @@
 //! Store writes for volumes: recording what nodes report, moving a volume between nodes, and letting a user choose
 //! which node's copy of a volume services use.
 
-use super::{invalid, not_found, precondition_error};
-use crate::command::{Key, Kind, Object, Write};
-use crate::ids::IdSource;
-use crate::levels;
+use super::{invalid_argument_error, not_found_error, precondition_error};
+use crate::feature_levels;
+use crate::id_source::IdSource;
 use crate::plan::move_refusal;
 use crate::store::Store;
+use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::volumes::{
-    CopyPresence, apply_node_report, choose_copy, copy_presence, find_record_on, find_volume_move, has_incoming_move,
-    has_volume_affinity, is_current, is_stale, live_users, node_has_volume, task_volumes_on, volumes_used_together,
+    VolumeAvailability, apply_node_report, find_volume_move, find_volume_record_on_node, has_incoming_move,
+    has_volume_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, set_current_copy,
+    slots_mounting_volume, task_volumes_on_node, volume_availability, volumes_used_together,
 };
+use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, VolumeId};
-use skep_model::inventory::Inventory;
-use skep_model::level::Level;
 use skep_model::node::{Node, NodeState};
-use skep_model::volume::{MovePhase, Volume, VolumeMove, VolumeState};
-use skep_model::volume_mounts::SlotMounts;
+use skep_model::node_inventory::NodeInventory;
+use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase, VolumeState};
+use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,19 +26,19 @@ use std::sync::Arc;
 const VOLUMES_MAX: usize = 10_000;
 
 fn find_node(store: &Store, id: &NodeId) -> Result<Node> {
-    store.node(id.as_str()).map(|node| Node::clone(node)).ok_or_else(|| not_found("node", id.as_str()))
+    store.node(id.as_str()).map(|node| Node::clone(node)).ok_or_else(|| not_found_error("node", id.as_str()))
 }
 
-fn put(node: Node) -> Write {
+fn put_node(node: Node) -> Write {
     Write::put(Object::Node(Arc::new(node)))
 }
 
-fn put_record(record: Volume) -> Write {
+fn put_volume_record(record: Volume) -> Write {
     Write::put(Object::Volume(Arc::new(record)))
 }
 
-fn remove_record(record: &Volume) -> Write {
-    Write::Remove { key: Key::new(Kind::Volume, record.id.as_str()), expected: record.meta.version }
+fn remove_volume_record(record: &Volume) -> Write {
+    Write::Remove { key: ObjectKey::new(ObjectKind::Volume, record.id.as_str()), expected: record.meta.version }
 }
 
 /// Stores a node's report of its volumes. A volume move away from the node is complete, and is deleted, once the report
@@ -49,8 +50,8 @@ fn remove_record(record: &Volume) -> Write {
 ///
 /// # Errors
 /// The node is not in the swarm.
-pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Vec<Write>> {
-    let before = store.node(id.as_str()).ok_or_else(|| not_found("node", id.as_str()))?;
+pub fn record_node_volumes(store: &Store, id: &NodeId, report: &NodeInventory) -> Result<Vec<Write>> {
+    let before = store.node(id.as_str()).ok_or_else(|| not_found_error("node", id.as_str()))?;
     let mut node = Node::clone(before);
     node.volumes = report.volumes.iter().take(VOLUMES_MAX).cloned().collect();
     node.copies =
@@ -62,33 +63,35 @@ pub fn node_volumes(store: &Store, id: &NodeId, report: &Inventory) -> Result<Ve
     node.moves.retain(|moving| !moving.volumes.is_disjoint(&report.volumes));
     let mut writes = Vec::new();
     for record in store.volumes_of_node(id.as_str()) {
-        let was_removed = is_current(record, before) && !is_current(record, &node);
-        if was_removed && !is_named_by_a_service(store, record) {
-            writes.push(remove_record(record));
-        } else if record.state == VolumeState::Reserved && is_current(record, &node) {
+        let was_removed = node_has_current_copy(record, before) && !node_has_current_copy(record, &node);
+        if was_removed && !is_volume_used_by_service(store, record) {
+            writes.push(remove_volume_record(record));
+        } else if record.state == VolumeState::Reserved && node_has_current_copy(record, &node) {
             let mut created = Volume::clone(record);
             apply_node_report(&mut created, &node);
-            writes.push(put_record(created));
+            writes.push(put_volume_record(created));
         }
     }
-    writes.push(put(node));
+    writes.push(put_node(node));
     Ok(writes)
 }
 
 /// Whether any service uses the volume that `record` describes. A service that has not run yet counts if it would use
 /// the volume, although the record does not list it.
-fn is_named_by_a_service(store: &Store, record: &Volume) -> bool {
-    let is_only_one = store.volumes_named(&record.name).count() == 1;
+fn is_volume_used_by_service(store: &Store, record: &Volume) -> bool {
+    let is_only_one = store.volumes_by_name(&record.name).count() == 1;
     let mut services = store.services().filter(|service| !service.pending_delete && has_volume_affinity(service));
-    live_users(store, record).next().is_some()
-        || (is_only_one && services.any(|service| SlotMounts::of_service(service, 1).names().contains(&record.name)))
+    slots_mounting_volume(store, record).next().is_some()
+        || (is_only_one
+            && services
+                .any(|service| SlotVolumeMounts::for_service_slot(service, 1).volume_names().contains(&record.name)))
 }
 
 /// Starts moving a volume, together with the volumes that are used with it.
 ///
 /// # Errors
 /// The volume is not on `from`, is already moving, or cannot be used on `to`.
-pub fn move_volume(
+pub fn start_volume_move(
     store: &Store,
     volume: &str,
     from: &NodeId,
@@ -101,10 +104,13 @@ pub fn move_volume(
         return Err(no_volume_copy_error(&node, volume));
     }
     if from == to {
-        return Err(invalid(format!("volume {volume} is on node {} already", node.description.hostname)));
+        return Err(invalid_argument_error(format!(
+            "volume {volume} is on node {} already",
+            node.description.hostname
+        )));
     }
     // On the new node the copy would lose its stale mark and could be mistaken for current data.
-    if is_stale(store, &node, volume) {
+    if is_volume_copy_stale(store, &node, volume) {
         let host = &node.description.hostname;
         return Err(precondition_error(format!(
             "cannot move volume {volume}: the copy on node {host} is stale: back it up or remove it, or make it \
@@ -112,15 +118,20 @@ pub fn move_volume(
         )));
     }
     let volumes = volumes_used_together(store, &node, BTreeSet::from([volume.to_owned()]));
-    node.moves.retain(|moving| moving.phase != MovePhase::Failed || moving.volumes.is_disjoint(&volumes));
+    node.moves.retain(|moving| moving.phase != VolumeMovePhase::Failed || moving.volumes.is_disjoint(&volumes));
     let is_moving = find_volume_move(&node, &volumes).map(|_| "it is being moved already".to_owned());
     if let Some(reason) = is_moving.or_else(|| move_refusal(store, &node, &target, &volumes)) {
         return Err(precondition_error(format!("cannot move volume {volume}: {reason}")));
     }
-    let moving =
-        VolumeMove { id: ids.swarm_id(), volumes, to: to.clone(), phase: MovePhase::Copying, ..VolumeMove::default() };
+    let moving = VolumeMove {
+        id: ids.next_object_id(),
+        volumes,
+        to: to.clone(),
+        phase: VolumeMovePhase::Copying,
+        ..VolumeMove::default()
+    };
     node.moves.push(moving.clone());
-    Ok((moving, vec![put(node)]))
+    Ok((moving, vec![put_node(node)]))
 }
 
 fn no_volume_copy_error(node: &Node, volume: &str) -> Error {
@@ -128,16 +139,16 @@ fn no_volume_copy_error(node: &Node, volume: &str) -> Error {
 }
 
 /// Advances a volume move to the phase `next`, or deletes the move if `next` is `None`. `seen` is the move as the
-/// caller last read it. Entering [`MovePhase::Removing`] also switches services to the copies on the target node, in
+/// caller last read it. Entering [`VolumeMovePhase::Removing`] also switches services to the copies on the target node, in
 /// the same command.
 ///
 /// # Errors
 /// The move is gone or in another phase by now.
-pub fn advance_move(
+pub fn advance_volume_move(
     store: &Store,
     from: &NodeId,
     seen: &VolumeMove,
-    (next, error): (Option<MovePhase>, &str),
+    (next, error): (Option<VolumeMovePhase>, &str),
     now: Timestamp,
 ) -> Result<Vec<Write>> {
     let mut node = find_node(store, from)?;
@@ -145,12 +156,12 @@ pub fn advance_move(
     let at = at.ok_or_else(|| Error::conflict("the move has advanced in the meantime"))?;
     let mut writes = Vec::new();
     let outcome = match next {
-        Some(MovePhase::Removing) => match switch_to_target(store, &node, seen, now) {
+        Some(VolumeMovePhase::Removing) => match switch_to_moved_copies(store, &node, seen, now) {
             Ok(switched) => {
                 writes = switched;
-                Some((MovePhase::Removing, String::new()))
+                Some((VolumeMovePhase::Removing, String::new()))
             }
-            Err(reason) => Some((MovePhase::Failed, reason)),
+            Err(reason) => Some((VolumeMovePhase::Failed, reason)),
         },
         next => next.map(|phase| (phase, error.to_owned())),
     };
@@ -158,13 +169,13 @@ pub fn advance_move(
         Some((phase, error)) => (node.moves[at].phase, node.moves[at].error) = (phase, error),
         None => _ = node.moves.remove(at),
     }
-    writes.push(put(node));
+    writes.push(put_node(node));
     Ok(writes)
 }
 
 /// Returns the writes that switch services to the volume copies on a move's target node, or the reason why they must
 /// keep using the old copies.
-fn switch_to_target(
+fn switch_to_moved_copies(
     store: &Store,
     from: &Node,
     moving: &VolumeMove,
@@ -173,16 +184,16 @@ fn switch_to_target(
     let target = store.node(moving.to.as_str()).filter(|target| moving.volumes.is_subset(&target.volumes));
     let target = target.ok_or("the new copy is gone")?;
     let mut tasks = store.tasks_of_node(from.id.as_str()).filter(|task| !task.status.state.is_terminal());
-    if let Some(task) = tasks.find(|task| !task_volumes_on(task, from).is_disjoint(&moving.volumes)) {
+    if let Some(task) = tasks.find(|task| !task_volumes_on_node(task, from).is_disjoint(&moving.volumes)) {
         return Err(format!("task {} started while the rest was being copied", task.slot_name()));
     }
     let mut writes = Vec::new();
-    let records = store.volumes_of_node(from.id.as_str()).filter(|record| is_current(record, from));
+    let records = store.volumes_of_node(from.id.as_str()).filter(|record| node_has_current_copy(record, from));
     for record in records.filter(|record| moving.volumes.contains(&record.name)) {
         let mut moved = Volume::clone(record);
-        choose_copy(&mut moved, target, now);
+        set_current_copy(&mut moved, target, now);
         moved.size_bytes = moved.size_bytes.or(record.size_bytes);
-        writes.push(put_record(moved));
+        writes.push(put_volume_record(moved));
     }
     Ok(writes)
 }
@@ -192,7 +203,7 @@ fn switch_to_target(
 ///
 /// # Errors
 /// The node has no such copy, a task is using the current copy, or the volume name is ambiguous.
-pub fn use_copy(
+pub fn set_current_volume_copy(
     store: &Store,
     (volume, from): (&str, Option<&str>),
     node: &NodeId,
@@ -209,35 +220,39 @@ pub fn use_copy(
             "volume {volume} is being moved to node {host}: wait for the end of the move"
         )));
     }
-    let here = find_record_on(store, &node, volume).filter(|record| record.is_binding);
+    let here = find_volume_record_on_node(store, &node, volume).filter(|record| record.is_binding);
     let chosen = match here {
         Some(record) if from.is_none() => Some(record),
-        _ => find_record(store, volume, from)?,
+        _ => find_volume_record(store, volume, from)?,
     };
     if let Some(other) = here.filter(|here| chosen.is_some_and(|chosen| chosen.id != here.id)) {
         let user = &other.last_user;
         return Err(precondition_error(format!("volume {volume} on node {host} belongs to {user}: use another node")));
     }
-    let mut record = match chosen.or_else(|| find_record_on(store, &node, volume)) {
+    let mut record = match chosen.or_else(|| find_volume_record_on_node(store, &node, volume)) {
         Some(record)
             if record.is_binding
-                && is_current(record, &node)
-                && copy_presence(store, record) != CopyPresence::Superseded =>
+                && node_has_current_copy(record, &node)
+                && volume_availability(store, record) != VolumeAvailability::Superseded =>
         {
             return Ok(Vec::new());
         }
         Some(record) => {
-            check_not_in_use(store, record)?;
+            require_volume_unused(store, record)?;
             Volume::clone(record)
         }
-        None if levels::of_swarm(store) < Level::INVENTORIES => return Err(no_volume_copy_error(&node, volume)),
-        None => Volume { id: ids.swarm_id().into(), name: volume.to_owned(), idle_since: now, ..Volume::default() },
+        None if feature_levels::swarm_feature_level(store) < FeatureLevel::INVENTORIES => {
+            return Err(no_volume_copy_error(&node, volume));
+        }
+        None => {
+            Volume { id: ids.next_object_id().into(), name: volume.to_owned(), idle_since: now, ..Volume::default() }
+        }
     };
-    choose_copy(&mut record, &node, now);
+    set_current_copy(&mut record, &node, now);
     record.is_binding = true;
     record.backups_since = now;
-    let unbound = find_record_on(store, &node, volume).filter(|other| other.id != record.id);
-    Ok(unbound.map(|other| remove_record(other)).into_iter().chain([put_record(record)]).collect())
+    let unbound = find_volume_record_on_node(store, &node, volume).filter(|other| other.id != record.id);
+    Ok(unbound.map(|other| remove_volume_record(other)).into_iter().chain([put_volume_record(record)]).collect())
 }
 
 /// Abandons a volume's data, so that its tasks start with an empty volume. No copy is removed.
@@ -250,22 +265,24 @@ pub fn abandon_volume(
     now: Timestamp,
     ids: &mut dyn IdSource,
 ) -> Result<Vec<Write>> {
-    let record = find_record(store, volume, from)?.ok_or_else(|| {
+    let record = find_volume_record(store, volume, from)?.ok_or_else(|| {
         Error::not_found(format!("no service has used a volume {volume}: skep volume ls --swarm lists the volumes"))
     })?;
     if record.state == VolumeState::Reserved {
         return Ok(Vec::new());
     }
-    check_not_in_use(store, record)?;
+    require_volume_unused(store, record)?;
     let mut superseded = record.superseded.clone();
     superseded.push(record.copy);
-    let is_current_on = |node: &Node| find_record_on(store, node, volume).is_some_and(|other| is_current(other, node));
+    let is_current_on = |node: &Node| {
+        find_volume_record_on_node(store, node, volume).is_some_and(|other| node_has_current_copy(other, node))
+    };
     let others = store.nodes().filter(|node| !is_current_on(node)).filter_map(|node| node.copies.get(volume));
     superseded.extend(others.map(|copy| copy.created));
     let has_copies = store.nodes().any(|node| node.volumes.contains(volume));
     // Without a record, the next service to use that name would adopt a leftover copy.
-    let replacement = (has_copies || is_named_by_a_service(store, record)).then(|| Volume {
-        id: ids.swarm_id().into(),
+    let replacement = (has_copies || is_volume_used_by_service(store, record)).then(|| Volume {
+        id: ids.next_object_id().into(),
         name: record.name.clone(),
         state: VolumeState::Reserved,
         chosen_at: now.max(Timestamp(record.chosen_at.0 + 1)),
@@ -277,18 +294,18 @@ pub fn abandon_volume(
         backups_since: now,
         ..Volume::default()
     });
-    Ok([remove_record(record)].into_iter().chain(replacement.map(put_record)).collect())
+    Ok([remove_volume_record(record)].into_iter().chain(replacement.map(put_volume_record)).collect())
 }
 
 /// Finds the swarm's record of the volume with this name. If several records have the name, picks the one on the node
 /// `from`, or else the only one whose data is lost.
-fn find_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result<Option<&'a Arc<Volume>>> {
-    let mut records: Vec<&Arc<Volume>> = store.volumes_named(volume).filter(|record| record.is_binding).collect();
+fn find_volume_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result<Option<&'a Arc<Volume>>> {
+    let mut records: Vec<&Arc<Volume>> = store.volumes_by_name(volume).filter(|record| record.is_binding).collect();
     let hosts: Vec<&str> =
         records.iter().map(|record| record.hostname.as_str()).filter(|host| !host.is_empty()).collect();
     let hosts = hosts.join(", ");
     let is_lost = |record: &&Arc<Volume>| {
-        !matches!(copy_presence(store, record), CopyPresence::Present | CopyPresence::NotCreated)
+        !matches!(volume_availability(store, record), VolumeAvailability::Present | VolumeAvailability::NotCreated)
     };
     if let Some(from) = from {
         records.retain(|record| record.hostname == from || record.node.as_str() == from);
@@ -302,22 +319,25 @@ fn find_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) -> Result
     match records[..] {
         [] => Ok(None),
         [record] => Ok(Some(record)),
-        _ => Err(invalid(format!("the nodes {hosts} each have a volume {volume} of their own: name one with --from"))),
+        _ => Err(invalid_argument_error(format!(
+            "the nodes {hosts} each have a volume {volume} of their own: name one with --from"
+        ))),
     }
 }
 
-fn check_not_in_use(store: &Store, record: &Volume) -> Result<()> {
+fn require_volume_unused(store: &Store, record: &Volume) -> Result<()> {
     let Some(node) = store.node(record.node.as_str()).filter(|node| node.status.state != NodeState::Down) else {
         return Ok(());
     };
     let volume = &record.name;
     let host = &node.description.hostname;
-    if find_volume_move(node, &BTreeSet::from([volume.clone()])).is_some_and(|moving| moving.phase != MovePhase::Failed)
+    if find_volume_move(node, &BTreeSet::from([volume.clone()]))
+        .is_some_and(|moving| moving.phase != VolumeMovePhase::Failed)
     {
         return Err(precondition_error(format!("volume {volume} is being moved: wait for the end of the move")));
     }
     let mut tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
-    match tasks.find(|task| is_current(record, node) && task_volumes_on(task, node).contains(volume)) {
+    match tasks.find(|task| node_has_current_copy(record, node) && task_volumes_on_node(task, node).contains(volume)) {
         None => Ok(()),
         Some(task) => Err(precondition_error(format!(
             "task {} uses the current copy of volume {volume} on node {host}: first run skep service stop {}",
@@ -328,7 +348,7 @@ fn check_not_in_use(store: &Store, record: &Volume) -> Result<()> {
 }
 
 /// Records the time of a backup of these volumes, skipping those that no longer exist.
-pub fn note_backup(store: &Store, volumes: &[VolumeId], at: Timestamp) -> Vec<Write> {
+pub fn record_backup_time(store: &Store, volumes: &[VolumeId], at: Timestamp) -> Vec<Write> {
     let records = volumes.iter().filter_map(|id| store.volume(id.as_str())).filter(|record| record.backed_up_at < at);
-    records.map(|record| put_record(Volume { backed_up_at: at, ..Volume::clone(record) })).collect()
+    records.map(|record| put_volume_record(Volume { backed_up_at: at, ..Volume::clone(record) })).collect()
 }

@@ -1,6 +1,6 @@
 //! Tests how often a task is retried when no node can prepare it.
 
-use crate::testing::{TestCluster, spec};
+use crate::testing::{TestCluster, replicated_spec};
 use skep_model::node::Availability;
 use skep_model::service::{FailureAction, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
 use skep_model::task::{Task, TaskState};
@@ -15,22 +15,22 @@ const ATTEMPTS: usize = 6;
 /// Has nodes reject every task for which `fails` holds, running the leader only on changes and timers. Returns the
 /// number of rejections.
 fn rejected(world: &mut TestCluster, fails: impl Fn(&Task) -> bool) -> usize {
-    let end = world.now.plus(WATCHED);
+    let end = world.now.saturating_add(WATCHED);
     let mut rejected = 0;
     while world.now <= end {
-        let plan = world.settle();
-        let steps = world.steps();
+        let plan = world.plan_until_idle();
+        let steps = world.next_task_states();
         for (task, state) in &steps {
             let fails = *state == TaskState::Ready && fails(task);
             rejected += usize::from(fails);
-            world.report(task, if fails { TaskState::Rejected } else { *state });
+            world.report_task_state(task, if fails { TaskState::Rejected } else { *state });
         }
         if steps.is_empty() {
             let Some(at) = plan.wake_at else { break };
             assert!(at > world.now, "the leader wants to be woken in the past");
             world.now = at;
         } else {
-            world.now = world.now.plus(Duration::from_millis(10));
+            world.now = world.now.saturating_add(Duration::from_millis(10));
         }
         assert!(rejected < 1000, "it is tried without a pause");
     }
@@ -38,7 +38,7 @@ fn rejected(world: &mut TestCluster, fails: impl Fn(&Task) -> bool) -> usize {
 }
 
 fn in_mode(mode: ServiceMode) -> ServiceSpec {
-    ServiceSpec { mode, ..spec("broken", 0) }
+    ServiceSpec { mode, ..replicated_spec("broken", 0) }
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn what_cannot_be_prepared_is_tried_once_a_delay() {
             let mut world = TestCluster::with_nodes(1);
             let mut spec = in_mode(mode);
             spec.task.restart.max_attempts = max_attempts;
-            world.create(spec);
+            world.create_service(spec);
             assert_eq!(rejected(&mut world, |_| true), expect, "{mode:?}, {max_attempts} attempts");
         }
     }
@@ -63,15 +63,15 @@ fn what_cannot_be_prepared_is_tried_once_a_delay() {
 #[test]
 fn every_slot_waits_for_itself() {
     let mut world = TestCluster::with_nodes(3);
-    world.create(spec("broken", 4));
+    world.create_service(replicated_spec("broken", 4));
     assert_eq!(rejected(&mut world, |_| true), 4 * ATTEMPTS);
     let mut world = TestCluster::with_nodes(3);
-    world.create(in_mode(ServiceMode::ReplicatedJob { max_concurrent: 2, total_completions: 5 }));
+    world.create_service(in_mode(ServiceMode::ReplicatedJob { max_concurrent: 2, total_completions: 5 }));
     assert_eq!(rejected(&mut world, |_| true), 2 * ATTEMPTS, "those that wait keep their places");
 }
 
 fn start_first() -> ServiceSpec {
-    let mut spec = spec("web", 1);
+    let mut spec = replicated_spec("web", 1);
     let config =
         UpdateConfig { order: UpdateOrder::StartFirst, failure_action: FailureAction::Continue, ..Default::default() };
     spec.update = Some(config);
@@ -81,39 +81,39 @@ fn start_first() -> ServiceSpec {
 #[test]
 fn a_successor_that_cannot_be_prepared_beside_a_running_task_is_tried_once_a_delay() {
     let mut world = TestCluster::with_nodes(2);
-    let id = world.create(start_first());
-    world.work();
-    let old = world.running(&id)[0].clone();
-    world.availability(old.node_id.as_str(), Availability::Drain);
+    let id = world.create_service(start_first());
+    world.run_until_idle();
+    let old = world.running_tasks(&id)[0].clone();
+    world.set_availability(old.node_id.as_str(), Availability::Drain);
     assert_eq!(rejected(&mut world, |task| task.id != old.id), ATTEMPTS);
-    assert_eq!(world.running(&id)[0].id, old.id, "it runs until another one does");
+    assert_eq!(world.running_tasks(&id)[0].id, old.id, "it runs until another one does");
 
     let mut world = TestCluster::with_nodes(1);
-    let id = world.create(start_first());
-    world.work();
-    let old = world.running(&id)[0].clone();
-    world.update(&id, |spec| spec.task.container.image = "nosuch".into());
+    let id = world.create_service(start_first());
+    world.run_until_idle();
+    let old = world.running_tasks(&id)[0].clone();
+    world.update_service(&id, |spec| spec.task.container.image = "nosuch".into());
     assert_eq!(rejected(&mut world, |task| task.id != old.id), ATTEMPTS);
-    assert_eq!(world.running(&id)[0].id, old.id, "it runs until another one does");
+    assert_eq!(world.running_tasks(&id)[0].id, old.id, "it runs until another one does");
 }
 
 #[test]
 fn a_corrected_spec_does_not_wait_for_the_delay_of_the_wrong_one() {
     let mut world = TestCluster::with_nodes(1);
-    let id = world.create(spec("web", 2));
+    let id = world.create_service(replicated_spec("web", 2));
     loop {
-        world.settle();
-        let steps = world.steps();
+        world.plan_until_idle();
+        let steps = world.next_task_states();
         if steps.is_empty() {
             break;
         }
-        steps.iter().for_each(|(task, _)| world.report(task, TaskState::Rejected));
+        steps.iter().for_each(|(task, _)| world.report_task_state(task, TaskState::Rejected));
     }
-    assert!(world.tasks(&id).iter().all(|task| !task.is_wanted()));
+    assert!(world.service_tasks(&id).iter().all(|task| !task.is_active()));
     let service = world.store.service(id.as_str()).unwrap().clone();
-    let why = super::why(&world.store, &service, world.now);
+    let why = super::diagnose_service(&world.store, &service, world.now);
     assert!(why.waiting.iter().any(|line| line.contains("is tried again at")), "{why:?}");
-    world.update(&id, |spec| spec.task.container.image = "corrected".into());
-    world.work();
-    assert_eq!(world.running(&id).len(), 2);
+    world.update_service(&id, |spec| spec.task.container.image = "corrected".into());
+    world.run_until_idle();
+    assert_eq!(world.running_tasks(&id).len(), 2);
 }

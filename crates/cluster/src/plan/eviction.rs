@@ -1,17 +1,17 @@
 //! Evicts tasks from nodes that are drained, down or removed, or no longer satisfy the task's constraints or
 //! reservations.
 
-use super::draft::Draft;
-use super::slots::{
-    RefillDecision, SlotKey, age_sort_key, fill_slot, placement_allows, refill_decision_after, slot_key,
-    start_replacement,
+use super::draft_plan::DraftPlan;
+use super::task_slots::{
+    SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, decide_restart_after_task,
+    placement_allows_node, slot_key_of_task, task_age_sort_key,
 };
 use super::volume_affinity::{self, RelocationOutcome};
 use crate::store::Store;
 use crate::volumes;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, TaskResources, UpdateOrder};
-use skep_model::task::{AssignedResource, Task, TaskState};
+use skep_model::task::{AssignedGenericResource, Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ enum EvictionReason {
 }
 
 impl EvictionReason {
-    fn text(self) -> &'static str {
+    fn message(self) -> &'static str {
         match self {
             Self::Gone => "node was removed",
             Self::Down => "node is down",
@@ -47,7 +47,7 @@ impl EvictionReason {
     }
 }
 
-pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
+pub(super) fn evict_tasks_from_nodes(draft: &mut DraftPlan<'_>, nodes: &BTreeSet<String>) {
     // The empty id stands for tasks that have no node yet.
     for id in nodes.iter().filter(|id| !id.is_empty()) {
         let tasks: Vec<Arc<Task>> = draft.store.tasks_of_node(id).cloned().collect();
@@ -57,10 +57,10 @@ pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
             let reason = node
                 .as_deref()
                 .map_or(Some(EvictionReason::Gone), |node| eviction_reason(&draft.store, node, task, &overfull));
-            if let Some(reason) = reason.filter(|_| task.is_wanted())
+            if let Some(reason) = reason.filter(|_| task.is_active())
                 && !should_defer_eviction(draft, task, reason)
             {
-                evict(draft, task, reason);
+                evict_task(draft, task, reason);
             }
             mark_orphaned(draft, node.as_deref(), task);
         }
@@ -68,17 +68,18 @@ pub(super) fn run(draft: &mut Draft<'_>, nodes: &BTreeSet<String>) {
 }
 
 /// Whether a task that must leave its node may keep running until it can continue elsewhere.
-fn should_defer_eviction(draft: &mut Draft<'_>, task: &Task, reason: EvictionReason) -> bool {
+fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) -> bool {
     match reason {
         // A task with bound volumes is stopped by the last phase of their move. Without a move, stopping it would only
         // cause downtime.
         EvictionReason::Drained => {
-            !volumes::binding_volumes(&draft.store, task).is_empty() || stays_until_replaced(draft, task)
+            !volumes::volumes_pinning_task_to_node(&draft.store, task).is_empty()
+                || try_keep_until_replaced(draft, task)
         }
         EvictionReason::Constraints => {
             let service = draft.store.service(task.service_id.as_str()).cloned();
             let relocation =
-                service.and_then(|service| volume_affinity::relocate_for_constraint(draft, &service, task));
+                service.and_then(|service| volume_affinity::move_volumes_for_constraints(draft, &service, task));
             matches!(relocation, Some(RelocationOutcome::Moving(_)))
         }
         _ => false,
@@ -89,16 +90,16 @@ fn eviction_reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<
     if node.status.state == NodeState::Down {
         return Some(EvictionReason::Down);
     }
-    if volumes::is_leaving(task, node) {
+    if volumes::are_volumes_leaving_node(task, node) {
         return Some(EvictionReason::VolumesMove);
     }
-    if !task.spec.container.host_access.grants().is_subset(&node.description.grants) {
+    if !task.spec.container.host_access.required_grants().is_subset(&node.description.grants) {
         return Some(EvictionReason::Grants);
     }
     if node.spec.availability == Availability::Drain {
         return Some(EvictionReason::Drained);
     }
-    if node.spec.availability == Availability::Active && !placement_allows(store, task, node) {
+    if node.spec.availability == Availability::Active && !placement_allows_node(store, task, node) {
         return Some(EvictionReason::Constraints);
     }
     overfull.contains(task.id.as_str()).then_some(EvictionReason::Resources)
@@ -110,15 +111,15 @@ fn overcommitted_tasks(node: &Node, tasks: &[Arc<Task>]) -> BTreeSet<String> {
     if node.spec.availability != Availability::Active {
         return BTreeSet::new();
     }
-    let mut kept: Vec<&Arc<Task>> = tasks.iter().filter(|task| task.is_wanted()).collect();
-    kept.sort_by(|a, b| age_sort_key(a).cmp(&age_sort_key(b)));
-    let mut left = RemainingResources::of(node);
-    let reserves = |task: &&Arc<Task>| reserves(&task.spec.resources);
-    kept.into_iter().filter(reserves).filter(|task| !left.take(task)).map(|task| task.id.0.clone()).collect()
+    let mut kept: Vec<&Arc<Task>> = tasks.iter().filter(|task| task.is_active()).collect();
+    kept.sort_by(|a, b| task_age_sort_key(a).cmp(&task_age_sort_key(b)));
+    let mut left = RemainingResources::for_node(node);
+    let reserves = |task: &&Arc<Task>| has_reservations(&task.spec.resources);
+    kept.into_iter().filter(reserves).filter(|task| !left.try_reserve(task)).map(|task| task.id.0.clone()).collect()
 }
 
 /// Whether a task reserves any resources.
-pub(super) fn reserves(resources: &TaskResources) -> bool {
+pub(super) fn has_reservations(resources: &TaskResources) -> bool {
     resources.reserve_nano_cpus != 0 || resources.reserve_memory_bytes != 0 || !resources.reserve_generic.is_empty()
 }
 
@@ -131,7 +132,7 @@ struct RemainingResources<'a> {
 }
 
 impl<'a> RemainingResources<'a> {
-    fn of(node: &'a Node) -> Self {
+    fn for_node(node: &'a Node) -> Self {
         let has = &node.description;
         let names = |(kind, names): (&'a String, &'a BTreeSet<String>)| {
             (kind.as_str(), names.iter().map(String::as_str).collect())
@@ -145,37 +146,40 @@ impl<'a> RemainingResources<'a> {
     }
 
     /// Subtracts a task's reservations. Returns false, and subtracts nothing, if they do not fit.
-    fn take(&mut self, task: &Task) -> bool {
+    fn try_reserve(&mut self, task: &Task) -> bool {
         let wanted = &task.spec.resources;
         let there = wanted.reserve_nano_cpus <= self.nano_cpus
             && wanted.reserve_memory_bytes <= self.memory_bytes
-            && wanted.reserve_generic.iter().all(|(kind, count)| self.has(task.resources.get(kind), kind, *count));
+            && wanted
+                .reserve_generic
+                .iter()
+                .all(|(kind, count)| self.has_generic_resource(task.resources.get(kind), kind, *count));
         if there {
             self.nano_cpus -= wanted.reserve_nano_cpus;
             self.memory_bytes -= wanted.reserve_memory_bytes;
             for (kind, count) in &wanted.reserve_generic {
-                self.subtract_generic(task.resources.get(kind), kind, *count);
+                self.subtract_generic_resource(task.resources.get(kind), kind, *count);
             }
         }
         there
     }
 
-    fn has(&self, given: Option<&AssignedResource>, kind: &str, count: i64) -> bool {
+    fn has_generic_resource(&self, given: Option<&AssignedGenericResource>, kind: &str, count: i64) -> bool {
         match given {
-            Some(AssignedResource::Named(names)) => {
+            Some(AssignedGenericResource::Named(names)) => {
                 self.named.get(kind).is_some_and(|left| names.iter().all(|name| left.contains(name.as_str())))
             }
-            Some(AssignedResource::Count(_)) | None => count <= self.counted.get(kind).copied().unwrap_or(0),
+            Some(AssignedGenericResource::Count(_)) | None => count <= self.counted.get(kind).copied().unwrap_or(0),
         }
     }
 
-    fn subtract_generic(&mut self, given: Option<&AssignedResource>, kind: &str, count: i64) {
+    fn subtract_generic_resource(&mut self, given: Option<&AssignedGenericResource>, kind: &str, count: i64) {
         match given {
-            Some(AssignedResource::Named(names)) => {
+            Some(AssignedGenericResource::Named(names)) => {
                 let left = self.named.get_mut(kind);
                 left.into_iter().for_each(|left| left.retain(|name| !names.contains(*name)));
             }
-            Some(AssignedResource::Count(_)) | None => {
+            Some(AssignedGenericResource::Count(_)) | None => {
                 self.counted.get_mut(kind).into_iter().for_each(|left| *left -= count);
             }
         }
@@ -187,13 +191,13 @@ impl<'a> RemainingResources<'a> {
 ///
 /// For a service with the `start-first` update order, also makes sure that each task on a drained node has a
 /// replacement task, in case an earlier replacement is gone.
-pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
+pub(super) fn evict_service_tasks(draft: &mut DraftPlan<'_>, service: &Service) {
     if volumes::has_volume_affinity(service) {
         let is_misplaced =
-            |task: &&Arc<Task>| task.is_wanted() && volume_affinity::uses_superseded_copy(&draft.store, task);
+            |task: &&Arc<Task>| task.is_active() && volume_affinity::uses_superseded_volume_copy(&draft.store, task);
         let tasks = draft.store.tasks_of_service(service.id.as_str()).filter(is_misplaced);
         for task in tasks.cloned().collect::<Vec<_>>() {
-            evict(draft, &task, EvictionReason::StaleCopy);
+            evict_task(draft, &task, EvictionReason::StaleCopy);
         }
     }
     if !is_start_first(service) {
@@ -203,11 +207,11 @@ pub(super) fn service(draft: &mut Draft<'_>, service: &Service) {
         let node = draft.store.node(task.node_id.as_str());
         let drained =
             |node: &Node| eviction_reason(&draft.store, node, task, &BTreeSet::new()) == Some(EvictionReason::Drained);
-        task.is_wanted() && node.is_some_and(|node| drained(node))
+        task.is_active() && node.is_some_and(|node| drained(node))
     };
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(drained).cloned().collect();
     for task in tasks {
-        stays_until_replaced(draft, &task);
+        try_keep_until_replaced(draft, &task);
     }
 }
 
@@ -218,27 +222,27 @@ fn is_start_first(service: &Service) -> bool {
 
 /// Keeps a running task on its drained node until a replacement task runs elsewhere. This applies if the service's
 /// update order is `start-first`, or if the replica is already being moved. Returns whether the task stays.
-fn stays_until_replaced(draft: &mut Draft<'_>, task: &Task) -> bool {
+fn try_keep_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool {
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
     let running = task.status.state == TaskState::Running;
-    let key = slot_key(task);
-    let goes_on = refill_decision_after(&service, &key, task, draft.now) == RefillDecision::Fill;
+    let key = slot_key_of_task(task);
+    let goes_on = decide_restart_after_task(&service, &key, task, draft.now) == SlotRestartDecision::Fill;
     // A successor could not run elsewhere without the volumes.
-    if service.pending_delete || !running || !volumes::binding_volumes(&draft.store, task).is_empty() {
+    if service.pending_delete || !running || !volumes::volumes_pinning_task_to_node(&draft.store, task).is_empty() {
         return false;
     }
     let slot: Vec<Arc<Task>> =
         draft.store.tasks_of_service(service.id.as_str()).filter(|other| other.slot == task.slot).cloned().collect();
-    let is_moved = slot.iter().any(|other| other.beside.as_ref() == Some(&task.id) && other.is_wanted());
+    let is_moved = slot.iter().any(|other| other.beside.as_ref() == Some(&task.id) && other.is_active());
     if !(is_moved || (is_start_first(&service) && goes_on)) {
         return false;
     }
     // The write that stops a replacement in this plan may be dropped, so leave that case to the next plan.
-    let stored = |other: &Task| draft.stored_task(other.id.as_str()).is_some_and(|stored| stored.is_wanted());
-    let successor = slot.iter().any(|other| other.id != task.id && (other.is_wanted() || stored(other)));
+    let stored = |other: &Task| draft.original_task(other.id.as_str()).is_some_and(|stored| stored.is_active());
+    let successor = slot.iter().any(|other| other.id != task.id && (other.is_active() || stored(other)));
     // An outdated task is replaced by one with the current spec, regardless of the update's parallelism and delay.
     if !successor {
-        start_replacement(draft, &service, &key, task, &slot);
+        create_start_first_replacement(draft, &service, &key, task, &slot);
     }
     draft.record_wait_reason(|| {
         format!("task {} stays on drained node {} until its successor runs", task.id, task.node_id)
@@ -247,41 +251,41 @@ fn stays_until_replaced(draft: &mut Draft<'_>, task: &Task) -> bool {
 }
 
 /// Stops a task and, for replicated services, immediately refills its slot elsewhere.
-fn evict(draft: &mut Draft<'_>, task: &Task, reason: EvictionReason) {
-    draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown);
+fn evict_task(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) {
+    draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
     if matches!(reason, EvictionReason::Constraints | EvictionReason::Resources | EvictionReason::Grants) {
-        draft.set_task_reason(task.id.as_str(), reason.text());
+        draft.set_task_error_message(task.id.as_str(), reason.message());
     }
-    draft.record_action(|| format!("task {} leaves node {}: {}", task.id, task.node_id, reason.text()));
+    draft.add_action_to_report(|| format!("task {} leaves node {}: {}", task.id, task.node_id, reason.message()));
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return };
     // A job fills its own slots, within its concurrency limit.
-    let others_fill = service.spec.mode.is_per_node() || service.spec.mode.is_job();
-    if service.pending_delete || others_fill || slot_is_occupied(draft, &service, task) {
+    let others_fill = service.spec.mode.is_one_task_per_node() || service.spec.mode.is_job();
+    if service.pending_delete || others_fill || is_slot_occupied(draft, &service, task) {
         return;
     }
-    let key: SlotKey = slot_key(task);
+    let key: SlotKey = slot_key_of_task(task);
     // A volume move is not a task exit, so the restart policy does not apply.
     if reason == EvictionReason::VolumesMove
-        || refill_decision_after(&service, &key, task, draft.now) == RefillDecision::Fill
+        || decide_restart_after_task(&service, &key, task, draft.now) == SlotRestartDecision::Fill
     {
-        fill_slot(draft, &service, &key, Some(task));
+        create_task_in_slot(draft, &service, &key, Some(task));
     }
 }
 
-fn slot_is_occupied(draft: &Draft<'_>, service: &Service, task: &Task) -> bool {
+fn is_slot_occupied(draft: &DraftPlan<'_>, service: &Service, task: &Task) -> bool {
     let slot = task.slot;
-    draft.store.tasks_of_service(service.id.as_str()).any(|other| other.slot == slot && other.is_wanted())
+    draft.store.tasks_of_service(service.id.as_str()).any(|other| other.slot == slot && other.is_active())
 }
 
 /// Marks a task as orphaned if its node was removed or has been down for too long.
-fn mark_orphaned(draft: &mut Draft<'_>, node: Option<&Node>, task: &Task) {
+fn mark_orphaned(draft: &mut DraftPlan<'_>, node: Option<&Node>, task: &Task) {
     let lost_at = match node {
         None => draft.now,
-        Some(node) if node.status.state == NodeState::Down => node.status.since.plus(ORPHAN_AFTER),
+        Some(node) if node.status.state == NodeState::Down => node.status.since.saturating_add(ORPHAN_AFTER),
         Some(_) => return,
     };
     if lost_at > draft.now {
-        draft.wake(lost_at);
+        draft.schedule_replan(lost_at);
         return;
     }
     let now = draft.now;

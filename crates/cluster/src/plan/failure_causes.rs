@@ -1,9 +1,9 @@
 //! Explains why a service is not running: how its most recent tasks ended, which image the nodes cannot get, and which
 //! requirements the nodes do not meet.
 
-use super::constraint;
-use super::fit::{FAILURES_WINDOW, explain_unschedulable, name, names};
-use super::slots::{Slot, SlotKey, ended_by_itself, takes_new_tasks, tasks_by_slot};
+use super::node_fit::{FAILURES_WINDOW, explain_unschedulable, format_node_names, node_display_name};
+use super::placement_constraint;
+use super::task_slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_new_tasks, tasks_by_slot};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::Node;
@@ -21,15 +21,18 @@ const EXIT_CODE: &str = "task: non-zero exit (";
 const SLOTS_MAX: usize = 10;
 
 /// Explains why a service is not running, in one line per cause, the most general first.
-pub(super) fn failure_causes(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
+pub(super) fn explain_service_failures(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let all = tasks_by_slot(store, service.id.as_str());
-    let attempts: Vec<Vec<&Arc<Task>>> =
-        all.values().map(|slot| failed_attempts(service, slot, now)).filter(|attempts| !attempts.is_empty()).collect();
-    let mut lines = placement_causes(store, service, &all);
+    let attempts: Vec<Vec<&Arc<Task>>> = all
+        .values()
+        .map(|slot| failed_tasks_of_slot(service, slot, now))
+        .filter(|attempts| !attempts.is_empty())
+        .collect();
+    let mut lines = explain_pending_tasks(store, service, &all);
     lines.extend(service.troubles.iter().map(|(topic, reason)| format!("{topic}: {reason}")));
-    lines.extend(missing_image_causes(store, service, &attempts));
+    lines.extend(explain_missing_images(store, service, &attempts));
     let others: Vec<String> =
-        attempts.iter().filter_map(|attempts| describe_exits(store, service, attempts, now)).collect();
+        attempts.iter().filter_map(|attempts| describe_task_exits(store, service, attempts, now)).collect();
     let more = others.len().saturating_sub(SLOTS_MAX);
     lines.extend(others.into_iter().take(SLOTS_MAX));
     if more > 0 {
@@ -39,8 +42,8 @@ pub(super) fn failure_causes(store: &Store, service: &Service, now: Timestamp) -
 }
 
 /// Explains why a service's pending tasks cannot be scheduled. One explanation covers all tasks with the same spec.
-fn placement_causes(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Slot>) -> Vec<String> {
-    let waits = |task: &&Arc<Task>| task.is_wanted() && task.status.state == TaskState::Pending;
+fn explain_pending_tasks(store: &Store, service: &Service, all: &BTreeMap<SlotKey, SlotTasks>) -> Vec<String> {
+    let waits = |task: &&Arc<Task>| task.is_active() && task.status.state == TaskState::Pending;
     let mut lines: Vec<String> = Vec::new();
     let waiting = all.values().flatten().filter(waits);
     match waiting.clone().find(|task| task.node_id.as_str().is_empty()) {
@@ -61,19 +64,19 @@ fn placement_causes(store: &Store, service: &Service, all: &BTreeMap<SlotKey, Sl
 
 /// Returns a slot's tasks of the current spec that terminated unexpectedly, oldest first. Empty if the slot is running
 /// and the failures are not recent.
-fn failed_attempts<'s>(service: &Service, slot: &'s Slot, now: Timestamp) -> Vec<&'s Arc<Task>> {
+fn failed_tasks_of_slot<'s>(service: &Service, slot: &'s SlotTasks, now: Timestamp) -> Vec<&'s Arc<Task>> {
     let is_failure = |task: &&Arc<Task>| {
         let done = service.spec.mode.is_job() && task.status.state == TaskState::Complete;
-        ended_by_itself(task) && !done && task.spec_version == service.spec_version
+        has_exited_on_its_own(task) && !done && task.spec_version == service.spec_version
     };
     let found: Vec<&Arc<Task>> = slot.iter().filter(is_failure).collect();
-    let runs = slot.iter().any(|task| task.is_wanted() && task.status.state == TaskState::Running);
-    let recent = found.last().is_some_and(|last| last.ended_at.plus(FAILURES_WINDOW) > now);
+    let runs = slot.iter().any(|task| task.is_active() && task.status.state == TaskState::Running);
+    let recent = found.last().is_some_and(|last| last.ended_at.saturating_add(FAILURES_WINDOW) > now);
     if runs && !recent { Vec::new() } else { found }
 }
 
 /// Returns one line per missing image that caused a slot's last attempt to be rejected.
-fn missing_image_causes(store: &Store, service: &Service, attempts: &[Vec<&Arc<Task>>]) -> Vec<String> {
+fn explain_missing_images(store: &Store, service: &Service, attempts: &[Vec<&Arc<Task>>]) -> Vec<String> {
     let refused = |task: &&Arc<Task>| task.status.err.starts_with(NO_IMAGE);
     let last: BTreeMap<&str, &Arc<Task>> = attempts
         .iter()
@@ -86,13 +89,15 @@ fn missing_image_causes(store: &Store, service: &Service, attempts: &[Vec<&Arc<T
         attempts.iter().flatten().any(on_it)
     };
     let line = |reason: &str| {
-        let suits =
-            |node: &&Arc<Node>| takes_new_tasks(node) && constraint::matches(&service.spec.task.placement, node);
+        let suits = |node: &&Arc<Node>| {
+            node_accepts_new_tasks(node)
+                && placement_constraint::node_satisfies_placement(&service.spec.task.placement, node)
+        };
         let all = store.nodes().filter(suits).all(|node| tried(node));
         let who = if all {
             "no node can".to_owned()
         } else {
-            format!("{} cannot", names(store.nodes().map(|node| &**node).filter(|node| tried(node))))
+            format!("{} cannot", format_node_names(store.nodes().map(|node| &**node).filter(|node| tried(node))))
         };
         format!("{who} get the image {reason}")
     };
@@ -100,7 +105,7 @@ fn missing_image_causes(store: &Store, service: &Service, attempts: &[Vec<&Arc<T
 }
 
 /// Describes how often a slot's tasks have exited, and how the last one did.
-fn describe_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>], now: Timestamp) -> Option<String> {
+fn describe_task_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>], now: Timestamp) -> Option<String> {
     let first = attempts.first()?;
     let last = attempts.last()?;
     if last.status.err.starts_with(NO_IMAGE) {
@@ -115,14 +120,14 @@ fn describe_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>], now
         (_, "") => "without a reason".to_owned(),
         (_, err) => format!("with: {err}"),
     };
-    let node = store.node(last.node_id.as_str()).map_or(last.node_id.as_str(), |node| name(node));
+    let node = store.node(last.node_id.as_str()).map_or(last.node_id.as_str(), |node| node_display_name(node));
     let started = attempts.iter().any(|task| task.status.container.is_some());
     let look = if started { format!(" (skep service logs {})", service.spec.name) } else { String::new() };
     let slot = last.slot_name();
     Some(match attempts.len() {
-        1 => format!("{slot} ended {} s ago on {node}, {how}{look}", now.since(last.ended_at).as_secs()),
+        1 => format!("{slot} ended {} s ago on {node}, {how}{look}", now.duration_since(last.ended_at).as_secs()),
         count => {
-            let seconds = now.since(first.ended_at).as_secs();
+            let seconds = now.duration_since(first.ended_at).as_secs();
             format!("{slot} ended {count} times in the last {seconds} s, last on {node} {how}{look}")
         }
     })

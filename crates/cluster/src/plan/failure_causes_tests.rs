@@ -1,60 +1,60 @@
 //! Tests the causes that `why` adds to the planners' reports.
 
-use super::why;
+use super::diagnose_service;
 use crate::edit;
-use crate::testing::{TestCluster, spec};
+use crate::testing::{TestCluster, replicated_spec};
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
 
 fn causes(world: &TestCluster, id: &ServiceId) -> Vec<String> {
-    why(&world.store, world.store.service(id.as_str()).unwrap(), world.now).causes
+    diagnose_service(&world.store, world.store.service(id.as_str()).unwrap(), world.now).causes
 }
 
 fn end(world: &mut TestCluster, task: &Task, state: TaskState, err: &str, exit_code: Option<i32>) {
     let container = exit_code.map(|exit_code| TaskContainerStatus { exit_code, ..TaskContainerStatus::default() });
     let status = TaskStatus { state, timestamp: world.now, err: err.into(), container, ..TaskStatus::default() };
-    let writes = edit::task_status(&world.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
-    world.apply(writes).unwrap();
+    let writes = edit::record_task_statuses(&world.store, &task.node_id, &[(task.id.0.clone(), status)]).unwrap();
+    world.apply_writes(writes).unwrap();
 }
 
 fn lacking(world: &mut TestCluster, name: &str, change: impl FnOnce(&mut ServiceSpec)) -> Vec<String> {
-    let mut wanted = spec(name, 1);
+    let mut wanted = replicated_spec(name, 1);
     change(&mut wanted);
-    let id = world.create(wanted);
-    world.settle();
+    let id = world.create_service(wanted);
+    world.plan_until_idle();
     causes(world, &id)
 }
 
 #[test]
 fn a_task_that_crashes_again_and_again_is_counted() {
     let mut world = TestCluster::with_nodes(1);
-    let id = world.create(spec("crash", 1));
+    let id = world.create_service(replicated_spec("crash", 1));
     for _ in 0..3 {
-        world.work();
-        let task = world.running(&id)[0].clone();
+        world.run_until_idle();
+        let task = world.running_tasks(&id)[0].clone();
         end(&mut world, &task, TaskState::Failed, "task: non-zero exit (3)", Some(3));
-        world.settle();
-        world.pass(10);
+        world.plan_until_idle();
+        world.advance_clock(10);
     }
     let expect = "crash.1 ended 3 times in the last 30 s, last on n1 with exit code 3 (skep service logs crash)";
     assert_eq!(causes(&world, &id), [expect]);
-    world.work();
+    world.run_until_idle();
     assert_eq!(causes(&world, &id), [expect], "it runs, but has not for long");
-    world.pass(600);
+    world.advance_clock(600);
     assert_eq!(causes(&world, &id), [""; 0]);
-    world.update(&id, |spec| spec.task.force_update = 1);
-    world.work();
+    world.update_service(&id, |spec| spec.task.force_update = 1);
+    world.run_until_idle();
     assert_eq!(causes(&world, &id), [""; 0], "what another spec failed at says nothing of this one");
 }
 
 #[test]
 fn an_image_that_nodes_cannot_get_is_named_with_the_reason() {
     let mut world = TestCluster::with_nodes(2);
-    let id = world.create(spec("miss", 2));
-    world.settle();
-    let tasks = world.tasks(&id);
+    let id = world.create_service(replicated_spec("miss", 2));
+    world.plan_until_idle();
+    let tasks = world.service_tasks(&id);
     end(&mut world, &tasks[0], TaskState::Rejected, "No such image: x:1: not found in the registry", None);
     let node = tasks[0].node_id.clone();
     assert_eq!(causes(&world, &id), [format!("{node} cannot get the image x:1: not found in the registry")]);
@@ -74,7 +74,7 @@ fn what_nodes_lack_is_named() {
     let mut labelled = node.spec.clone();
     labelled.labels.insert("disk".into(), "hdd".into());
     let writes = edit::update_node(&world.store, &node.id, node.meta.version, labelled).unwrap();
-    world.apply(writes).unwrap();
+    world.apply_writes(writes).unwrap();
     let other = lacking(&mut world, "b", constraint("node.labels.disk == ssd"));
     assert_eq!(other, ["constraint node.labels.disk==ssd is not met by n1 (hdd), n2 (none), n3 (none)"]);
 
@@ -85,8 +85,8 @@ fn what_nodes_lack_is_named() {
     let processors = lacking(&mut world, "d", |spec| spec.task.resources.reserve_nano_cpus = 2_500_000_000);
     assert!(processors[0].starts_with("needs 2.5 CPUs; the most that is free is 2, on n"), "{processors:?}");
 
-    world.availability("n1", Availability::Drain);
-    world.node_state("n2", NodeState::Down);
+    world.set_availability("n1", Availability::Drain);
+    world.set_node_state("n2", NodeState::Down);
     let away = lacking(&mut world, "e", constraint("node.hostname == n1"));
     assert_eq!(away, ["constraint node.hostname==n1 is not met by n3", "n1 is drained, n2 is down"]);
 }

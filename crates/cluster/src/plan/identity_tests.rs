@@ -1,11 +1,11 @@
 //! The swarm knows which copy of a volume is current, and no task starts on another or on none.
 
-use crate::command::{Key, Kind, Object, Write};
 use crate::edit;
+use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::testing::TestCluster;
-use crate::testing_volumes::{cluster_with_database, constrained_to_node, with_volumes};
-use crate::volumes::CopyStatus::{Current, Missing, Stale, Unknown};
-use crate::volumes::backup_units;
+use crate::volume_test_helpers::{cluster_with_database, constrained_to_node, spec_with_volumes};
+use crate::volumes::VolumeCopyStatus::{Current, Missing, Stale, Unknown};
+use crate::volumes::backup_groups_of_service;
 use skep_model::id::ServiceId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
@@ -14,34 +14,36 @@ use std::sync::Arc;
 
 /// n2 dies, and the database goes on from a restore on n3.
 fn fail_over(world: &mut TestCluster, id: &ServiceId) {
-    world.lose_node("n2");
+    world.simulate_node_outage("n2");
     world.create_volumes("n3", &["data", "wal"]);
-    world.use_copy("data", "n3").unwrap();
+    world.set_current_volume_copy("data", "n3").unwrap();
     assert!(world.waiting_reason(id).contains("volume wal is on node n2"));
-    world.use_copy("wal", "n3").unwrap();
-    assert_eq!(world.places(id), ["n3"]);
+    world.set_current_volume_copy("wal", "n3").unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(id), ["n3"]);
 }
 
 fn remove_node(world: &mut TestCluster, node: &str) -> Arc<Node> {
     let removed = Arc::clone(world.store.node(node).unwrap());
-    world.apply(edit::remove_node(&world.store, &node.into(), true).unwrap()).unwrap();
+    world.apply_writes(edit::remove_node(&world.store, &node.into(), true).unwrap()).unwrap();
     removed
 }
 
 /// Rejoins the host of a removed node under a new id.
 fn join_again(world: &mut TestCluster, old: &Node) {
     let id = format!("{}-again", old.id);
-    world.apply(edit::join_node(&world.store, Node { id: id.as_str().into(), ..Node::default() }).unwrap()).unwrap();
-    world.describe(&id, |description| *description = old.description.clone());
-    world.change_disk(&id, |disk| disk.copies = old.copies.clone());
+    world
+        .apply_writes(edit::add_joining_node(&world.store, Node { id: id.as_str().into(), ..Node::default() }).unwrap())
+        .unwrap();
+    world.change_node_description(&id, |description| *description = old.description.clone());
+    world.report_changed_inventory(&id, |disk| disk.copies = old.copies.clone());
 }
 
 /// Removes everything from the store that version 0.3 does not know.
 fn as_of_version_0_3(world: &mut TestCluster) {
-    let records = world
-        .store
-        .volumes()
-        .map(|record| Write::Remove { key: Key::new(Kind::Volume, record.id.as_str()), expected: record.meta.version });
+    let records = world.store.volumes().map(|record| Write::Remove {
+        key: ObjectKey::new(ObjectKind::Volume, record.id.as_str()),
+        expected: record.meta.version,
+    });
     let nodes =
         world.store.nodes().map(|node| Object::Node(Node { copies: Default::default(), ..Node::clone(node) }.into()));
     let services = world
@@ -51,88 +53,89 @@ fn as_of_version_0_3(world: &mut TestCluster) {
     let tasks =
         world.store.tasks().map(|task| Object::Task(Task { volumes: Default::default(), ..Task::clone(task) }.into()));
     let writes = records.chain(nodes.chain(services).chain(tasks).map(Write::put)).collect();
-    world.apply(writes).unwrap();
+    world.apply_writes(writes).unwrap();
 }
 
 #[test]
 fn a_service_that_is_created_again_gets_the_copy_that_was_used_last() {
     let (mut world, id) = cluster_with_database();
     fail_over(&mut world, &id);
-    world.node_state("n2", NodeState::Ready);
-    world.remove(&id);
-    world.work_with_volumes();
-    assert_eq!(world.copies("data"), [("n2".into(), Stale), ("n3".into(), Current)]);
-    let again = world.create(with_volumes("postgres", 1, &["data", "wal"]));
-    assert_eq!(world.places(&again), ["n3"]);
-    assert_eq!(world.scale(&again, 2), ["n3", "n1"], "a further replica avoids the stale copy");
+    world.set_node_state("n2", NodeState::Ready);
+    world.remove_service(&id);
+    world.run_with_volumes_until_idle();
+    assert_eq!(world.volume_copies("data"), [("n2".into(), Stale), ("n3".into(), Current)]);
+    let again = world.create_service(spec_with_volumes("postgres", 1, &["data", "wal"]));
+    assert_eq!(world.run_and_get_slot_nodes(&again), ["n3"]);
+    assert_eq!(world.scale_service(&again, 2), ["n3", "n1"], "a further replica avoids the stale copy");
 }
 
 #[test]
 fn a_volume_that_was_removed_or_replaced_makes_its_task_wait() {
     let (mut world, id) = cluster_with_database();
-    world.scale(&id, 0);
+    world.scale_service(&id, 0);
     world.remove_volumes("n2", &["data"]);
     world.create_volumes("n2", &["data"]);
-    world.scale(&id, 1);
+    world.scale_service(&id, 1);
     assert!(world.waiting_reason(&id).contains("volume data is gone from node n2"));
-    assert_eq!(world.copies("data"), [("n2".into(), Unknown), ("n2".into(), Missing)]);
-    let why = world.why(&id);
+    assert_eq!(world.volume_copies("data"), [("n2".into(), Unknown), ("n2".into(), Missing)]);
+    let why = world.diagnose_service(&id);
     for command in ["skep volume use data n2", "skep volume restore --node NODE data FILE", "skep volume abandon data"]
     {
         assert!(why.contains(command), "{why}");
     }
-    world.remove(&id);
-    world.work_with_volumes();
-    let again = world.create(with_volumes("db", 1, &["data", "wal"]));
+    world.remove_service(&id);
+    world.run_with_volumes_until_idle();
+    let again = world.create_service(spec_with_volumes("db", 1, &["data", "wal"]));
     assert!(world.waiting_reason(&again).contains("is gone"), "a new deploy is no word to start empty");
-    world.use_copy("data", "n2").unwrap();
-    assert_eq!(world.places(&again), ["n2"]);
+    world.set_current_volume_copy("data", "n2").unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&again), ["n2"]);
 }
 
 #[test]
 fn a_global_service_does_not_end_the_wait_for_a_volume_of_its_name() {
     let (mut world, id) = cluster_with_database();
-    world.scale(&id, 0);
+    world.scale_service(&id, 0);
     world.remove_volumes("n2", &["data"]);
-    let global = world.create(ServiceSpec { mode: ServiceMode::Global, ..with_volumes("agent", 1, &["data"]) });
-    assert_eq!(world.places(&global).len(), 3);
-    world.scale(&id, 1);
+    let global =
+        world.create_service(ServiceSpec { mode: ServiceMode::Global, ..spec_with_volumes("agent", 1, &["data"]) });
+    assert_eq!(world.run_and_get_slot_nodes(&global).len(), 3);
+    world.scale_service(&id, 1);
     assert!(world.waiting_reason(&id).contains("is gone"));
 }
 
 #[test]
 fn removing_a_volume_that_no_service_names_forgets_it() {
     let (mut world, id) = cluster_with_database();
-    world.remove(&id);
-    world.work_with_volumes();
+    world.remove_service(&id);
+    world.run_with_volumes_until_idle();
     assert_eq!(world.store.volumes().count(), 2);
     world.remove_volumes("n2", &["data", "wal"]);
-    let again = world.create(with_volumes("db", 1, &["data", "wal"]));
-    assert_eq!(world.places(&again).len(), 1);
+    let again = world.create_service(spec_with_volumes("db", 1, &["data", "wal"]));
+    assert_eq!(world.run_and_get_slot_nodes(&again).len(), 1);
 }
 
 #[test]
 fn an_abandoned_volume_starts_empty_with_a_new_identity_and_series_of_backups() {
     let (mut world, id) = cluster_with_database();
-    assert!(world.abandon("data").unwrap_err().message.contains("skep service stop db"));
-    let before = Arc::clone(world.store.volumes_named("data").next().unwrap());
+    assert!(world.abandon_volume("data").unwrap_err().message.contains("skep service stop db"));
+    let before = Arc::clone(world.store.volumes_by_name("data").next().unwrap());
     world.create_volumes("n3", &["data"]);
-    world.lose_node("n2");
-    world.abandon("data").unwrap();
-    world.abandon("wal").unwrap();
-    assert_eq!(world.places(&id), ["n1"], "n3 has an old copy");
-    let after = world.store.volumes_named("data").next().unwrap();
+    world.simulate_node_outage("n2");
+    world.abandon_volume("data").unwrap();
+    world.abandon_volume("wal").unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n1"], "n3 has an old copy");
+    let after = world.store.volumes_by_name("data").next().unwrap();
     assert!(after.id != before.id && after.backups_since > before.backups_since);
 }
 
 #[test]
 fn a_restore_begins_a_new_series_of_backups() {
     let (mut world, _) = cluster_with_database();
-    world.pass(100);
+    world.advance_clock(100);
     let now = world.now;
-    world.change_disk("n2", |disk| disk.copies.get_mut("data").unwrap().restored_at = now);
-    world.settle();
-    assert_eq!(world.store.volumes_named("data").next().unwrap().backups_since, now);
+    world.report_changed_inventory("n2", |disk| disk.copies.get_mut("data").unwrap().restored_at = now);
+    world.plan_until_idle();
+    assert_eq!(world.store.volumes_by_name("data").next().unwrap().backups_since, now);
 }
 
 #[test]
@@ -140,11 +143,11 @@ fn a_machine_that_joins_again_brings_its_volumes_back() {
     let (mut world, id) = cluster_with_database();
     let removed = remove_node(&mut world, "n2");
     assert!(world.waiting_reason(&id).contains("which is not in the swarm"));
-    world.describe("n3", |description| description.hostname = "n2".into());
+    world.change_node_description("n3", |description| description.hostname = "n2".into());
     world.create_volumes("n3", &["data", "wal"]);
-    assert_eq!(world.places(&id), [""; 0], "a host name is no proof");
+    assert_eq!(world.run_and_get_slot_nodes(&id), [""; 0], "a host name is no proof");
     join_again(&mut world, &removed);
-    assert_eq!(world.places(&id), ["n2-again"]);
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2-again"]);
 }
 
 #[test]
@@ -152,8 +155,8 @@ fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
     let (mut world, id) = cluster_with_database();
     let backup = world.store.clone();
     fail_over(&mut world, &id);
-    world.node_state("n2", NodeState::Ready);
-    world.work_with_volumes();
+    world.set_node_state("n2", NodeState::Ready);
+    world.run_with_volumes_until_idle();
     let stale = Arc::clone(world.store.node("n2").unwrap());
     let newer = Arc::clone(world.store.node("n3").unwrap());
 
@@ -161,38 +164,38 @@ fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
     remove_node(&mut world, "n2");
     join_again(&mut world, &stale);
     assert!(world.waiting_reason(&id).contains("is stale"));
-    world.change_disk("n3", |disk| disk.copies = newer.copies.clone());
-    assert!(world.why(&id).contains("skep volume use data n3"));
-    world.use_copy("data", "n3").unwrap();
-    world.use_copy("wal", "n3").unwrap();
-    assert_eq!(world.places(&id), ["n3"]);
+    world.report_changed_inventory("n3", |disk| disk.copies = newer.copies.clone());
+    assert!(world.diagnose_service(&id).contains("skep volume use data n3"));
+    world.set_current_volume_copy("data", "n3").unwrap();
+    world.set_current_volume_copy("wal", "n3").unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
 }
 
 #[test]
 fn a_stale_copy_can_be_chosen_again() {
     let (mut world, id) = cluster_with_database();
     fail_over(&mut world, &id);
-    world.node_state("n2", NodeState::Ready);
-    world.scale(&id, 0);
-    world.use_copy("data", "n2").unwrap();
-    world.use_copy("wal", "n2").unwrap();
-    assert_eq!(world.scale(&id, 1), ["n2"]);
-    assert_eq!(world.copies("data"), [("n2".into(), Current), ("n3".into(), Stale)]);
+    world.set_node_state("n2", NodeState::Ready);
+    world.scale_service(&id, 0);
+    world.set_current_volume_copy("data", "n2").unwrap();
+    world.set_current_volume_copy("wal", "n2").unwrap();
+    assert_eq!(world.scale_service(&id, 1), ["n2"]);
+    assert_eq!(world.volume_copies("data"), [("n2".into(), Current), ("n3".into(), Stale)]);
 }
 
 #[test]
 fn of_several_unknown_copies_with_data_the_user_chooses() {
-    let mut world = TestCluster::current(3);
+    let mut world = TestCluster::with_current_version_nodes(3);
     for node in ["n1", "n2", "n3"] {
         world.create_volumes(node, &["data", "seeded"]);
-        world.change_disk(node, |disk| disk.copies.get_mut("seeded").unwrap().has_content = node == "n2");
+        world.report_changed_inventory(node, |disk| disk.copies.get_mut("seeded").unwrap().has_content = node == "n2");
     }
-    let seeded = world.create(with_volumes("web", 1, &["seeded"]));
-    assert_eq!(world.places(&seeded), ["n2"]);
-    let id = world.create(with_volumes("db", 1, &["data"]));
+    let seeded = world.create_service(spec_with_volumes("web", 1, &["seeded"]));
+    assert_eq!(world.run_and_get_slot_nodes(&seeded), ["n2"]);
+    let id = world.create_service(spec_with_volumes("db", 1, &["data"]));
     assert!(world.waiting_reason(&id).contains("has data on the nodes n1, n2, n3"));
-    world.use_copy("data", "n1").unwrap();
-    assert_eq!(world.places(&id), ["n1"]);
+    world.set_current_volume_copy("data", "n1").unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n1"]);
 }
 
 #[test]
@@ -200,18 +203,18 @@ fn volumes_of_version_0_3_get_their_records_whether_the_service_runs_or_not() {
     for replicas in [1, 0] {
         let (mut world, id) = cluster_with_database();
         world.create_volumes("n3", &["data", "wal"]);
-        world.scale(&id, replicas);
+        world.scale_service(&id, replicas);
         as_of_version_0_3(&mut world);
-        let adopted = super::adopt_volumes(&world.store, world.now, &mut world.ids);
-        world.apply(adopted).unwrap();
-        assert_eq!(world.copies("data"), [("n2".into(), Current), ("n3".into(), Stale)]);
+        let adopted = super::create_missing_volume_records(&world.store, world.now, &mut world.ids);
+        world.apply_writes(adopted).unwrap();
+        assert_eq!(world.volume_copies("data"), [("n2".into(), Current), ("n3".into(), Stale)]);
         assert!(world.store.volumes().all(|record| !record.backups_since.is_set()), "its old backups are rotated");
         let mut removed = Node::clone(&remove_node(&mut world, "n2"));
-        world.scale(&id, 1);
+        world.scale_service(&id, 1);
         assert!(world.waiting_reason(&id).contains("not in the swarm"));
         removed.copies = ["data", "wal"].map(|name| (name.to_owned(), Default::default())).into();
         join_again(&mut world, &removed);
-        assert_eq!(world.places(&id), ["n2-again"]);
+        assert_eq!(world.run_and_get_slot_nodes(&id), ["n2-again"]);
     }
 }
 
@@ -219,8 +222,8 @@ fn volumes_of_version_0_3_get_their_records_whether_the_service_runs_or_not() {
 fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
     let (mut world, id) = cluster_with_database();
     world.create_volumes("n1", &["data"]);
-    world.scale(&id, 0);
-    let units = |world: &TestCluster| backup_units(&world.store, world.store.service(id.as_str()).unwrap());
+    world.scale_service(&id, 0);
+    let units = |world: &TestCluster| backup_groups_of_service(&world.store, world.store.service(id.as_str()).unwrap());
     let unit = units(&world).remove(0);
     assert_eq!(
         (unit.slot_name.as_str(), unit.node.as_str(), unit.volumes.len(), unit.problem),
@@ -232,23 +235,23 @@ fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
 
 #[test]
 fn a_stopping_task_may_still_create_the_volume() {
-    let mut world = TestCluster::current(2);
-    let id = world.create(constrained_to_node(with_volumes("db", 1, &["data"]), "n1"));
-    world.settle();
-    world.update(&id, |spec| *spec = constrained_to_node(spec.clone(), "n2"));
-    world.settle();
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let id = world.create_service(constrained_to_node(spec_with_volumes("db", 1, &["data"]), "n1"));
+    world.plan_until_idle();
+    world.update_service(&id, |spec| *spec = constrained_to_node(spec.clone(), "n2"));
+    world.plan_until_idle();
     world.create_volumes("n1", &["data"]);
     assert!(world.waiting_reason(&id).ends_with("and moves to n2)"));
 }
 
 #[test]
 fn a_volume_that_is_not_on_the_nodes_disk_binds_no_task() {
-    let mut world = TestCluster::current(2);
-    let id = world.create(with_volumes("web", 1, &["on-nfs"]));
-    world.work();
+    let mut world = TestCluster::with_current_version_nodes(2);
+    let id = world.create_service(spec_with_volumes("web", 1, &["on-nfs"]));
+    world.run_until_idle();
     assert_eq!(world.store.volumes().count(), 0);
-    let node = world.running(&id)[0].node_id.clone();
-    world.node_state(node.as_str(), NodeState::Down);
-    world.work();
-    assert_eq!(world.running(&id).len(), 1);
+    let node = world.running_tasks(&id)[0].node_id.clone();
+    world.set_node_state(node.as_str(), NodeState::Down);
+    world.run_until_idle();
+    assert_eq!(world.running_tasks(&id).len(), 1);
 }

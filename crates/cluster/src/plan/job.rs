@@ -1,10 +1,10 @@
 //! The orchestrator for jobs, whose tasks run to completion. Progress is derived from the tasks of the current
 //! iteration; those of earlier iterations are history.
 
-use super::draft::Draft;
-use super::slots::{
-    RefillDecision, Slot, SlotKey, current_job_iteration, fill_slot, is_leaving, node_is_eligible, refill_decision,
-    takes_new_tasks, tasks_by_slot, wanted,
+use super::draft_plan::DraftPlan;
+use super::task_slots::{
+    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, create_task_in_slot, current_job_iteration,
+    decide_slot_restart, is_eligible_for_global_task, is_task_stopping, node_accepts_new_tasks, tasks_by_slot,
 };
 use skep_model::node::{Availability, Node};
 use skep_model::service::{Service, ServiceMode};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The state of a slot in the current job iteration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum SlotState {
+enum JobSlotState {
     /// The slot has not been tried yet, or its next attempt may start.
     Vacant,
     Active,
@@ -32,8 +32,8 @@ pub(super) struct JobProgress {
     pub(super) is_complete: bool,
 }
 
-pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) -> JobProgress {
-    retire_old_iterations(draft, service);
+pub(super) fn reconcile_job(draft: &mut DraftPlan<'_>, service: &Arc<Service>) -> JobProgress {
+    retire_previous_job_runs(draft, service);
     match service.spec.mode {
         ServiceMode::ReplicatedJob { max_concurrent, total_completions } => {
             plan_replicated_job(draft, service, max_concurrent, total_completions)
@@ -45,36 +45,36 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) -> JobProgress 
 
 /// Cleans up the tasks of a job's earlier runs. Terminated tasks are kept as task history, and all others are marked
 /// for removal.
-fn retire_old_iterations(draft: &mut Draft<'_>, service: &Service) {
+fn retire_previous_job_runs(draft: &mut DraftPlan<'_>, service: &Service) {
     let earlier = |task: &&Arc<Task>| task.job_iteration != current_job_iteration(service);
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(earlier).cloned().collect();
     for task in tasks {
         let state = if task.status.state.is_terminal() { TaskState::Shutdown } else { TaskState::Remove };
-        draft.raise_desired_state(task.id.as_str(), state);
+        draft.advance_desired_state(task.id.as_str(), state);
     }
 }
 
-fn plan_replicated_job(draft: &mut Draft<'_>, service: &Service, max_concurrent: u64, total: u64) -> JobProgress {
+fn plan_replicated_job(draft: &mut DraftPlan<'_>, service: &Service, max_concurrent: u64, total: u64) -> JobProgress {
     let slots = tasks_by_slot(&draft.store, service.id.as_str());
-    let mut taken: BTreeMap<u64, SlotState> = BTreeMap::new();
+    let mut taken: BTreeMap<u64, JobSlotState> = BTreeMap::new();
     for (key, slot) in &slots {
         let SlotKey::Number(number) = *key else { continue };
         if number > total {
             // A scheduled job was scaled down during its run.
-            wanted(slot).for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
+            active_tasks(slot).for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
             continue;
         }
-        match slot_state(draft, service, key, slot) {
-            SlotState::Vacant => {}
+        match job_slot_state(draft, service, key, slot) {
+            JobSlotState::Vacant => {}
             slot_state => {
                 taken.insert(number, slot_state);
             }
         }
     }
-    let count = |wanted: SlotState| taken.values().filter(|slot_state| **slot_state == wanted).count() as u64;
-    let active = count(SlotState::Active);
-    let done = count(SlotState::Done);
-    let given_up = count(SlotState::GivenUp);
+    let count = |wanted: JobSlotState| taken.values().filter(|slot_state| **slot_state == wanted).count() as u64;
+    let active = count(JobSlotState::Active);
+    let done = count(JobSlotState::Done);
+    let given_up = count(JobSlotState::GivenUp);
     let left = total.saturating_sub(done + active + given_up);
     let mut new = max_concurrent.saturating_sub(active).min(left);
     for number in (1..=total).filter(|number| !taken.contains_key(number)) {
@@ -83,8 +83,8 @@ fn plan_replicated_job(draft: &mut Draft<'_>, service: &Service, max_concurrent:
         }
         new -= 1;
         let key = SlotKey::Number(number);
-        let predecessor = slots.get(&key).and_then(|slot| predecessor(service, slot));
-        fill_slot(draft, service, &key, predecessor.as_deref());
+        let predecessor = slots.get(&key).and_then(|slot| predecessor_task(service, slot));
+        create_task_in_slot(draft, service, &key, predecessor.as_deref());
     }
     if done < total {
         draft.record_wait_reason(|| format!("service {}: job: {done} of {total} completed", service.spec.name));
@@ -98,7 +98,7 @@ fn plan_replicated_job(draft: &mut Draft<'_>, service: &Service, max_concurrent:
 }
 
 /// Runs a global job once on every eligible node.
-fn plan_global_job(draft: &mut Draft<'_>, service: &Service) -> JobProgress {
+fn plan_global_job(draft: &mut DraftPlan<'_>, service: &Service) -> JobProgress {
     let mut is_active = false;
     let mut done = 0;
     let mut given_up = 0;
@@ -107,53 +107,53 @@ fn plan_global_job(draft: &mut Draft<'_>, service: &Service) -> JobProgress {
     for node in &nodes {
         let key = SlotKey::Node(node.id.0.clone());
         let slot = slots.get(&key).cloned().unwrap_or_default();
-        let slot_state = slot_state(draft, service, &key, &slot);
-        done += usize::from(slot_state == SlotState::Done);
-        given_up += usize::from(slot_state == SlotState::GivenUp);
+        let slot_state = job_slot_state(draft, service, &key, &slot);
+        done += usize::from(slot_state == JobSlotState::Done);
+        given_up += usize::from(slot_state == JobSlotState::GivenUp);
         // A node that has not reported to a new leader yet will be ready or down soon.
-        let will_start = slot_state == SlotState::Vacant && node.spec.availability == Availability::Active;
-        is_active |= node_is_eligible(service, node) && (slot_state == SlotState::Active || will_start);
-        if !node_is_eligible(service, node) {
-            wanted(&slot).for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
-        } else if slot_state == SlotState::Vacant && takes_new_tasks(node) {
-            fill_slot(draft, service, &key, predecessor(service, &slot).as_deref());
+        let will_start = slot_state == JobSlotState::Vacant && node.spec.availability == Availability::Active;
+        is_active |= is_eligible_for_global_task(service, node) && (slot_state == JobSlotState::Active || will_start);
+        if !is_eligible_for_global_task(service, node) {
+            active_tasks(&slot).for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
+        } else if slot_state == JobSlotState::Vacant && node_accepts_new_tasks(node) {
+            create_task_in_slot(draft, service, &key, predecessor_task(service, &slot).as_deref());
         }
     }
     let gone = slots.iter().filter(|(key, _)| matches!(key, SlotKey::Node(id) if draft.store.node(id).is_none()));
     let tasks: Vec<Arc<Task>> = gone.flat_map(|(_, slot)| slot.iter().cloned()).collect();
-    tasks.iter().for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Remove));
+    tasks.iter().for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Remove));
     JobProgress { is_active, is_complete: done > 0 && given_up == 0 }
 }
 
-fn slot_state(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, slot: &Slot) -> SlotState {
-    let present: Slot =
+fn job_slot_state(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) -> JobSlotState {
+    let present: SlotTasks =
         slot.iter().filter(|task| task.job_iteration == current_job_iteration(service)).cloned().collect();
     if present.iter().any(|task| task.status.state == TaskState::Complete) {
         // A task completed after its successor was created; one result is enough.
-        wanted(&present).for_each(|task| draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown));
-        return SlotState::Done;
+        active_tasks(&present).for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
+        return JobSlotState::Done;
     }
-    if wanted(&present).next().is_some() {
-        return SlotState::Active;
+    if active_tasks(&present).next().is_some() {
+        return JobSlotState::Active;
     }
-    match refill_decision(service, key, &present, draft.now) {
-        RefillDecision::Fill => SlotState::Vacant,
+    match decide_slot_restart(service, key, &present, draft.now) {
+        SlotRestartDecision::Fill => JobSlotState::Vacant,
         // The slot still counts towards the concurrency limit.
-        RefillDecision::Held { until } => {
-            draft.wake(until);
-            SlotState::Active
+        SlotRestartDecision::Held { until } => {
+            draft.schedule_replan(until);
+            JobSlotState::Active
         }
-        RefillDecision::Finished { until } => {
-            until.into_iter().for_each(|at| draft.wake(at));
-            SlotState::GivenUp
+        SlotRestartDecision::Finished { until } => {
+            until.into_iter().for_each(|at| draft.schedule_replan(at));
+            JobSlotState::GivenUp
         }
     }
 }
 
 /// Returns the task that the slot's next task will replace. That is a task that is still stopping, from any iteration
 /// of the job, or else the last task of the current iteration.
-fn predecessor(service: &Service, slot: &Slot) -> Option<Arc<Task>> {
-    let leaving = slot.iter().rev().find(|task| is_leaving(task));
+fn predecessor_task(service: &Service, slot: &SlotTasks) -> Option<Arc<Task>> {
+    let leaving = slot.iter().rev().find(|task| is_task_stopping(task));
     let present = |task: &&Arc<Task>| {
         task.job_iteration == current_job_iteration(service) && task.desired_state != TaskState::Remove
     };

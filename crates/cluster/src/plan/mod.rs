@@ -3,48 +3,49 @@
 //! applied, planning again writes nothing.
 
 mod allocate;
-mod constraint;
-mod draft;
+mod draft_plan;
 mod eviction;
 mod failure_causes;
-mod fit;
-mod global;
+mod global_services;
 mod job;
-mod overlay_keys;
+mod node_fit;
+mod node_roles;
+mod overlay_key_rotation;
+mod placement_constraint;
+mod plan_scope;
 mod predefined_networks;
-mod reap;
+mod reaper;
 mod rebalance;
-mod replicated;
+mod replicated_services;
 mod restart;
-mod roles;
-mod schedule;
+mod rolling_update;
 mod scheduled_jobs;
-mod scope;
-mod slots;
-mod update;
+mod scheduler;
+mod service_diagnosis;
+mod task_slots;
 mod volume_affinity;
 mod waiting_tasks;
-mod why;
 
 pub(crate) use allocate::{
-    VNI_MIN, VNI_OPTION, claim, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, first_host,
-    has_family, is_allocated, next_free_address, parse_requested_vni, record_last_address,
+    VNI_MIN, VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, find_overlapping_subnet, first_host_address,
+    has_subnet_of_family, is_network_allocated, next_free_address, parse_requested_vni, record_last_allocated_address,
+    validate_static_address,
 };
-pub use constraint::is_constrained_to_one_node;
-pub(crate) use constraint::{matches as meets_constraints, parse as parse_constraints};
-pub(crate) use overlay_keys::supports_encryption;
-pub(crate) use predefined_networks::{PREDEFINED, predefined_network};
-pub use rebalance::{Move, Rebalance, rebalance};
-pub use slots::is_current;
-pub(crate) use volume_affinity::refusal as move_refusal;
-pub use volume_affinity::{adopt_volumes, drain_obstacle, takeover_warnings};
-pub use why::{TaskReason, Why, why};
+pub(crate) use overlay_key_rotation::supports_encryption;
+pub use placement_constraint::is_constrained_to_one_node;
+pub(crate) use placement_constraint::{node_satisfies_placement as meets_constraints, parse_constraints};
+pub(crate) use predefined_networks::{PREDEFINED, build_predefined_network};
+pub use rebalance::{RebalancePlan, TaskMove, plan_rebalance};
+pub use service_diagnosis::{ServiceDiagnosis, TaskDiagnosis, diagnose_service};
+pub use task_slots::is_task_up_to_date;
+pub(crate) use volume_affinity::manual_move_rejection_reason as move_refusal;
+pub use volume_affinity::{create_missing_volume_records, drain_blocked_reason, volume_reuse_warnings};
 
-use crate::command::{Key, Write};
-use crate::ids::IdSource;
+use crate::id_source::IdSource;
 use crate::store::Store;
-use draft::Draft;
-use scope::PlanScope;
+use crate::store_command::{ObjectKey, Write};
+use draft_plan::DraftPlan;
+use plan_scope::PlanScope;
 use skep_model::Timestamp;
 use skep_model::service::{Service, ServiceMode};
 use std::collections::BTreeSet;
@@ -57,7 +58,7 @@ const ROUNDS_MAX: usize = 8;
 
 /// The result of one planning round.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Plan {
+pub struct ReconcilePlan {
     /// The writes to propose to Raft. They must be split into commands of at most `WRITES_PER_COMMAND_MAX` writes, with
     /// `independent` set.
     pub writes: Vec<Write>,
@@ -76,59 +77,64 @@ pub struct Plan {
 ///
 /// `dirty` limits the work to what depends on those keys. An empty set plans everything, as in a new leader's first
 /// round and when `wake_at` is reached.
-pub fn plan(store: &Store, dirty: &BTreeSet<Key>, now: Timestamp, ids: &mut dyn IdSource) -> Plan {
+pub fn run_planners(
+    store: &Store,
+    dirty: &BTreeSet<ObjectKey>,
+    now: Timestamp,
+    ids: &mut dyn IdSource,
+) -> ReconcilePlan {
     if store.cluster().is_none() {
-        return Plan::default();
+        return ReconcilePlan::default();
     }
-    let mut draft = Draft::new(store, now, ids);
-    let mut scope = PlanScope::of(store, dirty);
+    let mut draft = DraftPlan::new(store, now, ids);
+    let mut scope = PlanScope::from_changed_keys(store, dirty);
     for _ in 0..ROUNDS_MAX {
         let before = draft.begin_round();
-        plan_round(&mut draft, &mut scope);
-        if draft.changes() == before {
+        run_planning_round(&mut draft, &mut scope);
+        if draft.change_count() == before {
             break;
         }
     }
     draft.finish()
 }
 
-fn plan_round(draft: &mut Draft<'_>, scope: &mut PlanScope) {
-    roles::run(draft, &scope.nodes);
-    predefined_networks::run(draft);
-    allocate::networks(draft);
-    overlay_keys::run(draft);
-    volume_affinity::reattach_records(draft, &scope.nodes);
-    eviction::run(draft, &scope.nodes);
+fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
+    node_roles::reconcile_node_roles(draft, &scope.nodes);
+    predefined_networks::create_predefined_networks(draft);
+    allocate::allocate_networks(draft);
+    overlay_key_rotation::rotate_overlay_keys(draft);
+    volume_affinity::relink_volumes_of_rejoined_nodes(draft, &scope.nodes);
+    eviction::evict_tasks_from_nodes(draft, &scope.nodes);
     scope.calm.clear();
     for id in scope.services.clone() {
         match draft.store.service(&id).cloned().filter(|service| !service.pending_delete) {
-            None => reap::remove_all_tasks(draft, &id),
-            Some(service) if !scope.postponed.contains(&id) => orchestrate(draft, scope, &service),
+            None => reaper::mark_service_tasks_for_removal(draft, &id),
+            Some(service) if !scope.postponed.contains(&id) => orchestrate_service(draft, scope, &service),
             Some(_) => {}
         }
     }
-    volume_affinity::reconcile_moves(draft);
+    volume_affinity::reconcile_volume_moves(draft);
     // Tasks waiting for addresses, ports or a node may be able to use what was just freed.
     let (mut waiters, owners) = waiting_tasks::collect_waiting_tasks(&draft.store);
     scope.services.extend(owners);
-    allocate::services(draft, &scope.services);
-    allocate::tasks(draft, &mut waiters);
-    schedule::run(draft, waiters);
+    allocate::allocate_service_endpoints(draft, &scope.services);
+    allocate::allocate_task_addresses(draft, &mut waiters);
+    scheduler::schedule_pending_tasks(draft, waiters);
     for id in scope.services.iter().filter(|id| !scope.calm.contains(*id)) {
-        reap::service(draft, id);
+        reaper::reap_service(draft, id);
     }
     scope.balancers.append(&mut draft.touched_nodes);
-    volume_affinity::update_node_records(draft, &scope.balancers);
-    if allocate::any_is_nearly_full(&draft.store) {
+    volume_affinity::update_volume_records_of_nodes(draft, &scope.balancers);
+    if allocate::is_any_network_nearly_full(&draft.store) {
         scope.balancers.extend(draft.store.nodes().map(|node| node.id.0.clone()));
     }
-    allocate::nodes(draft, &scope.balancers);
-    reap::networks(draft);
-    reap::reap_previous_versions(draft);
+    allocate::allocate_node_addresses(draft, &scope.balancers);
+    reaper::reap_networks(draft);
+    reaper::reap_old_secrets_and_configs(draft);
 }
 
-fn orchestrate(draft: &mut Draft<'_>, scope: &mut PlanScope, service: &Arc<Service>) {
-    if let Some(reason) = crate::levels::too_new_reason(service) {
+fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service: &Arc<Service>) {
+    if let Some(reason) = crate::feature_levels::service_too_new_reason(service) {
         draft.record_wait_reason(|| reason);
         scope.calm.insert(service.id.0.clone());
         return;
@@ -137,32 +143,32 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut PlanScope, service: &Arc<Servi
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    volume_affinity::of_service(draft, service);
-    eviction::service(draft, service);
-    if is_converged(draft, service) {
+    volume_affinity::record_service_volumes(draft, service);
+    eviction::evict_service_tasks(draft, service);
+    if is_service_converged(draft, service) {
         scope.calm.insert(service.id.0.clone());
         return;
     }
-    restart::run(draft, service);
+    restart::restart_exited_tasks(draft, service);
     let Some(service) = draft.store.service(service.id.as_str()).cloned() else { return };
     match service.spec.mode {
         ServiceMode::Replicated { replicas } => {
             let is_new = draft.store.task_count_of_service(service.id.as_str()) == 0;
-            replicated::run(draft, &service, replicas);
+            replicated_services::reconcile_replicated_service(draft, &service, replicas);
             // Newly created tasks need no update, release or reaping.
-            if is_new && !update::is_update_in_progress(&service) {
+            if is_new && !rolling_update::is_update_in_progress(&service) {
                 scope.calm.insert(service.id.0.clone());
                 return;
             }
         }
-        ServiceMode::Global => global::run(draft, &service),
+        ServiceMode::Global => global_services::reconcile_global_service(draft, &service),
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => match &service.schedule {
-            Some(schedule) => scheduled_jobs::run(draft, &service, schedule),
-            None => _ = job::run(draft, &service),
+            Some(schedule) => scheduled_jobs::reconcile_scheduled_job(draft, &service, schedule),
+            None => _ = job::reconcile_job(draft, &service),
         },
     }
     if !service.spec.mode.is_job() {
-        update::run(draft, &service);
+        rolling_update::reconcile_rolling_update(draft, &service);
     }
     let after = draft.store.service(service.id.as_str());
     if after.is_some_and(|after| after.spec != service.spec) {
@@ -170,14 +176,15 @@ fn orchestrate(draft: &mut Draft<'_>, scope: &mut PlanScope, service: &Arc<Servi
         scope.postponed.insert(service.id.0.clone());
         return;
     }
-    restart::release_held_tasks(draft, &service);
+    restart::start_tasks_held_in_ready(draft, &service);
 }
 
 /// Whether a replicated service already has exactly the tasks that it should have, as far as one quick pass over its
 /// tasks can tell.
-fn is_converged(draft: &Draft<'_>, service: &Service) -> bool {
+fn is_service_converged(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
-    !update::is_update_in_progress(service) && slots::is_converged(&draft.store, service, replicas)
+    !rolling_update::is_update_in_progress(service)
+        && task_slots::are_replicas_converged(&draft.store, service, replicas)
 }
 
 #[cfg(test)]

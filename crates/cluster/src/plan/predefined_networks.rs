@@ -1,7 +1,7 @@
 //! The predefined node-local networks. They exist in the swarm by name so that services can refer to them, and need no
 //! allocation.
 
-use super::draft::Draft;
+use super::draft_plan::DraftPlan;
 use skep_model::network::NetworkSpec;
 use skep_model::service::ClusterNetwork;
 
@@ -10,16 +10,16 @@ pub(crate) const PREDEFINED: [&str; 2] = ["bridge", "host"];
 const LABEL: &str = "com.docker.swarm.predefined";
 
 /// Creates missing predefined networks, which swarms from older versions lack.
-pub(super) fn run(draft: &mut Draft<'_>) {
+pub(super) fn create_predefined_networks(draft: &mut DraftPlan<'_>) {
     for name in PREDEFINED {
         if draft.store.network_by_name(name).is_none() {
-            let id = draft.fresh_id();
-            draft.add_network(predefined_network(name, id));
+            let id = draft.generate_id();
+            draft.add_network(build_predefined_network(name, id));
         }
     }
 }
 
-pub(crate) fn predefined_network(name: &str, id: String) -> ClusterNetwork {
+pub(crate) fn build_predefined_network(name: &str, id: String) -> ClusterNetwork {
     let spec = NetworkSpec {
         name: name.into(),
         // Both networks are named after their driver.
@@ -33,21 +33,21 @@ pub(crate) fn predefined_network(name: &str, id: String) -> ClusterNetwork {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::{Key, Kind, Object, Write};
     use crate::edit::update_service;
-    use crate::testing::{TestCluster, spec};
+    use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
+    use crate::testing::{TestCluster, replicated_spec};
     use skep_model::Timestamp;
     use skep_model::service::{NetworkAttachmentConfig, PortConfig};
 
     #[test]
     fn a_service_on_the_hosts_network_runs_without_addresses() {
         let mut world = TestCluster::with_nodes(1);
-        let mut web = spec("web", 1);
+        let mut web = replicated_spec("web", 1);
         web.task.networks.push(NetworkAttachmentConfig { target: "host".into(), ..Default::default() });
-        let web = world.create(web);
-        world.work();
+        let web = world.create_service(web);
+        world.run_until_idle();
         assert!(world.store.service(web.as_str()).unwrap().endpoint.virtual_ips.is_empty());
-        let tasks = world.running(&web);
+        let tasks = world.running_tasks(&web);
         assert_eq!((tasks.len(), tasks[0].attachments.len()), (1, 1));
         let attachment = &tasks[0].attachments[0];
         assert_eq!((attachment.network_name.as_str(), attachment.addresses.len()), ("host", 0));
@@ -56,9 +56,9 @@ mod tests {
     #[test]
     fn a_mesh_port_on_the_hosts_network_is_refused_unless_it_is_stored_already() {
         let mut world = TestCluster::with_nodes(1);
-        let mut web = spec("web", 1);
+        let mut web = replicated_spec("web", 1);
         web.task.networks.push(NetworkAttachmentConfig { target: "host".into(), ..Default::default() });
-        let id = world.create(web);
+        let id = world.create_service(web);
         let mut service = (**world.store.service(id.as_str()).unwrap()).clone();
         service.spec.endpoint.ports.push(PortConfig { target_port: 80, published_port: 8075, ..Default::default() });
         let update = |world: &TestCluster| {
@@ -67,7 +67,7 @@ mod tests {
         };
         let refusal = update(&world).unwrap_err().message;
         assert!(refusal.contains("service web cannot publish port 80 through the routing mesh"), "{refusal}");
-        world.apply(vec![Write::put(Object::Service(service.clone().into()))]).unwrap();
+        world.apply_writes(vec![Write::put(Object::Service(service.clone().into()))]).unwrap();
         update(&world).unwrap();
     }
 
@@ -75,9 +75,9 @@ mod tests {
     fn a_swarm_that_began_without_them_gets_them() {
         let mut world = TestCluster::with_nodes(1);
         let host = world.store.network_by_name("host").unwrap().clone();
-        let key = Key::new(Kind::Network, host.id.as_str());
-        world.apply(vec![Write::Remove { key, expected: host.meta.version }]).unwrap();
-        world.settle();
+        let key = ObjectKey::new(ObjectKind::Network, host.id.as_str());
+        world.apply_writes(vec![Write::Remove { key, expected: host.meta.version }]).unwrap();
+        world.plan_until_idle();
         assert!(world.store.network_by_name("host").is_some_and(|network| network.node_local));
     }
 }

@@ -1,13 +1,13 @@
 //! Rebalances replicas after a node has joined or returned. Moves as few tasks as needed, only to eligible nodes, and
 //! starts each on its new node before stopping the old one.
 
-use super::draft::Draft;
-use super::fit::{Filters, NodeLoad, NodeLoads};
-use super::slots::{SlotKey, new_task};
-use super::update;
-use crate::command::{Object, WRITES_PER_COMMAND_MAX, Write};
-use crate::ids::IdSource;
+use super::draft_plan::DraftPlan;
+use super::node_fit::{NodeLoad, NodeLoads, SchedulerFilters};
+use super::rolling_update;
+use super::task_slots::{SlotKey, new_task};
+use crate::id_source::IdSource;
 use crate::store::Store;
+use crate::store_command::{Object, WRITES_PER_COMMAND_MAX, Write};
 use skep_model::Timestamp;
 use skep_model::id::{NodeId, ServiceId, TaskId};
 use skep_model::service::{Service, ServiceMode};
@@ -22,7 +22,7 @@ const DIFFERENCE_MIN: u32 = 2;
 
 /// A planned move of one task to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Move {
+pub struct TaskMove {
     pub service: ServiceId,
     pub service_name: String,
     pub slot: u64,
@@ -33,8 +33,8 @@ pub struct Move {
 
 /// The moves that would even out the load.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Rebalance {
-    pub moves: Vec<Move>,
+pub struct RebalancePlan {
+    pub moves: Vec<TaskMove>,
     /// The writes that create the new tasks.
     pub writes: Vec<Write>,
     /// Services that are left as they are, and why.
@@ -42,13 +42,18 @@ pub struct Rebalance {
 }
 
 /// Plans moves for one service, or for all if `only` is `None`, in which case the nodes' total load is evened out too.
-pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &mut dyn IdSource) -> Rebalance {
-    let mut found = Rebalance::default();
-    let mut loads = NodeLoads::of(store);
+pub fn plan_rebalance(
+    store: &Store,
+    only: Option<&ServiceId>,
+    now: Timestamp,
+    ids: &mut dyn IdSource,
+) -> RebalancePlan {
+    let mut found = RebalancePlan::default();
+    let mut loads = NodeLoads::from_store(store);
     let mut shares = Vec::new();
     let services = store.services().filter(|service| only.is_none_or(|id| service.id == *id));
     for service in services.filter(|service| !service.pending_delete) {
-        match TaskDistribution::of(store, service, &loads) {
+        match TaskDistribution::for_service(store, service, &loads) {
             Ok(share) => shares.extend(share),
             Err(reason) => found.skipped.push(format!("service {}: {reason}", service.spec.name)),
         }
@@ -62,14 +67,14 @@ pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &
         }
     }
     if only.is_none() {
-        even_out_nodes(&mut shares, &mut loads, &mut chosen);
+        balance_total_node_load(&mut shares, &mut loads, &mut chosen);
     }
-    let mut draft = Draft::new(store, now, ids);
+    let mut draft = DraftPlan::new(store, now, ids);
     for (number, task, to) in chosen {
         let service = &shares[number].service;
         let to = loads.0[to].node.id.clone();
-        start_replacement_on(&mut draft, service, &task, &to);
-        found.moves.push(Move {
+        start_replacement_on_node(&mut draft, service, &task, &to);
+        found.moves.push(TaskMove {
             service: service.id.clone(),
             service_name: service.spec.name.clone(),
             slot: task.slot,
@@ -85,7 +90,7 @@ pub fn rebalance(store: &Store, only: Option<&ServiceId>, now: Timestamp, ids: &
     found
 }
 
-fn start_replacement_on(draft: &mut Draft<'_>, service: &Service, old: &Task, to: &NodeId) {
+fn start_replacement_on_node(draft: &mut DraftPlan<'_>, service: &Service, old: &Task, to: &NodeId) {
     let mut task = new_task(draft, service, &SlotKey::Number(old.slot));
     task.beside = Some(old.id.clone());
     task.node_id = to.clone();
@@ -95,12 +100,12 @@ fn start_replacement_on(draft: &mut Draft<'_>, service: &Service, old: &Task, to
 /// Node indices grouped into the branches that a `spread` placement preference balances against each other. Such
 /// branches differ in the value of one label and agree on the labels of all earlier preferences. Below the last
 /// preference, each node is its own branch.
-type SiblingBranches<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
+type NodesBySpreadBranch<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.
 struct TaskDistribution {
     service: Arc<Service>,
-    filters: Filters,
+    filters: SchedulerFilters,
     /// Task count per node, indexed like [`NodeLoads`].
     counts: Vec<u32>,
     suits: Vec<bool>,
@@ -115,15 +120,15 @@ impl TaskDistribution {
     ///
     /// # Errors
     /// The reason why the service must not be rebalanced now.
-    fn of(store: &Store, service: &Arc<Service>, loads: &NodeLoads) -> Result<Option<Self>, String> {
+    fn for_service(store: &Store, service: &Arc<Service>, loads: &NodeLoads) -> Result<Option<Self>, String> {
         if !matches!(service.spec.mode, ServiceMode::Replicated { .. }) {
             return Ok(None);
         }
-        if update::is_update_in_progress(service) {
+        if rolling_update::is_update_in_progress(service) {
             return Err("it is being updated".into());
         }
         let tasks: Vec<&Arc<Task>> =
-            store.tasks_of_service(service.id.as_str()).filter(|task| task.is_wanted()).collect();
+            store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()).collect();
         // A move is in progress until the old task has been told to stop.
         let is_wanted = |id: &TaskId| tasks.iter().any(|task| task.id == *id);
         let moves = |task: &&Arc<Task>| {
@@ -133,19 +138,18 @@ impl TaskDistribution {
             return Err("tasks are being moved already".into());
         }
         let Some(sample) = tasks.iter().find(|task| task.status.state == TaskState::Running) else { return Ok(None) };
-        let filters = Filters::of(store, sample);
+        let filters = SchedulerFilters::for_task(store, sample);
         let mut movable: BTreeMap<usize, Vec<Arc<Task>>> = BTreeMap::new();
-        for task in tasks
-            .iter()
-            .filter(|task| is_movable(service, task) && crate::volumes::binding_volumes(store, task).is_empty())
-        {
-            if let Some(at) = loads.position(task.node_id.as_str()) {
+        for task in tasks.iter().filter(|task| {
+            is_task_movable(service, task) && crate::volumes::volumes_pinning_task_to_node(store, task).is_empty()
+        }) {
+            if let Some(at) = loads.index_of_node(task.node_id.as_str()) {
                 movable.entry(at).or_default().push(Arc::clone(task));
             }
         }
         movable.values_mut().for_each(|tasks| tasks.sort_by_key(|task| (task.created_index, task.id.clone())));
         let spread = &service.spec.task.placement.spread;
-        let path = |load| spread.iter().map(|key| NodeLoad::label(load, key).to_owned()).collect();
+        let path = |load| spread.iter().map(|key| NodeLoad::spread_label_value(load, key).to_owned()).collect();
         Ok(Some(Self {
             counts: loads.service_task_counts(store, service.id.as_str()),
             suits: loads.0.iter().map(|load| filters.is_node_eligible(&load.node)).collect(),
@@ -162,7 +166,7 @@ impl TaskDistribution {
         let levels = self.service.spec.task.placement.spread.len();
         (0..=levels).find_map(|level| {
             // Siblings share all labels above this level.
-            let mut families: BTreeMap<&[String], SiblingBranches<'_>> = BTreeMap::new();
+            let mut families: BTreeMap<&[String], NodesBySpreadBranch<'_>> = BTreeMap::new();
             for (at, path) in self.paths.iter().enumerate() {
                 let own = if level < levels { (&path[..=level], 0) } else { (&path[..], at) };
                 families.entry(&path[..level]).or_default().entry(own).or_default().push(at);
@@ -191,7 +195,7 @@ impl TaskDistribution {
     }
 
     fn node_accepts_task(&self, loads: &NodeLoads, at: usize) -> bool {
-        self.suits[at] && self.filters.fits(&loads.0[at], self.counts[at])
+        self.suits[at] && self.filters.has_capacity_on_node(&loads.0[at], self.counts[at])
     }
 
     /// Whether the service's tasks would be spread at least as evenly after moving one from the node with index `from`
@@ -218,28 +222,32 @@ impl TaskDistribution {
         self.counts[from] -= 1;
         self.counts[to] += 1;
         loads.0[from].active = loads.0[from].active.saturating_sub(1);
-        let _reserved = loads.0[to].take(&self.filters.reservation);
+        let _reserved = loads.0[to].reserve_resources(&self.filters.reservation);
         task
     }
 }
 
 /// Whether the task is running with the current spec and is meant to keep running.
-fn is_movable(service: &Service, task: &Task) -> bool {
+fn is_task_movable(service: &Service, task: &Task) -> bool {
     task.status.state == TaskState::Running
         && task.desired_state == TaskState::Running
         && task.spec_version == service.spec_version
 }
 
 /// Moves single tasks from heavily loaded nodes to lightly loaded ones.
-fn even_out_nodes(shares: &mut [TaskDistribution], loads: &mut NodeLoads, chosen: &mut Vec<(usize, Arc<Task>, usize)>) {
+fn balance_total_node_load(
+    shares: &mut [TaskDistribution],
+    loads: &mut NodeLoads,
+    chosen: &mut Vec<(usize, Arc<Task>, usize)>,
+) {
     while chosen.len() < MOVES_MAX {
-        let Some((number, from, to)) = next_move_of_any_service(shares, loads) else { return };
+        let Some((number, from, to)) = find_next_balancing_move(shares, loads) else { return };
         let task = shares[number].move_task(loads, from, to);
         chosen.extend(task.map(|task| (number, task, to)));
     }
 }
 
-fn next_move_of_any_service(shares: &[TaskDistribution], loads: &NodeLoads) -> Option<(usize, usize, usize)> {
+fn find_next_balancing_move(shares: &[TaskDistribution], loads: &NodeLoads) -> Option<(usize, usize, usize)> {
     let mut order: Vec<usize> = (0..loads.0.len()).collect();
     order.sort_by_key(|at| (loads.0[*at].active, *at));
     for from in order.iter().rev() {

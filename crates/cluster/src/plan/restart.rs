@@ -1,10 +1,11 @@
 //! Replaces tasks that exited, according to the restart policy. Replacements are held in the READY state until they may
 //! start.
 
-use super::draft::Draft;
-use super::slots::{
-    RefillDecision, Slot, SlotKey, current_job_iteration, fill_slot, final_desired_state, is_current_job_result,
-    is_leaving, may_still_run, node_is_eligible, record_restart, refill_decision_after, tasks_by_slot, wanted,
+use super::draft_plan::DraftPlan;
+use super::task_slots::{
+    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, completed_in_current_iteration, create_task_in_slot,
+    current_job_iteration, decide_restart_after_task, final_desired_state, is_eligible_for_global_task,
+    is_task_stopping, may_still_be_running, record_restart, tasks_by_slot,
 };
 use crate::volumes::find_stopping_writer;
 use skep_model::service::Service;
@@ -17,22 +18,22 @@ const OLD_TASK_WAIT: Duration = Duration::from_secs(60);
 
 /// Moves each terminated task of a service to the task history, and creates a new task in its slot if the restart
 /// policy allows.
-pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>) {
-    let unhandled = |task: &Task| has_unhandled_exit(task) && !is_current_job_result(service, task);
+pub(super) fn restart_exited_tasks(draft: &mut DraftPlan<'_>, service: &Arc<Service>) {
+    let unhandled = |task: &Task| has_unhandled_exit(task) && !completed_in_current_iteration(service, task);
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| unhandled(task)) {
         return;
     }
     for (key, slot) in tasks_by_slot(&draft.store, service.id.as_str()) {
-        let mut occupied =
-            wanted(&slot).next().is_some() || slot.iter().any(|task| is_current_job_result(service, task));
+        let mut occupied = active_tasks(&slot).next().is_some()
+            || slot.iter().any(|task| completed_in_current_iteration(service, task));
         for task in slot.iter().filter(|task| unhandled(task)) {
             // Tasks from an earlier run of a job are not restarted.
             let repeats = !occupied && task.job_iteration == current_job_iteration(service);
             if repeats && is_restart_delayed(draft, service, &key, task) {
                 continue;
             }
-            draft.raise_desired_state(task.id.as_str(), TaskState::Shutdown);
-            occupied = occupied || (repeats && restart(draft, service, &key, task));
+            draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
+            occupied = occupied || (repeats && try_restart_slot(draft, service, &key, task));
         }
     }
 }
@@ -43,9 +44,11 @@ fn has_unhandled_exit(task: &Task) -> bool {
 
 /// Whether it is too early to replace the terminated task `ended`, because the delay before its slot's next attempt has
 /// not passed.
-fn is_restart_delayed(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
-    let RefillDecision::Held { until } = refill_decision_after(service, key, ended, draft.now) else { return false };
-    draft.wake(until);
+fn is_restart_delayed(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
+    let SlotRestartDecision::Held { until } = decide_restart_after_task(service, key, ended, draft.now) else {
+        return false;
+    };
+    draft.schedule_replan(until);
     draft.record_wait_reason(|| {
         let name = ended.slot_name();
         let state = ended.status.state.as_str();
@@ -60,21 +63,22 @@ fn is_restart_delayed(draft: &mut Draft<'_>, service: &Service, key: &SlotKey, e
 }
 
 /// Restarts a slot if the policy allows, and returns whether a new task was created.
-fn restart(draft: &mut Draft<'_>, service: &Arc<Service>, key: &SlotKey, ended: &Task) -> bool {
+fn try_restart_slot(draft: &mut DraftPlan<'_>, service: &Arc<Service>, key: &SlotKey, ended: &Task) -> bool {
     let node = draft.store.node(ended.node_id.as_str());
-    if service.spec.mode.is_per_node() && !node.is_some_and(|node| node_is_eligible(service, node)) {
+    if service.spec.mode.is_one_task_per_node() && !node.is_some_and(|node| is_eligible_for_global_task(service, node))
+    {
         return false;
     }
-    match refill_decision_after(service, key, ended, draft.now) {
-        RefillDecision::Fill => {
+    match decide_restart_after_task(service, key, ended, draft.now) {
+        SlotRestartDecision::Fill => {
             record_restart(draft, service, key);
-            fill_slot(draft, service, key, Some(ended));
+            create_task_in_slot(draft, service, key, Some(ended));
             true
         }
-        RefillDecision::Held { .. } => false,
-        RefillDecision::Finished { .. } => {
+        SlotRestartDecision::Held { .. } => false,
+        SlotRestartDecision::Finished { .. } => {
             let state = ended.status.state.as_str();
-            draft.record_action(|| {
+            draft.add_action_to_report(|| {
                 format!("service {}: task {} is {state} and is not restarted", service.spec.name, ended.id)
             });
             false
@@ -84,15 +88,15 @@ fn restart(draft: &mut Draft<'_>, service: &Arc<Service>, key: &SlotKey, ended: 
 
 /// Lets the tasks that are held in the READY state start, once their restart delay has passed and the tasks they
 /// replace have stopped.
-pub(super) fn release_held_tasks(draft: &mut Draft<'_>, service: &Service) {
-    let held = |task: &&Arc<Task>| task.desired_state < TaskState::Running && task.is_wanted();
+pub(super) fn start_tasks_held_in_ready(draft: &mut DraftPlan<'_>, service: &Service) {
+    let held = |task: &&Arc<Task>| task.desired_state < TaskState::Running && task.is_active();
     if !draft.store.tasks_of_service(service.id.as_str()).any(|task| held(&task)) {
         return;
     }
     for (_, slot) in tasks_by_slot(&draft.store, service.id.as_str()) {
         // Release only the newest; an older held task is being removed.
-        let Some(task) = wanted(&slot).rev().find(held) else { continue };
-        if task.replaces.is_some() && !is_only_active_task(draft, &slot, task) {
+        let Some(task) = active_tasks(&slot).rev().find(held) else { continue };
+        if task.replaces.is_some() && !is_only_active_task_in_slot(draft, &slot, task) {
             draft.record_wait_reason(|| format!("task {} waits until the one it replaces is told to stop", task.id));
             continue;
         }
@@ -105,10 +109,10 @@ pub(super) fn release_held_tasks(draft: &mut Draft<'_>, service: &Service) {
             });
             continue;
         }
-        match held_until(draft, &slot, task) {
-            None => draft.raise_desired_state(task.id.as_str(), final_desired_state(service)),
+        match start_delayed_until(draft, &slot, task) {
+            None => draft.advance_desired_state(task.id.as_str(), final_desired_state(service)),
             Some(at) => {
-                draft.wake(at);
+                draft.schedule_replan(at);
                 draft.record_wait_reason(|| format!("task {} is held until {}", task.id, at.to_rfc3339()));
             }
         }
@@ -117,21 +121,21 @@ pub(super) fn release_held_tasks(draft: &mut Draft<'_>, service: &Service) {
 
 /// Whether `task` is the only task of its slot that is meant to run, according to the committed store. Changes made by
 /// the current plan are ignored, because a concurrent status report from a node may cause them to be dropped.
-fn is_only_active_task(draft: &Draft<'_>, slot: &Slot, task: &Task) -> bool {
+fn is_only_active_task_in_slot(draft: &DraftPlan<'_>, slot: &SlotTasks, task: &Task) -> bool {
     task.created_index != 0
         && slot.iter().filter(|other| other.id != task.id).all(|other| {
-            let stored = draft.stored_task(other.id.as_str());
-            stored.is_none_or(|stored| !stored.is_wanted())
+            let stored = draft.original_task(other.id.as_str());
+            stored.is_none_or(|stored| !stored.is_active())
         })
 }
 
 /// Returns the time until which a task must stay in the READY state, or `None` if it may start.
-fn held_until(draft: &Draft<'_>, slot: &Slot, task: &Task) -> Option<skep_model::Timestamp> {
+fn start_delayed_until(draft: &DraftPlan<'_>, slot: &SlotTasks, task: &Task) -> Option<skep_model::Timestamp> {
     let now = draft.now;
     let delay = Some(task.start_not_before).filter(|at| *at > now);
-    let wait_until = Some(task.meta.created_at.plus(OLD_TASK_WAIT)).filter(|at| *at > now);
+    let wait_until = Some(task.meta.created_at.saturating_add(OLD_TASK_WAIT)).filter(|at| *at > now);
     let stopping = task.replaces.is_some()
-        && slot.iter().any(|old| old.id != task.id && is_leaving(old) && may_still_run(&draft.store, old));
+        && slot.iter().any(|old| old.id != task.id && is_task_stopping(old) && may_still_be_running(&draft.store, old));
     let old = if stopping { wait_until } else { None };
     delay.max(old)
 }

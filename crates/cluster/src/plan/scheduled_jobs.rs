@@ -1,12 +1,12 @@
 //! Scheduled jobs: starts the runs that are due and records their results.
 
-use super::draft::Draft;
+use super::draft_plan::DraftPlan;
 use super::job;
-use super::slots::{age_sort_key, current_job_iteration};
-use crate::job_runs::{record_run, trigger_run, unstarted_run};
-use crate::timetable::Timetable;
+use super::task_slots::{current_job_iteration, task_age_sort_key};
+use crate::cron_schedule::CronSchedule;
+use crate::job_runs::{append_to_run_history, new_unstarted_run, trigger_job_run};
 use skep_model::Timestamp;
-use skep_model::schedule::{RunResult, Schedule};
+use skep_model::job_schedule::{JobSchedule, ScheduledRunResult};
 use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
@@ -19,11 +19,11 @@ const LATE_MAX: Duration = Duration::from_secs(60);
 const AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Plans the tasks of the current run, if there is one.
-pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, schedule: &Schedule) {
-    if schedule.running().is_some() {
-        let progress = job::run(draft, service);
+pub(super) fn reconcile_scheduled_job(draft: &mut DraftPlan<'_>, service: &Arc<Service>, schedule: &JobSchedule) {
+    if schedule.run_in_progress().is_some() {
+        let progress = job::reconcile_job(draft, service);
         if !progress.is_active {
-            finish_run(draft, service, progress.is_complete);
+            finish_job_run(draft, service, progress.is_complete);
         }
     }
 }
@@ -32,50 +32,54 @@ pub(super) fn run(draft: &mut Draft<'_>, service: &Arc<Service>, schedule: &Sche
 ///
 /// The run's tasks must not be created until the next plan. Otherwise the tasks could be stored while the write that
 /// advances the schedule fails with a version conflict, and the job would run twice.
-pub(super) fn start_due_run(draft: &mut Draft<'_>, service: &Service, schedule: &Schedule) -> bool {
+pub(super) fn start_due_run(draft: &mut DraftPlan<'_>, service: &Service, schedule: &JobSchedule) -> bool {
     let now = draft.now;
     let id = service.id.as_str();
-    let timetable = || Timetable::parse(&schedule.pattern, &schedule.zone).ok();
-    let after = |at: Timestamp| timetable().and_then(|timetable| timetable.after(at)).unwrap_or(Timestamp::NEVER);
-    if schedule.queued.is_set() && schedule.running().is_none() {
+    let timetable = || CronSchedule::parse(&schedule.pattern, &schedule.zone).ok();
+    let after =
+        |at: Timestamp| timetable().and_then(|timetable| timetable.next_run_after(at)).unwrap_or(Timestamp::NEVER);
+    if schedule.queued.is_set() && schedule.run_in_progress().is_none() {
         draft.edit_service(id, |service| {
             service.schedule.iter_mut().for_each(|schedule| schedule.queued = Timestamp::NEVER);
-            trigger_run(service, schedule.queued, now);
+            trigger_job_run(service, schedule.queued, now);
         });
     } else if schedule.next.is_set() && schedule.next <= now {
         let recent = after(Timestamp(now.0 - LATE_MAX.as_nanos() as i64)).max(schedule.next);
-        let is_missed = now.since(schedule.next) > LATE_MAX && !(schedule.next < recent && recent <= now);
+        let is_missed = now.duration_since(schedule.next) > LATE_MAX && !(schedule.next < recent && recent <= now);
         draft.edit_service(id, |service| {
             let Some(changed) = &mut service.schedule else { return };
             changed.next = after(now);
             match (is_missed, changed.skips_missed) {
-                (true, true) => record_run(changed, unstarted_run(schedule.next, RunResult::Missed)),
-                (true, false) => trigger_run(service, schedule.next, now),
-                (false, _) => trigger_run(service, recent.min(now), now),
+                (true, true) => {
+                    append_to_run_history(changed, new_unstarted_run(schedule.next, ScheduledRunResult::Missed))
+                }
+                (true, false) => trigger_job_run(service, schedule.next, now),
+                (false, _) => trigger_job_run(service, recent.min(now), now),
             }
         });
-    } else if schedule.runs.last().is_some_and(|last| last.due.since(now) > AHEAD_MAX) {
+    } else if schedule.runs.last().is_some_and(|last| last.due.duration_since(now) > AHEAD_MAX) {
         draft.edit_service(id, |service| service.schedule.iter_mut().for_each(|schedule| schedule.next = after(now)));
     }
     let Some(changed) = draft.store.service(id).cloned() else { return false };
     if let Some(next) = changed.schedule.as_ref().map(|schedule| schedule.next).filter(|next| next.is_set()) {
-        draft.wake(next);
+        draft.schedule_replan(next);
         draft.record_wait_reason(|| format!("service {}: the next run is at {}", service.spec.name, next.to_rfc3339()));
     }
     current_job_iteration(&changed) != current_job_iteration(service)
 }
 
-fn finish_run(draft: &mut Draft<'_>, service: &Service, is_complete: bool) {
+fn finish_job_run(draft: &mut DraftPlan<'_>, service: &Service, is_complete: bool) {
     let tasks = draft.store.tasks_of_service(service.id.as_str());
     let tasks = tasks.filter(|task| task.job_iteration == current_job_iteration(service));
     let explains = |task: &Task| (task.status.state == TaskState::Complete) == is_complete;
-    let last = tasks.max_by(|a, b| (explains(a), age_sort_key(a)).cmp(&(explains(b), age_sort_key(b)))).cloned();
+    let last =
+        tasks.max_by(|a, b| (explains(a), task_age_sort_key(a)).cmp(&(explains(b), task_age_sort_key(b)))).cloned();
     let now = draft.now;
     draft.edit_service(service.id.as_str(), |service| {
         let mut runs = service.schedule.iter_mut().flat_map(|schedule| &mut schedule.runs);
-        let Some(run) = runs.find(|run| run.result == RunResult::Running) else { return };
+        let Some(run) = runs.find(|run| run.result == ScheduledRunResult::Running) else { return };
         run.ended_at = now;
-        run.result = if is_complete { RunResult::Complete } else { RunResult::Failed };
+        run.result = if is_complete { ScheduledRunResult::Complete } else { ScheduledRunResult::Failed };
         let Some(task) = last else {
             run.error = if is_complete { String::new() } else { "no node suits".into() };
             return;

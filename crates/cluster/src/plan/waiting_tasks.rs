@@ -22,10 +22,10 @@ pub(super) type WaitingTasks = BTreeMap<String, Vec<WaitingTask>>;
 pub(super) fn collect_waiting_tasks(store: &Store) -> (WaitingTasks, BTreeSet<String>) {
     // Keys are borrowed while grouping: many tasks belong to few services.
     let mut found: BTreeMap<&str, Vec<WaitingTask>> = BTreeMap::new();
-    for task in store.tasks_unassigned() {
+    for task in store.unassigned_tasks() {
         let list = found.entry(task.service_id.as_str()).or_default();
         let is_pending = task.status.state == TaskState::Pending;
-        if task.is_wanted() && (is_pending || task.status.state == TaskState::New) {
+        if task.is_active() && (is_pending || task.status.state == TaskState::New) {
             list.push(WaitingTask {
                 spec_version: task.spec_version,
                 slot: task.slot,

@@ -1,22 +1,23 @@
 //! The replicated state: tables of objects with the indices planners need. Cloning is
 //! cheap (tables are shared and copied on write), so a clone is a snapshot.
 
-mod check;
-mod id;
-mod index;
-mod names;
+mod cow_table;
+mod inline_id;
+mod invariants;
+mod name_index;
+mod object_tables;
 mod recent_commands;
+mod secondary_indices;
 mod snapshot;
-mod table;
-mod tables;
-mod user_changes;
+mod user_change_versions;
 mod working_copy;
 
-pub use index::AddressOwner;
+pub use secondary_indices::AddressOwner;
 
-use crate::command::{Command, Key, Object, Write};
-use index::Indices;
+use crate::store_command::{Command, Object, ObjectKey, Write};
+use object_tables::ObjectTables;
 use recent_commands::RecentCommands;
+use secondary_indices::SecondaryIndices;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
 use skep_model::cluster::Cluster;
@@ -29,17 +30,16 @@ use skep_model::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use tables::Tables;
-use user_changes::UserChangeVersions;
+use user_change_versions::UserChangeVersions;
 
 /// Why a command was rejected. Add no variants, because this is stored in snapshots that older versions read; use
 /// `Invariant` for new reasons.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Rejection {
+pub enum CommandRejection {
     #[error("update out of sequence")]
-    OutOfSequence(Key),
+    OutOfSequence(ObjectKey),
     #[error("{0:?} does not exist")]
-    NotFound(Key),
+    NotFound(ObjectKey),
     #[error("{0}")]
     Invariant(String),
 }
@@ -47,12 +47,12 @@ pub enum Rejection {
 /// The outcome of [`Store::apply`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// Keys that changed, in order; removed ones included.
-    pub changed: Vec<Key>,
+    pub changed: Vec<ObjectKey>,
     /// Keys of the writes that were rejected individually, in a command with `independent` set. These objects must be
     /// planned again.
-    pub dropped: Vec<Key>,
+    pub dropped: Vec<ObjectKey>,
     /// Whether the command had already been applied, so that nothing was done.
     pub duplicate: bool,
 }
@@ -61,9 +61,9 @@ pub struct Applied {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Store {
     index: u64,
-    tables: Tables,
+    tables: ObjectTables,
     recent: RecentCommands,
-    indices: Indices,
+    indices: SecondaryIndices,
     user_changes: UserChangeVersions,
 }
 
@@ -73,23 +73,27 @@ impl Store {
     ///
     /// # Errors
     /// A write of a non-independent command is invalid. Nothing is changed then.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Result<Applied, Rejection> {
+    pub fn apply(&mut self, index: u64, command: &Command) -> Result<ApplyOutcome, CommandRejection> {
         if index <= self.index {
-            return Ok(Applied { duplicate: true, ..Applied::default() });
+            return Ok(ApplyOutcome { duplicate: true, ..ApplyOutcome::default() });
         }
         self.index = index;
-        match self.recent.outcome(&command.id) {
-            Some(None) => return Ok(Applied { duplicate: true, ..Applied::default() }),
+        match self.recent.find_outcome(&command.id) {
+            Some(None) => return Ok(ApplyOutcome { duplicate: true, ..ApplyOutcome::default() }),
             Some(Some(rejection)) => return Err(rejection.clone()),
             None => {}
         }
-        let result = if command.independent { Ok(self.apply_each(command)) } else { self.apply_together(command) };
-        self.recent.remember(&command.id, result.as_ref().err().cloned());
+        let result = if command.independent {
+            Ok(self.apply_writes_independently(command))
+        } else {
+            self.apply_writes_atomically(command)
+        };
+        self.recent.record_outcome(&command.id, result.as_ref().err().cloned());
         result
     }
 
-    fn apply_each(&mut self, command: &Command) -> Applied {
-        let mut applied = Applied::default();
+    fn apply_writes_independently(&mut self, command: &Command) -> ApplyOutcome {
+        let mut applied = ApplyOutcome::default();
         // New tasks are created because others of their service were stopped. If such a write is dropped, also drop
         // that service's new tasks until it is planned again.
         let mut overtaken = BTreeSet::new();
@@ -110,7 +114,7 @@ impl Store {
         applied
     }
 
-    fn apply_together(&mut self, command: &Command) -> Result<Applied, Rejection> {
+    fn apply_writes_atomically(&mut self, command: &Command) -> Result<ApplyOutcome, CommandRejection> {
         // A single failed write changes nothing. Several writes need a copy to stay atomic.
         if let [only] = command.writes.as_slice() {
             self.apply_write(only, command.at)?;
@@ -122,68 +126,68 @@ impl Store {
             *self = next;
         }
         let changed = command.writes.iter().map(Write::key).collect();
-        Ok(Applied { changed, ..Applied::default() })
+        Ok(ApplyOutcome { changed, ..ApplyOutcome::default() })
     }
 
     /// Validates and applies one write. A rejected write changes nothing.
-    fn apply_write(&mut self, write: &Write, at: Timestamp) -> Result<(), Rejection> {
+    fn apply_write(&mut self, write: &Write, at: Timestamp) -> Result<(), CommandRejection> {
         let key = write.key();
         let old = self.get(&key);
         let version = old.as_ref().map_or(0, Object::version);
         match write {
             Write::Put { object, expected } => {
                 if version != *expected {
-                    return Err(Rejection::OutOfSequence(key));
+                    return Err(CommandRejection::OutOfSequence(key));
                 }
-                let object = with_version_and_times(object.clone(), old.as_ref(), self.index, at);
-                check_to_rejection(self.check_put(old.as_ref(), &object), &object)?;
+                let object = with_version_and_timestamps(object.clone(), old.as_ref(), self.index, at);
+                violation_to_rejection(self.validate_put(old.as_ref(), &object), &object)?;
                 self.user_changes.record_change(old.as_ref(), &object);
-                self.replace(old.as_ref(), object);
+                self.replace_object(old.as_ref(), object);
             }
             Write::Remove { expected, .. } => {
-                let Some(old) = old else { return Err(Rejection::NotFound(key)) };
+                let Some(old) = old else { return Err(CommandRejection::NotFound(key)) };
                 if version != *expected {
-                    return Err(Rejection::OutOfSequence(key));
+                    return Err(CommandRejection::OutOfSequence(key));
                 }
-                check_to_rejection(self.check_remove(&old), &old)?;
-                self.forget(&old);
+                violation_to_rejection(self.validate_removal(&old), &old)?;
+                self.remove_object(&old);
             }
         }
         Ok(())
     }
 
     /// Tries to apply a write to a planner's copy, and returns whether it was accepted.
-    pub(crate) fn try_apply(&mut self, write: &Write, at: Timestamp) -> bool {
+    pub(crate) fn try_apply_write(&mut self, write: &Write, at: Timestamp) -> bool {
         self.apply_write(write, at).is_ok()
     }
 
     /// Stores an object without checking versions or invariants. Only for a planner's working copy of the store.
     pub(crate) fn put_unchecked(&mut self, object: Object) {
         let old = self.get(&object.key());
-        self.replace(old.as_ref(), object);
+        self.replace_object(old.as_ref(), object);
     }
 
     /// Removes an object without checking versions or invariants. Only for a planner's working copy of the store.
-    pub(crate) fn remove_unchecked(&mut self, key: &Key) {
+    pub(crate) fn remove_unchecked(&mut self, key: &ObjectKey) {
         if let Some(old) = self.get(key) {
-            self.forget(&old);
+            self.remove_object(&old);
         }
     }
 
-    fn replace(&mut self, old: Option<&Object>, mut new: Object) {
+    fn replace_object(&mut self, old: Option<&Object>, mut new: Object) {
         if let Object::Task(task) = &mut new {
-            self.share_spec_and_labels(Arc::make_mut(task));
+            self.intern_task_spec_and_labels(Arc::make_mut(task));
         }
-        self.indices.change(old, Some(&new));
+        self.indices.reindex_object(old, Some(&new));
         self.tables.insert(new);
     }
 
     /// Saves memory by making a deserialized task share its spec and labels with its previous version or another task
     /// of its service, if they are equal.
-    fn share_spec_and_labels(&self, task: &mut Task) {
+    fn intern_task_spec_and_labels(&self, task: &mut Task) {
         let before = self.task(task.id.as_str());
         let Some(known) = before.or_else(|| self.tasks_of_service(task.service_id.as_str()).next()) else { return };
-        if known.spec.is_same(&task.spec) {
+        if known.spec.eq_including_credentials(&task.spec) {
             task.spec = Arc::clone(&known.spec);
         }
         if known.service_labels == task.service_labels {
@@ -191,30 +195,30 @@ impl Store {
         }
     }
 
-    fn forget(&mut self, old: &Object) {
-        self.indices.change(Some(old), None);
-        self.user_changes.forget(old);
+    fn remove_object(&mut self, old: &Object) {
+        self.indices.reindex_object(Some(old), None);
+        self.user_changes.remove_object(old);
         self.tables.remove(&old.key());
     }
 
     /// Raft index of the last applied command.
-    pub fn index(&self) -> u64 {
+    pub fn applied_index(&self) -> u64 {
         self.index
     }
 
     /// Advances the store's index without changing any object.
-    pub fn skip_to(&mut self, index: u64) {
+    pub fn advance_applied_index(&mut self, index: u64) {
         self.index = self.index.max(index);
     }
 
     /// Whether no user has changed the node or service `id` since version `seen`. Status writes by managers do not
     /// count as changes. Returns `false` if the store no longer knows when the last user change was.
     pub(crate) fn is_spec_unchanged_since(&self, id: &str, seen: u64) -> bool {
-        self.user_changes.unchanged_since(id, seen)
+        self.user_changes.is_unchanged_since(id, seen)
     }
 
     /// Returns a clone of the object with this key, of any kind.
-    pub fn get(&self, key: &Key) -> Option<Object> {
+    pub fn get(&self, key: &ObjectKey) -> Option<Object> {
         self.tables.get(key)
     }
 
@@ -238,7 +242,7 @@ impl Store {
     }
 
     /// Finds the node whose certificate has the public key with this digest.
-    pub fn node_by_key(&self, digest: &str) -> Option<&Arc<Node>> {
+    pub fn node_by_public_key_digest(&self, digest: &str) -> Option<&Arc<Node>> {
         self.node(self.indices.node_keys.get(digest)?)
     }
 
@@ -275,7 +279,7 @@ impl Store {
 
     pub fn tasks_of_service(&self, service: &str) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.indices.tasks_of_service.get(service);
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.find(id))
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.get_by_inline_id(id))
     }
 
     /// Counts a service's tasks, including terminated ones.
@@ -286,11 +290,11 @@ impl Store {
     /// Iterates over the tasks assigned to a node, including terminated ones.
     pub fn tasks_of_node(&self, node: &str) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.indices.tasks_of_node.get(node);
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.find(id))
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.get_by_inline_id(id))
     }
 
     /// Tasks that wait for addresses or a node.
-    pub fn tasks_unassigned(&self) -> impl Iterator<Item = &Arc<Task>> {
+    pub fn unassigned_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_of_node("")
     }
 
@@ -345,51 +349,58 @@ impl Store {
         self.tables.volumes.values()
     }
 
-    pub fn volumes_named(&self, name: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
-        self.volumes_in(self.indices.volumes_named.get(name))
+    pub fn volumes_by_name(&self, name: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
+        self.volumes_by_ids(self.indices.volumes_named.get(name))
     }
 
     /// Lists the records of the volumes that services use on a node, including those that the node has yet to create.
     pub fn volumes_of_node(&self, node: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
-        self.volumes_in(self.indices.volumes_of_node.get(node))
+        self.volumes_by_ids(self.indices.volumes_of_node.get(node))
     }
 
     /// Lists the volume records with a given name on a given node. It intersects the index by name with the index by
     /// node, because either alone can yield thousands of records.
-    pub(crate) fn volumes_at(&self, node: &str, name: &str) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
+    pub(crate) fn volumes_by_node_and_name(
+        &self,
+        node: &str,
+        name: &str,
+    ) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
         let groups = self.indices.volumes_of_node.get(node).zip(self.indices.volumes_named.get(name));
         let ids = groups.into_iter().flat_map(|(of_node, named)| of_node.intersection(named));
-        ids.filter_map(|id| self.tables.volumes.find(id))
+        ids.filter_map(|id| self.tables.volumes.get_by_inline_id(id))
     }
 
-    fn volumes_in<'a>(&'a self, ids: Option<&'a Arc<BTreeSet<id::Id>>>) -> impl Iterator<Item = &'a Arc<Volume>> {
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.volumes.find(id))
+    fn volumes_by_ids<'a>(
+        &'a self,
+        ids: Option<&'a Arc<BTreeSet<inline_id::InlineId>>>,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> {
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.volumes.get_by_inline_id(id))
     }
 
     /// Returns the addresses in use on a network with their holders, or `None` if there are none.
-    pub fn addresses(&self, network: &str) -> Option<&BTreeMap<IpAddr, AddressOwner>> {
+    pub fn allocated_addresses(&self, network: &str) -> Option<&BTreeMap<IpAddr, AddressOwner>> {
         self.indices.addresses.get(network).map(|used| &**used)
     }
 
     /// Describes a standalone container that has an address on the network, if there is one.
-    pub(crate) fn describe_container_on(&self, network: &str) -> Option<String> {
-        let mut holders = self.addresses(network)?.values();
+    pub(crate) fn describe_container_on_network(&self, network: &str) -> Option<String> {
+        let mut holders = self.allocated_addresses(network)?.values();
         holders.find(|holder| matches!(holder, AddressOwner::Container { .. })).map(ToString::to_string)
     }
 
     /// Id of the service that publishes a port through the mesh.
-    pub fn port_holder(&self, protocol: Protocol, port: u16) -> Option<&str> {
+    pub fn service_publishing_port(&self, protocol: Protocol, port: u16) -> Option<&str> {
         self.indices.ports.get(&(protocol, port)).map(|id| &**id)
     }
 
     /// Returns the services that publish an ingress port, including those being removed.
-    pub(crate) fn publishing_services(&self) -> Vec<&Arc<Service>> {
+    pub(crate) fn services_with_ingress_ports(&self) -> Vec<&Arc<Service>> {
         let ids: BTreeSet<&Arc<str>> = self.indices.ports.values().collect();
         ids.into_iter().filter_map(|id| self.service(id)).collect()
     }
 
     /// Id of the network with a VXLAN identifier.
-    pub fn vni_holder(&self, vni: u32) -> Option<&str> {
+    pub fn network_id_by_vni(&self, vni: u32) -> Option<&str> {
         self.indices.vnis.get(&vni).map(|id| &**id)
     }
 
@@ -405,12 +416,12 @@ impl Store {
 ///
 /// The failure is ignored if the object contains an enum variant from a newer version of skep. The check then saw only
 /// a placeholder for that variant, and this manager must not reject a write that newer managers accept.
-fn check_to_rejection(check: Result<(), String>, object: &Object) -> Result<(), Rejection> {
-    check.or_else(|reason| object.unknown_variant().map(drop).ok_or(Rejection::Invariant(reason)))
+fn violation_to_rejection(check: Result<(), String>, object: &Object) -> Result<(), CommandRejection> {
+    check.or_else(|reason| object.unknown_variant().map(drop).ok_or(CommandRejection::Invariant(reason)))
 }
 
 /// Sets the fields that the store owns: versions and timestamps.
-fn with_version_and_times(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) -> Object {
+fn with_version_and_timestamps(mut object: Object, old: Option<&Object>, index: u64, at: Timestamp) -> Object {
     let created_at = old.map_or(at, |old| old.meta().created_at);
     let meta = object.meta_mut();
     meta.version = index;

@@ -1,7 +1,7 @@
 //! Ids and outcomes of recent commands, so that a command whose response was lost can be proposed again without being
 //! applied twice.
 
-use super::Rejection;
+use super::CommandRejection;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -11,23 +11,23 @@ const RECENT_COMMANDS_MAX: usize = 1024;
 
 /// The outcomes of recent commands, shared between clones of the store.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct RecentCommands(Arc<OutcomeQueue>);
+pub(super) struct RecentCommands(Arc<CommandOutcomeQueue>);
 
 #[derive(Debug, Clone, Default, PartialEq)]
-struct OutcomeQueue {
+struct CommandOutcomeQueue {
     /// Command ids, oldest first.
     ids: VecDeque<Arc<str>>,
-    outcomes: BTreeMap<Arc<str>, Option<Rejection>>,
+    outcomes: BTreeMap<Arc<str>, Option<CommandRejection>>,
 }
 
 impl RecentCommands {
     /// The earlier outcome of a command with this id, if it is known.
-    pub(super) fn outcome(&self, id: &str) -> Option<&Option<Rejection>> {
+    pub(super) fn find_outcome(&self, id: &str) -> Option<&Option<CommandRejection>> {
         self.0.outcomes.get(id)
     }
 
     /// Records a command's outcome. Commands without an id are not recorded.
-    pub(super) fn remember(&mut self, id: &str, outcome: Option<Rejection>) {
+    pub(super) fn record_outcome(&mut self, id: &str, outcome: Option<CommandRejection>) {
         if id.is_empty() {
             return;
         }
@@ -43,7 +43,7 @@ impl RecentCommands {
     }
 
     /// Iterates over the ids and outcomes, oldest first, for the snapshot.
-    pub(super) fn entries(&self) -> impl Iterator<Item = (&str, &Option<Rejection>)> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&str, &Option<CommandRejection>)> {
         self.0.ids.iter().filter_map(|id| Some((&**id, self.0.outcomes.get(id)?)))
     }
 }
@@ -56,10 +56,10 @@ mod tests {
     fn forgets_the_oldest_beyond_its_limit() {
         let mut recent = RecentCommands::default();
         for number in 0..=RECENT_COMMANDS_MAX {
-            recent.remember(&number.to_string(), None);
+            recent.record_outcome(&number.to_string(), None);
         }
-        assert_eq!(recent.outcome("0"), None);
-        assert_eq!(recent.outcome("1"), Some(&None));
+        assert_eq!(recent.find_outcome("0"), None);
+        assert_eq!(recent.find_outcome("1"), Some(&None));
         assert_eq!(recent.entries().count(), RECENT_COMMANDS_MAX);
     }
 }

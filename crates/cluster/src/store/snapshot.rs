@@ -1,13 +1,13 @@
 //! Serialization of the store to snapshots. Indices are rebuilt on reading.
 
-use super::tables::Tables;
-use super::{Rejection, Store};
-use crate::object::{Object, UnknownObject};
+use super::object_tables::ObjectTables;
+use super::{CommandRejection, Store};
+use crate::stored_object::{Object, UnknownObject};
 use serde::de::{Error, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
-use skep_model::stored::{Raw, ReadError, from_bytes};
+use skep_model::stored::{MsgpackReadError, RawMsgpack, decode_msgpack};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use std::sync::Arc;
 impl Store {
     /// Returns the SHA-256 of the snapshot, which is the same on every manager at the same index.
     #[inline]
-    pub fn hash(&self) -> [u8; 32] {
+    pub fn snapshot_sha256(&self) -> [u8; 32] {
         Sha256::digest(self.to_bytes()).into()
     }
 
@@ -30,17 +30,17 @@ impl Store {
     /// # Errors
     /// The bytes are not a snapshot.
     #[inline]
-    pub fn from_bytes(bytes: &[u8]) -> Result<Self, ReadError> {
-        from_bytes(bytes)
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, MsgpackReadError> {
+        decode_msgpack(bytes)
     }
 
     /// Restores a top-level snapshot entry that only a newer version of skep knows. A list of objects is kept. Any
     /// other entry is a cache, like the list of recent commands, and is dropped because this version could not keep it
     /// up to date.
-    fn restore_unknown(&mut self, name: &str, value: &Raw) {
+    fn restore_unknown_snapshot_entry(&mut self, name: &str, value: &RawMsgpack) {
         let Some((kind, objects)) = name.strip_suffix('s').zip(value.parse::<Vec<UnknownObject>>()) else { return };
         for object in objects.into_iter().filter(|object| object.meta.version > 0) {
-            self.replace(None, Object::Unknown(Arc::new(UnknownObject { kind: kind.to_owned(), ..object })));
+            self.replace_object(None, Object::Unknown(Arc::new(UnknownObject { kind: kind.to_owned(), ..object })));
         }
     }
 }
@@ -51,9 +51,9 @@ impl Serialize for Store {
         for object in self.tables.unknown.values() {
             unknown.entry(&object.kind).or_default().push(object);
         }
-        let mut map = serializer.serialize_map(Some(self.tables.written_count() + unknown.len() + 2))?;
+        let mut map = serializer.serialize_map(Some(self.tables.snapshot_entry_count() + unknown.len() + 2))?;
         map.serialize_entry("index", &self.index)?;
-        self.tables.write(&mut map)?;
+        self.tables.write_snapshot_entries(&mut map)?;
         for (kind, objects) in unknown {
             map.serialize_entry(&format!("{kind}s"), &objects)?;
         }
@@ -84,13 +84,13 @@ impl<'de> Visitor<'de> for SnapshotVisitor {
             match name.as_str() {
                 "index" => index = Some(map.next_value()?),
                 "recent" => {
-                    for (id, outcome) in map.next_value::<Vec<(String, Option<Rejection>)>>()? {
-                        store.recent.remember(&id, outcome);
+                    for (id, outcome) in map.next_value::<Vec<(String, Option<CommandRejection>)>>()? {
+                        store.recent.record_outcome(&id, outcome);
                     }
                 }
-                _ => match Tables::read(&name, &mut map)? {
-                    Some(objects) => objects.into_iter().for_each(|object| store.replace(None, object)),
-                    None => store.restore_unknown(&name, &map.next_value()?),
+                _ => match ObjectTables::read_snapshot_entry(&name, &mut map)? {
+                    Some(objects) => objects.into_iter().for_each(|object| store.replace_object(None, object)),
+                    None => store.restore_unknown_snapshot_entry(&name, &map.next_value()?),
                 },
             }
         }

@@ -1,24 +1,24 @@
 use super::*;
-use crate::command::Kind;
-use crate::testing::{TestCluster, spec};
+use crate::store_command::ObjectKind;
+use crate::testing::{TestCluster, replicated_spec};
 use skep_model::id::ServiceId;
 use skep_model::service::ServiceMode;
 use std::sync::Arc;
 
 fn running_world() -> (TestCluster, ServiceId) {
     let mut world = TestCluster::with_nodes(3);
-    let id = world.create(spec("web", 3));
-    world.work();
+    let id = world.create_service(replicated_spec("web", 3));
+    world.run_until_idle();
     (world, id)
 }
 
-fn put_task(world: &mut TestCluster, change: impl FnOnce(&mut Task)) -> Result<Applied, Rejection> {
+fn put_task(world: &mut TestCluster, change: impl FnOnce(&mut Task)) -> Result<ApplyOutcome, CommandRejection> {
     let mut task = (**world.store.tasks().next().unwrap()).clone();
     change(&mut task);
-    world.apply(vec![Write::put(Object::Task(Arc::new(task)))])
+    world.apply_writes(vec![Write::put(Object::Task(Arc::new(task)))])
 }
 
-fn refused(result: Result<Applied, Rejection>, text: &str) {
+fn refused(result: Result<ApplyOutcome, CommandRejection>, text: &str) {
     let error = result.expect_err(text).to_string();
     assert!(error.contains(text), "{error}");
 }
@@ -28,7 +28,7 @@ fn snapshots_restore_the_same_store() {
     let (world, _) = running_world();
     let copy = Store::from_bytes(&world.store.to_bytes()).unwrap();
     assert_eq!(copy, world.store);
-    assert_eq!(copy.hash(), world.store.hash());
+    assert_eq!(copy.snapshot_sha256(), world.store.snapshot_sha256());
     assert!(Store::from_bytes(b"nonsense").is_err());
 }
 
@@ -39,7 +39,7 @@ fn a_duplicate_command_succeeds_without_being_applied_again() {
     let write = Write::put(Object::Service(Arc::new((*service).clone())));
     let command =
         Command { id: "x".into(), at: world.now, writes: vec![write], independent: false, unknown: Default::default() };
-    let index = world.store.index();
+    let index = world.store.applied_index();
     assert_eq!(world.store.apply(index + 1, &command).unwrap().changed.len(), 1);
     let before = world.store.service(id.as_str()).unwrap().meta.version;
     assert!(world.store.apply(index + 2, &command).unwrap().duplicate);
@@ -56,9 +56,9 @@ fn a_dependent_command_changes_all_or_nothing() {
     let mut service = (**world.store.service(id.as_str()).unwrap()).clone();
     service.spec.labels.insert("a".into(), "b".into());
     let good = Write::put(Object::Service(Arc::new(service)));
-    let bad = Write::Remove { key: Key::new(Kind::Node, "nobody"), expected: 1 };
+    let bad = Write::Remove { key: ObjectKey::new(ObjectKind::Node, "nobody"), expected: 1 };
     let before = world.store.clone();
-    assert!(world.apply(vec![good.clone(), bad.clone()]).is_err());
+    assert!(world.apply_writes(vec![good.clone(), bad.clone()]).is_err());
     assert_eq!(world.store.service(id.as_str()), before.service(id.as_str()));
     let command = Command {
         id: "i".into(),
@@ -67,7 +67,7 @@ fn a_dependent_command_changes_all_or_nothing() {
         independent: true,
         unknown: Default::default(),
     };
-    let applied = world.store.apply(world.store.index() + 1, &command).unwrap();
+    let applied = world.store.apply(world.store.applied_index() + 1, &command).unwrap();
     assert_eq!((applied.changed.len(), applied.dropped.len()), (1, 1));
 }
 
@@ -84,9 +84,9 @@ fn a_task_never_goes_back_or_becomes_another() {
 fn a_task_that_may_run_cannot_be_forgotten() {
     let (mut world, _) = running_world();
     let task = world.store.tasks().next().unwrap().clone();
-    let key = Key::new(Kind::Task, task.id.as_str());
+    let key = ObjectKey::new(ObjectKind::Task, task.id.as_str());
     let write = Write::Remove { key, expected: task.meta.version };
-    refused(world.apply(vec![write]), "may still run");
+    refused(world.apply_writes(vec![write]), "may still run");
 }
 
 #[test]
@@ -104,11 +104,14 @@ fn names_ports_and_identifiers_are_unique() {
     let mut twin = (**world.store.service(id.as_str()).unwrap()).clone();
     twin.id = "twin".into();
     let write = Write::Put { object: Object::Service(Arc::new(twin)), expected: 0 };
-    refused(world.apply(vec![write]), "service web already exists");
+    refused(world.apply_writes(vec![write]), "service web already exists");
     let mut mesh = (**world.store.ingress_network().unwrap()).clone();
     mesh.id = "other".into();
     mesh.spec.name = "other".into();
-    refused(world.apply(vec![Write::Put { object: Object::Network(mesh.into()), expected: 0 }]), "VNI 4096 is taken");
+    refused(
+        world.apply_writes(vec![Write::Put { object: Object::Network(mesh.into()), expected: 0 }]),
+        "VNI 4096 is taken",
+    );
 }
 
 #[test]
@@ -117,9 +120,9 @@ fn indices_follow_every_change() {
     assert_eq!(world.store.tasks_of_service(id.as_str()).count(), 3);
     assert_eq!(world.store.tasks_of_node("n1").count(), 1);
     assert!(world.store.service_by_name("web").is_some());
-    world.remove(&id);
+    world.remove_service(&id);
     assert!(world.store.service_by_name("web").is_none(), "the name is free while tasks stop");
-    world.work();
+    world.run_until_idle();
     assert_eq!(world.store.task_count(), 0);
     assert_eq!(world.store.tasks_of_node("n1").count(), 0);
     assert_eq!(world.store, Store::from_bytes(&world.store.to_bytes()).unwrap(), "no stale index is left");
@@ -128,15 +131,15 @@ fn indices_follow_every_change() {
 #[test]
 fn a_new_password_reaches_new_tasks_and_leaves_the_others_in_peace() {
     let mut world = TestCluster::with_nodes(1);
-    let mut web = spec("web", 1);
+    let mut web = replicated_spec("web", 1);
     web.task.container.pull_auth.password = "old".into();
-    let id = world.create(web);
-    world.work();
-    world.update(&id, |spec| {
+    let id = world.create_service(web);
+    world.run_until_idle();
+    world.update_service(&id, |spec| {
         spec.task.container.pull_auth.password = "new".into();
         spec.mode = ServiceMode::Replicated { replicas: 2 };
     });
-    world.work();
+    world.run_until_idle();
     // A manager that restarts reads them from a snapshot.
     for store in [Store::from_bytes(&world.store.to_bytes()).unwrap(), world.store] {
         let mut passwords: Vec<_> =

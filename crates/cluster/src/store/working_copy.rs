@@ -1,10 +1,12 @@
 //! Methods with which a planner changes its private copy of the store. They check no invariants, and set no versions or
 //! timestamps.
 
-use super::id::Id;
-use super::index::{network_vni, node_addresses, node_key, service_addresses, service_ports, task_addresses};
+use super::inline_id::InlineId;
+use super::secondary_indices::{
+    indexed_node_id, network_vni, node_addresses, service_ingress_ports, service_vips, task_addresses,
+};
 use super::{AddressOwner, Store};
-use crate::command::{Object, Write};
+use crate::store_command::{Object, Write};
 use skep_model::task::Task;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,19 +14,19 @@ use std::sync::Arc;
 impl Store {
     /// Adds a task that is not there yet.
     pub(crate) fn insert_task_unchecked(&mut self, task: Task) {
-        self.indices.change_task(None, Some(&task));
-        self.tables.tasks.insert(Id::of(task.id.as_str()), Arc::new(task));
+        self.indices.reindex_task(None, Some(&task));
+        self.tables.tasks.insert(InlineId::new(task.id.as_str()), Arc::new(task));
     }
 
     /// Changes a task in place, copying it only if a snapshot shares it. Its id and service must not change.
     pub(crate) fn change_task_unchecked(&mut self, id: &str, change: impl FnOnce(&mut Task)) -> Option<&Task> {
         let task = Arc::make_mut(self.tables.tasks.get_mut(id)?);
-        let unassigned = node_key(task).is_empty();
+        let unassigned = indexed_node_id(task).is_empty();
         let addresses = task_addresses(task);
         change(task);
         // A task never changes its node once assigned.
-        if unassigned && !node_key(task).is_empty() {
-            self.indices.assign_task(task);
+        if unassigned && !indexed_node_id(task).is_empty() {
+            self.indices.index_task_assignment(task);
         }
         if addresses != task_addresses(task) {
             self.indices.update_task_addresses(task, &addresses);
@@ -40,12 +42,12 @@ impl Store {
     /// Whether any write claims an address, port or VNI that another object holds, so that the order of writes matters.
     pub(crate) fn has_resource_conflict(&self, writes: &[Write]) -> bool {
         writes.iter().any(|write| match write {
-            Write::Put { object, .. } => self.claims_used_resource(object),
+            Write::Put { object, .. } => self.conflicts_with_allocations(object),
             Write::Remove { .. } => false,
         })
     }
 
-    fn claims_used_resource(&self, object: &Object) -> bool {
+    fn conflicts_with_allocations(&self, object: &Object) -> bool {
         match object {
             Object::Task(task) => {
                 let addresses = task_addresses(task);
@@ -54,13 +56,13 @@ impl Store {
             Object::Node(node) => node_addresses(node).any(|(holder, held)| self.is_address_taken(&held, &holder)),
             Object::Service(service) => {
                 let id = service.id.as_str();
-                let taken = |(protocol, port)| self.port_holder(protocol, port).is_some_and(|holder| holder != id);
-                service_ports(service).into_iter().any(taken)
-                    || self.is_address_taken(&service_addresses(service), &AddressOwner::Service(id.into()))
+                let taken =
+                    |(protocol, port)| self.service_publishing_port(protocol, port).is_some_and(|holder| holder != id);
+                service_ingress_ports(service).into_iter().any(taken)
+                    || self.is_address_taken(&service_vips(service), &AddressOwner::Service(id.into()))
             }
-            Object::Network(network) => {
-                network_vni(network).is_some_and(|vni| self.vni_holder(vni).is_some_and(|id| id != network.id.as_str()))
-            }
+            Object::Network(network) => network_vni(network)
+                .is_some_and(|vni| self.network_id_by_vni(vni).is_some_and(|id| id != network.id.as_str())),
             Object::Cluster(_) | Object::Secret(_) | Object::Config(_) | Object::Volume(_) | Object::Unknown(_) => {
                 false
             }
@@ -69,7 +71,7 @@ impl Store {
 
     fn is_address_taken(&self, addresses: &[(String, IpAddr)], own: &AddressOwner) -> bool {
         addresses.iter().any(|(network, address)| {
-            self.addresses(network).and_then(|used| used.get(address)).is_some_and(|holder| holder != own)
+            self.allocated_addresses(network).and_then(|used| used.get(address)).is_some_and(|holder| holder != own)
         })
     }
 }

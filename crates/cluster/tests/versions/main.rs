@@ -7,9 +7,9 @@ mod samples;
 
 use rmpv::Value;
 use samples::{Samples, samples, sent, with_types};
-use skep_cluster::store::Rejection;
+use skep_cluster::store::CommandRejection;
 use skep_cluster::{Command, Object, Store, Write};
-use skep_model::level::Level;
+use skep_model::feature_level::FeatureLevel;
 use skep_model::stored::Stored;
 use std::fs;
 
@@ -17,7 +17,7 @@ const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/versions/golden
 
 #[test]
 fn the_golden_bytes_of_this_level_are_up_to_date() {
-    let file = format!("{GOLDEN}/{}.msgpack", Level::OWN);
+    let file = format!("{GOLDEN}/{}.msgpack", FeatureLevel::OWN);
     let bytes = rmp_serde::to_vec(&samples()).unwrap();
     if std::env::var_os("SKEP_TEST_WRITE_GOLDEN").is_some() {
         fs::write(&file, &bytes).unwrap();
@@ -33,7 +33,7 @@ fn golden_bytes_of_every_level_are_understood() {
     let files: Vec<_> = fs::read_dir(GOLDEN).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(files.len() > 1);
     for file in files {
-        let golden: Samples = skep_model::stored::from_bytes(&fs::read(&file).unwrap()).unwrap();
+        let golden: Samples = skep_model::stored::decode_msgpack(&fs::read(&file).unwrap()).unwrap();
         let check = |name: &str, exact, again: fn(&Value) -> Value| {
             // A level has no samples of the types that came later.
             for value in golden.get(samples::golden_name(name)).into_iter().flatten() {
@@ -107,9 +107,9 @@ fn objects_of_a_newer_version_pass_through_log_and_snapshot() {
         let mut store = Store::default();
         store.apply(7, &command("put", Write::Put { object, expected: 0 })).unwrap();
         let stale = store.apply(8, &command("stale", Write::Remove { key: key.clone(), expected: 6 }));
-        assert_eq!(stale, Err(Rejection::OutOfSequence(key.clone())));
+        assert_eq!(stale, Err(CommandRejection::OutOfSequence(key.clone())));
         let mut restored = Store::from_bytes(&store.to_bytes()).unwrap();
-        assert_eq!((restored.objects(), restored.hash()), (store.objects(), store.hash()));
+        assert_eq!((restored.objects(), restored.snapshot_sha256()), (store.objects(), store.snapshot_sha256()));
         let added = |value: &Value| value.to_string().matches("added").count();
         assert_eq!(added(&sent(&restored)), added(&newer), "{kind}");
         restored.apply(9, &command("remove", Write::Remove { key, expected: 7 })).unwrap();

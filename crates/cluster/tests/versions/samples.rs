@@ -13,14 +13,14 @@ pub(crate) type Samples = BTreeMap<String, Vec<Value>>;
 /// Calls a macro with the outermost types: those that are passed on, then those that their receiver consumes.
 macro_rules! with_types {
     ($make:ident) => {{
-        use skep_cluster::store::{Applied, Rejection};
-        use skep_model::{https::*, inventory::*};
-        use skep_model::netstate::{change::ClusterNetChange, *};
-        use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim::*, task::*, volume::*};
+        use skep_cluster::store::{ApplyOutcome, CommandRejection};
+        use skep_model::{https_routing::*, node_inventory::*};
+        use skep_model::network_state::{state_delta::ClusterNetDelta, *};
+        use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, task::*, volume::*};
         $make!(
             Cluster Node Service Task ClusterNetwork Secret Config Volume ContainerInfo VolumeInfo NetworkInfo;
-            ClusterNetState ClusterNetChange LocalNetState NetdStatus AttachmentRequest GrantedAttachments Applied Rejection
-            ShimConfig Started ExitRecord Inventory ImageRequest ImageSource ProxyTable ProxyStatus
+            ClusterNetState ClusterNetDelta LocalNetState NetdStatus AttachmentRequest GrantedAttachments ApplyOutcome CommandRejection
+            ShimConfig ProcessStartRecord ExitRecord NodeInventory ImageRequest ImageSource ProxyRoutingTable ProxyStatus
         )
     }};
 }
@@ -31,13 +31,19 @@ pub(crate) fn golden_name(type_name: &str) -> &str {
     match type_name {
         "AttachmentRequest" => "AttachmentWish",
         "ImageRequest" => "ImageWish",
+        "ClusterNetDelta" => "ClusterNetChange",
+        "ApplyOutcome" => "Applied",
+        "CommandRejection" => "Rejection",
+        "ProcessStartRecord" => "Started",
+        "NodeInventory" => "Inventory",
+        "ProxyRoutingTable" => "ProxyTable",
         other => other,
     }
 }
 
 /// Round-trips a value through MessagePack.
 pub(crate) fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
-    skep_model::stored::from_bytes(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
+    skep_model::stored::decode_msgpack(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }
 
 pub(crate) fn samples() -> Samples {

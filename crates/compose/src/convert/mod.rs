@@ -1,18 +1,21 @@
 //! Converts a project to the same API objects that `docker stack deploy` creates.
 
 mod deploy;
-mod extensions;
-mod files;
 mod local;
 mod mounts;
 mod networks;
+mod secrets_and_configs;
 mod service;
+mod skep_extensions;
 
+use crate::dependency_order;
 use crate::error::Result;
-use crate::files::Files;
-use crate::order;
+use crate::file_reader::FileReader;
 use crate::project::{Dependency, Project};
-pub use local::{Action, Build, Hook, Local, LocalNetwork, LocalService, LocalVolume, PlacedFile, Watch};
+pub use local::{
+    BuildSpec, FileToCopy, LifecycleHook, LocalNetwork, LocalService, LocalVolume, SingleHostProject, WatchAction,
+    WatchRule,
+};
 use serde_json::{Map, Value as Json};
 use std::fmt;
 
@@ -28,20 +31,20 @@ pub struct Stack {
     pub networks: Vec<(String, Json)>,
     /// External networks, which must already exist.
     pub external_networks: Vec<String>,
-    pub secrets: Vec<FileObject>,
-    pub configs: Vec<FileObject>,
+    pub secrets: Vec<SecretOrConfigSpec>,
+    pub configs: Vec<SecretOrConfigSpec>,
     /// The services in dependency order.
-    pub services: Vec<Service>,
+    pub services: Vec<StackService>,
 }
 
 /// A secret or config to create, with the body of `/secrets/create` or `/configs/create`.
-pub struct FileObject {
+pub struct SecretOrConfigSpec {
     pub name: String,
     pub body: Json,
 }
 
 /// Formats the object without its request body, which may contain a secret.
-impl fmt::Debug for FileObject {
+impl fmt::Debug for SecretOrConfigSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("FileObject").field("name", &self.name).finish_non_exhaustive()
     }
@@ -49,7 +52,7 @@ impl fmt::Debug for FileObject {
 
 /// A service to create or update.
 #[derive(Debug)]
-pub struct Service {
+pub struct StackService {
     /// The service's key in the compose file.
     pub key: String,
     pub name: String,
@@ -68,48 +71,61 @@ impl Project {
     ///
     /// # Errors
     /// A value is invalid, a referenced object is undefined, or a file cannot be read.
-    pub fn to_stack(&self, stack: &str, files: &dyn Files) -> Result<Stack> {
-        let namespace = Namespace(stack);
+    pub fn to_stack(&self, stack: &str, files: &dyn FileReader) -> Result<Stack> {
+        let namespace = StackNamespace(stack);
         let mut services = Vec::new();
-        for key in order::names(self)? {
-            services.push(service::convert(self, &key, &namespace)?);
+        for key in dependency_order::services_in_start_order(self)? {
+            services.push(service::convert_service(self, &key, &namespace)?);
         }
-        let (networks, external_networks) = networks::convert(self, &namespace)?;
+        let (networks, external_networks) = networks::convert_stack_networks(self, &namespace)?;
         Ok(Stack {
             networks,
             external_networks,
-            secrets: files::convert(self, files::Kind::Secret, &namespace, files)?,
-            configs: files::convert(self, files::Kind::Config, &namespace, files)?,
+            secrets: secrets_and_configs::convert_secrets_or_configs(
+                self,
+                secrets_and_configs::SecretOrConfigKind::Secret,
+                &namespace,
+                files,
+            )?,
+            configs: secrets_and_configs::convert_secrets_or_configs(
+                self,
+                secrets_and_configs::SecretOrConfigKind::Config,
+                &namespace,
+                files,
+            )?,
             services,
         })
     }
 }
 
 /// The stack's name, which prefixes the names of its objects.
-struct Namespace<'a>(&'a str);
+struct StackNamespace<'a>(&'a str);
 
-impl Namespace<'_> {
-    fn scope(&self, name: &str) -> String {
+impl StackNamespace<'_> {
+    fn prefixed_name(&self, name: &str) -> String {
         format!("{}_{name}", self.0)
     }
 
     /// Returns the labels in `node` plus the stack's namespace label.
-    fn labels(&self, node: Option<&crate::tree::Node>) -> Map<String, Json> {
-        let mut labels = texts(node);
+    fn labels_with_namespace(&self, node: Option<&crate::yaml_tree::Node>) -> Map<String, Json> {
+        let mut labels = mapping_to_string_map(node);
         labels.insert(NAMESPACE_LABEL.into(), self.0.into());
         labels
     }
 }
 
 /// Converts a mapping of scalars to a map of strings. Null becomes an empty string.
-fn texts(node: Option<&crate::tree::Node>) -> Map<String, Json> {
-    let entries = node.into_iter().flat_map(crate::tree::Node::entries);
+fn mapping_to_string_map(node: Option<&crate::yaml_tree::Node>) -> Map<String, Json> {
+    let entries = node.into_iter().flat_map(crate::yaml_tree::Node::entries);
     entries.map(|(key, value)| (key.clone(), value.as_text().unwrap_or_default().into())).collect()
 }
 
 /// Converts a list of scalars to strings.
-fn string_list(node: Option<&crate::tree::Node>) -> Vec<String> {
-    node.map_or(&[][..], crate::tree::Node::items).iter().filter_map(crate::tree::Node::as_text).collect()
+fn list_to_strings(node: Option<&crate::yaml_tree::Node>) -> Vec<String> {
+    node.map_or(&[][..], crate::yaml_tree::Node::list_items)
+        .iter()
+        .filter_map(crate::yaml_tree::Node::as_text)
+        .collect()
 }
 
 fn set_if_some(object: &mut Json, field: &str, value: Option<Json>) {

@@ -1,31 +1,34 @@
 //! Converts a compose service to the API's `ServiceSpec`.
 
-use super::{IMAGE_LABEL, Namespace, Service, deploy, files, mounts, networks, set_if_some, string_list, texts};
+use super::{
+    IMAGE_LABEL, StackNamespace, StackService, deploy, list_to_strings, mapping_to_string_map, mounts, networks,
+    secrets_and_configs, set_if_some,
+};
 use crate::error::Result;
 use crate::project::Project;
-use crate::tree::Node;
 use crate::units;
+use crate::yaml_tree::Node;
 use serde_json::{Map, Value as Json, json};
 
 /// Converts the service `key` for a stack.
 ///
 /// # Errors
 /// A value is invalid or refers to something undefined.
-pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -> Result<Service> {
-    let Some(node) = project.object("services", key) else {
+pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNamespace<'_>) -> Result<StackService> {
+    let Some(node) = project.find_definition("services", key) else {
         return Err(crate::error::Error::Whole(format!("undefined service \"{key}\"")));
     };
-    let image = node.text_of("image");
+    let image = node.get_string_or_empty("image");
     let plan = node.get("deploy");
 
-    let mut labels = namespace.labels(plan.and_then(|plan| plan.get("labels")));
-    labels.extend(super::extensions::extension_labels(node)?);
+    let mut labels = namespace.labels_with_namespace(plan.and_then(|plan| plan.get("labels")));
+    labels.extend(super::skep_extensions::convert_x_skep_to_labels(node)?);
     labels.insert(IMAGE_LABEL.into(), image.clone().into());
 
-    let health = node.get("healthcheck").map(health_check).transpose()?;
+    let health = node.get("healthcheck").map(convert_health_check).transpose()?;
     let has_health_check = has_health_test(health.as_ref());
     let mut task = json!({
-        "ContainerSpec": container_spec(project, node, namespace, health)?,
+        "ContainerSpec": build_container_spec(project, node, namespace, health)?,
         "Resources": deploy::convert_resources(node)?,
         "Placement": deploy::convert_placement(node)?,
         "Networks": networks::convert_attachments(project, key, node, namespace)?,
@@ -35,16 +38,16 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
         &mut task,
         "LogDriver",
         node.get("logging")
-            .map(|logging| json!({"Name": logging.text_of("driver"), "Options": texts(logging.get("options"))})),
+            .map(|logging| json!({"Name": logging.get_string_or_empty("driver"), "Options": mapping_to_string_map(logging.get("options"))})),
     );
 
     let mut spec = json!({
-        "Name": namespace.scope(key),
+        "Name": namespace.prefixed_name(key),
         "Labels": labels,
         "TaskTemplate": task,
-        "Mode": deploy::mode(node)?,
+        "Mode": deploy::convert_service_mode(node)?,
         "EndpointSpec": {
-            "Mode": plan.map(|plan| plan.text_of("endpoint_mode").to_lowercase()).unwrap_or_default(),
+            "Mode": plan.map(|plan| plan.get_string_or_empty("endpoint_mode").to_lowercase()).unwrap_or_default(),
             "Ports": convert_ports(node)?,
         },
     });
@@ -52,9 +55,9 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
         let config = plan.and_then(|plan| plan.get(name));
         set_if_some(&mut spec, field, config.map(deploy::convert_update_config).transpose()?);
     }
-    Ok(Service {
+    Ok(StackService {
         key: key.to_owned(),
-        name: namespace.scope(key),
+        name: namespace.prefixed_name(key),
         image,
         spec,
         depends_on: project.dependencies(key)?,
@@ -62,30 +65,36 @@ pub(super) fn convert(project: &Project, key: &str, namespace: &Namespace<'_>) -
     })
 }
 
-fn container_spec(project: &Project, node: &Node, namespace: &Namespace<'_>, health: Option<Json>) -> Result<Json> {
+fn build_container_spec(
+    project: &Project,
+    node: &Node,
+    namespace: &StackNamespace<'_>,
+    health: Option<Json>,
+) -> Result<Json> {
     let mut spec = json!({
-        "Image": node.text_of("image"),
-        "Labels": namespace.labels(node.get("labels")),
-        "Command": string_list(node.get("entrypoint")),
-        "Args": string_list(node.get("command")),
-        "Hostname": node.text_of("hostname"),
-        "Env": environment(node),
-        "Dir": node.text_of("working_dir"),
-        "User": node.text_of("user"),
-        "Groups": string_list(node.get("group_add")),
-        "StopSignal": node.text_of("stop_signal"),
-        "TTY": node.flag("tty")?,
-        "OpenStdin": node.flag("stdin_open")?,
-        "ReadOnly": node.flag("read_only")?,
-        "Mounts": mounts::convert(project, node, namespace)?,
+        "Image": node.get_string_or_empty("image"),
+        "Labels": namespace.labels_with_namespace(node.get("labels")),
+        "Command": list_to_strings(node.get("entrypoint")),
+        "Args": list_to_strings(node.get("command")),
+        "Hostname": node.get_string_or_empty("hostname"),
+        "Env": sorted_env_vars(node),
+        "Dir": node.get_string_or_empty("working_dir"),
+        "User": node.get_string_or_empty("user"),
+        "Groups": list_to_strings(node.get("group_add")),
+        "StopSignal": node.get_string_or_empty("stop_signal"),
+        "TTY": node.get_bool_or_false("tty")?,
+        "OpenStdin": node.get_bool_or_false("stdin_open")?,
+        "ReadOnly": node.get_bool_or_false("read_only")?,
+        "Mounts": mounts::convert_service_mounts(project, node, namespace)?,
         "Hosts": convert_extra_hosts(node),
-        "Secrets": files::convert_references(project, files::Kind::Secret, node, namespace)?,
-        "Configs": files::convert_references(project, files::Kind::Config, node, namespace)?,
-        "Isolation": node.text_of("isolation"),
-        "Sysctls": texts(node.get("sysctls")),
-        "Ulimits": ulimits(node)?,
+        "Secrets": secrets_and_configs::convert_service_references(project, secrets_and_configs::SecretOrConfigKind::Secret, node, namespace)?,
+        "Configs": secrets_and_configs::convert_service_references(project, secrets_and_configs::SecretOrConfigKind::Config, node, namespace)?,
+        "Isolation": node.get_string_or_empty("isolation"),
+        "Sysctls": mapping_to_string_map(node.get("sysctls")),
+        "Ulimits": convert_ulimits(node)?,
     });
-    let (add, drop) = normalize_capabilities(string_list(node.get("cap_add")), string_list(node.get("cap_drop")));
+    let (add, drop) =
+        normalize_capabilities(list_to_strings(node.get("cap_add")), list_to_strings(node.get("cap_drop")));
     set_if_some(&mut spec, "CapabilityAdd", Some(add.into()));
     set_if_some(&mut spec, "CapabilityDrop", Some(drop.into()));
     set_if_some(&mut spec, "Init", node.get("init").map(Node::as_bool).transpose()?.map(Json::from));
@@ -93,13 +102,13 @@ fn container_spec(project: &Project, node: &Node, namespace: &Namespace<'_>, hea
     set_if_some(
         &mut spec,
         "StopGracePeriod",
-        node.get("stop_grace_period").map(units::duration_ns).transpose()?.map(Json::from),
+        node.get("stop_grace_period").map(units::parse_duration_ns).transpose()?.map(Json::from),
     );
     set_if_some(&mut spec, "Healthcheck", health);
     let dns = [("Nameservers", "dns"), ("Search", "dns_search"), ("Options", "dns_opt")];
     let dns: Map<String, Json> = dns
         .into_iter()
-        .map(|(field, key)| (field.to_owned(), string_list(node.get(key))))
+        .map(|(field, key)| (field.to_owned(), list_to_strings(node.get(key))))
         .filter(|(_, list)| !list.is_empty())
         .map(|(field, list)| (field, list.into()))
         .collect();
@@ -108,7 +117,7 @@ fn container_spec(project: &Project, node: &Node, namespace: &Namespace<'_>, hea
 }
 
 /// Returns a service's environment, sorted so that reordering it in the file causes no restart.
-pub(super) fn environment(node: &Node) -> Vec<String> {
+pub(super) fn sorted_env_vars(node: &Node) -> Vec<String> {
     let line = |(name, value): (&String, &Node)| match value.as_text() {
         Some(text) => format!("{name}={text}"),
         None => name.clone(),
@@ -121,7 +130,7 @@ pub(super) fn environment(node: &Node) -> Vec<String> {
 /// Converts `extra_hosts` from `name:address` to the API's `address name`.
 fn convert_extra_hosts(node: &Node) -> Vec<String> {
     let swap = |line: String| line.split_once(':').map(|(name, address)| format!("{address} {name}"));
-    string_list(node.get("extra_hosts")).into_iter().filter_map(swap).collect()
+    list_to_strings(node.get("extra_hosts")).into_iter().filter_map(swap).collect()
 }
 
 /// Whether a health check has a test to run.
@@ -130,11 +139,11 @@ pub(super) fn has_health_test(health: Option<&Json>) -> bool {
     test.is_some_and(|test| test.first().is_some_and(|first| first != "NONE"))
 }
 
-pub(super) fn health_check(node: &Node) -> Result<Json> {
-    let test = string_list(node.get("test"));
-    if node.flag("disable")? {
+pub(super) fn convert_health_check(node: &Node) -> Result<Json> {
+    let test = list_to_strings(node.get("test"));
+    if node.get_bool_or_false("disable")? {
         if !test.is_empty() {
-            return Err(node.error_here("test and disable can't be set at the same time"));
+            return Err(node.error_at_node("test and disable can't be set at the same time"));
         }
         return Ok(json!({"Test": ["NONE"]}));
     }
@@ -145,13 +154,13 @@ pub(super) fn health_check(node: &Node) -> Result<Json> {
         ("start_period", "StartPeriod"),
         ("start_interval", "StartInterval"),
     ] {
-        set_if_some(&mut check, field, node.get(key).map(units::duration_ns).transpose()?.map(Json::from));
+        set_if_some(&mut check, field, node.get(key).map(units::parse_duration_ns).transpose()?.map(Json::from));
     }
-    set_if_some(&mut check, "Retries", node.get("retries").map(Node::as_count).transpose()?.map(Json::from));
+    set_if_some(&mut check, "Retries", node.get("retries").map(Node::as_unsigned).transpose()?.map(Json::from));
     Ok(check)
 }
 
-pub(super) fn ulimits(node: &Node) -> Result<Vec<Json>> {
+pub(super) fn convert_ulimits(node: &Node) -> Result<Vec<Json>> {
     let one = |(name, limit): (&String, &Node)| {
         let value = |key: &str| limit.get(key).map_or(Ok(0), Node::as_int);
         Ok(json!({"Name": name, "Soft": value("soft")?, "Hard": value("hard")?}))
@@ -183,27 +192,31 @@ fn normalize_capabilities(add: Vec<String>, drop: Vec<String>) -> (Vec<String>, 
 /// Converts a service's ports, sorted by published port as Docker does.
 fn convert_ports(node: &Node) -> Result<Vec<Json>> {
     let mut ports = Vec::new();
-    for port in node.get("ports").map_or(&[][..], Node::items).iter().filter(|port| !super::extensions::is_route(port))
+    for port in node
+        .get("ports")
+        .map_or(&[][..], Node::list_items)
+        .iter()
+        .filter(|port| !super::skep_extensions::is_https_route(port))
     {
         let Some(target) = port.get("target") else {
-            return Err(port.error_here("a port needs a target"));
+            return Err(port.error_at_node("a port needs a target"));
         };
         let target = to_port_number(target, target.as_int()?)?;
         let published = parse_published_port(port)?;
-        let protocol = match port.text_of("protocol").to_lowercase().as_str() {
+        let protocol = match port.get_string_or_empty("protocol").to_lowercase().as_str() {
             "" => "tcp".to_owned(),
             known @ ("tcp" | "udp" | "sctp") => known.to_owned(),
-            other => return Err(port.error_here(&format!("protocol \"{other}\" is not known"))),
+            other => return Err(port.error_at_node(&format!("protocol \"{other}\" is not known"))),
         };
-        let mode = port.text_of("mode");
+        let mode = port.get_string_or_empty("mode");
         if !matches!(mode.as_str(), "" | "ingress" | "host") {
-            return Err(port.error_here(&format!("port mode \"{mode}\" is not known: use ingress or host")));
+            return Err(port.error_at_node(&format!("port mode \"{mode}\" is not known: use ingress or host")));
         }
-        if !matches!(port.text_of("host_ip").as_str(), "" | "0.0.0.0" | "::") {
+        if !matches!(port.get_string_or_empty("host_ip").as_str(), "" | "0.0.0.0" | "::") {
             let why = "a service is reached at every address of every node";
             let instead =
                 "leave the address out, or the port: services of one network reach each other without published ports";
-            return Err(port.error_here(&format!("hostip is not supported: {why}; {instead}")));
+            return Err(port.error_at_node(&format!("hostip is not supported: {why}; {instead}")));
         }
         let mut one = json!({"Protocol": protocol, "TargetPort": target, "PublishMode": mode});
         set_if_some(&mut one, "PublishedPort", (published > 0).then(|| published.into()));
@@ -226,5 +239,8 @@ fn parse_published_port(port: &Node) -> Result<u16> {
 }
 
 pub(super) fn to_port_number(node: &Node, port: i64) -> Result<u16> {
-    u16::try_from(port).ok().filter(|port| *port > 0).ok_or_else(|| node.error_here(&format!("{port} is not a port")))
+    u16::try_from(port)
+        .ok()
+        .filter(|port| *port > 0)
+        .ok_or_else(|| node.error_at_node(&format!("{port} is not a port")))
 }

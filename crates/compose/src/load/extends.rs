@@ -1,9 +1,9 @@
 //! Resolves `extends`, which merges a service onto a base service from the same file or another file.
 
-use super::Loader;
-use crate::error::{Error, Position, Result};
+use super::ProjectLoader;
+use crate::error::{Error, Result, SourcePosition};
 use crate::merge::merge_service;
-use crate::tree::{Entry, Map, Node, Value};
+use crate::yaml_tree::{Map, MappingEntry, Node, Value};
 use std::path::{Path, PathBuf};
 
 /// Maximum length of an `extends` chain.
@@ -12,19 +12,19 @@ const DEPTH_MAX: usize = 64;
 const COPIED_VALUES_MAX: usize = 200_000;
 
 /// A callback that loads the compose file named by an `extends` entry and rewrites it to the long syntax.
-pub(crate) type FileOpener<'o, 'l> = &'o mut dyn FnMut(&mut Loader<'l>, &Path) -> Result<Node>;
+pub(crate) type FileOpener<'o, 'l> = &'o mut dyn FnMut(&mut ProjectLoader<'l>, &Path) -> Result<Node>;
 
 /// Replaces every service that uses `extends` with the merged result.
 ///
 /// # Errors
 /// A referenced service or file does not exist, or the references form a cycle.
-pub(crate) fn resolve<'l>(
+pub(crate) fn resolve_extends<'l>(
     root: &mut Node,
-    loader: &mut Loader<'l>,
+    loader: &mut ProjectLoader<'l>,
     file: &Path,
     open: FileOpener<'_, 'l>,
 ) -> Result<()> {
-    let Some(services) = root.get("services").and_then(Node::map) else { return Ok(()) };
+    let Some(services) = root.get("services").and_then(Node::as_map) else { return Ok(()) };
     if !services.values().any(|entry| entry.node.get("extends").is_some()) {
         return Ok(());
     }
@@ -32,9 +32,9 @@ pub(crate) fn resolve<'l>(
     let mut resolved = Map::new();
     for (name, entry) in &services {
         let node = resolve_service(&services, name, &entry.key_at, file, loader, open, &mut Vec::new())?;
-        resolved.insert(name.clone(), Entry { key_at: entry.key_at.clone(), node });
+        resolved.insert(name.clone(), MappingEntry { key_at: entry.key_at.clone(), node });
     }
-    if let Some(entry) = root.map_mut().and_then(|map| map.get_mut("services")) {
+    if let Some(entry) = root.as_map_mut().and_then(|map| map.get_mut("services")) {
         entry.node.value = Value::Map(resolved);
     }
     Ok(())
@@ -43,9 +43,9 @@ pub(crate) fn resolve<'l>(
 fn resolve_service<'l>(
     services: &Map,
     name: &str,
-    asked_at: &Position,
+    asked_at: &SourcePosition,
     file: &Path,
-    loader: &mut Loader<'l>,
+    loader: &mut ProjectLoader<'l>,
     open: FileOpener<'_, 'l>,
     chain: &mut Vec<(PathBuf, String)>,
 ) -> Result<Node> {
@@ -57,38 +57,38 @@ fn resolve_service<'l>(
         return Err(Error::Loop { what: "extends", chain: shown });
     }
     if chain.len() > DEPTH_MAX {
-        return Err(Error::at(asked_at, format!("more than {DEPTH_MAX} services extend each other")));
+        return Err(Error::at_position(asked_at, format!("more than {DEPTH_MAX} services extend each other")));
     }
     let Some(entry) = services.get(name) else {
         let message = format!("cannot extend service \"{name}\": {} does not define it", file.display());
-        return Err(Error::at(asked_at, message));
+        return Err(Error::at_position(asked_at, message));
     };
     let mut node = entry.node.clone();
-    let Some(extends) = node.map_mut().and_then(|map| map.remove("extends")) else {
+    let Some(extends) = node.as_map_mut().and_then(|map| map.remove("extends")) else {
         chain.pop();
         return Ok(node);
     };
-    let target = extends.node.text_of("service");
-    let other = extends.node.text_of("file");
+    let target = extends.node.get_string_or_empty("service");
+    let other = extends.node.get_string_or_empty("file");
     let base = if other.is_empty() {
         resolve_service(services, &target, &extends.key_at, file, loader, open, chain)?
     } else {
         let path = PathBuf::from(other);
         let document = open(loader, &path)?;
         let empty = Map::new();
-        let services = document.get("services").and_then(Node::map).unwrap_or(&empty);
+        let services = document.get("services").and_then(Node::as_map).unwrap_or(&empty);
         resolve_service(services, &target, &extends.key_at, &path, loader, open, chain)?
     };
     chain.pop();
     loader.copied += count_nodes(&base);
     if loader.copied > COPIED_VALUES_MAX {
         let message = format!("extends copies more than {COPIED_VALUES_MAX} values");
-        return Err(Error::at(&extends.key_at, message));
+        return Err(Error::at_position(&extends.key_at, message));
     }
     merge_service(base, node)
 }
 
 fn count_nodes(node: &Node) -> usize {
-    1 + node.items().iter().map(count_nodes).sum::<usize>()
+    1 + node.list_items().iter().map(count_nodes).sum::<usize>()
         + node.entries().map(|(_, child)| count_nodes(child)).sum::<usize>()
 }

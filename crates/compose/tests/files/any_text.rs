@@ -2,7 +2,7 @@
 
 use crate::common::Memory;
 use proptest::prelude::*;
-use skep_compose::{Input, LocalRequest, Request, load};
+use skep_compose::{ComposeFileInput, LoadRequest, SingleHostLoadOptions, load};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,22 +16,26 @@ fn work() -> Duration {
 
 fn read(text: &str, dotenv: &str) -> Option<String> {
     let files = Memory::new(&[("/p/.env", dotenv), ("/p/f.yml", text)]);
-    let request = |local, interpolate| Request {
-        inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
+    let request = |local, interpolate| LoadRequest {
+        inputs: vec![ComposeFileInput { path: "/p/f.yml".into(), text: None }],
         directory: "/p".into(),
         environment: BTreeMap::from([("A".to_owned(), "a".repeat(1000)), ("E".to_owned(), String::new())]),
         profiles: vec![],
         interpolate,
         local,
     };
-    let as_written =
-        LocalRequest { keep_paths: true, keep_env_files: true, unchecked: true, ..LocalRequest::default() };
-    for (local, interpolate) in [(LocalRequest::default(), true), (as_written, false)] {
+    let as_written = SingleHostLoadOptions {
+        keep_paths: true,
+        keep_env_files: true,
+        unchecked: true,
+        ..SingleHostLoadOptions::default()
+    };
+    for (local, interpolate) in [(SingleHostLoadOptions::default(), true), (as_written, false)] {
         let begin = work();
         if let Ok(project) = load(&request(Some(local), interpolate), &files) {
-            let shop = project.to_local(&files).expect("what is loaded can be listed");
+            let shop = project.to_single_host(&files).expect("what is loaded can be listed");
             assert!(shop.services.iter().all(|service| service.refused.is_some() == service.body.is_null()));
-            drop(project.to_local_yaml());
+            drop(project.to_compose_config_yaml());
         }
         assert!(work() - begin < WORK_MAX, "{:?} for {} bytes", work() - begin, text.len());
     }
@@ -155,16 +159,16 @@ proptest! {
         }}});
         let bodies = |text: &str| {
             let files = Memory::new(&[("/p/f.yml", text)]);
-            let request = Request {
-                inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
+            let request = LoadRequest {
+                inputs: vec![ComposeFileInput { path: "/p/f.yml".into(), text: None }],
                 directory: "/p".into(),
                 environment: BTreeMap::new(),
                 profiles: vec![],
                 interpolate: true,
-                local: Some(LocalRequest::default()),
+                local: Some(SingleHostLoadOptions::default()),
             };
             let project = load(&request, &files).expect("it was printed by this crate");
-            (project.to_local(&files).unwrap().services.remove(0).body, project.to_local_yaml())
+            (project.to_single_host(&files).unwrap().services.remove(0).body, project.to_compose_config_yaml())
         };
         let (first, printed) = bodies(&json.to_string());
         prop_assert_eq!(&first["Cmd"][1], &serde_json::json!(value.clone()));

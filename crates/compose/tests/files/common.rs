@@ -1,6 +1,6 @@
 //! An in-memory file system for tests.
 
-use skep_compose::{Error, Files, Input, Project, Request, Stack, load};
+use skep_compose::{ComposeFileInput, Error, FileReader, LoadRequest, Project, Stack, load};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ impl Memory {
     }
 }
 
-impl Files for Memory {
+impl FileReader for Memory {
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
         let bytes = self.0.get(path).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such file"))?;
         Ok(bytes.iter().take(limit + 1).copied().collect())
@@ -28,8 +28,8 @@ impl Files for Memory {
 
 /// Loads a project from in-memory files in `/p`.
 pub(crate) fn project(files: &[(&str, &str)], inputs: &[&str], environment: &[(&str, &str)]) -> Result<Project, Error> {
-    let request = Request {
-        inputs: inputs.iter().map(|path| Input { path: path.into(), text: None }).collect(),
+    let request = LoadRequest {
+        inputs: inputs.iter().map(|path| ComposeFileInput { path: path.into(), text: None }).collect(),
         directory: "/p".into(),
         environment: environment.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
         profiles: vec![],

@@ -2,21 +2,24 @@
 
 use crate::common::Memory;
 use serde_json::{Value, json};
-use skep_compose::{Action, Condition, Error, Hook, Input, Local, LocalRequest, Project, Request, load};
+use skep_compose::{
+    ComposeFileInput, DependsOnCondition, Error, LifecycleHook, LoadRequest, Project, SingleHostLoadOptions,
+    SingleHostProject, WatchAction, load,
+};
 
 pub(crate) fn project(files: &[(&str, &str)], profiles: &[&str], enabled: &[&str]) -> Result<Project, Error> {
     let enabled = enabled.iter().map(|word| (*word).to_owned()).collect();
-    requested(files, profiles, true, LocalRequest { enabled, ..LocalRequest::default() })
+    requested(files, profiles, true, SingleHostLoadOptions { enabled, ..SingleHostLoadOptions::default() })
 }
 
 fn requested(
     files: &[(&str, &str)],
     profiles: &[&str],
     interpolate: bool,
-    local: LocalRequest,
+    local: SingleHostLoadOptions,
 ) -> Result<Project, Error> {
-    let request = Request {
-        inputs: vec![Input { path: "/srv/shop/compose.yaml".into(), text: None }],
+    let request = LoadRequest {
+        inputs: vec![ComposeFileInput { path: "/srv/shop/compose.yaml".into(), text: None }],
         directory: "/srv/shop".into(),
         environment: [("TOKEN".to_owned(), "t0ken".to_owned())].into(),
         profiles: profiles.iter().map(|word| (*word).to_owned()).collect(),
@@ -26,10 +29,10 @@ fn requested(
     load(&request, &Memory::new(files))
 }
 
-pub(crate) fn local(text: &str) -> Local {
+pub(crate) fn local(text: &str) -> SingleHostProject {
     let files = [("/srv/shop/compose.yaml", text)];
     let project = project(&files, &[], &[]).unwrap_or_else(|error| panic!("{error}\n{text}"));
-    project.to_local(&Memory::new(&files)).unwrap_or_else(|error| panic!("{error}\n{text}"))
+    project.to_single_host(&Memory::new(&files)).unwrap_or_else(|error| panic!("{error}\n{text}"))
 }
 
 /// Asserts that a service's container create request has the expected fields.
@@ -136,9 +139,9 @@ fn profiles_choose_and_a_name_enables() {
     )];
     let check = |profiles: &[&str], enabled: &[&str], there: &[&str], left_out: &[&str]| {
         let project = project(&files, profiles, enabled).unwrap();
-        let shop = project.to_local(&Memory::new(&files)).unwrap();
+        let shop = project.to_single_host(&Memory::new(&files)).unwrap();
         assert_eq!(shop.services.iter().map(|s| s.key.as_str()).collect::<Vec<_>>(), there);
-        assert_eq!(project.left_out().collect::<Vec<_>>(), left_out);
+        assert_eq!(project.services_disabled_by_profile().collect::<Vec<_>>(), left_out);
     };
     check(&[], &[], &["a"], &["b", "c"]);
     check(&["dev"], &[], &["a", "b", "c"], &[]);
@@ -180,14 +183,17 @@ fn dependencies_keep_what_they_ask_for() {
         "services:\n  a: {image: x, depends_on: {b: {condition: service_completed_successfully, restart: true, required: false}}}\n  b: {image: x}\n",
     );
     let dependency = &shop.services[1].depends_on[0];
-    assert_eq!((dependency.condition, dependency.restart, dependency.required), (Condition::Completed, true, false));
+    assert_eq!(
+        (dependency.condition, dependency.restart, dependency.required),
+        (DependsOnCondition::Completed, true, false)
+    );
 }
 
 #[test]
 fn the_explicit_form_names_everything() {
     let files =
         [("/srv/shop/compose.yaml", "version: '3'\nservices: {a: {image: x, volumes: ['v:/v']}}\nvolumes: {v: }\n")];
-    let yaml = project(&files, &[], &[]).unwrap().to_local_yaml();
+    let yaml = project(&files, &[], &[]).unwrap().to_compose_config_yaml();
     assert!(
         yaml.contains("name: shop\n") && yaml.contains("name: shop_default") && yaml.contains("name: shop_v"),
         "{yaml}"
@@ -226,7 +232,7 @@ fn included_builds_begin_in_their_own_directory() {
             "services: {there: {build: {dockerfile: D, additional_contexts: {a: ./a, b: 'docker-image://b', c: 'service:here'}}}}",
         ),
     ];
-    let found = project(&files, &[], &[]).unwrap().to_local(&Memory::new(&files)).unwrap();
+    let found = project(&files, &[], &[]).unwrap().to_single_host(&Memory::new(&files)).unwrap();
     let contexts = found.services.iter().map(|service| service.build.as_ref().unwrap().context.as_str());
     assert_eq!(contexts.collect::<Vec<_>>(), ["/srv/shop", "/srv/shop/sub"]);
     let build = found.services[1].build.as_ref().unwrap();
@@ -257,8 +263,9 @@ volumes: {v: , unused: }
     let printed = |text: &str| {
         let files = [("/srv/shop/compose.yaml", text)];
         let project = project(&files, &[], &[]).unwrap_or_else(|error| panic!("{error}\n{text}"));
-        let bodies = project.to_local(&Memory::new(&files)).unwrap().services.into_iter().map(|service| service.body);
-        (project.to_local_yaml(), project.to_local_json(), bodies.collect::<Vec<_>>())
+        let bodies =
+            project.to_single_host(&Memory::new(&files)).unwrap().services.into_iter().map(|service| service.body);
+        (project.to_compose_config_yaml(), project.to_compose_config_json(), bodies.collect::<Vec<_>>())
     };
     let (yaml, found, bodies) = printed(text);
     assert_eq!(found["services"]["a"]["environment"]["A"], "a$$b");
@@ -279,7 +286,7 @@ fn printed_values_have_the_types_of_the_specification() {
         "/srv/shop/compose.yaml",
         "services: {a: {image: x, ports: ['8080:80'], group_add: [1], mem_limit: 64m, read_only: 'true', user: 1000, cpus: '0.5', stop_grace_period: 90s, deploy: {replicas: '2'}, ulimits: {nofile: '5'}}}",
     )];
-    let found = project(&files, &[], &[]).unwrap().to_local_json()["services"]["a"].clone();
+    let found = project(&files, &[], &[]).unwrap().to_compose_config_json()["services"]["a"].clone();
     let expect = json!({
         "group_add": ["1"], "mem_limit": "67108864", "read_only": true, "user": "1000", "cpus": 0.5,
         "stop_grace_period": "1m30s", "deploy": {"replicas": 2}, "ulimits": {"nofile": {"soft": 5, "hard": 5}},
@@ -351,25 +358,29 @@ fn a_project_can_be_printed_as_it_is_written() {
         ),
         ("/srv/shop/e.env", "E=1"),
     ];
-    let printed = |interpolate: bool, request: LocalRequest| {
+    let printed = |interpolate: bool, request: SingleHostLoadOptions| {
         let project = requested(&files, &[], interpolate, request).unwrap();
-        (project.to_local_json()["services"]["a"].clone(), project.to_local(&Memory::new(&files)).unwrap())
+        (
+            project.to_compose_config_json()["services"]["a"].clone(),
+            project.to_single_host(&Memory::new(&files)).unwrap(),
+        )
     };
-    let (as_it_is, _) = printed(false, LocalRequest::default());
+    let (as_it_is, _) = printed(false, SingleHostLoadOptions::default());
     contains(
         &as_it_is,
         &json!({"image": "x:${TAG:-1}", "command": "echo ${A:-b c} $$d", "environment": {"TOKEN": null},
             "env_file": [{"path": "/srv/shop/e.env", "required": true}]}),
         "without its variables",
     );
-    let (paths, _) = printed(true, LocalRequest { keep_paths: true, ..LocalRequest::default() });
+    let (paths, _) = printed(true, SingleHostLoadOptions { keep_paths: true, ..SingleHostLoadOptions::default() });
     contains(&paths, &json!({"build": {"context": "./a"}, "environment": {"E": "1", "TOKEN": "t0ken"}}), "paths");
     assert_eq!(paths["volumes"][0]["source"], "./d");
-    let (variables, _) = printed(true, LocalRequest { keep_env_files: true, ..LocalRequest::default() });
+    let (variables, _) =
+        printed(true, SingleHostLoadOptions { keep_env_files: true, ..SingleHostLoadOptions::default() });
     assert_eq!(variables["environment"], json!({"TOKEN": "t0ken"}));
     assert_eq!(variables["env_file"][0]["path"], "/srv/shop/e.env");
-    assert!(printed(true, LocalRequest::default()).1.services[0].refused.is_some());
-    let (_, unchecked) = printed(true, LocalRequest { unchecked: true, ..LocalRequest::default() });
+    assert!(printed(true, SingleHostLoadOptions::default()).1.services[0].refused.is_some());
+    let (_, unchecked) = printed(true, SingleHostLoadOptions { unchecked: true, ..SingleHostLoadOptions::default() });
     assert_eq!(unchecked.services[0].refused, None);
 }
 
@@ -381,11 +392,15 @@ fn of_several_files_of_variables_the_last_one_counts() {
         ("/srv/shop/two.env", "V=two\nR=${V}"),
     ];
     let variables = ["/srv/shop/one.env", "/srv/shop/two.env"].map(Into::into).into();
-    let project = requested(&files, &[], true, LocalRequest { variables, ..LocalRequest::default() }).unwrap();
-    let shop = project.to_local(&Memory::new(&files)).unwrap();
+    let project =
+        requested(&files, &[], true, SingleHostLoadOptions { variables, ..SingleHostLoadOptions::default() }).unwrap();
+    let shop = project.to_single_host(&Memory::new(&files)).unwrap();
     assert_eq!(shop.services[0].body["Env"], json!(["R=two", "T=t0ken", "V=two"]));
     assert_eq!(project.environment()["V"], "two");
-    assert_eq!(project.variables().map(|variable| variable.name.as_str()).collect::<Vec<_>>(), ["R", "TOKEN", "V"]);
+    assert_eq!(
+        project.used_variables().map(|variable| variable.name.as_str()).collect::<Vec<_>>(),
+        ["R", "TOKEN", "V"]
+    );
 }
 
 #[test]
@@ -415,10 +430,12 @@ secrets: {token: {environment: TOKEN}, key: {file: ./key}}
     );
     let a = &shop.services[0];
     assert_eq!(a.refused, None);
-    let hook =
-        |command: &[&str]| Hook { command: command.iter().map(|w| (*w).to_owned()).collect(), ..Hook::default() };
+    let hook = |command: &[&str]| LifecycleHook {
+        command: command.iter().map(|w| (*w).to_owned()).collect(),
+        ..LifecycleHook::default()
+    };
     let environment = vec!["A=1".to_owned(), "TOKEN=t0ken".to_owned()];
-    let first = Hook {
+    let first = LifecycleHook {
         user: "root".into(),
         privileged: true,
         working_dir: "/w".into(),
@@ -427,10 +444,13 @@ secrets: {token: {environment: TOKEN}, key: {file: ./key}}
     };
     assert_eq!((a.post_start.as_slice(), a.pre_stop.as_slice()), (&[first][..], &[hook(&["stop"])][..]));
     let [sync, exec, rebuild] = a.watch.as_slice() else { panic!("three rules") };
-    assert_eq!((sync.action, sync.path.to_str(), sync.initial_sync), (Action::Sync, Some("/srv/shop/src"), true));
+    assert_eq!((sync.action, sync.path.to_str(), sync.initial_sync), (WatchAction::Sync, Some("/srv/shop/src"), true));
     assert_eq!((sync.target.as_str(), sync.ignore.as_slice()), ("/app", &["node_modules/".to_owned()][..]));
-    assert_eq!((exec.action, &exec.exec, exec.include.len()), (Action::SyncExec, &Some(hook(&["reload", "now"])), 1));
-    assert_eq!((rebuild.action, rebuild.path.to_str()), (Action::Rebuild, Some("/srv/shop/package.json")));
+    assert_eq!(
+        (exec.action, &exec.exec, exec.include.len()),
+        (WatchAction::SyncExec, &Some(hook(&["reload", "now"])), 1)
+    );
+    assert_eq!((rebuild.action, rebuild.path.to_str()), (WatchAction::Rebuild, Some("/srv/shop/package.json")));
     let build = a.build.as_ref().unwrap();
     assert_eq!(build.secrets, ["id=token,env=TOKEN", "id=ssh,src=/srv/shop/key"]);
     assert_eq!(build.ssh, ["default", "deploy=./id"]);

@@ -2,7 +2,7 @@
 
 use crate::common::{stack, try_stack};
 use serde_json::{Value, json};
-use skep_compose::Condition;
+use skep_compose::DependsOnCondition;
 
 /// Returns the spec of a file's only service.
 fn spec(service: &str) -> Value {
@@ -291,9 +291,9 @@ fn dependencies_come_first() {
     );
     let order: Vec<&str> = stack.services.iter().map(|service| service.key.as_str()).collect();
     assert_eq!(order, ["db", "init", "app"]);
-    let waits: Vec<(&str, Condition)> =
+    let waits: Vec<(&str, DependsOnCondition)> =
         stack.services[2].depends_on.iter().map(|d| (d.service.as_str(), d.condition)).collect();
-    assert_eq!(waits, [("db", Condition::Healthy), ("init", Condition::Completed)]);
+    assert_eq!(waits, [("db", DependsOnCondition::Healthy), ("init", DependsOnCondition::Completed)]);
     assert!(stack.services[0].has_health_check && !stack.services[1].has_health_check);
     let said = try_stack("services: {a: {image: x, depends_on: [b]}, b: {image: x, depends_on: [a]}}")
         .unwrap_err()

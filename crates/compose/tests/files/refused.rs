@@ -74,7 +74,7 @@ fn a_refused_service_is_still_printed() {
         "/srv/shop/compose.yaml",
         "services: {a: {image: x, restart: sometimes, env_file: gone.env, ports: ['70000'], secrets: [s]}}\nsecrets: {s: {external: true}}",
     )];
-    let printed = project(&files, &[], &[]).unwrap().to_local_json();
+    let printed = project(&files, &[], &[]).unwrap().to_compose_config_json();
     let a = &printed["services"]["a"];
     assert_eq!((&a["restart"], &a["ports"]), (&json!("sometimes"), &json!(["70000"])));
     assert_eq!(printed["secrets"]["s"]["external"], true);
@@ -90,7 +90,7 @@ fn what_makes_a_whole_file_unreadable_stops_all() {
         ("services: {a: {image: x, imgae: y}}", "did you mean \"image\""),
     ] {
         let files = [("/srv/shop/compose.yaml", text)];
-        let said = project(&files, &[], &[]).and_then(|project| project.to_local(&Memory::new(&files)));
+        let said = project(&files, &[], &[]).and_then(|project| project.to_single_host(&Memory::new(&files)));
         assert!(said.as_ref().is_err_and(|error| error.to_string().contains(part)), "{text}: {said:?}");
     }
 }

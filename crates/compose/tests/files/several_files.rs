@@ -2,7 +2,7 @@
 
 use crate::common::{Memory, project};
 use serde_json::{Value, json};
-use skep_compose::{Input, Request, load};
+use skep_compose::{ComposeFileInput, LoadRequest, load};
 
 fn container(files: &[(&str, &str)], inputs: &[&str], service: &str) -> Value {
     let project = project(files, inputs, &[("OUT", "outside")]).unwrap_or_else(|error| panic!("{error}"));
@@ -28,8 +28,8 @@ fn later_files_win() {
 
 #[test]
 fn standard_input_is_a_file_too() {
-    let request = Request {
-        inputs: vec![Input { path: "-".into(), text: Some("services: {w: {imag: x}}".into()) }],
+    let request = LoadRequest {
+        inputs: vec![ComposeFileInput { path: "-".into(), text: Some("services: {w: {imag: x}}".into()) }],
         directory: "/p".into(),
         environment: Default::default(),
         profiles: vec![],
@@ -126,8 +126,8 @@ fn a_text_in_utf_16_is_read() {
     for (mark, order) in [([0xff, 0xfe], u16::to_le_bytes as fn(u16) -> [u8; 2]), ([0xfe, 0xff], u16::to_be_bytes)] {
         let bytes = mark.into_iter().chain(text.encode_utf16().flat_map(order)).collect();
         let files = Memory::of_bytes("/p/f.yml", bytes);
-        let request = Request {
-            inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
+        let request = LoadRequest {
+            inputs: vec![ComposeFileInput { path: "/p/f.yml".into(), text: None }],
             directory: "/p".into(),
             environment: Default::default(),
             profiles: vec![],
@@ -152,7 +152,7 @@ fn dotenv_is_weaker_than_the_surroundings() {
     let said = refused(&[("/p/f.yml", "services: {w: {image: x}}"), ("/p/.env", "\nA=\"x")]);
     assert!(said.starts_with("/p/.env:2: "), "{said}");
     let project = project(&[("/p/f.yml", "services: {w: {image: x, user: '$U$V'}}")], &["/p/f.yml"], &[]).unwrap();
-    assert_eq!(project.unset().collect::<Vec<_>>(), ["U", "V"]);
+    assert_eq!(project.unset_variables().collect::<Vec<_>>(), ["U", "V"]);
 }
 
 #[test]
@@ -175,8 +175,8 @@ fn profiles_choose_services() {
     let text = "services: {a: {image: x}, b: {image: x, profiles: [debug]}}";
     let names = |profiles: &[&str], variables: &str| {
         let files = Memory::new(&[("/p/f.yml", text), ("/p/.env", variables)]);
-        let request = Request {
-            inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
+        let request = LoadRequest {
+            inputs: vec![ComposeFileInput { path: "/p/f.yml".into(), text: None }],
             directory: "/p".into(),
             environment: Default::default(),
             profiles: profiles.iter().map(|p| (*p).to_owned()).collect(),
@@ -197,7 +197,7 @@ fn what_is_not_honoured_is_listed() {
     let text = "name: n\nservices: {a: {image: x, build: ., links: [b], container_name: n, networks: {default: {ipv4_address: 1.2.3.4, driver_opts: {a: b}}}}}";
     let project = project(&[("/p/f.yml", text)], &["/p/f.yml"], &[]).unwrap();
     assert_eq!(
-        project.ignored().collect::<Vec<_>>(),
+        project.ignored_keys().collect::<Vec<_>>(),
         ["build", "container_name", "links", "name", "networks.default.driver_opts", "networks.default.ipv4_address"]
     );
 }
@@ -208,8 +208,8 @@ fn short_forms_with_variables_stay_where_those_are_not_replaced() {
         ("/p/a.yml", "services: {w: {image: x, ports: ['${P:-80}:80', '81:81'], volumes: ['${D:-/x}:/y', 'v:/v']}}"),
         ("/p/b.yml", "services: {w: {ports: ['${Q}:80', '${P:-80}:80']}}"),
     ];
-    let request = Request {
-        inputs: files.iter().map(|(path, _)| Input { path: path.into(), text: None }).collect(),
+    let request = LoadRequest {
+        inputs: files.iter().map(|(path, _)| ComposeFileInput { path: path.into(), text: None }).collect(),
         directory: "/p".into(),
         environment: Default::default(),
         profiles: vec![],
@@ -239,5 +239,5 @@ fn a_stack_passes_over_what_it_does_not_use() {
         [("/p/f.yml", "services: {w: {image: x, depends_on: {a: {required: false}, b: {}}, build: {contxt: .}}}")];
     assert_eq!(container(&files, &["/p/f.yml"], "w")["Image"], "x");
     let found = project(&files, &["/p/f.yml"], &[]).unwrap();
-    assert_eq!(found.ignored().collect::<Vec<_>>(), ["build", "depends_on.b"]);
+    assert_eq!(found.ignored_keys().collect::<Vec<_>>(), ["build", "depends_on.b"]);
 }

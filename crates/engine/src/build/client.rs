@@ -12,8 +12,8 @@ use tokio::net::UnixStream;
 pub const SECRET_BYTES_MAX: usize = 500 * 1024;
 
 /// A connection to an SSH agent.
-pub trait AgentStream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> AgentStream for T {}
+pub trait SshAgentStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> SshAgentStream for T {}
 
 /// Provides a build with the client's secrets, SSH agents and registry credentials.
 #[async_trait]
@@ -21,16 +21,16 @@ pub trait BuildClient: Send + Sync + 'static {
     /// Returns a secret's content, or `None` if the client has no secret with this ID.
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>>;
     /// Whether the client forwards an SSH agent with this ID.
-    async fn has_agent(&self, id: &str) -> Result<bool>;
+    async fn has_ssh_agent(&self, id: &str) -> Result<bool>;
     /// Opens a new connection to the SSH agent with this ID.
-    async fn connect_agent(&self, id: &str) -> Result<Box<dyn AgentStream>>;
+    async fn connect_ssh_agent(&self, id: &str) -> Result<Box<dyn SshAgentStream>>;
     /// Returns the credentials for a registry, given as `host[:port]` or as Docker Hub's legacy index URL.
-    async fn credentials(&self, registry: &str) -> Result<Option<RegistryAuth>>;
+    async fn registry_credentials(&self, registry: &str) -> Result<Option<RegistryAuth>>;
 }
 
 /// A [`BuildClient`] whose secrets, agents and credentials were all supplied with the request.
 #[derive(Clone, Default)]
-pub struct StaticClient {
+pub struct PreloadedBuildClient {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Paths of SSH agent sockets on this host, by ID.
     pub agents: BTreeMap<String, PathBuf>,
@@ -38,23 +38,23 @@ pub struct StaticClient {
     pub auth: BTreeMap<String, RegistryAuth>,
 }
 
-impl std::fmt::Debug for StaticClient {
+impl std::fmt::Debug for PreloadedBuildClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Given").field("agents", &self.agents).finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl BuildClient for StaticClient {
+impl BuildClient for PreloadedBuildClient {
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>> {
         Ok(self.secrets.get(id).cloned())
     }
 
-    async fn has_agent(&self, id: &str) -> Result<bool> {
+    async fn has_ssh_agent(&self, id: &str) -> Result<bool> {
         Ok(self.agents.contains_key(id))
     }
 
-    async fn connect_agent(&self, id: &str) -> Result<Box<dyn AgentStream>> {
+    async fn connect_ssh_agent(&self, id: &str) -> Result<Box<dyn SshAgentStream>> {
         let path = self.agents.get(id).ok_or_else(|| Error::not_found(format!("no SSH agent {id} was given")))?;
         let stream = UnixStream::connect(path)
             .await
@@ -62,7 +62,7 @@ impl BuildClient for StaticClient {
         Ok(Box::new(stream))
     }
 
-    async fn credentials(&self, registry: &str) -> Result<Option<RegistryAuth>> {
+    async fn registry_credentials(&self, registry: &str) -> Result<Option<RegistryAuth>> {
         Ok(self.auth.get(registry).cloned())
     }
 }

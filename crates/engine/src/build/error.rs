@@ -1,7 +1,7 @@
 //! Errors that end a build, with the text the user sees.
 
-use super::expand::ExpandError;
 use super::parse::ParseError;
+use super::variable_expansion::ExpandError;
 use skep_model::Error;
 use std::io;
 
@@ -39,7 +39,7 @@ pub(crate) enum BuildError {
 impl BuildError {
     /// Adds the Dockerfile line number to an `Unsupported` error. Other errors are left unchanged, because their text
     /// must match Docker's.
-    pub(crate) fn at_line(self, line: usize) -> Self {
+    pub(crate) fn with_line_number(self, line: usize) -> Self {
         match self {
             Self::Unsupported(message) if line > 0 => ParseError::Unsupported { line, message }.into(),
             other => other,
@@ -47,7 +47,7 @@ impl BuildError {
     }
 
     /// Returns a `map_err` closure that wraps an I/O error with a description of the operation.
-    pub(crate) fn io<E: Into<io::Error>>(doing: impl Into<String>) -> impl FnOnce(E) -> Self {
+    pub(crate) fn wrap_io_error<E: Into<io::Error>>(doing: impl Into<String>) -> impl FnOnce(E) -> Self {
         let doing = doing.into();
         move |source| Self::Io { doing, source: source.into() }
     }

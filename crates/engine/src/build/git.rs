@@ -16,7 +16,7 @@ const COMMIT_LENGTH_MIN: usize = 7;
 
 /// A parsed Git source such as `https://host/x.git#branch:directory`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Repository {
+pub(crate) struct GitSource {
     remote: String,
     /// A branch, tag or commit; empty for the remote's `HEAD`.
     reference: String,
@@ -24,7 +24,7 @@ pub(crate) struct Repository {
     directory: String,
 }
 
-impl Repository {
+impl GitSource {
     /// Parses a Git URL. Returns `None` if `source` is not one.
     pub(crate) fn parse(source: &str) -> Option<Self> {
         let (remote, fragment) = source.split_once('#').unwrap_or((source, ""));
@@ -44,14 +44,14 @@ impl Repository {
 ///
 /// # Errors
 /// `git` is not installed or fails.
-pub(crate) async fn clone(
-    repository: &Repository,
+pub(crate) async fn clone_repository(
+    repository: &GitSource,
     directory: &Path,
     keep_git_dir: bool,
     checksum: Option<&str>,
 ) -> BuildResult<SourceTree> {
-    let Repository { remote, reference, directory: wanted } = repository;
-    std::fs::create_dir(directory).map_err(BuildError::io("create a directory for ADD"))?;
+    let GitSource { remote, reference, directory: wanted } = repository;
+    std::fs::create_dir(directory).map_err(BuildError::wrap_io_error("create a directory for ADD"))?;
     run_git(directory, &["init", "--quiet", "."]).await?;
     let reference = if reference.is_empty() { "HEAD" } else { reference };
     // A leading dash would be parsed as an option.
@@ -84,7 +84,7 @@ pub(crate) async fn clone(
     let finish = move || finish_checkout(&directory, &wanted, keep_git_dir, &remote);
     tokio::task::spawn_blocking(finish)
         .await
-        .map_err(|error| BuildError::io("keep a repository")(std::io::Error::other(error)))?
+        .map_err(|error| BuildError::wrap_io_error("keep a repository")(std::io::Error::other(error)))?
 }
 
 fn finish_checkout(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &str) -> BuildResult<SourceTree> {
@@ -96,7 +96,7 @@ fn finish_checkout(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &
                 if found.file_type().is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
             match removed {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    return Err(BuildError::io("take .git out of a repository")(error));
+                    return Err(BuildError::wrap_io_error("take .git out of a repository")(error));
                 }
                 _ => {}
             }
@@ -106,7 +106,7 @@ fn finish_checkout(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &
     if wanted.trim_matches('/').is_empty() {
         return Ok(tree);
     }
-    match tree.resolve(Path::new(wanted.trim_start_matches('/')))? {
+    match tree.resolve_symlinks(Path::new(wanted.trim_start_matches('/')))? {
         Some(inside) if directory.join(&inside).is_dir() => SourceTree::open(&directory.join(inside), false),
         _ => Err(git_error(remote, &format!("no directory {wanted} in the repository"))),
     }
@@ -136,7 +136,7 @@ async fn run_git(directory: &Path, arguments: &[&str]) -> BuildResult<String> {
                            install the package git";
             return Err(BuildError::Instruction(message.to_owned()));
         }
-        Ok(Err(error)) => return Err(BuildError::io(format!("run git {}", text()))(error)),
+        Ok(Err(error)) => return Err(BuildError::wrap_io_error(format!("run git {}", text()))(error)),
         Err(_) => return Err(git_error(&text(), "git timed out")),
     };
     if output.status.success() {
@@ -156,12 +156,12 @@ mod tests {
     use super::*;
 
     fn check(source: &str, expect: Option<(&str, &str, &str)>) {
-        let expect = expect.map(|(remote, reference, directory)| Repository {
+        let expect = expect.map(|(remote, reference, directory)| GitSource {
             remote: remote.into(),
             reference: reference.into(),
             directory: directory.into(),
         });
-        assert_eq!(Repository::parse(source), expect, "{source}");
+        assert_eq!(GitSource::parse(source), expect, "{source}");
     }
 
     #[test]
@@ -180,8 +180,8 @@ mod tests {
     async fn files_of_this_machine_are_no_repositories() {
         let dir = tempfile::tempdir().unwrap();
         let repository =
-            Repository { remote: "ext::sh -c true".into(), reference: String::new(), directory: String::new() };
-        let error = clone(&repository, &dir.path().join("x"), false, None).await.unwrap_err();
+            GitSource { remote: "ext::sh -c true".into(), reference: String::new(), directory: String::new() };
+        let error = clone_repository(&repository, &dir.path().join("x"), false, None).await.unwrap_err();
         assert!(error.to_string().contains("not allowed") || error.to_string().contains("not there"), "{error}");
     }
 }

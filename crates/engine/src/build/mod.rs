@@ -1,62 +1,62 @@
 //! Builds an image from a Dockerfile and a context.
 //!
-//! [`parse`], [`expand`], [`args`] and [`stages`] are pure. [`context_sources`], [`context`], [`fetch`], [`git`],
-//! [`copy`], [`layer_paths`] and [`mount_namespace`] work on files. [`cache`] and [`cache_mounts`] hold the caches, and
+//! [`parse_dockerfile`], [`variable_expansion`], [`build_args`] and [`stage_dependencies`] are pure. [`context_sources`], [`context`], [`url_download`], [`git`],
+//! [`copy`], [`layer_path_lookup`] and [`mount_namespace`] work on files. [`lock_step_cache`] and [`cache_mounts`] hold the caches, and
 //! [`execute`] runs the stages. Temporary files live in one directory of the image store, which is removed at the end.
 //! Each `RUN` step removes its own container.
 
-mod args;
-mod builds;
-mod cache;
+mod build_args;
 mod cache_mounts;
-mod check;
 mod client;
 mod context;
 mod context_sources;
 mod copy;
 mod error;
 mod execute;
-mod expand;
-mod fetch;
 mod git;
-mod layer_paths;
+mod image_builder;
+mod layer_path_lookup;
 mod limited_reader;
+mod lint;
 mod mount_namespace;
 mod output;
 mod parse;
 mod ssh_agent;
-mod stages;
+mod stage_dependencies;
+mod step_cache;
 mod step_containers;
+mod url_download;
+mod variable_expansion;
 
-use crate::image::{ImageStore, Platform, TemporaryPath, foreign_platform};
+use crate::image::{ImageStore, Platform, TemporaryPath, normalize_non_host_platform};
 pub use crate::progress::BuildEvent;
 use crate::progress::ProgressSender;
-pub(crate) use builds::prune;
-pub use builds::{Builds, PruneOptions, PruneReport};
-pub use cache_mounts::CacheRecord;
-pub use check::{LintResult, Target, Warning, check, targets};
-pub use client::{AgentStream, BuildClient, SECRET_BYTES_MAX, StaticClient};
-pub use context_sources::{Context, NamedContext};
+pub use cache_mounts::CacheMountInfo;
+pub use client::{BuildClient, PreloadedBuildClient, SECRET_BYTES_MAX, SshAgentStream};
+pub use context_sources::{ContextSource, NamedContext};
 use error::{BuildError, BuildResult};
-use execute::Files;
-pub(crate) use execute::run::remove_leftovers;
-pub use execute::settings::change_config;
+use execute::BuildContexts;
+pub use execute::config_instructions::apply_config_changes;
+pub(crate) use execute::run_instruction::remove_leftover_containers;
 use futures_util::future::BoxFuture;
-use output::Printer;
-pub use output::Style;
+pub(crate) use image_builder::prune_build_cache;
+pub use image_builder::{ImageBuilder, PruneOptions, PruneReport};
+pub use lint::{BuildTarget, LintResult, LintWarning, lint_dockerfile, list_build_targets};
+pub use output::OutputStyle;
+use output::ProgressPrinter;
 use parse::Dockerfile;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
-pub(crate) use step_containers::StepContainers;
+pub(crate) use step_containers::BuildStepContainers;
 use tokio::io::AsyncRead;
 
 /// The inputs of a build: its contexts, its Dockerfile, and the client that supplies secrets and credentials.
 pub struct BuildInput {
-    pub context: Context,
+    pub context: ContextSource,
     /// The Dockerfile's text, if the client sent it separately from the context. Such a client has already applied
     /// `.dockerignore` to the context.
     pub dockerfile: Option<String>,
@@ -68,14 +68,14 @@ pub struct BuildInput {
 impl BuildInput {
     /// Creates the input from a tar stream that contains the Dockerfile.
     #[must_use]
-    pub fn of_tar(tar: Box<dyn AsyncRead + Send + Unpin>, client: Arc<dyn BuildClient>) -> Self {
-        Self { context: Context::Tar(tar), dockerfile: None, named: BTreeMap::new(), client }
+    pub fn from_tar(tar: Box<dyn AsyncRead + Send + Unpin>, client: Arc<dyn BuildClient>) -> Self {
+        Self { context: ContextSource::Tar(tar), dockerfile: None, named: BTreeMap::new(), client }
     }
 }
 
 /// Selects which of Docker's two builders to imitate where they interpret a Dockerfile differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum BuilderRules {
+pub enum BuilderSemantics {
     #[default]
     Classic,
     /// Behaves like BuildKit: `RUN` treats a `VOLUME` as a plain directory, `WORKDIR` creates directories owned by the
@@ -86,7 +86,7 @@ pub enum BuilderRules {
 /// The options of a build.
 #[derive(Debug, Clone, Default)]
 pub struct BuildOptions {
-    pub rules: BuilderRules,
+    pub rules: BuilderSemantics,
     /// Path of the Dockerfile inside the context; empty means `Dockerfile`.
     pub dockerfile: String,
     pub tags: Vec<String>,
@@ -97,7 +97,7 @@ pub struct BuildOptions {
     /// Images whose steps can be reused as a cache. They are pulled if necessary.
     pub cache_from: Vec<String>,
     pub pull: bool,
-    pub style: Style,
+    pub style: OutputStyle,
     pub network_mode: String,
     pub extra_hosts: Vec<String>,
     /// A comma-separated list of `os/architecture[/variant]`; empty for the host's platform.
@@ -111,15 +111,15 @@ pub struct BuildOptions {
 ///
 /// # Errors
 /// A pattern is malformed.
-pub fn ignore_patterns(text: &str) -> Result<Vec<String>> {
-    skep_model::ignore::patterns(text).map_err(Error::invalid)
+pub fn parse_dockerignore(text: &str) -> Result<Vec<String>> {
+    skep_model::dockerignore::parse_patterns(text).map_err(Error::invalid)
 }
 
 const DEFAULT_DOCKERFILE: &str = "Dockerfile";
 
 /// The images that a build produced.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Built {
+pub struct BuiltImages {
     /// The ID of the image that received the build's tags. In a multi-platform build, this is the image for the host's
     /// platform, or the first image if there is none for the host.
     pub image: String,
@@ -134,19 +134,19 @@ pub struct Built {
 /// # Errors
 /// `InvalidArgument` for a bad Dockerfile, context or tag, `NotImplemented` for an unsupported feature, or the failed
 /// step's error. Tags are unchanged on failure.
-pub fn build(
-    builds: &(dyn AsRef<Builds> + Sync),
+pub fn build_image(
+    builds: &(dyn AsRef<ImageBuilder> + Sync),
     input: BuildInput,
     options: BuildOptions,
     progress: ProgressSender,
-) -> BoxFuture<'_, Result<Built>> {
+) -> BoxFuture<'_, Result<BuiltImages>> {
     Box::pin(async move {
         let builds = builds.as_ref().clone();
-        let runtime = builds.runtime().clone();
+        let runtime = builds.tokio_runtime().clone();
         // Spawn a task so that containers are cleaned up even if the caller is cancelled.
         let task = runtime.spawn(async move {
-            let mut printer = Printer::new(progress, options.style);
-            let result = build_in_temporary(builds, input, options, &mut printer).await;
+            let mut printer = ProgressPrinter::new(progress, options.style);
+            let result = build_in_temp_dir(builds, input, options, &mut printer).await;
             if result.is_err() {
                 printer.flush_quiet_output().await;
             }
@@ -156,22 +156,22 @@ pub fn build(
     })
 }
 
-async fn build_in_temporary(
-    builds: Builds,
+async fn build_in_temp_dir(
+    builds: ImageBuilder,
     input: BuildInput,
     options: BuildOptions,
-    printer: &mut Printer,
-) -> BuildResult<Built> {
+    printer: &mut ProgressPrinter,
+) -> BuildResult<BuiltImages> {
     let tags = options.tags.iter().map(|tag| parse_tag(tag)).collect::<BuildResult<Vec<_>>>()?;
-    let temporary = builds.images().temporary();
+    let temporary = builds.images().new_temp_path();
     let result = async {
-        let built = receive_and_run(&builds, input, options, &temporary, printer).await?;
+        let built = receive_context_and_build(&builds, input, options, &temporary, printer).await?;
         for tag in tags {
-            let name = tag.familiar();
-            builds.tag(&built.image, &name)?;
+            let name = tag.to_familiar_string();
+            builds.tag_image(&built.image, &name)?;
             printer.print(format!("Successfully tagged {name}\n")).await?;
         }
-        printer.result(&built.image).await?;
+        printer.print_image_id_if_quiet(&built.image).await?;
         Ok(built)
     };
     let result = result.await;
@@ -183,19 +183,22 @@ async fn build_in_temporary(
     result
 }
 
-async fn receive_and_run(
-    builds: &Builds,
+async fn receive_context_and_build(
+    builds: &ImageBuilder,
     input: BuildInput,
     options: BuildOptions,
     temporary: &TemporaryPath,
-    printer: &mut Printer,
-) -> BuildResult<Built> {
+    printer: &mut ProgressPrinter,
+) -> BuildResult<BuiltImages> {
     let directory = temporary.path();
     // Mode 0700 keeps a context's setuid files away from other users.
-    std::fs::DirBuilder::new().mode(0o700).create(directory).map_err(BuildError::io("create a build directory"))?;
+    std::fs::DirBuilder::new()
+        .mode(0o700)
+        .create(directory)
+        .map_err(BuildError::wrap_io_error("create a build directory"))?;
     let client = input.client.clone();
     let platforms = parse_platforms(&options.platform)?;
-    let (dockerfile, files) = receive(builds, input, &options, directory).await?;
+    let (dockerfile, files) = receive_build_input(builds, input, &options, directory).await?;
     let files = Arc::new(files);
     let mut images = Vec::new();
     let mut runs_here = 0;
@@ -204,26 +207,26 @@ async fn receive_and_run(
             printer.set_platform_label(platform);
             printer.print(format!("Building for {platform}\n")).await?;
         }
-        if foreign_platform(platform)?.is_empty() {
+        if normalize_non_host_platform(platform)?.is_empty() {
             runs_here = number;
         }
         let directory = &directory.join(format!("platform-{number}"));
-        std::fs::create_dir(directory).map_err(BuildError::io("create a build directory"))?;
+        std::fs::create_dir(directory).map_err(BuildError::wrap_io_error("create a build directory"))?;
         let options = BuildOptions { platform: platform.clone(), ..options.clone() };
         let client = client.clone();
         let dockerfile = dockerfile.clone();
         let files = files.clone();
-        let build = execute::Build::new(builds.clone(), options, client, dockerfile, files, directory)?;
-        images.push(build.run(printer).await?);
+        let build = execute::BuildInProgress::new(builds.clone(), options, client, dockerfile, files, directory)?;
+        images.push(build.build_image(printer).await?);
     }
-    Ok(Built { image: images[runs_here].clone(), images })
+    Ok(BuiltImages { image: images[runs_here].clone(), images })
 }
 
 /// Validates a comma-separated list of platforms.
 ///
 /// # Errors
 /// A platform is unknown.
-pub fn check_platforms(list: &str) -> Result<()> {
+pub fn validate_platforms(list: &str) -> Result<()> {
     parse_platforms(list).map(drop)
 }
 
@@ -242,22 +245,22 @@ fn parse_platforms(list: &str) -> Result<Vec<String>> {
     Ok(platforms)
 }
 
-async fn receive(
-    builds: &Builds,
+async fn receive_build_input(
+    builds: &ImageBuilder,
     input: BuildInput,
     options: &BuildOptions,
     directory: &Path,
-) -> BuildResult<(Dockerfile, Files)> {
+) -> BuildResult<(Dockerfile, BuildContexts)> {
     let name = if options.dockerfile.is_empty() { DEFAULT_DOCKERFILE.to_owned() } else { options.dockerfile.clone() };
     // Parse first, so that an invalid Dockerfile fails before the context is transferred.
     let strict =
         LintingParser { images: builds.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
     let dockerfile = input.dockerfile.map(|text| strict.parse(&text, &name)).transpose()?;
-    let received = context_sources::receive(input.context, &directory.join("context")).await?;
-    let named = context_sources::receive_named(input.named, &received.tree, directory).await?;
+    let received = context_sources::receive_context(input.context, &directory.join("context")).await?;
+    let named = context_sources::receive_named_contexts(input.named, &received.tree, directory).await?;
     let context = received.tree;
     if let Some(dockerfile) = dockerfile {
-        return Ok((dockerfile, Files { context, named }));
+        return Ok((dockerfile, BuildContexts { context, named }));
     }
     let read = move || {
         let text = match received.dockerfile {
@@ -265,29 +268,29 @@ async fn receive(
             None => context::read_dockerfile(&context, &name)?,
         };
         let dockerfile = strict.parse(&text, &name)?;
-        context::apply_ignore(&context, &name)?;
-        BuildResult::Ok((dockerfile, Files { context, named }))
+        context::apply_dockerignore(&context, &name)?;
+        BuildResult::Ok((dockerfile, BuildContexts { context, named }))
     };
     tokio::task::spawn_blocking(read)
         .await
-        .map_err(|error| BuildError::io("read the Dockerfile")(std::io::Error::other(error)))?
+        .map_err(|error| BuildError::wrap_io_error("read the Dockerfile")(std::io::Error::other(error)))?
 }
 
 /// A Dockerfile parser that also fails on lint warnings if the Dockerfile has the directive `# check=error=true`.
 struct LintingParser {
     images: ImageStore,
     arguments: BTreeMap<String, Option<String>>,
-    rules: BuilderRules,
+    rules: BuilderSemantics,
 }
 
 impl LintingParser {
     fn parse(&self, text: &str, name: &str) -> BuildResult<Dockerfile> {
-        let dockerfile = parse::parse(text, name)?;
-        if self.rules == BuilderRules::Classic {
+        let dockerfile = parse::parse_dockerfile(text, name)?;
+        if self.rules == BuilderSemantics::Classic {
             return Ok(dockerfile);
         }
         let variables = |image: &str| self.images.resolve(image).ok().map(|image| image.config.env);
-        let checked = check(text, &self.arguments, &variables);
+        let checked = lint_dockerfile(text, &self.arguments, &variables);
         if checked.is_strict && !checked.warnings.is_empty() {
             let found = checked.warnings.iter().map(|warning| format!("{} (line {})", warning.rule, warning.line));
             let found = found.collect::<Vec<_>>().join(", ");
@@ -297,8 +300,8 @@ impl LintingParser {
     }
 }
 
-fn parse_tag(tag: &str) -> BuildResult<Reference> {
-    let reference = Reference::parse(tag)?;
+fn parse_tag(tag: &str) -> BuildResult<ImageReference> {
+    let reference = ImageReference::parse(tag)?;
     if reference.digest.is_some() {
         return Err(Error::invalid("refusing to create a tag with a digest reference").into());
     }
@@ -307,17 +310,17 @@ fn parse_tag(tag: &str) -> BuildResult<Reference> {
 
 /// Fuzz target that runs all of the builder's parsers on one input.
 #[cfg(fuzzing)]
-pub(crate) fn fuzz(input: &str) {
+pub(crate) fn fuzz_build_parsers(input: &str) {
     let _ = parse::parse(input, DEFAULT_DOCKERFILE);
     let (rules, path) = input.split_once('\0').unwrap_or((input, "a/b"));
-    if let Ok(rules) = skep_model::ignore::Ignore::parse(rules) {
+    if let Ok(rules) = skep_model::dockerignore::Ignore::parse(rules) {
         let _ = rules.excludes(path);
     }
     let lookup = |name: &str| (name.len() < 3).then(|| name.repeat(2));
     for escape in ['\\', '`'] {
-        let _ = expand::word(input, escape, &lookup);
-        let _ = expand::words(input, escape, &lookup);
-        let _ = expand::text(input, escape, &lookup);
+        let _ = variable_expansion::word(input, escape, &lookup);
+        let _ = variable_expansion::words(input, escape, &lookup);
+        let _ = variable_expansion::text(input, escape, &lookup);
     }
 }
 

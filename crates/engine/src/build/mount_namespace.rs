@@ -21,13 +21,13 @@ const ROOT_MODE: u32 = 0o755;
 #[derive(Debug, Default)]
 pub(crate) struct MountNamespace {
     is_private: bool,
-    /// The thread's original root directory, saved by [`MountNamespace::enter`].
+    /// The thread's original root directory, saved by [`MountNamespace::enter_chroot`].
     outside: Option<OwnedFd>,
     mounts: Vec<PathBuf>,
 }
 
 /// Runs `work` on a new thread with a private mount namespace, then unmounts whatever `work` mounted.
-pub(crate) async fn run<T: Send + 'static>(
+pub(crate) async fn run_in_mount_namespace<T: Send + 'static>(
     work: impl FnOnce(&mut MountNamespace) -> BuildResult<T> + Send + 'static,
 ) -> BuildResult<T> {
     let (done, result) = oneshot::channel();
@@ -37,11 +37,11 @@ pub(crate) async fn run<T: Send + 'static>(
         .spawn(move || {
             let mut space = MountNamespace::default();
             let result = work(&mut space);
-            space.close();
+            space.leave_and_unmount();
             // Fails only if the build was cancelled and no longer waits.
             let _ = done.send(result);
         })
-        .map_err(BuildError::io("start a thread for build files"))?;
+        .map_err(BuildError::wrap_io_error("start a thread for build files"))?;
     result.await.map_err(|_| BuildError::Io {
         doing: "work on build files".into(),
         source: std::io::Error::other("the thread panicked"),
@@ -55,7 +55,7 @@ impl MountNamespace {
             [] => Ok(at.to_owned()),
             [only] => Ok(only.clone()),
             _ => {
-                self.mount(layers, None, at, MountFlags::RDONLY)?;
+                self.mount_overlay(layers, None, at, MountFlags::RDONLY)?;
                 Ok(at.to_owned())
             }
         }
@@ -70,32 +70,33 @@ impl MountNamespace {
         work: &Path,
         at: &Path,
     ) -> BuildResult<PathBuf> {
-        inherit_root_attributes(upper, layers.first().map(PathBuf::as_path))?;
+        copy_root_dir_attributes(upper, layers.first().map(PathBuf::as_path))?;
         if layers.is_empty() {
             return Ok(upper.to_owned());
         }
-        self.mount(layers, Some((upper, work)), at, MountFlags::empty())?;
+        self.mount_overlay(layers, Some((upper, work)), at, MountFlags::empty())?;
         Ok(at.to_owned())
     }
 
     /// Changes this thread's root directory to `tree`.
-    pub(crate) fn enter(&mut self, tree: &Path) -> BuildResult<()> {
+    pub(crate) fn enter_chroot(&mut self, tree: &Path) -> BuildResult<()> {
         self.make_private()?;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let outside = rustix::fs::open("/", flags, Mode::empty()).map_err(BuildError::io("open the root directory"))?;
-        rustix::process::chroot(tree).map_err(BuildError::io(format!("enter {}", tree.display())))?;
+        let outside = rustix::fs::open("/", flags, Mode::empty())
+            .map_err(BuildError::wrap_io_error("open the root directory"))?;
+        rustix::process::chroot(tree).map_err(BuildError::wrap_io_error(format!("enter {}", tree.display())))?;
         self.outside = Some(outside);
-        rustix::process::chdir("/").map_err(BuildError::io("enter the image's root directory"))
+        rustix::process::chdir("/").map_err(BuildError::wrap_io_error("enter the image's root directory"))
     }
 
-    /// Restores the root directory that this thread had before [`MountNamespace::enter`].
-    pub(crate) fn leave(&mut self) -> BuildResult<()> {
+    /// Restores the root directory that this thread had before [`MountNamespace::enter_chroot`].
+    pub(crate) fn leave_chroot(&mut self) -> BuildResult<()> {
         let Some(outside) = self.outside.take() else { return Ok(()) };
         let left = rustix::process::fchdir(&outside).and_then(|()| rustix::process::chroot("."));
-        left.map_err(BuildError::io("leave an image's tree"))
+        left.map_err(BuildError::wrap_io_error("leave an image's tree"))
     }
 
-    fn mount(
+    fn mount_overlay(
         &mut self,
         layers: &[PathBuf],
         upper: Option<(&Path, &Path)>,
@@ -106,7 +107,7 @@ impl MountNamespace {
         let stack = OverlayOptions::new(layers, upper)?;
         let doing = format!("mount the layers of an image at {}", at.display());
         rustix::mount::mount("overlay", at, "overlay", flags, stack.options.as_c_str())
-            .map_err(BuildError::io(doing))?;
+            .map_err(BuildError::wrap_io_error(doing))?;
         self.mounts.push(at.to_owned());
         Ok(())
     }
@@ -117,17 +118,17 @@ impl MountNamespace {
         }
         // `CLONE_FS` also gives this thread its own root and working directory.
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)
-            .map_err(|errno| BuildError::io("make a mount namespace")(std::io::Error::from(errno)))?;
+            .map_err(|errno| BuildError::wrap_io_error("make a mount namespace")(std::io::Error::from(errno)))?;
         self.is_private = true;
         // Our mounts do not propagate out, but the host's unmounts propagate in, so no disk stays busy.
         rustix::mount::mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
-            .map_err(BuildError::io("make the mount namespace private"))
+            .map_err(BuildError::wrap_io_error("make the mount namespace private"))
     }
 
     /// Leaves the chroot and removes this namespace's mounts. A failure is harmless, because the namespace disappears
     /// when the thread exits.
-    fn close(&mut self) {
-        if let Err(error) = self.leave() {
+    fn leave_and_unmount(&mut self) {
+        if let Err(error) = self.leave_chroot() {
             tracing::debug!(%error, "could not leave an image's tree");
         }
         for mount in self.mounts.drain(..).rev() {
@@ -140,12 +141,13 @@ impl MountNamespace {
 
 /// Gives `upper` the owner and mode of the top layer's root directory, because overlayfs takes the attributes of `/`
 /// from the upper directory.
-fn inherit_root_attributes(upper: &Path, top_layer: Option<&Path>) -> BuildResult<()> {
+fn copy_root_dir_attributes(upper: &Path, top_layer: Option<&Path>) -> BuildResult<()> {
     let doing = || format!("prepare {}", upper.display());
-    let below = top_layer.map(std::fs::metadata).transpose().map_err(BuildError::io(doing()))?;
+    let below = top_layer.map(std::fs::metadata).transpose().map_err(BuildError::wrap_io_error(doing()))?;
     let mode = below.as_ref().map_or(ROOT_MODE, |below| below.mode() & 0o7777);
     if let Some(below) = &below {
-        std::os::unix::fs::chown(upper, Some(below.uid()), Some(below.gid())).map_err(BuildError::io(doing()))?;
+        std::os::unix::fs::chown(upper, Some(below.uid()), Some(below.gid()))
+            .map_err(BuildError::wrap_io_error(doing()))?;
     }
-    std::fs::set_permissions(upper, Permissions::from_mode(mode)).map_err(BuildError::io(doing()))
+    std::fs::set_permissions(upper, Permissions::from_mode(mode)).map_err(BuildError::wrap_io_error(doing()))
 }

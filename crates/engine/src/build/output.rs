@@ -1,7 +1,7 @@
 //! Prints a build's progress.
 //!
 //! Stages run concurrently. Text output follows Dockerfile order: each stage writes to its own buffer, and the
-//! [`Printer`] drains them one after another. Events are sent immediately, tagged with their step number.
+//! [`ProgressPrinter`] drains them one after another. Events are sent immediately, tagged with their step number.
 
 use super::error::{BuildError, BuildResult};
 use crate::progress::{BuildEvent, Progress, ProgressSender};
@@ -30,7 +30,7 @@ const PULL_REPORTS_MAX: usize = 16;
 
 /// The output format of a build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Style {
+pub enum OutputStyle {
     /// Plain text lines, as Docker's classic builder prints them.
     #[default]
     Text,
@@ -42,9 +42,9 @@ pub enum Style {
 
 /// Sends a build's output to the client. There is one per build.
 #[derive(Debug)]
-pub(crate) struct Printer {
+pub(crate) struct ProgressPrinter {
     sender: ProgressSender,
-    style: Style,
+    style: OutputStyle,
     held: String,
     warnings: u32,
     /// Number of steps reported so far.
@@ -55,14 +55,14 @@ pub(crate) struct Printer {
 
 /// A stage's output, buffered while earlier stages run.
 #[derive(Debug, Default)]
-struct StageBuffer {
+struct StageOutputBuffer {
     pieces: VecDeque<Progress>,
     bytes: usize,
     left_out: usize,
     ended: bool,
 }
 
-impl StageBuffer {
+impl StageOutputBuffer {
     fn push(&mut self, progress: Progress) {
         let Progress::Stream(text) = &progress else { return self.pieces.push_back(progress) };
         if self.bytes + text.len() > STAGE_BUFFER_BYTES_MAX {
@@ -89,9 +89,9 @@ impl StageBuffer {
 
 /// The handle through which one stage reports its progress.
 #[derive(Debug, Clone)]
-pub(crate) struct Output {
+pub(crate) struct StageOutput {
     sender: ProgressSender,
-    style: Style,
+    style: OutputStyle,
     stopped: CancellationToken,
     steps: Arc<AtomicU32>,
     platform: String,
@@ -99,8 +99,8 @@ pub(crate) struct Output {
     step: Option<u32>,
 }
 
-impl Printer {
-    pub(crate) fn new(sender: ProgressSender, style: Style) -> Self {
+impl ProgressPrinter {
+    pub(crate) fn new(sender: ProgressSender, style: OutputStyle) -> Self {
         Self { sender, style, held: String::new(), warnings: 0, steps: Arc::default(), platform: String::new() }
     }
 
@@ -110,13 +110,13 @@ impl Printer {
     }
 
     /// Creates an output handle for each of `count` build stages, and the matching receivers to pass to
-    /// [`Printer::relay`]. Cancelling the token `stopped` cancels all of these stages.
-    pub(crate) fn stage_outputs(
+    /// [`ProgressPrinter::forward_stage_output`]. Cancelling the token `stopped` cancels all of these stages.
+    pub(crate) fn create_stage_outputs(
         &self,
         count: usize,
         stopped: &CancellationToken,
-    ) -> (Vec<Output>, Vec<mpsc::Receiver<Progress>>) {
-        let output = |sender| Output {
+    ) -> (Vec<StageOutput>, Vec<mpsc::Receiver<Progress>>) {
+        let output = |sender| StageOutput {
             sender,
             style: self.style,
             stopped: stopped.clone(),
@@ -124,7 +124,7 @@ impl Printer {
             platform: self.platform.clone(),
             step: None,
         };
-        if self.style == Style::Events {
+        if self.style == OutputStyle::Events {
             return ((0..count).map(|_| output(self.sender.clone())).collect(), Vec::new());
         }
         let lanes = (0..count).map(|_| mpsc::channel(STAGE_QUEUE_MAX));
@@ -132,8 +132,8 @@ impl Printer {
     }
 
     /// Forwards the stages' output to the client in stage order, until all channels are closed.
-    pub(crate) async fn relay(&mut self, lanes: Vec<mpsc::Receiver<Progress>>) {
-        let mut held: Vec<StageBuffer> = lanes.iter().map(|_| StageBuffer::default()).collect();
+    pub(crate) async fn forward_stage_output(&mut self, lanes: Vec<mpsc::Receiver<Progress>>) {
+        let mut held: Vec<StageOutputBuffer> = lanes.iter().map(|_| StageOutputBuffer::default()).collect();
         let mut arriving = select_all(lanes.into_iter().enumerate().map(|(number, mut lane)| {
             let pieces = stream::poll_fn(move |context| lane.poll_recv(context)).map(Some);
             pieces.chain(stream::iter([None])).map(move |piece| (number, piece))
@@ -141,7 +141,7 @@ impl Printer {
         let mut current = 0;
         while let Some(lane) = held.get_mut(current) {
             while let Some(progress) = lane.pop() {
-                if self.emit(progress).await.is_err() {
+                if self.send_or_buffer(progress).await.is_err() {
                     // Dropping the receivers cancels the stages.
                     return;
                 }
@@ -166,13 +166,17 @@ impl Printer {
     /// Prints text in the format of Docker's classic builder. Does nothing if the client asked for structured events
     /// instead.
     pub(crate) async fn print(&mut self, text: impl Into<String>) -> BuildResult<()> {
-        if self.style == Style::Events { Ok(()) } else { self.emit(Progress::Stream(text.into())).await }
+        if self.style == OutputStyle::Events {
+            Ok(())
+        } else {
+            self.send_or_buffer(Progress::Stream(text.into())).await
+        }
     }
 
     /// Reports a warning about the whole build.
     pub(crate) async fn warn(&mut self, text: &str) -> BuildResult<()> {
-        if self.style != Style::Events {
-            return self.emit(Progress::Stream(format!("[Warning] {text}\n"))).await;
+        if self.style != OutputStyle::Events {
+            return self.send_or_buffer(Progress::Stream(format!("[Warning] {text}\n"))).await;
         }
         self.warnings += 1;
         let step = FIRST_WARNING + self.warnings;
@@ -184,8 +188,8 @@ impl Printer {
     }
 
     /// Prints the image ID if the build is quiet.
-    pub(crate) async fn result(&mut self, id: &str) -> BuildResult<()> {
-        if self.style == Style::Quiet { self.send(Progress::Stream(format!("{id}\n"))).await } else { Ok(()) }
+    pub(crate) async fn print_image_id_if_quiet(&mut self, id: &str) -> BuildResult<()> {
+        if self.style == OutputStyle::Quiet { self.send(Progress::Stream(format!("{id}\n"))).await } else { Ok(()) }
     }
 
     /// Prints the output that a quiet build has buffered.
@@ -197,8 +201,8 @@ impl Printer {
         }
     }
 
-    async fn emit(&mut self, progress: Progress) -> BuildResult<()> {
-        if self.style != Style::Quiet {
+    async fn send_or_buffer(&mut self, progress: Progress) -> BuildResult<()> {
+        if self.style != OutputStyle::Quiet {
             return self.send(progress).await;
         }
         if self.sender.is_closed() {
@@ -217,42 +221,46 @@ impl Printer {
     }
 }
 
-impl Output {
+impl StageOutput {
     /// Prints text in the format of Docker's classic builder. If the client asked for structured events instead, only
     /// checks whether the build was cancelled.
     pub(crate) async fn print(&self, text: impl Into<String>) -> BuildResult<()> {
-        if self.style == Style::Events { self.check() } else { self.send(Progress::Stream(text.into())).await }
+        if self.style == OutputStyle::Events {
+            self.ensure_not_cancelled()
+        } else {
+            self.send(Progress::Stream(text.into())).await
+        }
     }
 
     /// Prints a command's output, or a warning.
-    pub(crate) async fn log(&self, text: String, is_error: bool) -> BuildResult<()> {
-        if self.style != Style::Events {
+    pub(crate) async fn print_command_output(&self, text: String, is_error: bool) -> BuildResult<()> {
+        if self.style != OutputStyle::Events {
             // The classic builder prints stderr in red, even to non-terminals.
             return self.print(if is_error { format!("\x1b[91m{text}\x1b[0m") } else { text }).await;
         }
         let step = self.step.unwrap_or_default();
-        self.event(BuildEvent::Log { step, is_error, data: text.into_bytes(), at: now() }).await
+        self.send_event(BuildEvent::Log { step, is_error, data: text.into_bytes(), at: now() }).await
     }
 
     /// Reports the image ID of a finished stage.
-    pub(crate) async fn image(&self, id: &str) -> BuildResult<()> {
-        if self.style == Style::Events { Ok(()) } else { self.send(Progress::ImageId(id.to_owned())).await }
+    pub(crate) async fn report_image_id(&self, id: &str) -> BuildResult<()> {
+        if self.style == OutputStyle::Events { Ok(()) } else { self.send(Progress::ImageId(id.to_owned())).await }
     }
 
     /// Emits the event that a step has started, named like `[builder 2/5] RUN make`. `place` is the part in brackets
     /// and `text` is the instruction. Nothing is sent if the client asked for plain text output.
-    pub(crate) async fn begin(&mut self, place: &str, text: &str) -> BuildResult<()> {
+    pub(crate) async fn report_step_started(&mut self, place: &str, text: &str) -> BuildResult<()> {
         let name = format!("[{}{place}] {text}", self.platform);
         let step = self.steps.fetch_add(1, Ordering::Relaxed) + 1;
         self.step = Some(step);
-        self.event(BuildEvent::Started { step, name, at: now() }).await
+        self.send_event(BuildEvent::Started { step, name, at: now() }).await
     }
 
     /// Emits the finish event of the running step.
-    pub(crate) async fn finish(&mut self, cached: bool, error: Option<&BuildError>) -> BuildResult<()> {
+    pub(crate) async fn report_step_finished(&mut self, cached: bool, error: Option<&BuildError>) -> BuildResult<()> {
         let Some(step) = self.step.take() else { return Ok(()) };
         let error = error.map(ToString::to_string).unwrap_or_default();
-        self.event(BuildEvent::Finished { step, cached, error, at: now() }).await
+        self.send_event(BuildEvent::Finished { step, cached, error, at: now() }).await
     }
 
     /// Runs a pull and reports its progress as build output.
@@ -260,7 +268,7 @@ impl Output {
         &self,
         pull: impl FnOnce(ProgressSender) -> F,
     ) -> T {
-        if self.style != Style::Events {
+        if self.style != OutputStyle::Events {
             return pull(self.sender.clone()).await;
         }
         let (sender, mut reports) = mpsc::channel(PULL_REPORTS_MAX);
@@ -269,7 +277,7 @@ impl Output {
             while let Some(report) = reports.recv().await {
                 let Progress::Status { id: Some(id), status, current, total } = report else { continue };
                 let event = BuildEvent::Transfer { step, id, what: status, current, total, at: now() };
-                if self.event(event).await.is_err() {
+                if self.send_event(event).await.is_err() {
                     // Dropping the receiver cancels the pull.
                     return;
                 }
@@ -280,19 +288,19 @@ impl Output {
     }
 
     /// Resolves when the client disconnects or another stage fails.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_for_cancellation(&self) {
         tokio::select! {
             () = self.sender.closed() => {}
             () = self.stopped.cancelled() => {}
         }
     }
 
-    fn check(&self) -> BuildResult<()> {
+    fn ensure_not_cancelled(&self) -> BuildResult<()> {
         if self.sender.is_closed() || self.stopped.is_cancelled() { Err(BuildError::Cancelled) } else { Ok(()) }
     }
 
-    async fn event(&self, event: BuildEvent) -> BuildResult<()> {
-        if self.style == Style::Events { self.send(Progress::Build(event)).await } else { Ok(()) }
+    async fn send_event(&self, event: BuildEvent) -> BuildResult<()> {
+        if self.style == OutputStyle::Events { self.send(Progress::Build(event)).await } else { Ok(()) }
     }
 
     async fn send(&self, progress: Progress) -> BuildResult<()> {
@@ -317,22 +325,22 @@ mod tests {
     #[tokio::test]
     async fn stages_that_run_side_by_side_are_reported_in_order() {
         let (sender, mut receiver) = mpsc::channel(16);
-        let mut printer = Printer::new(sender, Style::Text);
-        let (mut outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
+        let mut printer = ProgressPrinter::new(sender, OutputStyle::Text);
+        let (mut outputs, lanes) = printer.create_stage_outputs(2, &CancellationToken::new());
         let second = outputs.pop().unwrap();
         let first = outputs.pop().unwrap();
         second.print("second").await.unwrap();
         first.print("first").await.unwrap();
         drop((first, second));
-        printer.relay(lanes).await;
+        printer.forward_stage_output(lanes).await;
         assert_eq!((receiver.recv().await, receiver.recv().await), (Some(stream("first")), Some(stream("second"))));
     }
 
     #[tokio::test]
     async fn a_stage_never_waits_for_those_before_it() {
         let (sender, mut receiver) = mpsc::channel(1);
-        let mut printer = Printer::new(sender, Style::Text);
-        let (mut outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
+        let mut printer = ProgressPrinter::new(sender, OutputStyle::Text);
+        let (mut outputs, lanes) = printer.create_stage_outputs(2, &CancellationToken::new());
         let second = outputs.pop().unwrap();
         let first = outputs.pop().unwrap();
         let (release, released) = tokio::sync::oneshot::channel();
@@ -357,14 +365,14 @@ mod tests {
             }
             lines
         };
-        let telling = async move { printer.relay(lanes).await };
+        let telling = async move { printer.forward_stage_output(lanes).await };
         let (lines, (), ()) = tokio::join!(listening, telling, stages);
         assert_eq!((lines.len(), lines[0].as_str()), (1 + 10 * STAGE_QUEUE_MAX, "earlier\n"));
     }
 
     #[test]
     fn what_is_left_out_of_a_stages_output_is_said() {
-        let mut lane = StageBuffer::default();
+        let mut lane = StageOutputBuffer::default();
         let piece = "x".repeat(STAGE_BUFFER_BYTES_MAX / 2);
         (0..3).for_each(|_| lane.push(stream(&piece)));
         assert_eq!((lane.pop(), lane.pop()), (Some(stream(&piece)), Some(stream(&piece))));
@@ -376,7 +384,7 @@ mod tests {
     #[tokio::test]
     async fn a_quiet_build_says_all_only_when_it_fails() {
         let (sender, mut receiver) = mpsc::channel(16);
-        let mut printer = Printer::new(sender, Style::Quiet);
+        let mut printer = ProgressPrinter::new(sender, OutputStyle::Quiet);
         printer.print("step\n").await.unwrap();
         assert!(receiver.try_recv().is_err());
         printer.flush_quiet_output().await;
@@ -386,15 +394,15 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_left_ends_every_stage() {
         let (sender, receiver) = mpsc::channel(1);
-        let mut printer = Printer::new(sender, Style::Text);
-        let (outputs, lanes) = printer.stage_outputs(2, &CancellationToken::new());
+        let mut printer = ProgressPrinter::new(sender, OutputStyle::Text);
+        let (outputs, lanes) = printer.create_stage_outputs(2, &CancellationToken::new());
         outputs[0].print("x").await.unwrap();
         // The client reads the first message and disconnects while the stages are silent.
         let leaving = async move {
             let mut receiver = receiver;
             receiver.recv().await.unwrap();
         };
-        tokio::join!(printer.relay(lanes), leaving);
-        outputs[1].ended().await;
+        tokio::join!(printer.forward_stage_output(lanes), leaving);
+        outputs[1].wait_for_cancellation().await;
     }
 }

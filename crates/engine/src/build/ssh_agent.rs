@@ -13,21 +13,21 @@ const NAME: &str = "agent.sock";
 
 /// A socket forwarded to the client's SSH agent. Dropping it closes the socket and all its connections.
 #[derive(Debug)]
-pub(crate) struct AgentSocket {
+pub(crate) struct ForwardedAgentSocket {
     path: PathBuf,
     task: JoinHandle<()>,
 }
 
-impl AgentSocket {
+impl ForwardedAgentSocket {
     /// Creates a Unix socket in `directory` and forwards its connections to the client's SSH agent `id`. Each socket
     /// needs a directory of its own.
     pub(crate) fn listen(directory: &Path, client: Arc<dyn BuildClient>, id: String) -> BuildResult<Self> {
         let doing = || "make a socket for an SSH agent";
         // Bind through `/proc/self/fd`, because the directory's path may exceed the socket address limit.
-        let open = std::fs::File::open(directory).map_err(BuildError::io(doing()))?;
-        let address = crate::sys::mounts::fd_path(&open).join(NAME);
-        let listener = UnixListener::bind(address).map_err(BuildError::io(doing()))?;
-        let task = tokio::spawn(serve(listener, client, id));
+        let open = std::fs::File::open(directory).map_err(BuildError::wrap_io_error(doing()))?;
+        let address = crate::sys::detached_mounts::proc_fd_path(&open).join(NAME);
+        let listener = UnixListener::bind(address).map_err(BuildError::wrap_io_error(doing()))?;
+        let task = tokio::spawn(forward_agent_connections(listener, client, id));
         Ok(Self { path: directory.join(NAME), task })
     }
 
@@ -36,13 +36,13 @@ impl AgentSocket {
     }
 }
 
-impl Drop for AgentSocket {
+impl Drop for ForwardedAgentSocket {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-async fn serve(listener: UnixListener, client: Arc<dyn BuildClient>, id: String) {
+async fn forward_agent_connections(listener: UnixListener, client: Arc<dyn BuildClient>, id: String) {
     let mut connections = JoinSet::new();
     loop {
         if connections.len() >= CONNECTIONS_MAX {
@@ -53,7 +53,7 @@ async fn serve(listener: UnixListener, client: Arc<dyn BuildClient>, id: String)
         let client = Arc::clone(&client);
         let id = id.clone();
         connections.spawn(async move {
-            match client.connect_agent(&id).await {
+            match client.connect_ssh_agent(&id).await {
                 Ok(mut agent) => {
                     // Either side may hang up at any time.
                     let _ = tokio::io::copy_bidirectional(&mut stream, &mut agent).await;
@@ -67,7 +67,7 @@ async fn serve(listener: UnixListener, client: Arc<dyn BuildClient>, id: String)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::client::StaticClient;
+    use crate::build::client::PreloadedBuildClient;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixStream;
 
@@ -76,8 +76,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let agent = dir.path().join("agent");
         let real = UnixListener::bind(&agent).unwrap();
-        let given = StaticClient { agents: [("default".to_owned(), agent)].into(), ..StaticClient::default() };
-        let socket = AgentSocket::listen(dir.path(), Arc::new(given), "default".into()).unwrap();
+        let given =
+            PreloadedBuildClient { agents: [("default".to_owned(), agent)].into(), ..PreloadedBuildClient::default() };
+        let socket = ForwardedAgentSocket::listen(dir.path(), Arc::new(given), "default".into()).unwrap();
         let mut command = UnixStream::connect(socket.path()).await.unwrap();
         let (mut answering, _) = real.accept().await.unwrap();
         command.write_all(b"ask").await.unwrap();

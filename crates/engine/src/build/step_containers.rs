@@ -1,8 +1,10 @@
 //! The containers in which `RUN` steps execute.
 
-use crate::container::{AttachOptions, Attached, Containers, Registry, RemoveOptions, Stdio};
-use crate::shared::Shared;
-use crate::tasks::Tasks;
+use crate::container::{
+    AttachOptions, AttachedStreams, ContainerIndex, ContainerLifecycle, ContainerStdio, RemoveOptions,
+};
+use crate::shared_state::SharedEngineState;
+use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::Result;
 use skep_model::container::ContainerSpec;
 use skep_model::id::ContainerId;
@@ -10,45 +12,45 @@ use std::sync::Arc;
 
 /// Creates, starts and removes the containers of `RUN` steps. Each of these operations runs to completion even if the
 /// build is cancelled.
-pub(crate) struct StepContainers {
-    registry: Arc<Registry>,
-    containers: Arc<Containers>,
-    stdio: Arc<Stdio>,
-    tasks: Arc<Tasks>,
+pub(crate) struct BuildStepContainers {
+    registry: Arc<ContainerIndex>,
+    containers: Arc<ContainerLifecycle>,
+    stdio: Arc<ContainerStdio>,
+    tasks: Arc<AsyncTaskSpawner>,
 }
 
-impl StepContainers {
+impl BuildStepContainers {
     pub(crate) fn new(
-        shared: &Shared,
-        registry: Arc<Registry>,
-        containers: Arc<Containers>,
-        stdio: Arc<Stdio>,
+        shared: &SharedEngineState,
+        registry: Arc<ContainerIndex>,
+        containers: Arc<ContainerLifecycle>,
+        stdio: Arc<ContainerStdio>,
     ) -> Self {
         Self { registry, containers, stdio, tasks: shared.tasks.clone() }
     }
 
     pub(super) async fn create(&self, spec: ContainerSpec) -> Result<(ContainerId, Vec<String>)> {
         let containers = self.containers.clone();
-        Box::pin(self.tasks.run(async move { containers.create(spec).await })).await
+        Box::pin(self.tasks.run_to_completion(async move { containers.create(spec).await })).await
     }
 
     pub(super) async fn start(&self, id: &str) -> Result<()> {
         let containers = self.containers.clone();
         let id = id.to_owned();
-        self.tasks.run(async move { containers.start(&id).await }).await
+        self.tasks.run_to_completion(async move { containers.start(&id).await }).await
     }
 
     pub(super) async fn remove(&self, id: &str, options: RemoveOptions) -> Result<()> {
         let containers = self.containers.clone();
         let id = id.to_owned();
-        self.tasks.run(async move { containers.remove(&id, options).await }).await
+        self.tasks.run_to_completion(async move { containers.remove(&id, options).await }).await
     }
 
-    pub(super) async fn attach(&self, id: &str, options: AttachOptions) -> Result<Attached> {
+    pub(super) async fn attach(&self, id: &str, options: AttachOptions) -> Result<AttachedStreams> {
         self.stdio.attach(id, options).await
     }
 
-    pub(super) fn registry(&self) -> &Registry {
+    pub(super) fn container_index(&self) -> &ContainerIndex {
         &self.registry
     }
 }

@@ -5,7 +5,7 @@
 //! profile of its own, all the container's processes inherit that one instead.
 
 use super::spec::{capabilities, confinement};
-use crate::sys::kernel::Kernel;
+use crate::sys::kernel_features::KernelFeatures;
 use skep_model::container::HostConfig;
 use skep_model::{Error, Result};
 use std::io::{ErrorKind, Write};
@@ -40,22 +40,22 @@ pub enum AppArmorStatus {
 }
 
 /// Loads the default profiles and decides which profile a process gets.
-pub(crate) struct AppArmor {
+pub(crate) struct AppArmorProfiles {
     status: Mutex<AppArmorStatus>,
 }
 
-impl AppArmor {
+impl AppArmorProfiles {
     /// Loads the default profiles if the kernel uses AppArmor. Blocks while `apparmor_parser` runs.
-    pub(crate) fn open() -> Self {
+    pub(crate) fn load() -> Self {
         let apparmor = Self { status: Mutex::new(AppArmorStatus::Disabled) };
         if std::fs::read(ENABLED).is_ok_and(|value| value.starts_with(b"Y")) {
-            apparmor.load_defaults();
+            apparmor.load_default_profiles();
         }
         apparmor
     }
 
     pub(crate) fn status(&self) -> AppArmorStatus {
-        crate::mutex::lock(&self.status).clone()
+        crate::mutex::lock_ignoring_poison(&self.status).clone()
     }
 
     /// Returns the profile to apply to a container configured with `profile`, or `None` to run unconfined. Blocks if
@@ -63,20 +63,20 @@ impl AppArmor {
     ///
     /// # Errors
     /// The user named a profile that is not loaded.
-    pub(crate) fn prepare(&self, profile: &str) -> Result<Option<String>> {
+    pub(crate) fn resolve_profile(&self, profile: &str) -> Result<Option<String>> {
         if matches!(profile, "" | UNCONFINED) || self.status() == AppArmorStatus::Disabled {
             return Ok(None);
         }
         // Checked at each use: a restart of the host's AppArmor service may unload profiles.
-        if is_loaded(profile) {
+        if is_profile_loaded(profile) {
             return Ok(Some(profile.to_owned()));
         }
-        if is_default(profile) {
+        if is_default_profile(profile) {
             // A parser that has failed is not run again for every start.
             if self.status() == AppArmorStatus::Ready {
-                self.load_defaults();
+                self.load_default_profiles();
             }
-            return Ok(is_loaded(profile).then(|| profile.to_owned()));
+            return Ok(is_profile_loaded(profile).then(|| profile.to_owned()));
         }
         Err(Error::invalid(format!(
             "AppArmor profile {profile} is not loaded: load it with `{PARSER} --replace FILE`, or name another one"
@@ -84,28 +84,29 @@ impl AppArmor {
     }
 
     /// Returns the profile that `inspect` shows for a container configured with `profile`.
-    pub(crate) fn displayed_profile<'a>(&self, profile: &'a str) -> &'a str {
+    pub(crate) fn profile_for_inspect<'a>(&self, profile: &'a str) -> &'a str {
         match self.status() {
             AppArmorStatus::Disabled => "",
-            AppArmorStatus::Unavailable(_) if is_default(profile) => "",
+            AppArmorStatus::Unavailable(_) if is_default_profile(profile) => "",
             AppArmorStatus::Unavailable(_) | AppArmorStatus::Ready => profile,
         }
     }
 
     /// Loads the default AppArmor profiles that the kernel does not have yet. A profile that is already loaded is not
     /// replaced, because Docker or the operator may have installed it.
-    fn load_defaults(&self) {
-        let mut missing = [DEFAULT, DEFAULT_WITH_MOUNT].into_iter().filter(|name| !is_loaded(name));
-        let loaded = missing.try_for_each(|name| load_profile(&profile_text(name, Path::new(ABI_FILE).exists())));
+    fn load_default_profiles(&self) {
+        let mut missing = [DEFAULT, DEFAULT_WITH_MOUNT].into_iter().filter(|name| !is_profile_loaded(name));
+        let loaded =
+            missing.try_for_each(|name| load_profile(&render_default_profile(name, Path::new(ABI_FILE).exists())));
         let status = match loaded {
-            Ok(()) if is_loaded(DEFAULT) => AppArmorStatus::Ready,
+            Ok(()) if is_profile_loaded(DEFAULT) => AppArmorStatus::Ready,
             Ok(()) => AppArmorStatus::Unavailable(format!("{LOADED_PROFILES} does not list it")),
             Err(reason) => AppArmorStatus::Unavailable(reason),
         };
         if let AppArmorStatus::Unavailable(reason) = &status {
             tracing::warn!(reason, "cannot load the default AppArmor profile: containers run unconfined");
         }
-        *crate::mutex::lock(&self.status) = status;
+        *crate::mutex::lock_ignoring_poison(&self.status) = status;
     }
 }
 
@@ -113,8 +114,8 @@ impl AppArmor {
 ///
 /// # Errors
 /// Invalid security options or capabilities.
-pub(super) fn choose_profile(host: &HostConfig, kernel: &Kernel) -> Result<String> {
-    if let Some(named) = confinement::security_options(&host.security_opt)?.apparmor_profile {
+pub(super) fn choose_profile(host: &HostConfig, kernel: &KernelFeatures) -> Result<String> {
+    if let Some(named) = confinement::parse_security_options(&host.security_opt)?.apparmor_profile {
         return Ok(named);
     }
     let may_mount = capabilities::effective_capabilities(host, &kernel.capabilities)?.contains("CAP_SYS_ADMIN");
@@ -126,17 +127,17 @@ pub(super) fn choose_profile(host: &HostConfig, kernel: &Kernel) -> Result<Strin
     Ok(profile.to_owned())
 }
 
-fn is_default(profile: &str) -> bool {
+fn is_default_profile(profile: &str) -> bool {
     matches!(profile, DEFAULT | DEFAULT_WITH_MOUNT)
 }
 
 /// Whether the kernel lists the profile (one `name (mode)` per line). Returns `false` if the list is unreadable.
-fn is_loaded(profile: &str) -> bool {
+fn is_profile_loaded(profile: &str) -> bool {
     let list = std::fs::read_to_string(LOADED_PROFILES).unwrap_or_default();
     list.lines().any(|line| line.rsplit_once(" (").is_some_and(|(name, _)| name == profile))
 }
 
-fn profile_text(name: &str, has_abi: bool) -> String {
+fn render_default_profile(name: &str, has_abi: bool) -> String {
     let abi = if has_abi { format!("abi \"{ABI_FILE}\",\n") } else { String::new() };
     let mount = if name == DEFAULT_WITH_MOUNT { "  mount,\n  pivot_root,\n" } else { "  deny mount,\n" };
     let peers: String =
@@ -190,12 +191,12 @@ mod tests {
 
     #[test]
     fn a_profile_that_is_not_applied_is_not_shown() {
-        let with = |status| AppArmor { status: Mutex::new(status) };
-        assert_eq!(with(AppArmorStatus::Disabled).displayed_profile("own"), "");
-        assert_eq!(with(AppArmorStatus::Disabled).prepare("own"), Ok(None));
+        let with = |status| AppArmorProfiles { status: Mutex::new(status) };
+        assert_eq!(with(AppArmorStatus::Disabled).profile_for_inspect("own"), "");
+        assert_eq!(with(AppArmorStatus::Disabled).resolve_profile("own"), Ok(None));
         let unavailable = with(AppArmorStatus::Unavailable("no parser".into()));
-        assert_eq!((unavailable.displayed_profile(DEFAULT), unavailable.displayed_profile("own")), ("", "own"));
-        assert!(unavailable.prepare("no-such-profile").unwrap_err().message.contains("is not loaded"));
-        assert_eq!(with(AppArmorStatus::Ready).displayed_profile(DEFAULT), DEFAULT);
+        assert_eq!((unavailable.profile_for_inspect(DEFAULT), unavailable.profile_for_inspect("own")), ("", "own"));
+        assert!(unavailable.resolve_profile("no-such-profile").unwrap_err().message.contains("is not loaded"));
+        assert_eq!(with(AppArmorStatus::Ready).profile_for_inspect(DEFAULT), DEFAULT);
     }
 }

@@ -1,15 +1,18 @@
 //! Attaches clients to a process's standard streams.
 
-use crate::container::channels::{PendingAttach, channels};
-use crate::container::registry::Container;
-use crate::container::{AttachOptions, Attached, Chunk, LogLine, LogOptions, Logs, Registry, Stream, shim};
-use crate::events::Events;
-use crate::mutex::lock;
-use crate::paths::Paths;
-use crate::shared::Shared;
+use crate::container::attach_channels::{PendingAttach, create_attach_channels};
+use crate::container::index::Container;
+use crate::container::{
+    AttachOptions, AttachedStreams, ContainerIndex, ContainerLogReader, LogLine, LogOptions, OutputChunk,
+    OutputStreamKind, shim_client,
+};
+use crate::events::EventBus;
+use crate::mutex::lock_ignoring_poison;
+use crate::paths::EnginePaths;
+use crate::shared_state::SharedEngineState;
 use bytes::{Bytes, BytesMut};
 use skep_model::container::ContainerStatus;
-use skep_model::shim::{ShimReply, ShimRequest};
+use skep_model::shim_protocol::{ShimReply, ShimRequest};
 use skep_model::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
@@ -24,19 +27,23 @@ const PENDING_MAX: usize = 64;
 const FRAME_LENGTH_MAX: usize = 1024 * 1024;
 
 /// Attaches clients to containers' standard streams.
-pub(crate) struct Stdio {
-    registry: Arc<Registry>,
-    logs: Arc<Logs>,
-    paths: Arc<Paths>,
-    events: Arc<Events>,
+pub(crate) struct ContainerStdio {
+    registry: Arc<ContainerIndex>,
+    logs: Arc<ContainerLogReader>,
+    paths: Arc<EnginePaths>,
+    events: Arc<EventBus>,
 }
 
-impl Stdio {
-    pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, logs: Arc<Logs>) -> Self {
+impl ContainerStdio {
+    pub(crate) fn new(
+        shared: &SharedEngineState,
+        registry: Arc<ContainerIndex>,
+        logs: Arc<ContainerLogReader>,
+    ) -> Self {
         Self { registry, logs, paths: shared.paths.clone(), events: shared.events.clone() }
     }
 
-    pub(crate) async fn attach(&self, name: &str, mut options: AttachOptions) -> Result<Attached> {
+    pub(crate) async fn attach(&self, name: &str, mut options: AttachOptions) -> Result<AttachedStreams> {
         let container = self.registry.find(name)?;
         let info = container.info();
         match info.state.status {
@@ -55,20 +62,20 @@ impl Stdio {
             _ => {}
         }
         options.stdin &= info.config.open_stdin && options.stream;
-        let (attached, pending) = channels(info.config.tty, options);
-        self.events.emit_container(&info, "attach", &[]);
+        let (attached, pending) = create_attach_channels(info.config.tty, options);
+        self.events.emit_container_event(&info, "attach", &[]);
         let replay = if options.logs {
             let wanted = LogOptions { stdout: options.stdout, stderr: options.stderr, ..Default::default() };
             Some(self.logs.read(name, wanted).await?)
         } else {
             None
         };
-        let run_dir = self.paths.run_dir(&info.id);
+        let run_dir = self.paths.container_run_dir(&info.id);
         // Hold the lock so that the container cannot start between this check and joining the queue.
         let guard = container.lock().await;
         let running = guard.running.is_some();
         if !running && options.stream {
-            let mut queue = lock(&container.pending);
+            let mut queue = lock_ignoring_poison(&container.pending);
             queue.retain(|client| !client.output.is_closed());
             if queue.len() >= PENDING_MAX {
                 return Err(Error::conflict("too many clients wait for this container to start"));
@@ -78,64 +85,68 @@ impl Stdio {
                 return Ok(attached);
             };
             // Replay the log first, then forward the live output once the process runs.
-            let (behind, waiting) = channels(info.config.tty, options);
+            let (behind, waiting) = create_attach_channels(info.config.tty, options);
             queue.push(PendingAttach { input: pending.input, ..waiting });
             drop(queue);
             tokio::spawn(async move {
-                if replay_lines(replay, &pending.output).await {
+                if replay_log_lines(replay, &pending.output).await {
                     forward_output(behind.output, &pending.output).await;
                 }
             });
             return Ok(attached);
         }
         let live = match (running, options.stream) {
-            (true, true) => Some(shim::attach(&run_dir, options.stdin, options.stdout, options.stderr).await?),
+            (true, true) => Some(shim_client::attach(&run_dir, options.stdin, options.stdout, options.stderr).await?),
             _ => None,
         };
         drop(guard);
         tokio::spawn(async move {
             if let Some(lines) = replay
-                && !replay_lines(lines, &pending.output).await
+                && !replay_log_lines(lines, &pending.output).await
             {
                 return;
             }
             if let Some(stream) = live {
-                bridge_until_exit(&container, stream, pending).await;
+                relay_stdio_until_exit(&container, stream, pending).await;
             }
         });
         Ok(attached)
     }
 
-    pub(crate) async fn resize(&self, name: &str, height: u16, width: u16) -> Result<()> {
+    pub(crate) async fn resize_terminal(&self, name: &str, height: u16, width: u16) -> Result<()> {
         let container = self.registry.find(name)?;
         let info = container.info();
         if !info.state.status.is_running() {
             return Err(Error::conflict(format!("Container {} is not running", info.id)));
         }
-        resize_process(&self.paths.run_dir(&info.id), height, width).await?;
-        self.events.emit_container(&info, "resize", &[("height", &height.to_string()), ("width", &width.to_string())]);
+        request_terminal_resize(&self.paths.container_run_dir(&info.id), height, width).await?;
+        self.events.emit_container_event(
+            &info,
+            "resize",
+            &[("height", &height.to_string()), ("width", &width.to_string())],
+        );
         Ok(())
     }
 }
 
 /// Connects the clients that attached before the container started to its shim. This is called before the container's
 /// process runs.
-pub(crate) async fn connect_pending(container: &Arc<Container>, run_dir: &Path) -> Result<()> {
-    for pending in container.take_pending() {
+pub(crate) async fn attach_waiting_clients(container: &Arc<Container>, run_dir: &Path) -> Result<()> {
+    for pending in container.take_pending_attaches() {
         if pending.output.is_closed() {
             continue;
         }
         let PendingAttach { options, .. } = pending;
-        let stream = shim::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
+        let stream = shim_client::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
         let container = Arc::clone(container);
-        tokio::spawn(async move { bridge_until_exit(&container, stream, pending).await });
+        tokio::spawn(async move { relay_stdio_until_exit(&container, stream, pending).await });
     }
     Ok(())
 }
 
 /// Asks a shim to resize its terminal.
-pub(crate) async fn resize_process(run_dir: &Path, height: u16, width: u16) -> Result<()> {
-    match shim::request(run_dir, &ShimRequest::Resize { height, width }).await {
+pub(crate) async fn request_terminal_resize(run_dir: &Path, height: u16, width: u16) -> Result<()> {
+    match shim_client::send_shim_request(run_dir, &ShimRequest::Resize { height, width }).await {
         Ok(ShimReply::Ok | ShimReply::Exited(_)) => Ok(()),
         Ok(ShimReply::Error { message }) => Err(Error::internal(message)),
         Err(error) => Err(Error::conflict(format!("process is not running: {error}"))),
@@ -143,16 +154,16 @@ pub(crate) async fn resize_process(run_dir: &Path, height: u16, width: u16) -> R
 }
 
 /// Sends log lines to the client. Returns `false` if the client has disconnected.
-async fn replay_lines(mut lines: mpsc::Receiver<LogLine>, to: &mpsc::Sender<Chunk>) -> bool {
+async fn replay_log_lines(mut lines: mpsc::Receiver<LogLine>, to: &mpsc::Sender<OutputChunk>) -> bool {
     while let Some(line) = lines.recv().await {
-        if to.send(Chunk { stream: line.stream, data: line.data }).await.is_err() {
+        if to.send(OutputChunk { stream: line.stream, data: line.data }).await.is_err() {
             return false;
         }
     }
     true
 }
 
-async fn forward_output(mut output: mpsc::Receiver<Chunk>, to: &mpsc::Sender<Chunk>) {
+async fn forward_output(mut output: mpsc::Receiver<OutputChunk>, to: &mpsc::Sender<OutputChunk>) {
     loop {
         let chunk = tokio::select! {
             chunk = output.recv() => chunk,
@@ -165,13 +176,13 @@ async fn forward_output(mut output: mpsc::Receiver<Chunk>, to: &mpsc::Sender<Chu
     }
 }
 
-/// Relays data between an attached client and a container's main process with [`bridge`]. The client's stream stays
+/// Relays data between an attached client and a container's main process with [`relay_stdio`]. The client's stream stays
 /// open until the engine has recorded the exit, because clients ask for the exit code as soon as it closes.
-async fn bridge_until_exit(container: &Container, stream: BufReader<UnixStream>, client: PendingAttach) {
+async fn relay_stdio_until_exit(container: &Container, stream: BufReader<UnixStream>, client: PendingAttach) {
     let mut snapshots = container.subscribe();
     let exits = snapshots.borrow().exits;
-    let hold = client.hold();
-    bridge(stream, client).await;
+    let hold = client.keep_output_open();
+    relay_stdio(stream, client).await;
     tokio::select! {
         _ = snapshots.wait_for(|now| now.removed || now.exits > exits) => {}
         () = hold.closed() => {}
@@ -179,7 +190,7 @@ async fn bridge_until_exit(container: &Container, stream: BufReader<UnixStream>,
 }
 
 /// Copies data between a shim and a client until the process's output ends or the client disconnects.
-pub(crate) async fn bridge(stream: BufReader<UnixStream>, client: PendingAttach) {
+pub(crate) async fn relay_stdio(stream: BufReader<UnixStream>, client: PendingAttach) {
     let buffered = stream.buffer().to_vec();
     let (read, write) = stream.into_inner().into_split();
     let PendingAttach { output, input, .. } = client;
@@ -187,7 +198,7 @@ pub(crate) async fn bridge(stream: BufReader<UnixStream>, client: PendingAttach)
     let forward_input = async move {
         if let Some(mut input) = input {
             // An error means that the process exited, which the output half will notice.
-            let _ = write_input(&mut input, write).await;
+            let _ = write_stdin_to_shim(&mut input, write).await;
         } else {
             // Keep the write half open: closing it would signal EOF on stdin.
             let _write = write;
@@ -196,23 +207,27 @@ pub(crate) async fn bridge(stream: BufReader<UnixStream>, client: PendingAttach)
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        _ = read_output(buffered, read, output) => {}
+        _ = read_output_from_shim(buffered, read, output) => {}
         () = forward_input => {}
         () = gone.closed() => {}
     }
 }
 
-async fn write_input(input: &mut mpsc::Receiver<Bytes>, mut write: OwnedWriteHalf) -> std::io::Result<()> {
+async fn write_stdin_to_shim(input: &mut mpsc::Receiver<Bytes>, mut write: OwnedWriteHalf) -> std::io::Result<()> {
     while let Some(bytes) = input.recv().await {
         write.write_all(&bytes).await?;
     }
     write.shutdown().await
 }
 
-async fn read_output(buffered: Vec<u8>, mut read: OwnedReadHalf, output: mpsc::Sender<Chunk>) -> std::io::Result<()> {
+async fn read_output_from_shim(
+    buffered: Vec<u8>,
+    mut read: OwnedReadHalf,
+    output: mpsc::Sender<OutputChunk>,
+) -> std::io::Result<()> {
     let mut buffer = BytesMut::from(&buffered[..]);
     loop {
-        while let Some(chunk) = take_frame(&mut buffer)? {
+        while let Some(chunk) = take_output_frame(&mut buffer)? {
             if output.send(chunk).await.is_err() {
                 return Ok(());
             }
@@ -224,15 +239,15 @@ async fn read_output(buffered: Vec<u8>, mut read: OwnedReadHalf, output: mpsc::S
 }
 
 /// Removes the next frame from the buffer, or returns `None` if it is incomplete.
-fn take_frame(buffer: &mut BytesMut) -> std::io::Result<Option<Chunk>> {
+fn take_output_frame(buffer: &mut BytesMut) -> std::io::Result<Option<OutputChunk>> {
     const HEADER: usize = 8;
     if buffer.len() < HEADER {
         return Ok(None);
     }
     let length = u32::from_be_bytes([buffer[4], buffer[5], buffer[6], buffer[7]]) as usize;
     let stream = match buffer[0] {
-        1 => Stream::Stdout,
-        2 => Stream::Stderr,
+        1 => OutputStreamKind::Stdout,
+        2 => OutputStreamKind::Stderr,
         _ => return Err(std::io::ErrorKind::InvalidData.into()),
     };
     if length > FRAME_LENGTH_MAX {
@@ -242,7 +257,7 @@ fn take_frame(buffer: &mut BytesMut) -> std::io::Result<Option<Chunk>> {
         return Ok(None);
     }
     let _header = buffer.split_to(HEADER);
-    Ok(Some(Chunk { stream, data: buffer.split_to(length).freeze() }))
+    Ok(Some(OutputChunk { stream, data: buffer.split_to(length).freeze() }))
 }
 
 #[cfg(test)]
@@ -252,9 +267,9 @@ mod tests {
     #[test]
     fn frames_are_taken_whole() {
         let mut buffer = BytesMut::from(&b"\x01\0\0\0\0\0\0\x02hi\x02\0\0\0\0\0\0\x05er"[..]);
-        let chunk = take_frame(&mut buffer).unwrap().unwrap();
-        assert_eq!((chunk.stream, &chunk.data[..]), (Stream::Stdout, &b"hi"[..]));
-        assert_eq!(take_frame(&mut buffer).unwrap(), None);
-        assert!(take_frame(&mut BytesMut::from(&b"\x07\0\0\0\0\0\0\0"[..])).is_err());
+        let chunk = take_output_frame(&mut buffer).unwrap().unwrap();
+        assert_eq!((chunk.stream, &chunk.data[..]), (OutputStreamKind::Stdout, &b"hi"[..]));
+        assert_eq!(take_output_frame(&mut buffer).unwrap(), None);
+        assert!(take_output_frame(&mut BytesMut::from(&b"\x07\0\0\0\0\0\0\0"[..])).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Freezes and thaws all processes of a cgroup.
 
-use crate::sys::kernel::Kernel;
+use crate::sys::kernel_features::KernelFeatures;
 use crate::sys::process;
 use skep_model::{Error, Result};
 use std::path::Path;
@@ -13,9 +13,15 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
 const STATE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Freezes or thaws a cgroup and waits for the change. Returns `false` if the cgroup no longer exists.
-pub(crate) async fn set_frozen(kernel: &Kernel, cgroup_path: &str, frozen: bool) -> Result<bool> {
+pub(crate) async fn set_frozen(kernel: &KernelFeatures, cgroup_path: &str, frozen: bool) -> Result<bool> {
     let dir = kernel.cgroup_dir("freezer", cgroup_path);
-    let done = async { if kernel.cgroup_v2 { set_v2(&dir, frozen).await } else { set_v1(&dir, frozen).await } };
+    let done = async {
+        if kernel.cgroup_v2 {
+            set_frozen_cgroup_v2(&dir, frozen).await
+        } else {
+            set_frozen_cgroup_v1(&dir, frozen).await
+        }
+    };
     match tokio::time::timeout(FREEZE_TIMEOUT, done).await {
         Ok(Ok(())) => Ok(true),
         Ok(Err(error)) if !dir.exists() || error.raw_os_error() == Some(libc::ENODEV) => Ok(false),
@@ -24,7 +30,7 @@ pub(crate) async fn set_frozen(kernel: &Kernel, cgroup_path: &str, frozen: bool)
     }
 }
 
-async fn set_v1(dir: &Path, frozen: bool) -> std::io::Result<()> {
+async fn set_frozen_cgroup_v1(dir: &Path, frozen: bool) -> std::io::Result<()> {
     let path = dir.join("freezer.state");
     let wanted = if frozen { "FROZEN" } else { "THAWED" };
     loop {
@@ -37,10 +43,10 @@ async fn set_v1(dir: &Path, frozen: bool) -> std::io::Result<()> {
     }
 }
 
-async fn set_v2(dir: &Path, frozen: bool) -> std::io::Result<()> {
+async fn set_frozen_cgroup_v2(dir: &Path, frozen: bool) -> std::io::Result<()> {
     let wanted = format!("frozen {}", u8::from(frozen));
     let events = std::fs::File::open(dir.join("cgroup.events"))?;
-    let events = process::watch(events.into(), Interest::PRIORITY)?;
+    let events = process::register_async_fd(events.into(), Interest::PRIORITY)?;
     std::fs::write(dir.join("cgroup.freeze"), if frozen { "1" } else { "0" })?;
     loop {
         if std::fs::read_to_string(dir.join("cgroup.events"))?.lines().any(|line| line == wanted) {

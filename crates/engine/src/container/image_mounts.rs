@@ -3,10 +3,10 @@
 
 use crate::container::mounts::MountRequest;
 use crate::image::ImageStore;
-use crate::sys::mounts::Tree;
-use skep_model::container::{ContainerInfo, ImagePart, MountKind, MountPoint};
-use skep_model::shim::ImageMount;
-use skep_model::stored::Unknown;
+use crate::sys::detached_mounts::RootfsHandle;
+use skep_model::container::{ContainerInfo, ImageMountSource, MountKind, MountPoint};
+use skep_model::shim_protocol::ImageMount;
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -17,22 +17,26 @@ use std::path::{Path, PathBuf};
 /// The image or the subpath does not exist.
 pub(super) fn resolve_image_mount(store: &ImageStore, request: MountRequest) -> Result<MountPoint> {
     let image = store.resolve(&request.source)?;
-    let tree = Tree::of_layers(&store.layer_dirs(&image.id)?)?;
-    let path = tree.real_path(&request.subpath).map_err(|error| {
+    let tree = RootfsHandle::mount_layers(&store.layer_dirs(&image.id)?)?;
+    let path = tree.resolve_symlinks(&request.subpath).map_err(|error| {
         Error::invalid(format!("cannot mount {} of image {}: {error}", request.subpath, request.source))
     })?;
     Ok(MountPoint {
         kind: MountKind::Image,
         source: request.source,
         destination: request.target,
-        image: Some(ImagePart { id: image.id, path, unknown: Unknown::NONE }),
+        image: Some(ImageMountSource { id: image.id, path, unknown: UnknownFields::NONE }),
         ..MountPoint::default()
     })
 }
 
 /// Creates a mount point in `run_dir` for each of a container's `type=image` mounts, and returns the list of images for
 /// the shim to mount there.
-pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) -> Result<Vec<ImageMount>> {
+pub(super) fn prepare_image_mounts(
+    store: &ImageStore,
+    info: &ContainerInfo,
+    run_dir: &Path,
+) -> Result<Vec<ImageMount>> {
     let mut mounts = Vec::new();
     for (number, (point, image)) in image_mount_points(info).enumerate() {
         let lower = store.layer_dirs(&image.id);
@@ -48,7 +52,7 @@ pub(super) fn prepare(store: &ImageStore, info: &ContainerInfo, run_dir: &Path) 
 
 /// Returns `info` with each `type=image` mount replaced by a bind mount of the directory where the shim mounts that
 /// image. The OCI spec is built from the result.
-pub(super) fn with_bind_mounts<'a>(info: &'a ContainerInfo, run_dir: &Path) -> Cow<'a, ContainerInfo> {
+pub(super) fn image_mounts_to_binds<'a>(info: &'a ContainerInfo, run_dir: &Path) -> Cow<'a, ContainerInfo> {
     if image_mount_points(info).next().is_none() {
         return Cow::Borrowed(info);
     }
@@ -62,7 +66,7 @@ pub(super) fn with_bind_mounts<'a>(info: &'a ContainerInfo, run_dir: &Path) -> C
     Cow::Owned(shown)
 }
 
-fn image_mount_points(info: &ContainerInfo) -> impl Iterator<Item = (&MountPoint, &ImagePart)> {
+fn image_mount_points(info: &ContainerInfo) -> impl Iterator<Item = (&MountPoint, &ImageMountSource)> {
     info.mounts.iter().filter_map(|point| Some((point, point.image.as_ref()?)))
 }
 

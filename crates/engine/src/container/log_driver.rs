@@ -3,11 +3,12 @@
 //! datagrams; otherwise the `log_shipping` module does.
 
 use super::log_options::{
-    option, parse_facility, parse_regex, render_tag, selected_attributes, short_id, split_address, syslog_format,
+    log_option_value, parse_regex, parse_syslog_facility, parse_syslog_format, render_log_tag, selected_labels_and_env,
+    short_id, split_syslog_address,
 };
-use super::log_shipping::LogService;
+use super::log_shipping::LogDestination;
 use skep_model::container::{ContainerInfo, HostConfig, LogConfig};
-use skep_model::shim::{LogAddress, LogForward};
+use skep_model::shim_protocol::{LogAddress, LogForwardTarget};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
@@ -29,23 +30,26 @@ const SYSLOG_PORT: u16 = 514;
 ///
 /// # Errors
 /// The driver or one of its options is unknown or invalid.
-pub(crate) fn check(config: &LogConfig) -> Result<()> {
+pub(crate) fn validate_log_config(config: &LogConfig) -> Result<()> {
     if !LOG_DRIVERS.contains(&config.driver.as_str()) {
         return Err(Error::invalid(format!("logger: no log driver named '{}' is registered", config.driver)));
     }
     rotation_limits(config)?;
-    parse_regex(option(config, "labels-regex"))?;
-    parse_regex(option(config, "env-regex"))?;
-    if !matches!(option(config, "mode"), "" | "blocking" | "non-blocking") {
-        return Err(Error::invalid(format!("logger: logging mode not supported: {}", option(config, "mode"))));
+    parse_regex(log_option_value(config, "labels-regex"))?;
+    parse_regex(log_option_value(config, "env-regex"))?;
+    if !matches!(log_option_value(config, "mode"), "" | "blocking" | "non-blocking") {
+        return Err(Error::invalid(format!(
+            "logger: logging mode not supported: {}",
+            log_option_value(config, "mode")
+        )));
     }
     if config.driver == "syslog" {
-        parse_facility(option(config, "syslog-facility"))?;
-        syslog_format(option(config, "syslog-format"), true)?;
+        parse_syslog_facility(log_option_value(config, "syslog-facility"))?;
+        parse_syslog_format(log_option_value(config, "syslog-format"), true)?;
     }
-    render_tag(option(config, "tag"), &ContainerInfo::default())?;
+    render_log_tag(log_option_value(config, "tag"), &ContainerInfo::default())?;
     let host = HostConfig { log_config: config.clone(), ..HostConfig::default() };
-    LogService::of(&ContainerInfo { host, ..ContainerInfo::default() }).map(drop)
+    LogDestination::for_container(&ContainerInfo { host, ..ContainerInfo::default() }).map(drop)
 }
 
 /// Returns the size at which the log is rotated (0 for never) and the number of files to keep.
@@ -65,7 +69,7 @@ pub(crate) fn rotation_limits(config: &LogConfig) -> Result<(u64, u32)> {
             "cache-max-file" if !is_file => files = parse_max_files(value)?,
             "compress" | "cache-compress" | "cache-disabled" => {}
             "labels" | "labels-regex" | "env" | "env-regex" | "tag" | "mode" | "max-buffer-size" => {}
-            key if service_options(&config.driver).contains(&key) => {}
+            key if supported_driver_options(&config.driver).contains(&key) => {}
             other => {
                 return Err(Error::invalid(format!("unknown log opt '{other}' for {} log driver", config.driver)));
             }
@@ -78,7 +82,7 @@ pub(crate) fn rotation_limits(config: &LogConfig) -> Result<(u64, u32)> {
 ///
 /// The retry options among them never make the container block, because missed lines are sent once the log service is
 /// reachable again.
-fn service_options(driver: &str) -> &'static [&'static str] {
+fn supported_driver_options(driver: &str) -> &'static [&'static str] {
     match driver {
         "syslog" => &[
             "syslog-address",
@@ -116,42 +120,47 @@ fn service_options(driver: &str) -> &'static [&'static str] {
 ///
 /// # Errors
 /// The service is unreachable. The message matches Docker's.
-pub(crate) async fn forwarding_config(info: &ContainerInfo) -> Result<Option<LogForward>> {
+pub(crate) async fn shim_log_forwarding(info: &ContainerInfo) -> Result<Option<LogForwardTarget>> {
     let config = &info.host.log_config;
     let failed = |why: String| {
         Error::internal(format!("failed to create task for container: failed to initialize logging driver: {why}"))
     };
-    let tag = render_tag(option(config, "tag"), info)?;
+    let tag = render_log_tag(log_option_value(config, "tag"), info)?;
     match config.driver.as_str() {
-        "syslog" | "gelf" | "fluentd" if LogService::of(info).map_err(|error| failed(error.message))?.is_some() => {
+        "syslog" | "gelf" | "fluentd"
+            if LogDestination::for_container(info).map_err(|error| failed(error.message))?.is_some() =>
+        {
             Ok(None)
         }
         "syslog" => {
-            let to = syslog_address(option(config, "syslog-address")).await.map_err(|error| failed(error.message))?;
+            let to = parse_syslog_address(log_option_value(config, "syslog-address"))
+                .await
+                .map_err(|error| failed(error.message))?;
             if let LogAddress::Unix(path) = &to {
-                check_listening(path).map_err(|_| failed("Unix syslog delivery error".into()))?;
+                check_socket_is_listening(path).map_err(|_| failed("Unix syslog delivery error".into()))?;
             }
-            let format = syslog_format(option(config, "syslog-format"), matches!(to, LogAddress::Unix(_)))?;
-            let facility = parse_facility(option(config, "syslog-facility"))?;
+            let format =
+                parse_syslog_format(log_option_value(config, "syslog-format"), matches!(to, LogAddress::Unix(_)))?;
+            let facility = parse_syslog_facility(log_option_value(config, "syslog-facility"))?;
             let hostname =
                 nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-            Ok(Some(LogForward::Syslog { to, format, facility, hostname, tag }))
+            Ok(Some(LogForwardTarget::Syslog { to, format, facility, hostname, tag }))
         }
         "journald" => {
             let socket = PathBuf::from(JOURNAL_SOCKET);
-            check_listening(&socket).map_err(|_| failed("journald is not enabled on this host".into()))?;
-            Ok(Some(LogForward::Journal { socket, fields: journal_fields(info, tag) }))
+            check_socket_is_listening(&socket).map_err(|_| failed("journald is not enabled on this host".into()))?;
+            Ok(Some(LogForwardTarget::Journal { socket, fields: journald_fields(info, tag) }))
         }
         _ => Ok(None),
     }
 }
 
 /// Checks that something is listening on a Unix datagram socket.
-fn check_listening(path: &Path) -> std::io::Result<()> {
+fn check_socket_is_listening(path: &Path) -> std::io::Result<()> {
     UnixDatagram::unbound()?.connect(path)
 }
 
-fn journal_fields(info: &ContainerInfo, tag: String) -> BTreeMap<String, String> {
+fn journald_fields(info: &ContainerInfo, tag: String) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::from([
         ("CONTAINER_ID".to_owned(), short_id(info)),
         ("CONTAINER_ID_FULL".to_owned(), info.id.0.clone()),
@@ -160,29 +169,30 @@ fn journal_fields(info: &ContainerInfo, tag: String) -> BTreeMap<String, String>
         ("IMAGE_NAME".to_owned(), info.config.image.clone()),
         ("SYSLOG_IDENTIFIER".to_owned(), tag),
     ]);
-    fields.extend(selected_attributes(info).into_iter().map(|(name, value)| (field_name(&name), value)));
+    fields
+        .extend(selected_labels_and_env(info).into_iter().map(|(name, value)| (to_journald_field_name(&name), value)));
     fields
 }
 
 /// Returns the attributes of each log line, as `logs --details` shows them.
 #[must_use]
-pub fn log_details(info: &ContainerInfo) -> BTreeMap<String, String> {
-    let mut details = selected_attributes(info);
-    let template = option(&info.host.log_config, "tag");
-    if let Some(tag) = render_tag(template, info).ok().filter(|_| !template.is_empty()) {
+pub fn log_line_attributes(info: &ContainerInfo) -> BTreeMap<String, String> {
+    let mut details = selected_labels_and_env(info);
+    let template = log_option_value(&info.host.log_config, "tag");
+    if let Some(tag) = render_log_tag(template, info).ok().filter(|_| !template.is_empty()) {
         details.insert("tag".into(), tag);
     }
     details
 }
 
 /// Converts a name to a journald field name: uppercase letters, digits and underscores, with no leading underscore.
-fn field_name(name: &str) -> String {
+fn to_journald_field_name(name: &str) -> String {
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     name.chars().map(letter).collect::<String>().trim_start_matches('_').to_owned()
 }
 
-async fn syslog_address(given: &str) -> Result<LogAddress> {
-    let (kind, rest) = split_address(given)?;
+async fn parse_syslog_address(given: &str) -> Result<LogAddress> {
+    let (kind, rest) = split_syslog_address(given)?;
     if kind != "udp" {
         let there = || SYSLOG_SOCKETS.into_iter().find(|path| Path::new(path).exists()).unwrap_or(SYSLOG_SOCKETS[0]);
         return Ok(LogAddress::Unix(if rest.is_empty() { there() } else { rest }.into()));
@@ -245,9 +255,13 @@ mod tests {
             ("json-file", "mode", "sometimes"),
             ("splunk", "tag", "x"),
         ] {
-            assert!(check(&config(driver, &[(key, value)])).is_err(), "{driver} {key}={value}");
+            assert!(validate_log_config(&config(driver, &[(key, value)])).is_err(), "{driver} {key}={value}");
         }
-        check(&config("syslog", &[("syslog-facility", "local7"), ("syslog-address", "udp://127.0.0.1:5140")])).unwrap();
+        validate_log_config(&config(
+            "syslog",
+            &[("syslog-facility", "local7"), ("syslog-address", "udp://127.0.0.1:5140")],
+        ))
+        .unwrap();
     }
 
     #[test]
@@ -260,23 +274,30 @@ mod tests {
         info.config.labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         info.config.env = vec!["A1=b=c".into(), "B=1".into()];
         let expect = [("A1", "b=c"), ("com.x", "1"), ("tag", "web"), ("team", "red")];
-        assert_eq!(log_details(&info), expect.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        assert_eq!(log_line_attributes(&info), expect.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         info.host.log_config = LogConfig::default();
-        assert!(log_details(&info).is_empty());
+        assert!(log_line_attributes(&info).is_empty());
     }
 
     #[tokio::test]
     async fn addresses_and_tags() {
-        assert_eq!(syslog_address("udp://127.0.0.1").await.unwrap(), LogAddress::Udp("127.0.0.1:514".parse().unwrap()));
-        assert_eq!(syslog_address("unixgram:///x").await.unwrap(), LogAddress::Unix("/x".into()));
+        assert_eq!(
+            parse_syslog_address("udp://127.0.0.1").await.unwrap(),
+            LogAddress::Udp("127.0.0.1:514".parse().unwrap())
+        );
+        assert_eq!(parse_syslog_address("unixgram:///x").await.unwrap(), LogAddress::Unix("/x".into()));
         let mut info = ContainerInfo { name: "web".into(), ..ContainerInfo::default() };
         info.id.0 = "0123456789abcdef".into();
-        assert_eq!(render_tag("", &info).unwrap(), "0123456789ab");
-        assert_eq!(render_tag("{{.Name}}/{{.FullID}}", &info).unwrap(), "web/0123456789abcdef");
+        assert_eq!(render_log_tag("", &info).unwrap(), "0123456789ab");
+        assert_eq!(render_log_tag("{{.Name}}/{{.FullID}}", &info).unwrap(), "web/0123456789abcdef");
         assert_eq!(
-            (parse_facility("").unwrap(), parse_facility("local0").unwrap(), parse_facility("4").unwrap()),
+            (
+                parse_syslog_facility("").unwrap(),
+                parse_syslog_facility("local0").unwrap(),
+                parse_syslog_facility("4").unwrap()
+            ),
             (3, 16, 4)
         );
-        assert_eq!(field_name("_com.x-y"), "COM_X_Y");
+        assert_eq!(to_journald_field_name("_com.x-y"), "COM_X_Y");
     }
 }

@@ -1,6 +1,6 @@
 //! Reads a container's json-file log, including rotated files, with support for `--tail` and `--follow`.
 
-use crate::container::{LogLine, LogOptions, Stream};
+use crate::container::{LogLine, LogOptions, OutputStreamKind};
 use crate::dedicated_thread;
 use bytes::Bytes;
 use serde::Deserialize;
@@ -37,7 +37,7 @@ pub(super) struct LogPosition {
 
 /// Sends the existing log lines to the client and returns the position reached. Returns `None` if the client
 /// disconnected or a line is newer than the `until` option.
-pub(super) async fn read_existing(
+pub(super) async fn send_existing_lines(
     path: &Path,
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
@@ -54,16 +54,16 @@ pub(super) async fn read_existing(
         // Stop at the current end, because a container may write faster than the client reads.
         let end = current.metadata()?.len();
         let skip = match options.since {
-            Some(since) => skip_until(&files, &mut current, end, since)?,
+            Some(since) => find_first_line_since(&files, &mut current, end, since)?,
             None => (0, 0),
         };
         let skip = match options.tail {
-            Some(count) => skip_for_tail(&files, &mut current, end, count, skip, options)?,
+            Some(count) => find_tail_start(&files, &mut current, end, count, skip, options)?,
             None => skip,
         };
-        send_from(&files, current, end, skip, options, &sender)
+        send_lines_from_offset(&files, current, end, skip, options, &sender)
     };
-    dedicated_thread::start("log", work)?.await.map_err(std::io::Error::other)?
+    dedicated_thread::spawn("log", work)?.await.map_err(std::io::Error::other)?
 }
 
 /// Opens the log, creating an empty one if it does not exist yet.
@@ -73,18 +73,23 @@ fn open_log(path: &Path) -> std::io::Result<File> {
 
 /// A position in a log that spans rotated files, as (file index, byte offset). The rotated files are numbered first,
 /// and the current file last.
-type Offset = (usize, u64);
+type LogFileOffset = (usize, u64);
 
 /// Finds the first line at or after `since`, relying on timestamps being in order.
-fn skip_until(files: &[PathBuf], current: &mut File, end: u64, since: Timestamp) -> std::io::Result<Offset> {
-    let mut place = (files.len(), offset_of(current, end, since)?);
+fn find_first_line_since(
+    files: &[PathBuf],
+    current: &mut File,
+    end: u64,
+    since: Timestamp,
+) -> std::io::Result<LogFileOffset> {
+    let mut place = (files.len(), binary_search_timestamp(current, end, since)?);
     for (index, path) in files.iter().enumerate().rev() {
         if place.1 > 0 {
             break;
         }
         let mut file = File::open(path)?;
         let end = file.metadata()?.len();
-        let offset = offset_of(&mut file, end, since)?;
+        let offset = binary_search_timestamp(&mut file, end, since)?;
         if offset == end {
             break;
         }
@@ -94,7 +99,7 @@ fn skip_until(files: &[PathBuf], current: &mut File, end: u64, since: Timestamp)
 }
 
 /// Binary-searches for the offset of the first line not older than `since`. Returns `end` if there is none.
-fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64> {
+fn binary_search_timestamp(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64> {
     // Invariant: lines starting before `low` are older; those from `high` on are not.
     let mut low = 0;
     let mut high = end;
@@ -126,14 +131,14 @@ fn offset_of(file: &mut File, end: u64, since: Timestamp) -> std::io::Result<u64
 
 /// Finds where `--tail` output starts: the position of the last `count` log lines that match `options`, but no earlier
 /// than `first`. Searches the rotated `files` and the first `end` bytes of the `current` file.
-fn skip_for_tail(
+fn find_tail_start(
     files: &[PathBuf],
     current: &mut File,
     end: u64,
     count: u64,
-    first: Offset,
+    first: LogFileOffset,
     options: LogOptions,
-) -> std::io::Result<Offset> {
+) -> std::io::Result<LogFileOffset> {
     let mut missing = count;
     if missing == 0 {
         return Ok((files.len(), end));
@@ -144,9 +149,9 @@ fn skip_for_tail(
             Some(path) => {
                 let mut file = File::open(path)?;
                 let end = file.metadata()?.len();
-                tail_offset(&mut file, begin..end, missing, options)?
+                find_tail_start_in_file(&mut file, begin..end, missing, options)?
             }
-            None => tail_offset(current, begin..end, missing, options)?,
+            None => find_tail_start_in_file(current, begin..end, missing, options)?,
         };
         if found.1 >= missing {
             return Ok((index, found.0));
@@ -158,7 +163,12 @@ fn skip_for_tail(
 
 /// Searches the byte range `part` of a log file for the last `count` lines that match `options`. Returns the offset of
 /// the first of them, and how many were found.
-fn tail_offset(file: &mut File, part: Range<u64>, count: u64, options: LogOptions) -> std::io::Result<(u64, u64)> {
+fn find_tail_start_in_file(
+    file: &mut File,
+    part: Range<u64>,
+    count: u64,
+    options: LogOptions,
+) -> std::io::Result<(u64, u64)> {
     let Range { start: begin, mut end } = part;
     let mut carried: Vec<u8> = Vec::new();
     let mut found = 0;
@@ -195,7 +205,7 @@ fn tail_offset(file: &mut File, part: Range<u64>, count: u64, options: LogOption
     Ok((begin, found))
 }
 
-fn send_from(
+fn send_lines_from_offset(
     files: &[PathBuf],
     current: File,
     end: u64,
@@ -206,7 +216,7 @@ fn send_from(
     for (index, path) in files.iter().enumerate().skip(first) {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
-        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut LineSender::all(sender))?
+        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut LineSender::unlimited(sender))?
             == SendOutcome::Enough
         {
             return Ok(None);
@@ -216,7 +226,7 @@ fn send_from(
     let begin = file.seek(SeekFrom::Start(if first == files.len() { offset } else { 0 }))?;
     let mut rest = Vec::new();
     let mut reader = BufReader::new(file.take(end.saturating_sub(begin)));
-    if send_lines(&mut reader, &mut rest, options, &mut LineSender::all(sender))? == SendOutcome::Enough {
+    if send_lines(&mut reader, &mut rest, options, &mut LineSender::unlimited(sender))? == SendOutcome::Enough {
         return Ok(None);
     }
     Ok(Some(LogPosition { file: reader.into_inner().into_inner(), rest }))
@@ -230,7 +240,7 @@ struct LineSender<'a> {
 }
 
 impl<'a> LineSender<'a> {
-    fn all(sender: &'a mpsc::Sender<LogLine>) -> Self {
+    fn unlimited(sender: &'a mpsc::Sender<LogLine>) -> Self {
         Self { sender, room: None }
     }
 }
@@ -278,20 +288,20 @@ fn send_lines(
 
 fn parse_log_line(bytes: &[u8]) -> Option<LogLine> {
     let entry: LogEntry = serde_json::from_slice(bytes).ok()?;
-    let stream = if entry.stream == "stderr" { Stream::Stderr } else { Stream::Stdout };
+    let stream = if entry.stream == "stderr" { OutputStreamKind::Stderr } else { OutputStreamKind::Stdout };
     Some(LogLine { stream, at: Timestamp::parse_rfc3339(&entry.time)?, data: Bytes::from(entry.log) })
 }
 
 fn matches_options(line: &LogLine, options: LogOptions) -> bool {
     let stream = match line.stream {
-        Stream::Stdout => options.stdout,
-        Stream::Stderr => options.stderr,
+        OutputStreamKind::Stdout => options.stdout,
+        OutputStreamKind::Stderr => options.stderr,
     };
     stream && options.since.is_none_or(|since| line.at >= since) && options.until.is_none_or(|until| line.at <= until)
 }
 
 /// Streams new log lines, across rotations, until the container exits.
-pub(super) async fn follow(
+pub(super) async fn follow_log(
     path: &Path,
     mut position: LogPosition,
     options: LogOptions,
@@ -303,7 +313,8 @@ pub(super) async fn follow(
     let dir = path.parent().unwrap_or(path);
     // Watch the directory, to see rotations as well as writes.
     inotify.add_watch(dir, AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO)?;
-    let events = crate::sys::process::watch(inotify.as_fd().try_clone_to_owned()?, tokio::io::Interest::READABLE)?;
+    let events =
+        crate::sys::process::register_async_fd(inotify.as_fd().try_clone_to_owned()?, tokio::io::Interest::READABLE)?;
     tokio::pin!(ended);
     let mut over = false;
     loop {
@@ -351,16 +362,16 @@ fn send_new_lines(
         position.file.seek(SeekFrom::Start(0))?;
         position.rest.clear();
     }
-    let Some((position, is_all)) = advance(position, options, lines)? else { return Ok(None) };
+    let Some((position, is_all)) = send_lines_from_position(position, options, lines)? else { return Ok(None) };
     let is_rotated =
         std::fs::metadata(path).is_ok_and(|now| position.file.metadata().is_ok_and(|ours| ours.ino() != now.ino()));
     if !is_all || !is_rotated {
         return Ok(Some((position, is_all)));
     }
-    advance(LogPosition { file: File::open(path)?, rest: Vec::new() }, options, lines)
+    send_lines_from_position(LogPosition { file: File::open(path)?, rest: Vec::new() }, options, lines)
 }
 
-fn advance(
+fn send_lines_from_position(
     position: LogPosition,
     options: LogOptions,
     lines: &mut LineSender<'_>,
@@ -396,7 +407,7 @@ mod tests {
     async fn read(path: &Path, options: LogOptions) -> String {
         let (sender, mut receiver) = mpsc::channel(LINES_MAX);
         let path = path.to_owned();
-        tokio::spawn(async move { read_existing(&path, options, &sender).await.unwrap() });
+        tokio::spawn(async move { send_existing_lines(&path, options, &sender).await.unwrap() });
         let mut out = Vec::new();
         while let Some(line) = receiver.recv().await {
             out.extend_from_slice(&line.data);
@@ -453,7 +464,7 @@ mod tests {
         // More lines than the channel holds, so the reader is not done when the first line arrives.
         write_log(&path, 0..1000);
         let (sender, mut receiver) = mpsc::channel(LINES_MAX);
-        let reading = tokio::spawn(async move { read_existing(&path, BOTH, &sender).await.unwrap().is_some() });
+        let reading = tokio::spawn(async move { send_existing_lines(&path, BOTH, &sender).await.unwrap().is_some() });
         assert!(receiver.recv().await.is_some());
         let mut log = File::options().append(true).open(dir.path().join("x.log")).unwrap();
         log.write_all(&std::fs::read(dir.path().join("x.log")).unwrap()).unwrap();

@@ -2,7 +2,7 @@
 
 use regex::Regex;
 use skep_model::container::{ContainerInfo, LogConfig};
-use skep_model::shim::SyslogFormat;
+use skep_model::shim_protocol::SyslogFormat;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -15,16 +15,17 @@ const FACILITY_DEFAULT: u8 = 3;
 /// Length of a short container or image ID.
 const SHORT_ID_LENGTH: usize = 12;
 
-pub(super) fn option<'c>(config: &'c LogConfig, key: &str) -> &'c str {
+pub(super) fn log_option_value<'c>(config: &'c LogConfig, key: &str) -> &'c str {
     config.options.get(key).map(String::as_str).unwrap_or_default()
 }
 
 /// Returns the labels and environment variables that the log options select by name or regex.
-pub(super) fn selected_attributes(info: &ContainerInfo) -> BTreeMap<String, String> {
+pub(super) fn selected_labels_and_env(info: &ContainerInfo) -> BTreeMap<String, String> {
     let options = &info.host.log_config;
     let wanted = |list: &str, regex: &str| {
-        let names: Vec<String> = option(options, list).split(',').map(|name| name.trim().to_owned()).collect();
-        let pattern = parse_regex(option(options, regex)).ok().flatten();
+        let names: Vec<String> =
+            log_option_value(options, list).split(',').map(|name| name.trim().to_owned()).collect();
+        let pattern = parse_regex(log_option_value(options, regex)).ok().flatten();
         move |name: &str| {
             names.iter().any(|known| known == name) || pattern.as_ref().is_some_and(|pattern| pattern.is_match(name))
         }
@@ -46,7 +47,7 @@ pub(super) fn parse_regex(text: &str) -> Result<Option<Regex>> {
 }
 
 /// Renders a log tag template such as `{{.Name}}/{{.ID}}`. An empty template yields the short ID.
-pub(super) fn render_tag(template: &str, info: &ContainerInfo) -> Result<String> {
+pub(super) fn render_log_tag(template: &str, info: &ContainerInfo) -> Result<String> {
     if template.is_empty() {
         return Ok(short_id(info));
     }
@@ -75,7 +76,7 @@ pub(super) fn short_id(info: &ContainerInfo) -> String {
     info.id.0.chars().take(SHORT_ID_LENGTH).collect()
 }
 
-pub(super) fn parse_facility(name: &str) -> Result<u8> {
+pub(super) fn parse_syslog_facility(name: &str) -> Result<u8> {
     if name.is_empty() {
         return Ok(FACILITY_DEFAULT);
     }
@@ -85,7 +86,7 @@ pub(super) fn parse_facility(name: &str) -> Result<u8> {
 }
 
 /// Splits a syslog address into its protocol and the rest.
-pub(super) fn split_address(given: &str) -> Result<(&str, &str)> {
+pub(super) fn split_syslog_address(given: &str) -> Result<(&str, &str)> {
     match given.split_once("://") {
         None if given.is_empty() => Ok(("unix", "")),
         Some((kind @ ("udp" | "unixgram" | "unix" | "tcp" | "tcp+tls"), rest)) => Ok((kind, rest)),
@@ -93,7 +94,7 @@ pub(super) fn split_address(given: &str) -> Result<(&str, &str)> {
     }
 }
 
-pub(super) fn syslog_format(name: &str, is_local: bool) -> Result<SyslogFormat> {
+pub(super) fn parse_syslog_format(name: &str, is_local: bool) -> Result<SyslogFormat> {
     match (name, is_local) {
         ("", true) => Ok(SyslogFormat::Local),
         ("" | "rfc3164", _) => Ok(SyslogFormat::Rfc3164),

@@ -1,64 +1,64 @@
 //! Containers, from creation to exit.
 //!
-//! `Registry` stores them and `Containers` drives their state changes. `Execs`, `Archives`, `Logs` and `Stdio` serve
+//! `Registry` stores them and `ContainerLifecycle` drives their state changes. `ExecRunner`, `ContainerFileAccess`, `ContainerLogReader` and `Stdio` serve
 //! clients, and cannot start, stop or remove a container.
 
 mod apparmor;
 mod archive;
 mod attach;
+mod attach_channels;
 mod cdi;
-mod channels;
+mod config_merge;
 mod exec;
-mod files;
 mod freezer;
 mod image_mounts;
-mod launcher;
+mod index;
+mod injected_files;
 mod lifecycle;
 mod log_driver;
 mod log_file;
 mod log_options;
 mod log_shipping;
 mod logs;
-mod merge;
 mod mount_sources;
 mod mount_targets;
 pub(crate) mod mounts;
-mod names;
-mod overlays;
-mod record;
-mod registry;
-mod shim;
+mod name_generator;
+mod overlay_rootfs;
+mod shim_client;
+mod shim_launcher;
 mod spec;
+mod state_file;
 mod stats;
-mod subpaths;
 mod sysctls;
 mod top;
 mod user;
 mod userns;
+mod volume_subpaths;
 mod wait;
 
 pub use crate::image::archive_stream::ArchiveStream;
-pub(crate) use apparmor::AppArmor;
+pub(crate) use apparmor::AppArmorProfiles;
 pub use apparmor::AppArmorStatus;
-pub(crate) use archive::Archives;
-pub use archive::{Change, ChangeKind, PathStat, PutOptions};
-pub(crate) use attach::Stdio;
+pub(crate) use archive::ContainerFileAccess;
+pub use archive::{ExtractOptions, FileChange, FileChangeKind, PathStat};
+pub(crate) use attach::ContainerStdio;
 #[cfg(fuzzing)]
 pub(crate) use cdi::fuzz as fuzz_devices;
-pub use cdi::{devices as cdi_devices, directories as cdi_directories};
-pub(crate) use exec::Execs;
-pub(crate) use launcher::Launcher;
-pub(crate) use lifecycle::{BackupPause, Containers, Processes};
-pub use log_driver::{LOG_DRIVERS, log_details};
+pub use cdi::{cdi_spec_directories as cdi_directories, list_cdi_devices as cdi_devices};
+pub(crate) use exec::ExecRunner;
+pub(crate) use index::ContainerIndex;
+pub(crate) use lifecycle::{BackupPause, ContainerLifecycle, ProcessComponents};
+pub use log_driver::{LOG_DRIVERS, log_line_attributes};
 pub(crate) use log_shipping::LogShipper;
-pub(crate) use logs::Logs;
-pub(crate) use overlays::Overlays;
-pub(crate) use registry::Registry;
+pub(crate) use logs::ContainerLogReader;
+pub(crate) use overlay_rootfs::ContainerFilesystems;
+pub(crate) use shim_launcher::ShimLauncher;
 pub use spec::{MASKED_PATHS, READONLY_PATHS};
-pub(crate) use stats::stats;
-pub use stats::{BlockCounters, CpuCounters, InterfaceCounters, MemoryCounters, Stats};
-pub(crate) use top::top;
-pub(crate) use wait::wait;
+pub(crate) use stats::read_container_stats;
+pub use stats::{BlockIoCounters, ContainerUsage, CpuCounters, InterfaceCounters, MemoryCounters};
+pub(crate) use top::list_container_processes;
+pub(crate) use wait::wait_for_container;
 
 use bytes::Bytes;
 use skep_model::Timestamp;
@@ -68,29 +68,29 @@ use tokio::sync::mpsc;
 #[must_use]
 pub fn random_name() -> String {
     // Add digits, because collisions cannot be checked here.
-    names::generate(rand::random(), 1)
+    name_generator::generate_name(rand::random(), 1)
 }
 
 /// An output stream of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stream {
+pub enum OutputStreamKind {
     Stdout,
     Stderr,
 }
 
 /// A chunk of a process's stdout or stderr.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Chunk {
-    pub stream: Stream,
+pub struct OutputChunk {
+    pub stream: OutputStreamKind,
     pub data: Bytes,
 }
 
 /// A client's channels to an attached process. Dropping `input` closes stdin; `output` ends when the process's output
 /// does.
 #[derive(Debug)]
-pub struct Attached {
+pub struct AttachedStreams {
     pub tty: bool,
-    pub output: mpsc::Receiver<Chunk>,
+    pub output: mpsc::Receiver<OutputChunk>,
     /// The process's stdin; `None` if it was not requested or is not open.
     pub input: Option<mpsc::Sender<Bytes>>,
 }
@@ -120,7 +120,7 @@ pub struct LogOptions {
 /// One log line (or part of one) with its time; the newline is part of `data`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    pub stream: Stream,
+    pub stream: OutputStreamKind,
     pub at: Timestamp,
     pub data: Bytes,
 }

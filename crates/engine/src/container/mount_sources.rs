@@ -2,7 +2,7 @@
 //! only from dedicated threads with a timeout.
 
 use super::mounts::MountRequest;
-use super::subpaths::Subpaths;
+use super::volume_subpaths::VolumeSubpathMounts;
 use crate::dedicated_thread;
 use skep_model::container::{MountKind, MountPoint};
 use skep_model::{Error, Result};
@@ -13,9 +13,9 @@ use std::time::Duration;
 const ACCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates missing source directories for `-v` and rejects missing sources for `--mount`.
-pub(super) async fn prepare(mount_requests: &[MountRequest]) -> Result<()> {
+pub(super) async fn ensure_bind_sources_exist(mount_requests: &[MountRequest]) -> Result<()> {
     for request in mount_requests.iter().filter(|request| request.kind == MountKind::Bind) {
-        if exists(&request.source).await? {
+        if host_path_exists(&request.source).await? {
             continue;
         }
         if !request.create_source {
@@ -34,9 +34,9 @@ pub(super) async fn prepare(mount_requests: &[MountRequest]) -> Result<()> {
 
 /// Checks that the sources of a container's mounts still exist. Doing this before they are mounted gives the user an
 /// error that names the missing path.
-pub(super) async fn check(points: &[MountPoint], subpaths: &Subpaths) -> Result<()> {
+pub(super) async fn check_mount_sources_exist(points: &[MountPoint], subpaths: &VolumeSubpathMounts) -> Result<()> {
     for (index, point) in points.iter().enumerate() {
-        if point.kind.has_path() && !subpaths.contains(index) && !exists(&point.source).await? {
+        if point.kind.has_host_path() && !subpaths.is_subpath_mount(index) && !host_path_exists(&point.source).await? {
             return Err(Error::internal(format!(
                 "error while mounting volume '{}': no such file or directory",
                 point.source
@@ -46,7 +46,7 @@ pub(super) async fn check(points: &[MountPoint], subpaths: &Subpaths) -> Result<
     Ok(())
 }
 
-async fn exists(source: &str) -> Result<bool> {
+async fn host_path_exists(source: &str) -> Result<bool> {
     let path = PathBuf::from(source);
     let found = dedicated_thread::run_with_timeout(ACCESS_TIMEOUT, "mount", move || path.exists()).await;
     found.map_err(|error| error.context(format!("mount source path '{source}'")))
@@ -55,14 +55,16 @@ async fn exists(source: &str) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::container::mounts::mount_requests;
+    use crate::container::mounts::collect_mount_requests;
     use skep_model::container::{ContainerConfig, HostConfig, Mount};
 
     #[tokio::test]
     async fn a_missing_source_of_a_long_mount_is_an_error() {
         let mount = Mount { source: "/nosuchdir2".into(), target: "/x".into(), ..Default::default() };
         let host = HostConfig { mounts: vec![mount], ..Default::default() };
-        let error = prepare(&mount_requests(&ContainerConfig::default(), &host).unwrap()).await.unwrap_err();
+        let error = ensure_bind_sources_exist(&collect_mount_requests(&ContainerConfig::default(), &host).unwrap())
+            .await
+            .unwrap_err();
         assert_eq!(
             error.message,
             "invalid mount config for type \"bind\": bind source path does not exist: /nosuchdir2"
@@ -74,7 +76,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let source = dir.path().join("a/b");
         let host = HostConfig { binds: vec![format!("{}:/x", source.display())], ..Default::default() };
-        prepare(&mount_requests(&ContainerConfig::default(), &host).unwrap()).await.unwrap();
+        ensure_bind_sources_exist(&collect_mount_requests(&ContainerConfig::default(), &host).unwrap()).await.unwrap();
         assert!(source.is_dir());
     }
 }

@@ -26,7 +26,7 @@ const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 ///
 /// # Errors
 /// A target is not allowed. The message names the source, target and reason.
-pub(super) fn check(info: &ContainerInfo) -> Result<()> {
+pub(super) fn validate_proc_and_sys_targets(info: &ContainerInfo) -> Result<()> {
     let binds = info.mounts.iter().filter(|point| point.kind != MountKind::Tmpfs);
     let binds = binds.map(|point| (point.source.as_str(), point.destination.as_str()));
     let short = info.host.tmpfs.keys().map(String::as_str);
@@ -76,7 +76,11 @@ mod tests {
         };
         let tmpfs = tmpfs.iter().map(|target| ((*target).to_owned(), String::new())).collect();
         let host = HostConfig { tmpfs, ..HostConfig::default() };
-        check(&ContainerInfo { mounts: mounts.iter().map(point).collect(), host, ..ContainerInfo::default() })
+        validate_proc_and_sys_targets(&ContainerInfo {
+            mounts: mounts.iter().map(point).collect(),
+            host,
+            ..ContainerInfo::default()
+        })
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Parses and validates requested mounts, without side effects.
 
-use crate::paths::clean;
+use crate::paths::normalize_absolute_path;
 use crate::volume::driver::check_volume_name;
 use skep_model::container::{BindRecursion, ContainerConfig, HostConfig, Mount, MountKind};
 use skep_model::{Error, Result};
@@ -31,35 +31,35 @@ pub(crate) struct MountRequest {
 ///
 /// # Errors
 /// A mount is malformed, incomplete or duplicated. The messages match Docker's.
-pub(crate) fn mount_requests(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<MountRequest>> {
+pub(crate) fn collect_mount_requests(config: &ContainerConfig, host: &HostConfig) -> Result<Vec<MountRequest>> {
     let mut out = Vec::new();
     for bind in &host.binds {
-        let request = parse_bind(bind)?;
+        let request = parse_bind_spec(bind)?;
         let driver = if request.kind == MountKind::Volume { host.volume_driver.clone() } else { String::new() };
         out.push(MountRequest { driver, ..request });
     }
     for mount in &host.mounts {
-        if let Some(request) = check_mount(mount)? {
+        if let Some(request) = validate_mount(mount)? {
             out.push(request);
         }
     }
     for target in host.tmpfs.keys() {
-        check_target("tmpfs", target)?;
+        validate_mount_target("tmpfs", target)?;
     }
     let mut seen = BTreeSet::new();
     let tmpfs_mounts = host.mounts.iter().filter(|m| m.kind == MountKind::Tmpfs).map(|m| &m.target);
     for target in out.iter().map(|request| &request.target).chain(tmpfs_mounts).chain(host.tmpfs.keys()) {
-        if !seen.insert(clean(target)) {
+        if !seen.insert(normalize_absolute_path(target)) {
             return Err(Error::invalid(format!("Duplicate mount point: {target}")));
         }
     }
     for target in &config.volumes {
-        check_target("volume", target)?;
-        if seen.insert(clean(target)) {
+        validate_mount_target("volume", target)?;
+        if seen.insert(normalize_absolute_path(target)) {
             let driver = host.volume_driver.clone();
             out.push(MountRequest {
                 kind: MountKind::Volume,
-                target: clean(target),
+                target: normalize_absolute_path(target),
                 rw: true,
                 driver,
                 ..MountRequest::default()
@@ -70,7 +70,7 @@ pub(crate) fn mount_requests(config: &ContainerConfig, host: &HostConfig) -> Res
 }
 
 /// Parses `source:target[:options]`, or just `target` for an anonymous volume.
-fn parse_bind(text: &str) -> Result<MountRequest> {
+fn parse_bind_spec(text: &str) -> Result<MountRequest> {
     let bad = || Error::invalid(format!("invalid volume specification: '{text}'"));
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, mode) = match parts[..] {
@@ -82,22 +82,22 @@ fn parse_bind(text: &str) -> Result<MountRequest> {
     if target.is_empty() || (parts.len() > 1 && source.is_empty()) {
         return Err(bad());
     }
-    if clean(target) == "/" {
+    if normalize_absolute_path(target) == "/" {
         return Err(Error::invalid(format!(
             "invalid volume specification: '{text}': invalid mount config for type \"bind\": invalid specification: destination can't be '/'"
         )));
     }
     let is_path = source.starts_with('/');
     let kind = if is_path { MountKind::Bind } else { MountKind::Volume };
-    check_target(kind_name(kind), target)
+    validate_mount_target(mount_type_name(kind), target)
         .map_err(|error| error.context(format!("invalid volume specification: '{text}'")))?;
     if !is_path && !source.is_empty() {
         check_volume_name(source)?;
     }
     let mut request = MountRequest {
         kind,
-        source: if is_path { clean(source) } else { source.to_owned() },
-        target: clean(target),
+        source: if is_path { normalize_absolute_path(source) } else { source.to_owned() },
+        target: normalize_absolute_path(target),
         rw: true,
         mode: mode.to_owned(),
         create_source: true,
@@ -109,16 +109,16 @@ fn parse_bind(text: &str) -> Result<MountRequest> {
             "ro" | "readonly" => request.rw = false,
             "nocopy" if !is_path => request.no_copy = true,
             "z" | "Z" | "delegated" | "cached" | "consistent" => {}
-            option if is_path && is_propagation(option) => request.propagation = option.to_owned(),
+            option if is_path && is_propagation_mode(option) => request.propagation = option.to_owned(),
             _ => return Err(Error::invalid(format!("invalid mode: {mode}"))),
         }
     }
     Ok(request)
 }
 
-fn check_mount(mount: &Mount) -> Result<Option<MountRequest>> {
-    let kind = kind_name(mount.kind);
-    check_target(kind, &mount.target)?;
+fn validate_mount(mount: &Mount) -> Result<Option<MountRequest>> {
+    let kind = mount_type_name(mount.kind);
+    validate_mount_target(kind, &mount.target)?;
     let invalid = |why: &str| Error::invalid(format!("invalid mount config for type \"{kind}\": {why}"));
     match mount.kind {
         MountKind::Tmpfs => return Ok(None),
@@ -129,7 +129,7 @@ fn check_mount(mount: &Mount) -> Result<Option<MountRequest>> {
             if !mount.source.starts_with('/') {
                 return Err(invalid(&format!("invalid mount path: '{}' mount path must be absolute", mount.source)));
             }
-            if !mount.propagation.is_empty() && !is_propagation(&mount.propagation) {
+            if !mount.propagation.is_empty() && !is_propagation_mode(&mount.propagation) {
                 return Err(invalid(&format!("invalid propagation mode: {}", mount.propagation)));
             }
         }
@@ -141,7 +141,7 @@ fn check_mount(mount: &Mount) -> Result<Option<MountRequest>> {
     Ok(Some(MountRequest {
         kind: mount.kind,
         source: mount.source.clone(),
-        target: clean(&mount.target),
+        target: normalize_absolute_path(&mount.target),
         rw: !mount.readonly,
         mode: String::new(),
         propagation: mount.propagation.clone(),
@@ -155,7 +155,7 @@ fn check_mount(mount: &Mount) -> Result<Option<MountRequest>> {
     }))
 }
 
-fn check_target(kind: &str, target: &str) -> Result<()> {
+fn validate_mount_target(kind: &str, target: &str) -> Result<()> {
     if target.starts_with('/') && !target.contains('\0') {
         return Ok(());
     }
@@ -164,7 +164,7 @@ fn check_target(kind: &str, target: &str) -> Result<()> {
     )))
 }
 
-fn kind_name(kind: MountKind) -> &'static str {
+fn mount_type_name(kind: MountKind) -> &'static str {
     match kind {
         MountKind::Bind => "bind",
         MountKind::Volume => "volume",
@@ -173,7 +173,7 @@ fn kind_name(kind: MountKind) -> &'static str {
     }
 }
 
-pub(crate) fn is_propagation(text: &str) -> bool {
+pub(crate) fn is_propagation_mode(text: &str) -> bool {
     matches!(text, "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave")
 }
 
@@ -182,20 +182,20 @@ mod tests {
     use super::*;
 
     fn check_error(bind: &str, text: &str) {
-        let error = parse_bind(bind).unwrap_err();
+        let error = parse_bind_spec(bind).unwrap_err();
         assert!(error.message.contains(text), "{bind}: {}", error.message);
     }
 
     #[test]
     fn binds_and_volumes_parse() {
-        let bind = parse_bind("/a/../b:/c/:ro,z").unwrap();
+        let bind = parse_bind_spec("/a/../b:/c/:ro,z").unwrap();
         assert_eq!(
             (bind.kind, bind.source.as_str(), bind.target.as_str(), bind.rw),
             (MountKind::Bind, "/b", "/c", false)
         );
-        let volume = parse_bind("data:/d:nocopy").unwrap();
+        let volume = parse_bind_spec("data:/d:nocopy").unwrap();
         assert_eq!((volume.kind, volume.no_copy, volume.rw), (MountKind::Volume, true, true));
-        assert_eq!(parse_bind("/d").unwrap().kind, MountKind::Volume);
+        assert_eq!(parse_bind_spec("/d").unwrap().kind, MountKind::Volume);
     }
 
     #[test]
@@ -211,11 +211,11 @@ mod tests {
     #[test]
     fn a_target_is_used_once_and_an_image_volume_yields() {
         let host = HostConfig { binds: vec!["aa:/x".into(), "bb:/x/".into()], ..Default::default() };
-        let error = mount_requests(&ContainerConfig::default(), &host).unwrap_err();
+        let error = collect_mount_requests(&ContainerConfig::default(), &host).unwrap_err();
         assert_eq!(error.message, "Duplicate mount point: /x");
         let host = HostConfig { binds: vec!["data:/x".into()], ..Default::default() };
         let config = ContainerConfig { volumes: ["/x".to_owned(), "/y".to_owned()].into(), ..Default::default() };
-        let found = mount_requests(&config, &host).unwrap();
+        let found = collect_mount_requests(&config, &host).unwrap();
         assert_eq!(found.len(), 2);
         assert_eq!(found[1].source, "");
     }

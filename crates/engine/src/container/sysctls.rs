@@ -20,7 +20,7 @@ const IPC_SYSCTLS: [&str; 8] = [
 ///
 /// # Errors
 /// A sysctl belongs to a namespace that is shared with the host.
-pub(super) fn check(host: &HostConfig) -> Result<()> {
+pub(super) fn validate_sysctls(host: &HostConfig) -> Result<()> {
     for name in host.sysctls.keys() {
         let is_of_ipc = IPC_SYSCTLS.contains(&name.as_str()) || name.starts_with("fs.mqueue.");
         let (kind, mode) = match name.as_str() {
@@ -37,7 +37,7 @@ pub(super) fn check(host: &HostConfig) -> Result<()> {
 
 /// Returns the sysctls to set in a container's network namespace: the defaults plus the user's `net.*` values. The
 /// result is empty unless the container gets a new namespace (`is_new`).
-pub(super) fn for_new_network_namespace(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
+pub(super) fn sysctls_for_new_netns(info: &ContainerInfo, is_new: bool) -> BTreeMap<String, String> {
     let mut out = default_sysctls(info, is_new);
     let own = info.host.sysctls.iter().filter(|(name, _)| is_new && name.starts_with("net."));
     out.extend(own.map(|(name, value)| (name.clone(), value.clone())));
@@ -77,11 +77,11 @@ mod tests {
             ipc_mode: ipc.into(),
             ..HostConfig::default()
         };
-        let refused = check(&host("net.core.somaxconn", "host", "private")).unwrap_err().message;
+        let refused = validate_sysctls(&host("net.core.somaxconn", "host", "private")).unwrap_err().message;
         assert_eq!(refused, "sysctl \"net.core.somaxconn\" not allowed in host network namespace");
-        assert!(check(&host("fs.mqueue.msg_max", "bridge", "host")).is_err());
-        check(&host("net.core.somaxconn", "container:a", "host")).unwrap();
-        check(&host("kernel.msgmax", "host", "private")).unwrap();
+        assert!(validate_sysctls(&host("fs.mqueue.msg_max", "bridge", "host")).is_err());
+        validate_sysctls(&host("net.core.somaxconn", "container:a", "host")).unwrap();
+        validate_sysctls(&host("kernel.msgmax", "host", "private")).unwrap();
     }
 
     #[test]
@@ -92,7 +92,7 @@ mod tests {
             ..HostConfig::default()
         };
         let info = ContainerInfo { host, ..ContainerInfo::default() };
-        assert_eq!(for_new_network_namespace(&info, true)["net.core.somaxconn"], "1");
-        assert!(for_new_network_namespace(&info, false).is_empty());
+        assert_eq!(sysctls_for_new_netns(&info, true)["net.core.somaxconn"], "1");
+        assert!(sysctls_for_new_netns(&info, false).is_empty());
     }
 }

@@ -1,8 +1,8 @@
 //! Implements `top`: lists a container's processes in the format of `ps`.
 
-use crate::events::Events;
-use crate::paths::Paths;
-use crate::sys::kernel::Kernel;
+use crate::events::EventBus;
+use crate::paths::EnginePaths;
+use crate::sys::kernel_features::KernelFeatures;
 use chrono::{Local, TimeZone};
 use procfs::process::{Stat, Status};
 use procfs::{CurrentSI, FromRead, KernelStats};
@@ -31,27 +31,28 @@ struct ProcessRow {
     state: char,
 }
 
-pub(crate) fn top(
+pub(crate) fn list_container_processes(
     info: &ContainerInfo,
     ps_args: &str,
-    kernel: &Kernel,
-    paths: &Paths,
-    events: &Events,
+    kernel: &KernelFeatures,
+    paths: &EnginePaths,
+    events: &EventBus,
 ) -> Result<(Vec<String>, Vec<Vec<String>>)> {
     if !info.state.status.is_running() || info.state.pid == 0 {
         return Err(Error::conflict(format!("Container {} is not running", info.id)));
     }
     let columns = parse_ps_columns(ps_args)?;
-    events.emit_container(info, "top", &[]);
+    events.emit_container_event(info, "top", &[]);
     let users = host_user_names();
-    let boot_s = boot_time_s();
-    let rows = pids_of(kernel, &paths.cgroup_path(info)).into_iter().filter_map(|pid| read_row(pid, boot_s));
+    let boot_s = boot_time_secs();
+    let rows =
+        pids_in_cgroup(kernel, &paths.cgroup_path(info)).into_iter().filter_map(|pid| read_process_row(pid, boot_s));
     let rows = rows.map(|row| columns.iter().map(|column| format_cell(&row, column, &users)).collect()).collect();
     Ok((columns.iter().map(|column| column_title(column)).collect(), rows))
 }
 
 /// Returns the PIDs in a cgroup and its descendants.
-fn pids_of(kernel: &Kernel, cgroup_path: &str) -> Vec<u32> {
+fn pids_in_cgroup(kernel: &KernelFeatures, cgroup_path: &str) -> Vec<u32> {
     let controller = ["pids", "memory", "cpu", "freezer"].iter().find(|name| kernel.controllers.contains(**name));
     let dir = kernel.cgroup_dir(controller.unwrap_or(&"pids"), cgroup_path);
     let mut pids: Vec<u32> = walkdir::WalkDir::new(dir)
@@ -144,7 +145,7 @@ fn format_start_time(start_s: i64) -> String {
 }
 
 /// Reads one process. Returns `None` if it has exited since its cgroup was listed.
-fn read_row(pid: u32, boot_s: i64) -> Option<ProcessRow> {
+fn read_process_row(pid: u32, boot_s: i64) -> Option<ProcessRow> {
     let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
     let status = Status::from_file(format!("/proc/{pid}/status")).ok()?;
     // The `procfs` crate drops empty arguments and rejects those that are not UTF-8.
@@ -179,7 +180,7 @@ fn terminal_name(device: u64) -> String {
 
 /// Returns the boot time in Unix seconds. Used instead of `procfs::boot_time_secs`, which caches the value and so
 /// misses changes of the clock.
-fn boot_time_s() -> i64 {
+fn boot_time_secs() -> i64 {
     let stats = KernelStats::current().inspect_err(|error| tracing::debug!(%error, "cannot read the boot time"));
     stats.map_or(0, |stats| i64::try_from(stats.btime).unwrap_or(0))
 }
@@ -210,7 +211,7 @@ mod tests {
 
     #[test]
     fn our_own_process_can_be_read() {
-        let row = read_row(std::process::id(), boot_time_s()).unwrap();
+        let row = read_process_row(std::process::id(), boot_time_secs()).unwrap();
         assert_eq!(row.pid, std::process::id());
         assert_eq!(format_hms(3725), "01:02:05");
     }

@@ -4,7 +4,7 @@ use skep_model::{Error, Result};
 
 /// The identity that a process runs as.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct User {
+pub(crate) struct ProcessUser {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     /// Supplementary groups.
@@ -29,7 +29,7 @@ struct GroupEntry<'a> {
 ///
 /// # Errors
 /// A name is not in the container's passwd or group file. The message matches Docker's.
-pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group: &str) -> Result<User> {
+pub(crate) fn resolve_user(wanted: &str, extra_groups: &[String], passwd: &str, group: &str) -> Result<ProcessUser> {
     let (user, group_wanted) = match wanted.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (wanted, None),
@@ -40,22 +40,25 @@ pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group
     };
     let entry = passwd_entries(passwd).find(by_name);
     let mut resolved = match (&entry, number) {
-        (Some(entry), _) => {
-            User { uid: entry.uid, gid: entry.gid, groups: groups_of(entry.name, group), home: entry.home.to_owned() }
-        }
-        (None, Some(uid)) => User { uid, home: "/".into(), ..User::default() },
-        (None, None) if user.is_empty() => User { home: "/root".into(), ..User::default() },
+        (Some(entry), _) => ProcessUser {
+            uid: entry.uid,
+            gid: entry.gid,
+            groups: supplementary_gids(entry.name, group),
+            home: entry.home.to_owned(),
+        },
+        (None, Some(uid)) => ProcessUser { uid, home: "/".into(), ..ProcessUser::default() },
+        (None, None) if user.is_empty() => ProcessUser { home: "/root".into(), ..ProcessUser::default() },
         (None, None) => {
             return Err(Error::invalid(format!("unable to find user {user}: no matching entries in passwd file")));
         }
     };
     if let Some(wanted) = group_wanted {
-        resolved.gid = group_number(wanted, group)?;
+        resolved.gid = resolve_gid(wanted, group)?;
         // An explicit group replaces all group memberships from the files.
         resolved.groups.clear();
     }
     for extra in extra_groups {
-        let gid = group_number(extra, group)?;
+        let gid = resolve_gid(extra, group)?;
         if !resolved.groups.contains(&gid) {
             resolved.groups.push(gid);
         }
@@ -63,13 +66,13 @@ pub(crate) fn resolve(wanted: &str, extra_groups: &[String], passwd: &str, group
     if resolved.home.is_empty() {
         resolved.home = "/".into();
     }
-    check_ids([resolved.uid, resolved.gid].into_iter().chain(resolved.groups.iter().copied()))?;
+    validate_uids_and_gids([resolved.uid, resolved.gid].into_iter().chain(resolved.groups.iter().copied()))?;
     Ok(resolved)
 }
 
 /// Rejects a UID or GID of -1. setresuid(2) and chown(2) treat it as "leave unchanged", so the process or file would
 /// stay owned by root.
-pub(crate) fn check_ids(ids: impl IntoIterator<Item = u32>) -> Result<()> {
+pub(crate) fn validate_uids_and_gids(ids: impl IntoIterator<Item = u32>) -> Result<()> {
     if ids.into_iter().any(|id| id == u32::MAX) {
         let reserved = u32::MAX;
         let highest = u32::MAX - 1;
@@ -80,14 +83,14 @@ pub(crate) fn check_ids(ids: impl IntoIterator<Item = u32>) -> Result<()> {
     Ok(())
 }
 
-fn group_number(wanted: &str, group: &str) -> Result<u32> {
+fn resolve_gid(wanted: &str, group: &str) -> Result<u32> {
     let known = group_entries(group).find(|entry| entry.name == wanted).map(|entry| entry.gid);
     known
         .or_else(|| wanted.parse().ok())
         .ok_or_else(|| Error::invalid(format!("unable to find group {wanted}: no matching entries in group file")))
 }
 
-fn groups_of(user: &str, group: &str) -> Vec<u32> {
+fn supplementary_gids(user: &str, group: &str) -> Vec<u32> {
     group_entries(group)
         .filter(|entry| entry.members.split(',').any(|member| member.trim() == user))
         .map(|entry| entry.gid)
@@ -121,8 +124,8 @@ mod tests {
     const GROUP: &str = "root:x:0:\nwheel:x:10:root,web\nwww:x:34:\naudio:x:29:\n";
 
     fn check(wanted: &str, uid: u32, gid: u32, groups: &[u32], home: &str) {
-        let expect = User { uid, gid, groups: groups.to_vec(), home: home.into() };
-        assert_eq!(resolve(wanted, &[], PASSWD, GROUP).unwrap(), expect, "{wanted}");
+        let expect = ProcessUser { uid, gid, groups: groups.to_vec(), home: home.into() };
+        assert_eq!(resolve_user(wanted, &[], PASSWD, GROUP).unwrap(), expect, "{wanted}");
     }
 
     #[test]
@@ -137,9 +140,9 @@ mod tests {
 
     #[test]
     fn unknown_names_are_refused() {
-        let error = resolve("nobody", &[], PASSWD, GROUP).unwrap_err();
+        let error = resolve_user("nobody", &[], PASSWD, GROUP).unwrap_err();
         assert_eq!(error.message, "unable to find user nobody: no matching entries in passwd file");
-        assert!(resolve("web:nogroup", &[], PASSWD, GROUP).is_err());
+        assert!(resolve_user("web:nogroup", &[], PASSWD, GROUP).is_err());
     }
 
     #[test]
@@ -147,15 +150,15 @@ mod tests {
         let passwd = "u:x:4294967295:1::/:\ng:x:1:4294967295::/:\nm:x:2:2::/:\n";
         let group = "bad:x:4294967295:m\n";
         for wanted in ["4294967295", "+4294967295", "04294967295", "3:4294967295", "u", "g", "m", "3:bad"] {
-            assert!(resolve(wanted, &[], passwd, group).unwrap_err().message.contains("reserves"), "{wanted}");
+            assert!(resolve_user(wanted, &[], passwd, group).unwrap_err().message.contains("reserves"), "{wanted}");
         }
-        assert!(resolve("3", &["4294967295".into()], passwd, group).is_err());
-        assert_eq!(resolve("4294967294", &[], passwd, group).unwrap().uid, u32::MAX - 1);
+        assert!(resolve_user("3", &["4294967295".into()], passwd, group).is_err());
+        assert_eq!(resolve_user("4294967294", &[], passwd, group).unwrap().uid, u32::MAX - 1);
     }
 
     #[test]
     fn extra_groups_are_added_once() {
         let extra = ["wheel".to_owned(), "77".to_owned()];
-        assert_eq!(resolve("web", &extra, PASSWD, GROUP).unwrap().groups, [10, 77]);
+        assert_eq!(resolve_user("web", &extra, PASSWD, GROUP).unwrap().groups, [10, 77]);
     }
 }

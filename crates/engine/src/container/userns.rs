@@ -1,6 +1,6 @@
 //! Checks for containers with user namespace remapping (`userns-remap`).
 
-use crate::config::Defaults;
+use crate::config::EngineDefaults;
 use skep_model::container::HostConfig;
 use skep_model::{Error, Result};
 
@@ -8,8 +8,8 @@ use skep_model::{Error, Result};
 ///
 /// # Errors
 /// An option needs privileges on the host. The message matches Docker's.
-pub(crate) fn check_users(defaults: &Defaults, host: &HostConfig) -> Result<()> {
-    if defaults.user_range(host).is_none() {
+pub(crate) fn validate_userns_options(defaults: &EngineDefaults, host: &HostConfig) -> Result<()> {
+    if defaults.userns_range(host).is_none() {
         return Ok(());
     }
     let shares = |what: &str| format!("cannot share the host's {what} namespace when user namespaces are enabled");

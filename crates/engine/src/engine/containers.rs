@@ -2,9 +2,9 @@
 
 use super::Engine;
 use crate::container::{
-    self, AttachOptions, Attached, LogLine, LogOptions, RemoveOptions, Stats, WaitCondition, WaitResult,
+    self, AttachOptions, AttachedStreams, ContainerUsage, LogLine, LogOptions, RemoveOptions, WaitCondition, WaitResult,
 };
-use crate::shared::Shared;
+use crate::shared_state::SharedEngineState;
 use futures_util::future::BoxFuture;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerSpec, Resources, RestartPolicy};
@@ -15,81 +15,87 @@ use tokio::sync::mpsc;
 impl Engine {
     /// Creates a container and returns its ID and any warnings. Fails with 404 if the image is missing and 409 if the
     /// name is in use.
-    pub fn create(&self, spec: ContainerSpec) -> BoxFuture<'_, Result<(ContainerId, Vec<String>)>> {
+    pub fn create_container(&self, spec: ContainerSpec) -> BoxFuture<'_, Result<(ContainerId, Vec<String>)>> {
         Box::pin(async move {
             let containers = self.containers.clone();
-            self.shared.tasks.run(async move { containers.create(spec).await }).await
+            self.shared.tasks.run_to_completion(async move { containers.create(spec).await }).await
         })
     }
 
     /// Starts a container. Fails with `NotModified` if it is already running.
-    pub async fn start(&self, name: &str) -> Result<()> {
+    pub async fn start_container(&self, name: &str) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { containers.start(&name).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.start(&name).await }).await
     }
 
     /// Sends the stop signal, then SIGKILL after `timeout_s`. `None` uses the container's timeout; -1 waits forever.
-    pub async fn stop(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
+    pub async fn stop_container(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
         let signal = signal.map(str::to_owned);
-        self.shared.tasks.run(async move { containers.stop(&name, timeout_s, signal.as_deref()).await }).await
+        self.shared
+            .tasks
+            .run_to_completion(async move { containers.stop(&name, timeout_s, signal.as_deref()).await })
+            .await
     }
 
-    pub async fn restart(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
+    pub async fn restart_container(&self, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
         let signal = signal.map(str::to_owned);
-        self.shared.tasks.run(async move { containers.restart(&name, timeout_s, signal.as_deref()).await }).await
+        self.shared
+            .tasks
+            .run_to_completion(async move { containers.restart(&name, timeout_s, signal.as_deref()).await })
+            .await
     }
 
     /// Sends a signal to a container. `signal` is a number, or a name with or without `SIG`.
-    pub async fn kill(&self, name: &str, signal: &str) -> Result<()> {
+    pub async fn kill_container(&self, name: &str, signal: &str) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
         let signal = signal.to_owned();
-        self.shared.tasks.run(async move { containers.kill(&name, &signal).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.kill(&name, &signal).await }).await
     }
 
-    pub async fn pause(&self, name: &str) -> Result<()> {
+    pub async fn pause_container(&self, name: &str) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { containers.pause(&name).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.pause(&name).await }).await
     }
 
-    pub async fn unpause(&self, name: &str) -> Result<()> {
+    pub async fn unpause_container(&self, name: &str) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { containers.unpause(&name).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.unpause(&name).await }).await
     }
 
-    pub async fn remove(&self, name: &str, options: RemoveOptions) -> Result<()> {
+    pub async fn remove_container(&self, name: &str, options: RemoveOptions) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { containers.remove(&name, options).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.remove(&name, options).await }).await
     }
 
-    pub async fn rename(&self, name: &str, new_name: &str) -> Result<()> {
+    pub async fn rename_container(&self, name: &str, new_name: &str) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
         let new_name = new_name.to_owned();
-        self.shared.tasks.run(async move { containers.rename(&name, &new_name).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.rename(&name, &new_name).await }).await
     }
 
     /// Removes a `--link` alias. A running container keeps it until its next start.
     ///
     /// # Errors
     /// The container or the link does not exist.
-    pub async fn unlink(&self, name: &str, alias: &str) -> Result<()> {
+    pub async fn remove_link_alias(&self, name: &str, alias: &str) -> Result<()> {
         let containers = self.containers.clone();
         let name = name.to_owned();
         let alias = alias.to_owned();
-        self.shared.tasks.run(async move { containers.unlink(&name, &alias).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.remove_link_alias(&name, &alias).await }).await
     }
 
     /// Changes a container's resource limits and restart policy, even while it runs. Returns warnings.
-    pub async fn update(
+    pub async fn update_container(
         &self,
         name: &str,
         resources: Resources,
@@ -97,61 +103,61 @@ impl Engine {
     ) -> Result<Vec<String>> {
         let containers = self.containers.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { containers.update(&name, resources, restart).await }).await
+        self.shared.tasks.run_to_completion(async move { containers.update(&name, resources, restart).await }).await
     }
 
     /// Mounts this daemon's API sockets into the running containers that still bind-mount a previous daemon's sockets.
-    pub async fn remount_sockets(&self, sockets: &[std::path::PathBuf]) {
-        self.containers.remount_sockets(sockets).await;
+    pub async fn remount_api_sockets(&self, sockets: &[std::path::PathBuf]) {
+        self.containers.remount_api_sockets(sockets).await;
     }
 
     /// Returns a container's current state. Fails with `No such container: x`.
-    pub fn inspect(&self, name: &str) -> Result<Arc<ContainerInfo>> {
-        Ok(self.registry.find_any(name)?.info())
+    pub fn inspect_container(&self, name: &str) -> Result<Arc<ContainerInfo>> {
+        Ok(self.registry.find_including_unreadable(name)?.info())
     }
 
     /// Lists all containers except those that run plugins, newest first.
-    pub fn list(&self) -> Vec<Arc<ContainerInfo>> {
-        self.registry.visible()
+    pub fn list_containers(&self) -> Vec<Arc<ContainerInfo>> {
+        self.registry.list_excluding_plugins()
     }
 
     /// Returns the sizes in bytes of the writable layer and of the whole root file system.
-    pub async fn size(&self, name: &str) -> Result<(u64, u64)> {
-        self.containers.size(name).await
+    pub async fn container_disk_usage(&self, name: &str) -> Result<(u64, u64)> {
+        self.containers.disk_usage(name).await
     }
 
     /// Returns a future that resolves when the container meets `condition`, such as having exited. Watching starts with
     /// this call, so a change before the future's first poll is not missed.
-    pub fn wait(
+    pub fn wait_for_container(
         &self,
         name: &str,
         condition: WaitCondition,
     ) -> Result<impl Future<Output = WaitResult> + Send + 'static + use<>> {
-        container::wait(&self.registry, name, condition)
+        container::wait_for_container(&self.registry, name, condition)
     }
 
     /// Attaches to a container's standard streams. A client that attaches before the start is connected before the
     /// process runs.
-    pub async fn attach(&self, name: &str, options: AttachOptions) -> Result<Attached> {
+    pub async fn attach_to_container(&self, name: &str, options: AttachOptions) -> Result<AttachedStreams> {
         self.stdio.attach(name, options).await
     }
 
-    pub async fn resize(&self, name: &str, height: u16, width: u16) -> Result<()> {
-        self.stdio.resize(name, height, width).await
+    pub async fn resize_container_tty(&self, name: &str, height: u16, width: u16) -> Result<()> {
+        self.stdio.resize_terminal(name, height, width).await
     }
 
-    pub async fn logs(&self, name: &str, options: LogOptions) -> Result<mpsc::Receiver<LogLine>> {
+    pub async fn container_logs(&self, name: &str, options: LogOptions) -> Result<mpsc::Receiver<LogLine>> {
         self.logs.read(name, options).await
     }
 
     /// Lists a container's processes as `ps` column titles and rows.
-    pub async fn top(&self, name: &str, ps_args: &str) -> Result<(Vec<String>, Vec<Vec<String>>)> {
-        let Shared { kernel, paths, events, .. } = &*self.shared;
-        container::top(&*self.registry.info(name)?, ps_args, kernel, paths, events)
+    pub async fn list_container_processes(&self, name: &str, ps_args: &str) -> Result<(Vec<String>, Vec<Vec<String>>)> {
+        let SharedEngineState { kernel, paths, events, .. } = &*self.shared;
+        container::list_container_processes(&*self.registry.find_info(name)?, ps_args, kernel, paths, events)
     }
 
     /// Reads a container's resource counters; zeros if it does not run.
-    pub async fn stats(&self, name: &str) -> Result<Stats> {
-        Ok(container::stats(&*self.registry.info(name)?, &self.shared.kernel, &self.shared.paths))
+    pub async fn container_stats(&self, name: &str) -> Result<ContainerUsage> {
+        Ok(container::read_container_stats(&*self.registry.find_info(name)?, &self.shared.kernel, &self.shared.paths))
     }
 }

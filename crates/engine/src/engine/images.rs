@@ -3,9 +3,9 @@
 use super::Engine;
 use crate::build::{self, PruneOptions, PruneReport};
 use crate::dedicated_thread;
-use crate::image::{ImageStore, ImageUsersLookup, NewImage, Removed};
-use crate::image_usage::treat_needed_as_in_use;
-use crate::mutex::lock;
+use crate::image::{ContainersUsingImageFn, ImageStore, NewImage, UntaggedOrDeleted};
+use crate::image_usage::treat_images_as_in_use;
+use crate::mutex::lock_ignoring_poison;
 use async_trait::async_trait;
 use skep_model::Result;
 use skep_model::image::ImageInfo;
@@ -14,71 +14,73 @@ use std::sync::Weak;
 
 /// Keeps a prune from removing images that the swarm still needs, even though no container on this host uses them.
 #[async_trait]
-pub trait ImageGuard: Send + Sync {
+pub trait ImagePruneGuard: Send + Sync {
     /// Returns the IDs of the `images` that a prune must keep.
-    async fn needed(&self, images: &[ImageInfo]) -> BTreeSet<String>;
+    async fn images_to_keep(&self, images: &[ImageInfo]) -> BTreeSet<String>;
 
     /// Whether another node is known to keep this image with its tags. If so, the caller is expected to remove the
     /// local copy, and the swarm stops counting this node as having the image.
-    async fn is_kept_elsewhere(&self, id: &str) -> bool;
+    async fn is_kept_on_another_node(&self, id: &str) -> bool;
 }
 
 impl Engine {
-    pub async fn image_remove(&self, name: &str, force: bool) -> Result<Vec<Removed>> {
+    pub async fn image_remove(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeleted>> {
         let name = name.to_owned();
-        self.image_change(move |images, in_use| images.remove(&name, force, in_use)).await
+        self.run_image_removal(move |images, in_use| images.remove(&name, force, in_use)).await
     }
 
     /// Removes an image like [`Engine::image_remove`], but keeps its untagged parents.
-    pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<Removed>> {
+    pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeleted>> {
         let name = name.to_owned();
-        self.image_change(move |images, in_use| images.remove_keep_parents(&name, force, in_use)).await
+        self.run_image_removal(move |images, in_use| images.remove_keep_parents(&name, force, in_use)).await
     }
 
     /// Removes the named images in one transaction, skipping those that a container uses or the swarm still needs.
-    pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<Removed>> {
-        let needed = self.images_needed(&self.with_untagged_parents(&names)).await;
+    pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<UntaggedOrDeleted>> {
+        let needed = self.images_to_keep_in_prune(&self.images_with_untagged_parents(&names)).await;
         names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
-        self.image_change(move |images, in_use| images.prune(&names, &treat_needed_as_in_use(&needed, in_use))).await
+        self.run_image_removal(move |images, in_use| images.prune(&names, &treat_images_as_in_use(&needed, in_use)))
+            .await
     }
 
     /// Removes the build caches that are not in use.
     ///
     /// # Errors
     /// A cache cannot be removed. The caches removed before the failure stay removed.
-    pub async fn build_prune(&self, options: PruneOptions) -> Result<PruneReport> {
+    pub async fn prune_build_cache(&self, options: PruneOptions) -> Result<PruneReport> {
         let mut unnamed = self.images().list();
         unnamed.retain(|image| options.all && image.repo_tags.is_empty());
-        build::prune(self.builds().clone(), options, self.images_needed(&unnamed).await).await
+        build::prune_build_cache(self.image_builder().clone(), options, self.images_to_keep_in_prune(&unnamed).await)
+            .await
     }
 
-    /// Asks the registered [`ImageGuard`] which of `images` a prune must keep, and returns their IDs. The guard assumes
+    /// Asks the registered [`ImagePruneGuard`] which of `images` a prune must keep, and returns their IDs. The guard assumes
     /// that the caller goes on to remove the remaining images.
-    async fn images_needed(&self, images: &[ImageInfo]) -> BTreeSet<String> {
-        let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
+    async fn images_to_keep_in_prune(&self, images: &[ImageInfo]) -> BTreeSet<String> {
+        let guard = lock_ignoring_poison(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
-            Some(guard) if !images.is_empty() => guard.needed(images).await,
+            Some(guard) if !images.is_empty() => guard.images_to_keep(images).await,
             _ => BTreeSet::new(),
         }
     }
 
-    /// Whether another node keeps this image (see [`ImageGuard::is_kept_elsewhere`]). Always `false` outside a swarm.
-    pub async fn image_is_kept_elsewhere(&self, id: &str) -> bool {
-        let guard = lock(&self.guard).as_ref().and_then(Weak::upgrade);
+    /// Whether another node keeps this image (see [`ImagePruneGuard::is_kept_on_another_node`]). Always `false` outside a swarm.
+    pub async fn is_image_kept_on_another_node(&self, id: &str) -> bool {
+        let guard = lock_ignoring_poison(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
-            Some(guard) => guard.is_kept_elsewhere(id).await,
+            Some(guard) => guard.is_kept_on_another_node(id).await,
             None => false,
         }
     }
 
     /// Registers `guard`, which every image prune then asks for the images to keep. The registration ends when the
     /// guard is dropped.
-    pub fn set_image_guard(&self, guard: Weak<dyn ImageGuard>) {
-        *lock(&self.guard) = Some(guard);
+    pub fn set_image_prune_guard(&self, guard: Weak<dyn ImagePruneGuard>) {
+        *lock_ignoring_poison(&self.guard) = Some(guard);
     }
 
     /// Returns the named images and their untagged parents, which a prune would remove with them.
-    fn with_untagged_parents(&self, names: &[String]) -> Vec<ImageInfo> {
+    fn images_with_untagged_parents(&self, names: &[String]) -> Vec<ImageInfo> {
         let find = |name: &str| self.images().resolve(name).ok();
         let parent = |image: &ImageInfo| find(&image.parent).filter(|parent| parent.repo_tags.is_empty());
         let mut seen = BTreeSet::new();
@@ -86,13 +88,13 @@ impl Engine {
         all.filter(|image| seen.insert(image.id.clone())).collect()
     }
 
-    async fn image_change(
+    async fn run_image_removal(
         &self,
-        remove: impl FnOnce(&ImageStore, ImageUsersLookup<'_>) -> Result<Vec<Removed>> + Send + 'static,
-    ) -> Result<Vec<Removed>> {
+        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeleted>> + Send + 'static,
+    ) -> Result<Vec<UntaggedOrDeleted>> {
         let images = self.images.clone();
         // Layers may have millions of files.
-        dedicated_thread::run("image", move || images.remove_with(remove)).await
+        dedicated_thread::spawn_and_wait("image", move || images.remove_and_emit_events(remove)).await
     }
 
     /// Tags an image and emits an event. Blocks briefly.
@@ -101,15 +103,24 @@ impl Engine {
     }
 
     /// Emits an image event: `pull`, `push`, `load`, `save` or `import`.
-    pub fn image_event(&self, action: &str, id: &str, name: &str) {
-        self.shared.events.emit_image(action, id, name);
+    pub fn emit_image_event(&self, action: &str, id: &str, name: &str) {
+        self.shared.events.emit_image_event(action, id, name);
     }
 
     /// Creates an image from a container (`docker commit`) and returns its ID.
-    pub async fn commit(&self, name: &str, image: NewImage, reference: Option<&str>, pause: bool) -> Result<String> {
+    pub async fn commit_container(
+        &self,
+        name: &str,
+        image: NewImage,
+        reference: Option<&str>,
+        pause: bool,
+    ) -> Result<String> {
         let containers = self.containers.clone();
         let name = name.to_owned();
         let reference = reference.map(str::to_owned);
-        self.shared.tasks.run(async move { containers.commit(&name, image, reference.as_deref(), pause).await }).await
+        self.shared
+            .tasks
+            .run_to_completion(async move { containers.commit(&name, image, reference.as_deref(), pause).await })
+            .await
     }
 }

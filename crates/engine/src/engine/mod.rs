@@ -1,32 +1,35 @@
 //! The engine's public API. Each operation looks up its container, network or volume and runs to completion even if the
 //! caller is cancelled.
 
+mod container_files;
 mod containers;
 mod execs;
-mod files;
 mod images;
 mod networks;
-mod open;
 mod plugins;
+mod startup;
 mod volume_backups;
-mod volume_copies;
+mod volume_restore_and_move;
 mod volumes;
 
-use crate::build::Builds;
+use crate::build::ImageBuilder;
 use crate::config::EngineConfig;
-use crate::container::{AppArmor, AppArmorStatus, Archives, Containers, Execs, LogShipper, Logs, Registry, Stdio};
-use crate::events::Events;
+use crate::container::{
+    AppArmorProfiles, AppArmorStatus, ContainerFileAccess, ContainerIndex, ContainerLifecycle, ContainerLogReader,
+    ContainerStdio, ExecRunner, LogShipper,
+};
+use crate::events::EventBus;
 use crate::image::ImageStore;
-use crate::image_usage::Images;
+use crate::image_usage::ImageManager;
 use crate::netd::Netd;
-use crate::network::Networks;
+use crate::network::NetworkManager;
 use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
-use crate::shared::Shared;
-use crate::sys::kernel::Kernel;
-use crate::volume::Volumes;
+use crate::shared_state::SharedEngineState;
+use crate::sys::kernel_features::KernelFeatures;
+use crate::volume::VolumeManager;
 use futures_util::future::BoxFuture;
-pub use images::ImageGuard;
+pub use images::ImagePruneGuard;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
@@ -36,22 +39,22 @@ pub use volumes::VolumeWatcher;
 /// The container engine of this host. Cheap to clone; all clones share one state.
 #[derive(Clone)]
 pub struct Engine {
-    shared: Arc<Shared>,
-    registry: Arc<Registry>,
-    images: Arc<Images>,
-    networks: Arc<Networks>,
+    shared: Arc<SharedEngineState>,
+    registry: Arc<ContainerIndex>,
+    images: Arc<ImageManager>,
+    networks: Arc<NetworkManager>,
     installed: Arc<InstalledPlugins>,
-    volumes: Arc<Volumes>,
-    containers: Arc<Containers>,
-    execs: Arc<Execs>,
-    archives: Arc<Archives>,
-    logs: Arc<Logs>,
-    stdio: Arc<Stdio>,
+    volumes: Arc<VolumeManager>,
+    containers: Arc<ContainerLifecycle>,
+    execs: Arc<ExecRunner>,
+    archives: Arc<ContainerFileAccess>,
+    logs: Arc<ContainerLogReader>,
+    stdio: Arc<ContainerStdio>,
     shipper: Arc<LogShipper>,
     plugins: Arc<PluginManager>,
-    builds: Arc<Builds>,
-    apparmor: Arc<AppArmor>,
-    guard: Arc<Mutex<Option<Weak<dyn ImageGuard>>>>,
+    builds: Arc<ImageBuilder>,
+    apparmor: Arc<AppArmorProfiles>,
+    guard: Arc<Mutex<Option<Weak<dyn ImagePruneGuard>>>>,
     volume_watcher: Arc<Mutex<Option<Weak<dyn VolumeWatcher>>>>,
 }
 
@@ -61,8 +64,8 @@ impl Engine {
     /// on the current Tokio runtime, regardless of the caller.
     pub fn open(config: EngineConfig, netd: Arc<dyn Netd>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let engine = Self::assemble(config, netd).await?;
-            engine.recover().await?;
+            let engine = Self::create_components(config, netd).await?;
+            engine.recover_previous_state().await?;
             Ok(engine)
         })
     }
@@ -71,9 +74,9 @@ impl Engine {
     /// no containers.
     pub fn open_for_host_shutdown(config: EngineConfig, netd: Arc<dyn Netd>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let engine = Self::assemble(config, netd).await?;
+            let engine = Self::create_components(config, netd).await?;
             engine.begin_host_shutdown();
-            engine.recover().await?;
+            engine.recover_previous_state().await?;
             Ok(engine)
         })
     }
@@ -94,16 +97,16 @@ impl Engine {
     }
 
     /// Returns the image builder, which gives access to the build caches.
-    pub fn builds(&self) -> &Builds {
+    pub fn image_builder(&self) -> &ImageBuilder {
         &self.builds
     }
 
-    pub fn events(&self) -> &Events {
+    pub fn events(&self) -> &EventBus {
         &self.shared.events
     }
 
     /// Returns the features of the host's kernel.
-    pub fn kernel(&self) -> &Kernel {
+    pub fn kernel_features(&self) -> &KernelFeatures {
         &self.shared.kernel
     }
 
@@ -114,7 +117,7 @@ impl Engine {
 
     /// Returns the AppArmor profile applied to a container's processes on this host; empty for none.
     pub fn apparmor_profile<'a>(&self, info: &'a ContainerInfo) -> &'a str {
-        self.apparmor.displayed_profile(&info.apparmor_profile)
+        self.apparmor.profile_for_inspect(&info.apparmor_profile)
     }
 
     /// Stops accepting work and waits for operations in progress. Containers keep running.
@@ -123,8 +126,8 @@ impl Engine {
     }
 }
 
-impl AsRef<Builds> for Engine {
-    fn as_ref(&self) -> &Builds {
+impl AsRef<ImageBuilder> for Engine {
+    fn as_ref(&self) -> &ImageBuilder {
         &self.builds
     }
 }

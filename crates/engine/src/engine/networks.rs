@@ -10,13 +10,13 @@ impl Engine {
     /// Creates a network. Fails with 409 if the name already exists.
     pub async fn network_create(&self, spec: NetworkSpec) -> Result<NetworkId> {
         let networks = self.networks.clone();
-        self.shared.tasks.run(async move { networks.create(spec).await }).await
+        self.shared.tasks.run_to_completion(async move { networks.create(spec).await }).await
     }
 
     pub async fn network_remove(&self, name: &str) -> Result<()> {
         let networks = self.networks.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { networks.remove(&name).await }).await
+        self.shared.tasks.run_to_completion(async move { networks.remove(&name).await }).await
     }
 
     /// Returns a network's state. Fails with `network x not found`.
@@ -32,26 +32,32 @@ impl Engine {
         let containers = self.containers.clone();
         let network = network.to_owned();
         let container = container.to_owned();
-        self.shared.tasks.run(async move { containers.network_connect(&network, &container, config).await }).await
+        self.shared
+            .tasks
+            .run_to_completion(async move { containers.network_connect(&network, &container, config).await })
+            .await
     }
 
     pub async fn network_disconnect(&self, network: &str, container: &str, force: bool) -> Result<()> {
         let containers = self.containers.clone();
         let network = network.to_owned();
         let container = container.to_owned();
-        self.shared.tasks.run(async move { containers.network_disconnect(&network, &container, force).await }).await
+        self.shared
+            .tasks
+            .run_to_completion(async move { containers.network_disconnect(&network, &container, force).await })
+            .await
     }
 
     /// Registers a swarm network, so that containers can join it with addresses that the managers assigned. This does
     /// not create the network in the kernel, because the swarm agent has netd do that.
-    pub fn network_adopt(&self, info: NetworkInfo) {
-        self.networks.adopt(info);
+    pub fn register_swarm_network(&self, info: NetworkInfo) {
+        self.networks.register_swarm_network(info);
     }
 
     /// Returns `docker_gwbridge`, creating it on first use. It carries swarm tasks' outbound traffic and their
     /// published ports.
-    pub async fn gateway_network(&self) -> Result<NetworkInfo> {
+    pub async fn ensure_gateway_network(&self) -> Result<NetworkInfo> {
         let networks = self.networks.clone();
-        self.shared.tasks.run(async move { networks.gateway().await }).await
+        self.shared.tasks.run_to_completion(async move { networks.ensure_gateway_network().await }).await
     }
 }

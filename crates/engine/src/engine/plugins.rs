@@ -19,7 +19,7 @@ impl Engine {
 
     /// Returns the privileges that a plugin in a registry requires.
     pub async fn plugin_privileges(&self, remote: &str, auth: Option<RegistryAuth>) -> Result<Vec<Privilege>> {
-        self.plugins.privileges(remote, auth).await
+        self.plugins.fetch_required_privileges(remote, auth).await
     }
 
     /// Pulls a plugin and leaves it disabled. `granted` must include every privilege it requires.
@@ -34,7 +34,10 @@ impl Engine {
         let plugins = self.plugins.clone();
         let remote = remote.to_owned();
         let alias = alias.to_owned();
-        self.shared.tasks.run(async move { plugins.install(&remote, &alias, &granted, auth, progress).await }).await
+        self.shared
+            .tasks
+            .run_to_completion(async move { plugins.install(&remote, &alias, &granted, auth, progress).await })
+            .await
     }
 
     /// Replaces a disabled plugin with another version.
@@ -49,40 +52,43 @@ impl Engine {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
         let remote = remote.to_owned();
-        self.shared.tasks.run(async move { plugins.upgrade(&name, &remote, &granted, auth, progress).await }).await
+        self.shared
+            .tasks
+            .run_to_completion(async move { plugins.upgrade(&name, &remote, &granted, auth, progress).await })
+            .await
     }
 
     /// Creates a plugin from an archive that contains `config.json` and `rootfs/`.
     pub async fn plugin_create(&self, name: &str, archive: impl AsyncRead + Send + Unpin + 'static) -> Result<String> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { plugins.create(&name, archive).await }).await
+        self.shared.tasks.run_to_completion(async move { plugins.create(&name, archive).await }).await
     }
 
     /// Starts a plugin and waits up to `timeout_s` for its first response; 0 means 30 seconds.
     pub async fn plugin_enable(&self, name: &str, timeout_s: u64) -> Result<()> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { plugins.enable(&name, timeout_s).await }).await
+        self.shared.tasks.run_to_completion(async move { plugins.enable(&name, timeout_s).await }).await
     }
 
     /// Stops a plugin. With `force`, does so even while volumes use it.
     pub async fn plugin_disable(&self, name: &str, force: bool) -> Result<()> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { plugins.disable(&name, force).await }).await
+        self.shared.tasks.run_to_completion(async move { plugins.disable(&name, force).await }).await
     }
 
-    pub async fn plugin_set(&self, name: &str, settings: Vec<String>) -> Result<()> {
+    pub async fn plugin_configure(&self, name: &str, settings: Vec<String>) -> Result<()> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { plugins.set(&name, &settings).await }).await
+        self.shared.tasks.run_to_completion(async move { plugins.update_settings(&name, &settings).await }).await
     }
 
     pub async fn plugin_remove(&self, name: &str, force: bool) -> Result<PluginInfo> {
         let plugins = self.plugins.clone();
         let name = name.to_owned();
-        self.shared.tasks.run(async move { plugins.remove(&name, force).await }).await
+        self.shared.tasks.run_to_completion(async move { plugins.remove(&name, force).await }).await
     }
 
     pub async fn plugin_push(&self, name: &str, auth: Option<RegistryAuth>, progress: ProgressSender) -> Result<()> {

@@ -46,8 +46,8 @@ pub struct BackupRequest {
 }
 
 /// A backup in progress. Dropping it resumes its containers and unlocks its volumes.
-struct Backup {
-    sources: Vec<BackupSource>,
+struct RunningBackup {
+    sources: Vec<VolumeToBackUp>,
     /// Signalled on each write to the archive, so that the task that watches the backup can detect a stall.
     progress: watch::Sender<()>,
     /// Signals that invalidate the backup. Each token is cancelled if the volumes may have changed, and is paired with
@@ -55,7 +55,7 @@ struct Backup {
     hazards: Vec<(CancellationToken, String)>,
 }
 
-struct BackupSource {
+struct VolumeToBackUp {
     name: String,
     directory: PathBuf,
     device: u64,
@@ -70,40 +70,40 @@ impl Engine {
         let request =
             BackupRequest { volumes: vec![name.to_owned()], command: command.to_owned(), ..BackupRequest::default() };
         let backup = self.begin_backup(request).await?;
-        archive_stream::stream(move |out| backup.write(&backup.sources[0], out))
+        archive_stream::stream_archive_from_thread(move |out| backup.write_volume_archive(&backup.sources[0], out))
     }
 
     /// Writes each volume's archive to the corresponding file and syncs it to disk.
-    pub async fn volumes_backup_to_files(&self, request: BackupRequest, files: Vec<File>) -> Result<()> {
+    pub async fn back_up_volumes_to_files(&self, request: BackupRequest, files: Vec<File>) -> Result<()> {
         let backup = self.begin_backup(request).await?;
-        dedicated_thread::run("volume", move || backup.write_files(&files)).await
+        dedicated_thread::spawn_and_wait("volume", move || backup.write_archives_to_files(&files)).await
     }
 
     /// Backs up several volumes into one stream of frames, which [`crate::volume::backup_frames::read_frame`] decodes.
     /// Also returns the volumes' size on disk.
-    pub async fn volumes_backup_as_frames(&self, request: BackupRequest) -> Result<(u64, ArchiveStream)> {
+    pub async fn stream_volume_backups(&self, request: BackupRequest) -> Result<(u64, ArchiveStream)> {
         // Measure before pausing to keep the pause short, and again after a command to include its dump.
         let names = request.volumes.clone();
         let has_command = !request.command.is_empty();
-        let mut bytes = self.volumes_size(&names).await?;
+        let mut bytes = self.total_volume_size(&names).await?;
         let backup = self.begin_backup(request).await?;
         if has_command {
-            bytes = self.volumes_size(&names).await?;
+            bytes = self.total_volume_size(&names).await?;
         }
         let spool = tempfile::tempfile_in(&self.shared.config.data_root)
-            .and_then(|file| Ok(DiskSpace::of(&file)?.has_room_for(bytes * SPOOL_ROOM_FACTOR).then_some(file)))
+            .and_then(|file| Ok(DiskSpace::measure(&file)?.has_room_for(bytes * SPOOL_ROOM_FACTOR).then_some(file)))
             .inspect_err(|error| tracing::warn!(%error, "a backup is sent without a temporary file"));
         let stream: ArchiveStream = match spool {
             // Spooling makes the pause independent of the upload speed.
             Ok(Some(file)) => Box::new(tokio::fs::File::from_std(
-                dedicated_thread::run("volume", move || backup.spool_to_file(file)).await?,
+                dedicated_thread::spawn_and_wait("volume", move || backup.spool_to_file(file)).await?,
             )),
-            Ok(None) | Err(_) => archive_stream::stream(move |out| backup.send(out))?,
+            Ok(None) | Err(_) => archive_stream::stream_archive_from_thread(move |out| backup.stream_archives(out))?,
         };
         Ok((bytes, stream))
     }
 
-    async fn volumes_size(&self, names: &[String]) -> Result<u64> {
+    async fn total_volume_size(&self, names: &[String]) -> Result<u64> {
         let mut bytes = 0;
         for name in names {
             bytes += self.volume_size_on_disk(name).await?;
@@ -111,12 +111,12 @@ impl Engine {
         Ok(bytes)
     }
 
-    async fn begin_backup(&self, request: BackupRequest) -> Result<Backup> {
+    async fn begin_backup(&self, request: BackupRequest) -> Result<RunningBackup> {
         let engine = self.clone();
-        self.shared.tasks.run(async move { engine.prepare_backup(&request).await }).await
+        self.shared.tasks.run_to_completion(async move { engine.prepare_backup(&request).await }).await
     }
 
-    async fn prepare_backup(&self, request: &BackupRequest) -> Result<Backup> {
+    async fn prepare_backup(&self, request: &BackupRequest) -> Result<RunningBackup> {
         let names: BTreeSet<String> = request.volumes.iter().cloned().collect();
         let (lock, is_dumped) = match self.run_dump_command(request, &names).await? {
             Some(lock) => (lock, true),
@@ -125,7 +125,8 @@ impl Engine {
         let stalled = CancellationToken::new();
         let hazards = vec![(stalled.clone(), "the backup was not read for a minute".to_owned())];
         let (progress, written) = watch::channel(());
-        let mut backup = Backup { sources: self.backup_sources(&request.volumes).await?, progress, hazards };
+        let mut backup =
+            RunningBackup { sources: self.resolve_volumes_to_back_up(&request.volumes).await?, progress, hazards };
         let mut pauses = Vec::new();
         let paused =
             if is_dumped { Ok(()) } else { self.pause_containers_using(&names, &mut backup, &mut pauses).await };
@@ -144,7 +145,7 @@ impl Engine {
             if !user.name.trim_start_matches('/').starts_with(&request.container_prefix) {
                 continue;
             }
-            if self.runs_after_other_backups(&user).await {
+            if self.wait_for_backup_pause_to_end(&user).await {
                 self.run_backup_command(&user, &request.command).await?;
                 return Ok(Some(lock));
             }
@@ -154,7 +155,7 @@ impl Engine {
 
     /// Waits until the container `user` is no longer paused by another backup. Returns whether the container is running
     /// afterwards.
-    async fn runs_after_other_backups(&self, user: &ContainerInfo) -> bool {
+    async fn wait_for_backup_pause_to_end(&self, user: &ContainerInfo) -> bool {
         let Ok(container) = self.registry.find(user.id.as_str()) else { return false };
         let mut changes = container.subscribe();
         loop {
@@ -176,26 +177,31 @@ impl Engine {
         let name = user.name.trim_start_matches('/');
         let output = Mutex::default();
         let words = ["sh", "-c", command].map(str::to_owned).into();
-        let run = self.execs.exec_probe(&container, words, &output, COMMAND_OUTPUT_MAX);
+        let run = self.execs.run_probe_command(&container, words, &output, COMMAND_OUTPUT_MAX);
         let what = format!("the backup command in container {name}");
         match tokio::time::timeout(COMMAND_TIMEOUT, run).await {
             Err(_) => Err(Error::internal(format!("{what} did not end within 6 hours"))),
             Ok(Err(error)) => Err(error.context(what)),
             Ok(Ok(0)) => Ok(()),
             Ok(Ok(code)) => {
-                let output = String::from_utf8_lossy(&crate::mutex::lock(&output)).trim().to_owned();
+                let output = String::from_utf8_lossy(&crate::mutex::lock_ignoring_poison(&output)).trim().to_owned();
                 let output = if output.is_empty() { "it printed nothing" } else { &output };
                 Err(Error::conflict(format!("{what} ended with exit code {code}: {output}")))
             }
         }
     }
 
-    async fn backup_sources(&self, names: &[String]) -> Result<Vec<BackupSource>> {
+    async fn resolve_volumes_to_back_up(&self, names: &[String]) -> Result<Vec<VolumeToBackUp>> {
         let mut sources = Vec::new();
         for name in names {
             let directory = PathBuf::from(self.require_local_volume(name).await?.mountpoint);
-            let metadata = directory.metadata().map_err(ImageError::file("reading", &directory))?;
-            sources.push(BackupSource { name: name.clone(), directory, device: metadata.dev(), inode: metadata.ino() });
+            let metadata = directory.metadata().map_err(ImageError::wrap_file_error("reading", &directory))?;
+            sources.push(VolumeToBackUp {
+                name: name.clone(),
+                directory,
+                device: metadata.dev(),
+                inode: metadata.ino(),
+            });
         }
         Ok(sources)
     }
@@ -205,7 +211,7 @@ impl Engine {
     async fn pause_containers_using(
         &self,
         names: &BTreeSet<String>,
-        backup: &mut Backup,
+        backup: &mut RunningBackup,
         pauses: &mut Vec<BackupPause>,
     ) -> Result<()> {
         for user in self.running_containers_using(names) {
@@ -249,7 +255,7 @@ impl Engine {
 
     pub(super) async fn require_local_volume(&self, name: &str) -> Result<VolumeInfo> {
         let volume = self.volume_inspect(name).await?;
-        if volume.is_on_this_disk() {
+        if volume.is_stored_in_data_root() {
             return Ok(volume);
         }
         Err(Error::invalid(format!(
@@ -262,14 +268,15 @@ impl Engine {
         let uses = |info: &Arc<ContainerInfo>| {
             info.state.status.is_running() && info.mounts.iter().any(|mount| volumes.contains(&mount.name))
         };
-        self.list().into_iter().filter(uses).collect()
+        self.list_containers().into_iter().filter(uses).collect()
     }
 }
 
-impl Backup {
-    fn write<W: Write>(&self, source: &BackupSource, out: W) -> ImageResult<W> {
-        let mut watched = ConsistencyWriter { out, backup: self, source, failure: None };
-        let written = archive::write(&source.directory, archive::Options::default(), &mut watched).map(|_| ());
+impl RunningBackup {
+    fn write_volume_archive<W: Write>(&self, source: &VolumeToBackUp, out: W) -> ImageResult<W> {
+        let mut watched = ConsistencyCheckingWriter { out, backup: self, source, failure: None };
+        let written =
+            archive::write_volume_archive(&source.directory, archive::Options::default(), &mut watched).map(|_| ());
         // Prefer the writer's failure; the packer's error would blame the file being written.
         let error = match (watched.failure, written) {
             (None, Ok(())) => return Ok(watched.out),
@@ -279,38 +286,40 @@ impl Backup {
         Err(error.context(format!("volume {}", source.name)).into())
     }
 
-    fn write_files(self, files: &[File]) -> Result<()> {
+    fn write_archives_to_files(self, files: &[File]) -> Result<()> {
         for (source, file) in self.sources.iter().zip(files) {
             // Keep free space in reserve only on the volume's own disk; a dedicated backup disk may be filled.
             let reserve = (file.metadata()?.dev() == source.device).then(FreeSpaceGuard::default);
-            self.write(source, GuardedFile { file, reserve })?;
+            self.write_volume_archive(source, FreeSpaceCheckingWriter { file, reserve })?;
         }
         // Resume the containers before syncing to disk.
         drop(self);
         Ok(files.iter().try_for_each(File::sync_all)?)
     }
 
-    fn write_frames<W: Write>(&self, frames: &mut FrameWriter<W>) -> ImageResult<()> {
+    fn write_archives_as_frames<W: Write>(&self, frames: &mut FrameWriter<W>) -> ImageResult<()> {
         for source in &self.sources {
-            self.write(source, &mut *frames)?.end_archive().map_err(ImageError::io("writing the backup"))?;
+            self.write_volume_archive(source, &mut *frames)?
+                .end_archive()
+                .map_err(ImageError::wrap_io_error("writing the backup"))?;
         }
         Ok(())
     }
 
     fn spool_to_file(self, file: File) -> Result<File> {
-        let guarded = GuardedFile { file: &file, reserve: Some(FreeSpaceGuard::default()) };
+        let guarded = FreeSpaceCheckingWriter { file: &file, reserve: Some(FreeSpaceGuard::default()) };
         let mut frames = FrameWriter(BufWriter::new(guarded));
-        self.write_frames(&mut frames)?;
+        self.write_archives_as_frames(&mut frames)?;
         frames.flush()?;
         drop(frames);
         (&file).rewind()?;
         Ok(file)
     }
 
-    fn send<W: Write>(self, out: W) -> ImageResult<W> {
+    fn stream_archives<W: Write>(self, out: W) -> ImageResult<W> {
         let mut frames = FrameWriter(out);
-        if let Err(error) = self.write_frames(&mut frames) {
-            frames.fail(&error.to_string()).map_err(ImageError::io("reporting a failed backup"))?;
+        if let Err(error) = self.write_archives_as_frames(&mut frames) {
+            frames.write_failure(&error.to_string()).map_err(ImageError::wrap_io_error("reporting a failed backup"))?;
         }
         Ok(frames.0)
     }
@@ -318,15 +327,15 @@ impl Backup {
 
 /// A writer for a volume's backup archive that reports progress, and fails as soon as the volume may have changed. The
 /// archive's last write comes after the last read of the volume, so an archive that completes is consistent.
-struct ConsistencyWriter<'a, W> {
+struct ConsistencyCheckingWriter<'a, W> {
     out: W,
-    backup: &'a Backup,
-    source: &'a BackupSource,
+    backup: &'a RunningBackup,
+    source: &'a VolumeToBackUp,
     failure: Option<String>,
 }
 
-impl<W> ConsistencyWriter<'_, W> {
-    fn check(&self) -> io::Result<()> {
+impl<W> ConsistencyCheckingWriter<'_, W> {
+    fn ensure_volumes_unchanged(&self) -> io::Result<()> {
         if let Some((_, description)) = self.backup.hazards.iter().find(|(event, _)| event.is_cancelled()) {
             return Err(io::Error::other(format!("{description}: run the backup again")));
         }
@@ -338,10 +347,10 @@ impl<W> ConsistencyWriter<'_, W> {
     }
 }
 
-impl<W: Write> Write for ConsistencyWriter<'_, W> {
+impl<W: Write> Write for ConsistencyCheckingWriter<'_, W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.backup.progress.send_replace(());
-        let written = self.check().and_then(|()| self.out.write_all(data));
+        let written = self.ensure_volumes_unchanged().and_then(|()| self.out.write_all(data));
         if let Err(error) = &written {
             self.failure.get_or_insert_with(|| error.to_string());
         }
@@ -354,15 +363,15 @@ impl<W: Write> Write for ConsistencyWriter<'_, W> {
 }
 
 /// A file writer that fails before the disk's free space falls below a safety margin.
-struct GuardedFile<'a> {
+struct FreeSpaceCheckingWriter<'a> {
     file: &'a File,
     reserve: Option<FreeSpaceGuard>,
 }
 
-impl Write for GuardedFile<'_> {
+impl Write for FreeSpaceCheckingWriter<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         if let Some(reserve) = &mut self.reserve {
-            reserve.check_write(self.file, data.len())?;
+            reserve.check_space_for_write(self.file, data.len())?;
         }
         self.file.write(data)
     }

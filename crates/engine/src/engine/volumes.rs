@@ -1,7 +1,7 @@
 //! The engine's volume operations.
 
 use super::Engine;
-use crate::mutex::lock;
+use crate::mutex::lock_ignoring_poison;
 use async_trait::async_trait;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Result, Timestamp};
@@ -12,19 +12,19 @@ use std::sync::Weak;
 /// so that the swarm's managers already know of it if the client queries them next.
 #[async_trait]
 pub trait VolumeWatcher: Send + Sync {
-    async fn volumes_changed(&self);
+    async fn on_volumes_changed(&self);
 }
 
 impl Engine {
     /// Registers `watcher` for volume changes until the watcher is dropped.
-    pub fn watch_volumes(&self, watcher: Weak<dyn VolumeWatcher>) {
-        *lock(&self.volume_watcher) = Some(watcher);
+    pub fn set_volume_watcher(&self, watcher: Weak<dyn VolumeWatcher>) {
+        *lock_ignoring_poison(&self.volume_watcher) = Some(watcher);
     }
 
-    pub(super) async fn announce_volume(&self, volume: &VolumeInfo) {
-        let watcher = lock(&self.volume_watcher).as_ref().and_then(Weak::upgrade);
-        if let Some(watcher) = watcher.filter(|_| !volume.anonymous && volume.is_on_this_disk()) {
-            watcher.volumes_changed().await;
+    pub(super) async fn notify_volume_watcher(&self, volume: &VolumeInfo) {
+        let watcher = lock_ignoring_poison(&self.volume_watcher).as_ref().and_then(Weak::upgrade);
+        if let Some(watcher) = watcher.filter(|_| !volume.anonymous && volume.is_stored_in_data_root()) {
+            watcher.on_volumes_changed().await;
         }
     }
 
@@ -38,15 +38,18 @@ impl Engine {
         let volumes = self.volumes.clone();
         let name = name.to_owned();
         let driver = driver.to_owned();
-        let created =
-            self.shared.tasks.run(async move { volumes.create(&name, &driver, options, labels).await }).await?;
-        self.announce_volume(&created).await;
+        let created = self
+            .shared
+            .tasks
+            .run_to_completion(async move { volumes.create(&name, &driver, options, labels).await })
+            .await?;
+        self.notify_volume_watcher(&created).await;
         Ok(created)
     }
 
     /// Returns a volume's state, also querying volume plugins.
     pub async fn volume_inspect(&self, name: &str) -> Result<VolumeInfo> {
-        self.volumes.find_anywhere(name).await
+        self.volumes.find_locally_or_in_plugins(name).await
     }
 
     /// Lists the volumes that were created on this host.
@@ -55,12 +58,12 @@ impl Engine {
     }
 
     /// Lists all volumes, including those known only to plugins. Also returns a warning for each unresponsive plugin.
-    pub async fn volume_list_everywhere(&self) -> (Vec<VolumeInfo>, Vec<String>) {
-        self.volumes.list_everywhere().await
+    pub async fn list_local_and_plugin_volumes(&self) -> (Vec<VolumeInfo>, Vec<String>) {
+        self.volumes.list_local_and_plugin_volumes().await
     }
 
     /// Returns the names of the plugins currently available as volume drivers, without contacting them.
-    pub fn volume_plugins(&self) -> Vec<String> {
+    pub fn volume_plugin_names(&self) -> Vec<String> {
         self.volumes.plugin_names()
     }
 
@@ -68,33 +71,33 @@ impl Engine {
         let volumes = self.volumes.clone();
         let name = name.to_owned();
         let users = self.registry.clone();
-        let known = self.volume_find(&name);
-        self.shared.tasks.run(async move { volumes.remove(&name, force, &*users).await }).await?;
+        let known = self.find_volume_on_this_host(&name);
+        self.shared.tasks.run_to_completion(async move { volumes.remove(&name, force, &*users).await }).await?;
         if let Some(removed) = known {
-            self.announce_volume(&removed).await;
+            self.notify_volume_watcher(&removed).await;
         }
         Ok(())
     }
 
     /// Finds a volume that was created on this host, without querying plugins.
-    pub fn volume_find(&self, name: &str) -> Option<VolumeInfo> {
-        self.volumes.find_created(name)
+    pub fn find_volume_on_this_host(&self, name: &str) -> Option<VolumeInfo> {
+        self.volumes.find_on_this_host(name)
     }
 
     /// Marks the local volume as outdated by setting [`VolumeInfo::stale_since`], because services now use the volume
     /// of that name on another node. The volume's creation time must equal `created`, so that a recreated volume is not
     /// marked by mistake.
-    pub async fn volume_mark_stale(&self, name: &str, created: Timestamp, since: Timestamp) -> Result<()> {
-        let volume = self.volumes.edit(name, created, |volume| volume.stale_since = since)?;
-        self.announce_volume(&volume).await;
+    pub async fn mark_volume_copy_stale(&self, name: &str, created: Timestamp, since: Timestamp) -> Result<()> {
+        let volume = self.volumes.update_record(name, created, |volume| volume.stale_since = since)?;
+        self.notify_volume_watcher(&volume).await;
         Ok(())
     }
 
     /// Records in [`VolumeInfo::used_by`] which service replica (`slot`) uses a volume. Does nothing for a volume whose
     /// data is stored outside the data root.
-    pub fn volume_set_used_by(&self, name: &str, slot: &str) -> Result<()> {
-        if let Some(volume) = self.volume_find(name).filter(VolumeInfo::is_on_this_disk) {
-            self.volumes.edit(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;
+    pub fn record_slot_using_volume(&self, name: &str, slot: &str) -> Result<()> {
+        if let Some(volume) = self.find_volume_on_this_host(name).filter(VolumeInfo::is_stored_in_data_root) {
+            self.volumes.update_record(name, volume.created, |volume| slot.clone_into(&mut volume.used_by))?;
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ type ArchiveWriter = BufWriter<File>;
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Runs `produce` on a dedicated thread and returns a stream of the bytes it writes.
-pub(crate) fn stream(
+pub(crate) fn stream_archive_from_thread(
     produce: impl FnOnce(ArchiveWriter) -> ImageResult<ArchiveWriter> + Send + 'static,
 ) -> Result<ArchiveStream> {
     let (sender, receiver) = pipe::pipe()?;
@@ -30,25 +30,26 @@ pub(crate) fn stream(
     let end = writer.try_clone()?;
     let failure = Arc::new(OnceLock::new());
     let shared_failure = Arc::clone(&failure);
-    dedicated_thread::start("archive", move || {
+    dedicated_thread::spawn("archive", move || {
         let produced = produce(BufWriter::with_capacity(CHUNK_BYTES, writer));
-        let written = produced.and_then(|mut writer| writer.flush().map_err(ImageError::io("writing an archive")));
+        let written =
+            produced.and_then(|mut writer| writer.flush().map_err(ImageError::wrap_io_error("writing an archive")));
         if let Err(error) = written {
             // If the reader has gone away, this error is never reported.
             let _ = shared_failure.set(error.to_string());
         }
         drop(end);
     })?;
-    Ok(Box::new(Archive { receiver, failure }))
+    Ok(Box::new(ArchivePipeReader { receiver, failure }))
 }
 
 /// The read end of a streamed archive. An incomplete archive ends with an error instead of EOF.
-struct Archive {
+struct ArchivePipeReader {
     receiver: pipe::Receiver,
     failure: Arc<OnceLock<String>>,
 }
 
-impl AsyncRead for Archive {
+impl AsyncRead for ArchivePipeReader {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

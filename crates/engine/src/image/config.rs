@@ -5,8 +5,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 use skep_model::Timestamp;
 use skep_model::container::{ContainerConfig, HealthConfig};
-use skep_model::network::PortKey;
-use skep_model::stored::Unknown;
+use skep_model::network::PortAndProtocol;
+use skep_model::stored::UnknownFields;
 use skep_registry::Digest;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,20 +18,20 @@ pub(crate) const LAYERS_MAX: usize = 500;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ImageConfig {
-    #[serde(deserialize_with = "null_is_default")]
+    #[serde(deserialize_with = "deserialize_null_as_default")]
     pub(crate) architecture: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) variant: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) author: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) comment: String,
-    #[serde(deserialize_with = "null_is_default")]
-    pub(crate) config: RunConfig,
+    #[serde(deserialize_with = "deserialize_null_as_default")]
+    pub(crate) config: ContainerDefaults,
     pub(crate) created: Option<String>,
-    #[serde(deserialize_with = "null_is_default")]
-    pub(crate) history: Vec<ConfigHistory>,
-    #[serde(deserialize_with = "null_is_default")]
+    #[serde(deserialize_with = "deserialize_null_as_default")]
+    pub(crate) history: Vec<ConfigHistoryEntry>,
+    #[serde(deserialize_with = "deserialize_null_as_default")]
     pub(crate) os: String,
     pub(crate) rootfs: RootFs,
 }
@@ -42,72 +42,72 @@ pub(crate) struct ImageConfig {
 pub(crate) struct RootFs {
     #[serde(rename = "type")]
     pub(crate) kind: String,
-    #[serde(deserialize_with = "null_is_default")]
+    #[serde(deserialize_with = "deserialize_null_as_default")]
     pub(crate) diff_ids: Vec<Digest>,
 }
 
 /// One build step in an image's history.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ConfigHistory {
+pub(crate) struct ConfigHistoryEntry {
     pub(crate) created: Option<String>,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) created_by: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) author: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) comment: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     pub(crate) empty_layer: bool,
 }
 
 /// The defaults for containers of this image.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct RunConfig {
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+pub(crate) struct ContainerDefaults {
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     hostname: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     domainname: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     user: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     attach_stdin: bool,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     attach_stdout: bool,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     attach_stderr: bool,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "Map::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "Map::is_empty")]
     exposed_ports: Map<String, Value>,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     tty: bool,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     open_stdin: bool,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     stdin_once: bool,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "Vec::is_empty")]
     env: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cmd: Option<StringOrList>,
     #[serde(skip_serializing_if = "Option::is_none")]
     healthcheck: Option<Healthcheck>,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     image: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "Map::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "Map::is_empty")]
     volumes: Map<String, Value>,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     working_dir: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     entrypoint: Option<StringOrList>,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "std::ops::Not::not")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "std::ops::Not::not")]
     network_disabled: bool,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     mac_address: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "Vec::is_empty")]
     on_build: Vec<String>,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "BTreeMap::is_empty")]
     labels: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     stop_signal: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     stop_timeout: Option<i64>,
@@ -136,7 +136,7 @@ impl StringOrList {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Healthcheck {
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "Vec::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "Vec::is_empty")]
     test: Vec<String>,
     #[serde(skip_serializing_if = "is_zero")]
     interval: i64,
@@ -165,13 +165,13 @@ impl ImageConfig {
     }
 
     /// Serializes the config to its JSON blob.
-    pub(crate) fn to_blob(&self) -> ImageResult<Vec<u8>> {
+    pub(crate) fn to_json_blob(&self) -> ImageResult<Vec<u8>> {
         serde_json::to_vec(self).map_err(|e| ImageError::Config(e.to_string()))
     }
 }
 
-impl RunConfig {
-    pub(crate) fn to_model(&self) -> ContainerConfig {
+impl ContainerDefaults {
+    pub(crate) fn to_container_config(&self) -> ContainerConfig {
         ContainerConfig {
             hostname: self.hostname.clone(),
             domainname: self.domainname.clone(),
@@ -179,7 +179,7 @@ impl RunConfig {
             attach_stdin: self.attach_stdin,
             attach_stdout: self.attach_stdout,
             attach_stderr: self.attach_stderr,
-            exposed_ports: self.exposed_ports.keys().filter_map(|key| parse_port(key)).collect(),
+            exposed_ports: self.exposed_ports.keys().filter_map(|key| parse_exposed_port(key)).collect(),
             tty: self.tty,
             open_stdin: self.open_stdin,
             stdin_once: self.stdin_once,
@@ -192,16 +192,16 @@ impl RunConfig {
             labels: self.labels.clone(),
             stop_signal: self.stop_signal.clone(),
             stop_timeout_s: self.stop_timeout,
-            healthcheck: self.healthcheck.as_ref().map(Healthcheck::to_model),
+            healthcheck: self.healthcheck.as_ref().map(Healthcheck::to_health_config),
             shell: self.shell.as_ref().map(StringOrList::to_list),
             on_build: self.on_build.clone(),
             network_disabled: self.network_disabled,
             mac_address: self.mac_address.clone(),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         }
     }
 
-    pub(crate) fn from_model(config: &ContainerConfig) -> Self {
+    pub(crate) fn from_container_config(config: &ContainerConfig) -> Self {
         let set = |names: Vec<String>| names.into_iter().map(|name| (name, Value::Object(Map::new()))).collect();
         Self {
             hostname: config.hostname.clone(),
@@ -216,7 +216,7 @@ impl RunConfig {
             stdin_once: config.stdin_once,
             env: config.env.clone(),
             cmd: config.cmd.clone().map(StringOrList::List),
-            healthcheck: config.healthcheck.as_ref().map(Healthcheck::from_model),
+            healthcheck: config.healthcheck.as_ref().map(Healthcheck::from_health_config),
             image: config.image.clone(),
             volumes: set(config.volumes.iter().cloned().collect()),
             working_dir: config.working_dir.clone(),
@@ -233,12 +233,12 @@ impl RunConfig {
 }
 
 /// Parses an exposed port. Returns `None` for invalid ones, such as an unexpanded variable.
-fn parse_port(key: &str) -> Option<PortKey> {
+fn parse_exposed_port(key: &str) -> Option<PortAndProtocol> {
     key.parse().inspect_err(|_| tracing::warn!(port = key, "exposed port of an image is not valid")).ok()
 }
 
 impl Healthcheck {
-    fn to_model(&self) -> HealthConfig {
+    fn to_health_config(&self) -> HealthConfig {
         let duration = |nanoseconds: i64| Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0));
         HealthConfig {
             test: self.test.clone(),
@@ -247,11 +247,11 @@ impl Healthcheck {
             start_period: duration(self.start_period),
             start_interval: duration(self.start_interval),
             retries: u32::try_from(self.retries).unwrap_or(0),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         }
     }
 
-    fn from_model(health: &HealthConfig) -> Self {
+    fn from_health_config(health: &HealthConfig) -> Self {
         let nanoseconds = |duration: Duration| i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
         Self {
             test: health.test.clone(),
@@ -265,7 +265,7 @@ impl Healthcheck {
 }
 
 /// Parses an RFC 3339 creation time. A missing or invalid one yields `Timestamp::NEVER`.
-pub(crate) fn parse_created(text: Option<&str>) -> Timestamp {
+pub(crate) fn parse_creation_time(text: Option<&str>) -> Timestamp {
     text.and_then(Timestamp::parse_rfc3339).unwrap_or(Timestamp::NEVER)
 }
 
@@ -275,7 +275,7 @@ fn is_zero(value: &i64) -> bool {
 }
 
 /// Deserializes `null` as the default value, because Go writes `null` for empty lists and maps.
-pub(crate) fn null_is_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
+pub(crate) fn deserialize_null_as_default<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
@@ -292,7 +292,7 @@ mod tests {
             "Healthcheck":{"Test":["CMD","x"],"Interval":1000000000}},
             "rootfs":{"type":"layers","diff_ids":null},"history":null}"#;
         let config = ImageConfig::parse(blob).unwrap();
-        let model = config.config.to_model();
+        let model = config.config.to_container_config();
         assert_eq!(model.cmd, Some(vec!["sh".into()]));
         assert_eq!(model.exposed_ports.len(), 1);
         assert_eq!(model.healthcheck.unwrap().interval, Duration::from_secs(1));
@@ -309,9 +309,13 @@ mod tests {
             stop_timeout_s: Some(3),
             ..Default::default()
         };
-        let config = ImageConfig { config: RunConfig::from_model(&model), os: "linux".into(), ..Default::default() };
-        let again = ImageConfig::parse(&config.to_blob().unwrap()).unwrap();
-        assert_eq!(again.config.to_model(), model);
+        let config = ImageConfig {
+            config: ContainerDefaults::from_container_config(&model),
+            os: "linux".into(),
+            ..Default::default()
+        };
+        let again = ImageConfig::parse(&config.to_json_blob().unwrap()).unwrap();
+        assert_eq!(again.config.to_container_config(), model);
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! Creates images on this host by import, build or commit.
 
-use super::config::{ConfigHistory, ImageConfig, RootFs, RunConfig};
+use super::config::{ConfigHistoryEntry, ContainerDefaults, ImageConfig, RootFs};
 use super::error::{ImageError, ImageResult};
-use super::index::{self, Image};
+use super::index::{self, StoredImage};
 use super::manifest::Platform;
-use super::store::Store;
+use super::store::ContentStore;
 use super::{NewImage, NewLayer};
 use skep_model::container::ContainerConfig;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Timestamp};
 use skep_registry::Digest;
 use std::io::Read;
@@ -19,8 +19,8 @@ pub(super) const ROOTFS_KIND: &str = "layers";
 const DIGEST_ALGORITHMS: [&str; 3] = ["sha256", "sha384", "sha512"];
 
 /// Parses a name to tag an image with, adding the default tag if it has none. A name with a digest is rejected.
-pub(crate) fn parse_tag(text: &str) -> Result<Reference, Error> {
-    let reference = Reference::parse(text)?;
+pub(crate) fn parse_tag(text: &str) -> Result<ImageReference, Error> {
+    let reference = ImageReference::parse(text)?;
     if reference.digest.is_some() {
         return Err(Error::invalid("refusing to create a tag with a digest reference"));
     }
@@ -31,46 +31,46 @@ pub(crate) fn parse_tag(text: &str) -> Result<Reference, Error> {
 }
 
 /// Creates a single-layer image from a tar stream and returns its ID.
-pub(crate) fn import(
-    store: &Arc<Store>,
+pub(crate) fn import_rootfs_tar(
+    store: &Arc<ContentStore>,
     tar: impl Read,
-    name: Option<Reference>,
+    name: Option<ImageReference>,
     message: String,
     (config, platform): (&ContainerConfig, &Platform),
     created: Timestamp,
     now: Timestamp,
 ) -> ImageResult<String> {
-    let (layer, _pin) = store.add_foreign_tar(tar, None, None)?;
+    let (layer, _pin) = store.add_layer_from_external_tar(tar, None, None)?;
     let image = ImageConfig {
         architecture: platform.architecture.clone(),
         os: platform.os.clone(),
         variant: platform.variant.clone(),
         comment: message.clone(),
-        config: RunConfig::from_model(config),
+        config: ContainerDefaults::from_container_config(config),
         created: Some(created.to_rfc3339()),
-        history: vec![ConfigHistory {
+        history: vec![ConfigHistoryEntry {
             created: Some(created.to_rfc3339()),
             comment: message,
-            ..ConfigHistory::default()
+            ..ConfigHistoryEntry::default()
         }],
         rootfs: RootFs { kind: ROOTFS_KIND.to_owned(), diff_ids: vec![layer.diff_id.clone()] },
         ..ImageConfig::default()
     };
-    store.add_image(&image.to_blob()?, None, name.into_iter().collect(), now).map(|id| id.to_string())
+    store.add_image(&image.to_json_blob()?, None, name.into_iter().collect(), now).map(|id| id.to_string())
 }
 
 /// Creates an image by adding the config and optional layer in `change` on top of its parent image. Returns the new
 /// image's ID.
-pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<String> {
+pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> ImageResult<String> {
     let index = store.index();
     let parent = change.parent.as_deref().map(|id| index.find(id)).transpose()?;
-    let mut image = base_config(parent, &change.platform)?;
-    apply_change(&mut image, change);
+    let mut image = parent_or_empty_config(parent, &change.platform)?;
+    apply_config_and_history(&mut image, change);
     let held =
         change.layer.as_ref().map(|layer| add_pinned_layer(&mut image, parent.and_then(|p| p.chain.last()), layer));
     let held = held.transpose()?;
     let parent_id = parent.map(|parent| parent.id.clone());
-    let id = store.add_image(&image.to_blob()?, parent_id, Vec::new(), change.created)?;
+    let id = store.add_image(&image.to_json_blob()?, parent_id, Vec::new(), change.created)?;
     if let Some(chain_id) = held {
         store.unpin(&chain_id);
     }
@@ -78,16 +78,20 @@ pub(crate) fn commit(store: &Arc<Store>, change: &NewImage) -> ImageResult<Strin
 }
 
 /// Finds the stored layer with `diff_id` on top of the image `parent`, and protects it from garbage collection until
-/// [`commit`] uses it.
-pub(crate) fn reuse_layer(store: &Arc<Store>, parent: Option<&str>, diff_id: &str) -> Result<NewLayer, Error> {
+/// [`commit_image`] uses it.
+pub(crate) fn pin_existing_layer(
+    store: &Arc<ContentStore>,
+    parent: Option<&str>,
+    diff_id: &str,
+) -> Result<NewLayer, Error> {
     let below = match parent {
         Some(name) => store.index().find(name)?.chain.last().cloned(),
         None => None,
     };
     let diff = Digest::parse(diff_id)?;
-    let chain_id = Digest::chain(below.as_ref(), &diff);
+    let chain_id = Digest::chain_id(below.as_ref(), &diff);
     // Pin first, so that the layer cannot be removed between the lookup and its use.
-    store.hold(&chain_id);
+    store.pin_without_guard(&chain_id);
     match store.index().layer(&chain_id) {
         Some(layer) => Ok(NewLayer { diff_id: diff_id.to_owned(), size: layer.size }),
         None => {
@@ -99,24 +103,24 @@ pub(crate) fn reuse_layer(store: &Arc<Store>, parent: Option<&str>, diff_id: &st
 
 /// Atomically creates one image for each of `changes`, which alter only the config, and returns their IDs. The first
 /// image is based on the parent that it names, and each later image on the one before it.
-pub(crate) fn commit_chain(store: &Arc<Store>, changes: &[NewImage]) -> ImageResult<Vec<String>> {
+pub(crate) fn commit_image_chain(store: &Arc<ContentStore>, changes: &[NewImage]) -> ImageResult<Vec<String>> {
     let index = store.index();
     let parent = changes.first().and_then(|change| change.parent.as_deref());
     let parent = parent.map(|id| index.find(id)).transpose()?;
-    let mut image = base_config(parent, changes.first().map_or("", |change| &change.platform))?;
+    let mut image = parent_or_empty_config(parent, changes.first().map_or("", |change| &change.platform))?;
     let mut blobs = Vec::new();
     for change in changes {
         if change.layer.is_some() {
             return Err(ImageError::Config("a chain of settings has no layers".to_owned()));
         }
-        apply_change(&mut image, change);
-        blobs.push(image.to_blob()?);
+        apply_config_and_history(&mut image, change);
+        blobs.push(image.to_json_blob()?);
     }
     let ids = store.add_image_chain(&blobs, parent.map(|parent| parent.id.clone()))?;
     Ok(ids.iter().map(Digest::to_string).collect())
 }
 
-fn base_config(parent: Option<&Arc<Image>>, platform: &str) -> ImageResult<ImageConfig> {
+fn parent_or_empty_config(parent: Option<&Arc<StoredImage>>, platform: &str) -> ImageResult<ImageConfig> {
     if let Some(parent) = parent {
         return Ok((*parent.config).clone());
     }
@@ -132,13 +136,13 @@ fn base_config(parent: Option<&Arc<Image>>, platform: &str) -> ImageResult<Image
 
 /// Copies the container config and history entry from `change` into `image`. Any layer in `change` must be added
 /// separately.
-fn apply_change(image: &mut ImageConfig, change: &NewImage) {
+fn apply_config_and_history(image: &mut ImageConfig, change: &NewImage) {
     let created = Some(change.created.to_rfc3339());
-    image.config = RunConfig::from_model(&change.config);
+    image.config = ContainerDefaults::from_container_config(&change.config);
     image.author.clone_from(&change.author);
     image.comment.clone_from(&change.comment);
     image.created.clone_from(&created);
-    image.history.push(ConfigHistory {
+    image.history.push(ConfigHistoryEntry {
         created,
         created_by: change.created_by.clone(),
         author: change.author.clone(),
@@ -151,7 +155,7 @@ fn apply_change(image: &mut ImageConfig, change: &NewImage) {
 /// layer must already be in the store, still protected from garbage collection.
 fn add_pinned_layer(image: &mut ImageConfig, below: Option<&Digest>, layer: &NewLayer) -> ImageResult<Digest> {
     let diff_id = Digest::parse(&layer.diff_id)?;
-    let chain_id = Digest::chain(below, &diff_id);
+    let chain_id = Digest::chain_id(below, &diff_id);
     image.rootfs.diff_ids.push(diff_id);
     if image.rootfs.diff_ids.len() > super::config::LAYERS_MAX {
         return Err(ImageError::Config("max depth exceeded".to_owned()));

@@ -40,13 +40,13 @@ pub(crate) enum ImageError {
 
 impl ImageError {
     /// Returns a `map_err` closure that adds an operation and a path to an I/O error.
-    pub(crate) fn file<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> Self + 'a {
+    pub(crate) fn wrap_file_error<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> Self + 'a {
         move |source| Self::File { what, path: path.to_owned(), source }
     }
 
     /// Returns a `map_err` closure that wraps an I/O error with `what`, a description of the failed operation. Use it
     /// when there is no path to report.
-    pub(crate) fn io<E: Into<std::io::Error>>(what: &'static str) -> impl FnOnce(E) -> Self {
+    pub(crate) fn wrap_io_error<E: Into<std::io::Error>>(what: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::Io { what, source: source.into() }
     }
 }

@@ -11,9 +11,9 @@ use std::path::Path;
 pub(crate) const GZIP_LEVEL: u32 = 1;
 
 /// A gzip file being written, hashed as it goes.
-pub(crate) type Gzip = GzEncoder<HashingStream<BufWriter<File>>>;
+pub(crate) type GzipBlobWriter = GzEncoder<HashingStream<BufWriter<File>>>;
 
-pub(crate) fn encoder(path: &Path) -> ImageResult<Gzip> {
-    let file = File::create(path).map_err(ImageError::file("making", path))?;
+pub(crate) fn create_gzip_blob(path: &Path) -> ImageResult<GzipBlobWriter> {
+    let file = File::create(path).map_err(ImageError::wrap_file_error("making", path))?;
     Ok(GzEncoder::new(HashingStream::new(BufWriter::new(file)), flate2::Compression::new(GZIP_LEVEL)))
 }

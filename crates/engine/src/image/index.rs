@@ -4,7 +4,7 @@
 use super::config::{self, ImageConfig};
 use super::error::{ImageError, ImageResult};
 use serde::{Deserialize, Serialize};
-use skep_model::image::{ImageInfo, Reference};
+use skep_model::image::{ImageInfo, ImageReference};
 use skep_model::{Error, Result, Timestamp};
 use skep_registry::{Digest, chain_ids};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -60,14 +60,14 @@ pub(crate) struct ImageRecord {
 
 /// An image in the index, with its parsed config and its names.
 #[derive(Debug, Clone)]
-pub(crate) struct Image {
+pub(crate) struct StoredImage {
     pub(crate) id: Digest,
     pub(crate) record: ImageRecord,
     pub(crate) config: Arc<ImageConfig>,
     /// The chain IDs of the image's layers, bottom first.
     pub(crate) chain: Arc<Vec<Digest>>,
     /// The references to this image, tags before digests.
-    pub(crate) names: Vec<Reference>,
+    pub(crate) names: Vec<ImageReference>,
     /// Whether the config is unreadable, in which case the image's layers are unknown.
     pub(crate) is_unreadable: bool,
 }
@@ -104,7 +104,8 @@ impl IndexFile {
             let pair = format!("{{{}}}", text.trim().trim_end_matches(','));
             for (name, id) in serde_json::from_str::<BTreeMap<String, Digest>>(&pair).unwrap_or_default() {
                 if images.contains_key(&id)
-                    && Reference::from_canonical(&name).is_some_and(|full| format_canonical(&full) == name)
+                    && ImageReference::from_canonical(&name)
+                        .is_some_and(|full| format_canonical_reference(&full) == name)
                 {
                     references.insert(name, id);
                 }
@@ -116,32 +117,36 @@ impl IndexFile {
 
 /// The in-memory index of all images, references and layers.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Index {
-    images: BTreeMap<Digest, Arc<Image>>,
-    references: BTreeMap<Reference, Digest>,
+pub(crate) struct ImageIndex {
+    images: BTreeMap<Digest, Arc<StoredImage>>,
+    references: BTreeMap<ImageReference, Digest>,
     /// Layers by chain ID.
     layers: HashMap<Digest, Arc<LayerRecord>>,
 }
 
-impl Index {
+impl ImageIndex {
     /// Adds the references from an index file. References to images that are not in the index are dropped.
     pub(crate) fn add_references(&mut self, file: &IndexFile) {
         for (name, id) in &file.references {
-            match Reference::from_canonical(name) {
+            match ImageReference::from_canonical(name) {
                 Some(reference) if self.images.contains_key(id) => {
                     self.references.insert(reference, id.clone());
                 }
                 _ => tracing::error!(name, image = %id, "dropping an image name that refers to a missing image"),
             }
         }
-        self.refresh_names();
+        self.recompute_image_names();
     }
 
-    pub(crate) fn to_file(&self) -> IndexFile {
+    pub(crate) fn to_index_file(&self) -> IndexFile {
         IndexFile {
             version: FILE_VERSION,
             images: self.images.iter().map(|(id, image)| (id.clone(), image.record.clone())).collect(),
-            references: self.references.iter().map(|(name, id)| (format_canonical(name), id.clone())).collect(),
+            references: self
+                .references
+                .iter()
+                .map(|(name, id)| (format_canonical_reference(name), id.clone()))
+                .collect(),
         }
     }
 
@@ -156,18 +161,18 @@ impl Index {
     }
 
     /// Returns the layers with this diff ID, regardless of their parent.
-    pub(crate) fn layers_of(&self, diff_id: &Digest) -> impl Iterator<Item = &Arc<LayerRecord>> {
+    pub(crate) fn layers_with_diff_id(&self, diff_id: &Digest) -> impl Iterator<Item = &Arc<LayerRecord>> {
         self.layers.values().filter(move |layer| layer.diff_id == *diff_id)
     }
 
-    pub(crate) fn set_layer(&mut self, layer: LayerRecord) {
+    pub(crate) fn insert_layer(&mut self, layer: LayerRecord) {
         self.layers.insert(layer.chain_id.clone(), Arc::new(layer));
     }
 
     /// Removes and returns the layers that no image uses, except those for which `keep` returns `true`. Removes nothing
     /// while any image's config is unreadable, because that image could use any layer.
     pub(crate) fn take_unused_layers(&mut self, keep: impl Fn(&Digest) -> bool) -> Vec<Arc<LayerRecord>> {
-        if self.has_unreadable() {
+        if self.has_unreadable_image() {
             return Vec::new();
         }
         let used: BTreeSet<&Digest> = self.images.values().flat_map(|image| image.chain.iter()).collect();
@@ -184,33 +189,33 @@ impl Index {
 
     // --- images ---
 
-    pub(crate) fn image(&self, id: &Digest) -> Option<&Arc<Image>> {
+    pub(crate) fn image(&self, id: &Digest) -> Option<&Arc<StoredImage>> {
         self.images.get(id)
     }
 
     /// Returns the image if its config is readable and all its layers are present.
-    pub(crate) fn complete_image(&self, id: &Digest) -> Option<&Arc<Image>> {
-        self.images.get(id).filter(|image| self.is_complete(image))
+    pub(crate) fn image_if_complete(&self, id: &Digest) -> Option<&Arc<StoredImage>> {
+        self.images.get(id).filter(|image| self.is_image_complete(image))
     }
 
-    fn is_complete(&self, image: &Image) -> bool {
+    fn is_image_complete(&self, image: &StoredImage) -> bool {
         !image.is_unreadable && image.chain.iter().all(|layer| self.layers.contains_key(layer))
     }
 
-    pub(crate) fn has_unreadable(&self) -> bool {
+    pub(crate) fn has_unreadable_image(&self) -> bool {
         self.images.values().any(|image| image.is_unreadable)
     }
 
     /// Logs an error for each image that is missing a layer.
     pub(crate) fn log_incomplete_images(&self) {
-        for image in self.images.values().filter(|image| !image.is_unreadable && !self.is_complete(image)) {
+        for image in self.images.values().filter(|image| !image.is_unreadable && !self.is_image_complete(image)) {
             tracing::error!(image = %image.id, names = ?image.names, "an image lacks a layer: pull or load it again");
         }
     }
 
     /// Returns the diff ID of the layer with this chain ID, by looking it up in the config of an image that uses the
     /// layer.
-    pub(crate) fn diff_id_of(&self, chain_id: &Digest) -> Option<Digest> {
+    pub(crate) fn chain_id_to_diff_id(&self, chain_id: &Digest) -> Option<Digest> {
         self.images.values().find_map(|image| {
             let at = image.chain.iter().position(|layer| layer == chain_id)?;
             image.config.rootfs.diff_ids.get(at).cloned()
@@ -219,14 +224,14 @@ impl Index {
 
     /// Adds a placeholder for an image with an unreadable config, preserving its names until it is pulled again or
     /// removed.
-    pub(crate) fn add_unreadable(&mut self, id: &Digest, record: ImageRecord) {
+    pub(crate) fn add_unreadable_image(&mut self, id: &Digest, record: ImageRecord) {
         self.add_image(id, Arc::default(), record);
         if let Some(image) = self.images.get_mut(id) {
             Arc::make_mut(image).is_unreadable = true;
         }
     }
 
-    pub(crate) fn images(&self) -> impl Iterator<Item = &Arc<Image>> {
+    pub(crate) fn images(&self) -> impl Iterator<Item = &Arc<StoredImage>> {
         self.images.values()
     }
 
@@ -241,12 +246,12 @@ impl Index {
             known.is_unreadable = false;
             return;
         }
-        let image = Image { id: id.clone(), record, config, chain, names: Vec::new(), is_unreadable: false };
+        let image = StoredImage { id: id.clone(), record, config, chain, names: Vec::new(), is_unreadable: false };
         self.images.insert(id.clone(), Arc::new(image));
     }
 
     /// Records that an image was pulled, loaded, imported or committed.
-    pub(crate) fn record_added(&mut self, id: &Digest, now: Timestamp) {
+    pub(crate) fn set_image_added_time(&mut self, id: &Digest, now: Timestamp) {
         if let Some(image) = self.images.get_mut(id) {
             let record = &mut Arc::make_mut(image).record;
             record.added_at = record.added_at.max(now);
@@ -268,20 +273,20 @@ impl Index {
         self.images.values().any(|image| image.record.parent.as_ref() == Some(id))
     }
 
-    /// Finds a usable image like [`Index::find_any`]. A damaged image is reported as missing, so that clients pull it
+    /// Finds a usable image like [`ImageIndex::find_including_damaged`]. A damaged image is reported as missing, so that clients pull it
     /// again.
-    pub(crate) fn find(&self, name: &str) -> Result<&Arc<Image>> {
-        let image = self.find_any(name)?;
-        if self.is_complete(image) { Ok(image) } else { Err(Error::not_found(format!("No such image: {name}"))) }
+    pub(crate) fn find(&self, name: &str) -> Result<&Arc<StoredImage>> {
+        let image = self.find_including_damaged(name)?;
+        if self.is_image_complete(image) { Ok(image) } else { Err(Error::not_found(format!("No such image: {name}"))) }
     }
 
     /// Finds an image by reference, ID, `sha256:id` or unique ID prefix, even if it is damaged.
-    pub(crate) fn find_any(&self, name: &str) -> Result<&Arc<Image>> {
+    pub(crate) fn find_including_damaged(&self, name: &str) -> Result<&Arc<StoredImage>> {
         let missing = || Error::not_found(format!("No such image: {name}"));
         if let Ok(id) = Digest::parse(name) {
             return self.images.get(&id).ok_or_else(missing);
         }
-        if let Some(image) = self.find_reference(name) {
+        if let Some(image) = self.find_by_reference(name) {
             return Ok(image);
         }
         let prefix = name.strip_prefix("sha256:").unwrap_or(name);
@@ -289,7 +294,7 @@ impl Index {
         if !is_hex {
             // Clients pull on "not found", so report an invalid name as such.
             let is_name = name.is_empty() || name.starts_with("sha256:");
-            return Err(if is_name { missing() } else { Reference::parse(name).err().unwrap_or_else(missing) });
+            return Err(if is_name { missing() } else { ImageReference::parse(name).err().unwrap_or_else(missing) });
         }
         let mut matches = self.images.values().filter(|image| image.id.hex().starts_with(prefix));
         match (matches.next(), matches.next()) {
@@ -300,25 +305,25 @@ impl Index {
         }
     }
 
-    pub(super) fn find_reference(&self, name: &str) -> Option<&Arc<Image>> {
-        let reference = normalize_reference(Reference::parse(name).ok()?);
+    pub(super) fn find_by_reference(&self, name: &str) -> Option<&Arc<StoredImage>> {
+        let reference = normalize_reference(ImageReference::parse(name).ok()?);
         self.images.get(self.references.get(&reference)?)
     }
 
     /// Whether `name` is the image's ID or a prefix of it.
-    pub(crate) fn is_id_prefix(image: &Image, name: &str) -> bool {
+    pub(crate) fn is_id_prefix(image: &StoredImage, name: &str) -> bool {
         let text = image.id.to_string();
         text.starts_with(name) || image.id.hex().starts_with(name)
     }
 
     // --- names ---
 
-    pub(crate) fn reference(&self, reference: &Reference) -> Option<&Digest> {
+    pub(crate) fn image_id_for_reference(&self, reference: &ImageReference) -> Option<&Digest> {
         self.references.get(reference)
     }
 
     /// Points a tag or digest reference at an image, moving it from another image if necessary.
-    pub(crate) fn set_reference(&mut self, reference: Reference, id: &Digest, now: Timestamp) {
+    pub(crate) fn set_reference(&mut self, reference: ImageReference, id: &Digest, now: Timestamp) {
         if reference.digest.is_none()
             && let Some(image) = self.images.get_mut(id)
         {
@@ -330,20 +335,21 @@ impl Index {
                 let at = record.tagged_at.get(&name).copied().unwrap_or(record.last_tag_time);
                 (name, at)
             };
-            record.tagged_at = others.map(Reference::familiar).map(with_time).filter(|(_, at)| *at != now).collect();
+            record.tagged_at =
+                others.map(ImageReference::to_familiar_string).map(with_time).filter(|(_, at)| *at != now).collect();
             record.last_tag_time = now;
         }
         self.references.insert(reference, id.clone());
-        self.refresh_names();
+        self.recompute_image_names();
     }
 
-    pub(crate) fn remove_reference(&mut self, reference: &Reference) {
+    pub(crate) fn remove_reference(&mut self, reference: &ImageReference) {
         self.references.remove(reference);
-        self.refresh_names();
+        self.recompute_image_names();
     }
 
-    fn refresh_names(&mut self) {
-        let mut names: HashMap<&Digest, Vec<Reference>> = HashMap::new();
+    fn recompute_image_names(&mut self) {
+        let mut names: HashMap<&Digest, Vec<ImageReference>> = HashMap::new();
         for (reference, id) in &self.references {
             names.entry(id).or_default().push(reference.clone());
         }
@@ -357,13 +363,13 @@ impl Index {
     }
 
     /// Describes an image for `inspect`.
-    pub(crate) fn info(&self, image: &Image) -> ImageInfo {
+    pub(crate) fn image_info(&self, image: &StoredImage) -> ImageInfo {
         let (digests, tags): (Vec<_>, Vec<_>) = image.names.iter().partition(|name| name.digest.is_some());
         let config = &image.config;
         ImageInfo {
             id: image.id.to_string(),
-            repo_tags: tags.into_iter().map(Reference::familiar).collect(),
-            repo_digests: digests.into_iter().map(Reference::familiar).collect(),
+            repo_tags: tags.into_iter().map(ImageReference::to_familiar_string).collect(),
+            repo_digests: digests.into_iter().map(ImageReference::to_familiar_string).collect(),
             parent: image.record.parent.as_ref().map(ToString::to_string).unwrap_or_default(),
             comment: if config.comment.is_empty() {
                 config.history.last().map(|entry| entry.comment.clone()).unwrap_or_default()
@@ -371,8 +377,8 @@ impl Index {
                 config.comment.clone()
             },
             author: config.author.clone(),
-            created: config::parse_created(config.created.as_deref()),
-            config: config.config.to_model(),
+            created: config::parse_creation_time(config.created.as_deref()),
+            config: config.config.to_container_config(),
             architecture: config.architecture.clone(),
             variant: config.variant.clone(),
             os: config.os.clone(),
@@ -385,7 +391,7 @@ impl Index {
 
 /// Normalizes an image reference for storage. If it has a digest, its tag is dropped; if it has neither a digest nor a
 /// tag, it gets the tag `latest`.
-pub(crate) fn normalize_reference(reference: Reference) -> Reference {
+pub(crate) fn normalize_reference(reference: ImageReference) -> ImageReference {
     let mut reference = reference.with_default_tag();
     if reference.digest.is_some() {
         reference.tag = None;
@@ -394,7 +400,7 @@ pub(crate) fn normalize_reference(reference: Reference) -> Reference {
 }
 
 /// Formats a reference in full, with registry, repository and tag or digest.
-pub(crate) fn format_canonical(reference: &Reference) -> String {
+pub(crate) fn format_canonical_reference(reference: &ImageReference) -> String {
     let mut text = format!("{}/{}", reference.registry, reference.repository);
     if let Some(tag) = &reference.tag {
         text.push(':');
@@ -411,13 +417,13 @@ pub(crate) fn format_canonical(reference: &Reference) -> String {
 mod tests {
     use super::*;
 
-    fn index() -> (Index, Vec<Digest>) {
-        let mut index = Index::default();
+    fn index() -> (ImageIndex, Vec<Digest>) {
+        let mut index = ImageIndex::default();
         let mut ids = Vec::new();
         for word in ["one", "two"] {
-            let id = Digest::of(word.as_bytes());
+            let id = Digest::compute(word.as_bytes());
             index.add_image(&id, Arc::default(), ImageRecord::default());
-            let reference = Reference::parse(word).unwrap().with_default_tag();
+            let reference = ImageReference::parse(word).unwrap().with_default_tag();
             index.set_reference(reference, &id, Timestamp(1));
             ids.push(id);
         }
@@ -447,9 +453,9 @@ mod tests {
 
     #[test]
     fn an_ambiguous_prefix_is_said_so() {
-        let mut index = Index::default();
+        let mut index = ImageIndex::default();
         for n in 0..40_u8 {
-            index.add_image(&Digest::of(&[n]), Arc::default(), ImageRecord::default());
+            index.add_image(&Digest::compute(&[n]), Arc::default(), ImageRecord::default());
         }
         // With forty IDs and sixteen digits, two IDs must share a first digit.
         let ambiguous = "0123456789abcdef"
@@ -461,20 +467,20 @@ mod tests {
     #[test]
     fn a_name_moves_to_the_image_it_was_set_to_last() {
         let (mut index, ids) = index();
-        index.set_reference(Reference::parse("one:latest").unwrap(), &ids[1], Timestamp(2));
+        index.set_reference(ImageReference::parse("one:latest").unwrap(), &ids[1], Timestamp(2));
         assert_eq!(index.find("one").unwrap().id, ids[1]);
-        let info = index.info(index.image(&ids[1]).unwrap());
+        let info = index.image_info(index.image(&ids[1]).unwrap());
         assert_eq!(info.repo_tags, ["one:latest", "two:latest"]);
         assert_eq!(info.last_tag_time, Timestamp(2));
-        assert!(index.info(index.image(&ids[0]).unwrap()).repo_tags.is_empty());
+        assert!(index.image_info(index.image(&ids[0]).unwrap()).repo_tags.is_empty());
     }
 
     #[test]
     fn the_file_keeps_names_and_records() {
         let (index, ids) = index();
-        let bytes = serde_json::to_vec(&index.to_file()).unwrap();
+        let bytes = serde_json::to_vec(&index.to_index_file()).unwrap();
         let file = IndexFile::parse(&bytes).unwrap();
-        let mut again = Index::default();
+        let mut again = ImageIndex::default();
         for (id, record) in file.images() {
             again.add_image(id, Arc::default(), record.clone());
         }
@@ -487,7 +493,7 @@ mod tests {
     fn each_tag_keeps_its_own_time() {
         let (mut index, ids) = index();
         let mut tag = |name: &str, at| {
-            index.set_reference(Reference::parse(name).unwrap(), &ids[0], Timestamp(at));
+            index.set_reference(ImageReference::parse(name).unwrap(), &ids[0], Timestamp(at));
             index.image(&ids[0]).unwrap().record.tagged_at.clone()
         };
         assert_eq!(tag("one:backup", 5), [("one:latest".to_owned(), Timestamp(1))].into());

@@ -1,12 +1,12 @@
 //! Creates a layer from a tar stream, hashing, unpacking and optionally compressing it in one pass.
 
-use super::compress::{self, Compression};
+use super::decompress::{self, Compression};
 use super::error::{ImageError, ImageResult};
-use super::gzip::{Gzip, encoder};
+use super::gzip::{GzipBlobWriter, create_gzip_blob};
 use super::index::{BlobRecord, LayerRecord};
-use super::store::{self, Pin, Store, TemporaryPath};
+use super::store::{self, ContentStore, GcPin, TemporaryPath};
 use super::tar_split::{self, TarRecorder, WHOLE_FILE_NAME};
-use super::{pack, unpack};
+use super::{tar_packer, unpack};
 use skep_registry::{Digest, HashingStream};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,7 +18,7 @@ use std::thread::ScopedJoinHandle;
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 
 /// How a layer's original tar is preserved alongside its unpacked content.
-pub(crate) enum TarRetention {
+pub(crate) enum TarPreservationMode {
     /// Store nothing extra: repacking the directory gives the same tar.
     Directory,
     /// The compressed tar is already in the blob store.
@@ -37,11 +37,11 @@ pub(crate) struct UnpackedLayer {
     pub(crate) diff_id: Digest,
     pub(crate) tar_size: u64,
     size: u64,
-    kept: RetainedTar,
+    kept: PreservedLayerTar,
 }
 
 /// The data from which an unpacked layer's tar is rebuilt.
-enum RetainedTar {
+enum PreservedLayerTar {
     Directory,
     Split,
     /// A blob in the store.
@@ -50,69 +50,71 @@ enum RetainedTar {
     Whole(BlobRecord),
 }
 
-impl Store {
+impl ContentStore {
     /// Unpacks an uncompressed tar as a layer on top of `parent`. `expected` is its diff ID, if known. The returned pin
     /// protects the layer from garbage collection until an image uses it. Blocking.
-    pub(crate) fn add_tar(
+    pub(crate) fn add_layer_from_tar(
         self: &Arc<Self>,
         tar: impl Read,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
-        keep: TarRetention,
-    ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
+        keep: TarPreservationMode,
+    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
         self.add_unpacked_layer(self.unpack_tar(tar, keep)?, parent, expected)
     }
 
-    /// Unpacks an uncompressed layer tar into a temporary directory. Pass the result to [`Store::add_unpacked_layer`]
+    /// Unpacks an uncompressed layer tar into a temporary directory. Pass the result to [`ContentStore::add_unpacked_layer`]
     /// to store it. Blocking.
-    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: TarRetention) -> ImageResult<UnpackedLayer> {
-        let directory = self.temporary();
+    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: TarPreservationMode) -> ImageResult<UnpackedLayer> {
+        let directory = self.new_temp_path();
         let diff = directory.path().join("diff");
-        std::fs::create_dir_all(&diff).map_err(ImageError::file("making", &diff))?;
+        std::fs::create_dir_all(&diff).map_err(ImageError::wrap_file_error("making", &diff))?;
         store::make_world_readable(&diff)?;
         let recorder = match keep {
-            TarRetention::Directory | TarRetention::Blob(_) => None,
-            TarRetention::Compress => Some(TarRecorder::whole(directory.path())?),
-            TarRetention::Split => Some(TarRecorder::split(directory.path())?),
+            TarPreservationMode::Directory | TarPreservationMode::Blob(_) => None,
+            TarPreservationMode::Compress => Some(TarRecorder::new_compressed_copy(directory.path())?),
+            TarPreservationMode::Split => Some(TarRecorder::new_tar_split(directory.path())?),
         };
         let mut reader = HashingStream::new(tar);
-        let unpacked = unpack::unpack_recorded(&mut reader, &diff, recorder.as_ref())?;
+        let unpacked = unpack::unpack_and_record_tar(&mut reader, &diff, recorder.as_ref())?;
         let (_, diff_id, tar_size) = reader.finish();
         let kept = match (keep, recorder) {
-            (TarRetention::Blob(blob), _) => RetainedTar::Blob(blob),
-            (_, None) => RetainedTar::Directory,
-            (_, Some(recorder)) => match recorder.finish().map_err(ImageError::io("keeping the tar"))? {
-                None => RetainedTar::Split,
-                Some(whole) => RetainedTar::Whole(finish_blob(whole, &directory.path().join(WHOLE_FILE_NAME))?),
+            (TarPreservationMode::Blob(blob), _) => PreservedLayerTar::Blob(blob),
+            (_, None) => PreservedLayerTar::Directory,
+            (_, Some(recorder)) => match recorder.finish().map_err(ImageError::wrap_io_error("keeping the tar"))? {
+                None => PreservedLayerTar::Split,
+                Some(whole) => {
+                    PreservedLayerTar::Whole(finish_gzip_blob(whole, &directory.path().join(WHOLE_FILE_NAME))?)
+                }
             },
         };
         Ok(UnpackedLayer { directory, diff_id, tar_size, size: unpacked.size, kept })
     }
 
-    /// Adds an unpacked tar to the store as the layer on top of `parent`; see [`Store::add_tar`]. Blocking.
+    /// Adds an unpacked tar to the store as the layer on top of `parent`; see [`ContentStore::add_layer_from_tar`]. Blocking.
     pub(crate) fn add_unpacked_layer(
         self: &Arc<Self>,
         unpacked: UnpackedLayer,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
         let UnpackedLayer { directory, diff_id, tar_size, size, kept } = unpacked;
         if let Some(expected) = expected.filter(|expected| **expected != diff_id) {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: diff_id.to_string() });
         }
-        let chain_id = Digest::chain(parent, &diff_id);
+        let chain_id = Digest::chain_id(parent, &diff_id);
         let mut blob_pin = None;
         let (blob, tar_split) = match kept {
-            RetainedTar::Directory => (None, false),
-            RetainedTar::Split => (None, true),
-            RetainedTar::Blob(blob) => (Some(blob), false),
-            RetainedTar::Whole(blob) => {
-                blob_pin = Some(self.pin(&blob.digest));
+            PreservedLayerTar::Directory => (None, false),
+            PreservedLayerTar::Split => (None, true),
+            PreservedLayerTar::Blob(blob) => (Some(blob), false),
+            PreservedLayerTar::Whole(blob) => {
+                blob_pin = Some(self.pin_against_gc(&blob.digest));
                 self.move_blob_into_store(&directory.path().join(WHOLE_FILE_NAME), &blob.digest)?;
                 (Some(blob), false)
             }
         };
-        let pin = self.pin(&chain_id);
+        let pin = self.pin_against_gc(&chain_id);
         let layer = LayerRecord { chain_id: chain_id.clone(), diff_id, size, tar_size, blob, tar_split };
         self.move_layer_into_store(directory.path(), layer)?;
         drop(blob_pin);
@@ -120,112 +122,117 @@ impl Store {
         layer.map(|layer| (layer, pin)).ok_or_else(|| ImageError::Config(format!("layer {chain_id} disappeared")))
     }
 
-    /// Adds a layer from a tar stream of unknown compression and digest; see [`Store::add_tar`].
-    pub(crate) fn add_foreign_tar(
+    /// Adds a layer from a tar stream of unknown compression and digest; see [`ContentStore::add_layer_from_tar`].
+    pub(crate) fn add_layer_from_external_tar(
         self: &Arc<Self>,
         stream: impl Read,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
-        let (compression, stream) = compress::detect(stream)?;
-        self.add_tar(compress::decoder(compression, stream)?, parent, expected, TarRetention::Compress)
+    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+        let (compression, stream) = decompress::detect_compression(stream)?;
+        self.add_layer_from_tar(
+            decompress::decompressing_reader(compression, stream)?,
+            parent,
+            expected,
+            TarPreservationMode::Compress,
+        )
     }
 
     /// Unpacks a compressed layer from the blob store. `content` reads the blob. Blocking.
-    pub(crate) fn add_blob_layer(
+    pub(crate) fn add_layer_from_blob(
         self: &Arc<Self>,
         content: impl Read,
         blob: &Digest,
         size: u64,
         parent: Option<&Digest>,
         expected: &Digest,
-    ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
-        let (compression, stream) = compress::detect(content)?;
+    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+        let (compression, stream) = decompress::detect_compression(content)?;
         let keep = match compression {
-            Compression::Plain | Compression::Xz | Compression::Bzip2 => TarRetention::Compress,
-            Compression::Gzip => TarRetention::Blob(BlobRecord { digest: blob.clone(), size, zstd: false }),
-            Compression::Zstd => TarRetention::Blob(BlobRecord { digest: blob.clone(), size, zstd: true }),
+            Compression::Plain | Compression::Xz | Compression::Bzip2 => TarPreservationMode::Compress,
+            Compression::Gzip => TarPreservationMode::Blob(BlobRecord { digest: blob.clone(), size, zstd: false }),
+            Compression::Zstd => TarPreservationMode::Blob(BlobRecord { digest: blob.clone(), size, zstd: true }),
         };
-        self.add_tar(compress::decoder(compression, stream)?, parent, Some(expected), keep)
+        self.add_layer_from_tar(decompress::decompressing_reader(compression, stream)?, parent, Some(expected), keep)
     }
 
     /// Copies an overlay upper directory to a new layer on top of `parent`, excluding the paths in `without`. Blocking.
-    pub(crate) fn add_directory(
+    pub(crate) fn add_layer_from_upper_dir(
         self: &Arc<Self>,
         upper: &Path,
         without: BTreeSet<PathBuf>,
         parent: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
         pipe_between_threads(
-            |out| pack::pack_without(upper, without, out).map(drop),
-            |tar| self.add_tar(tar, parent, None, TarRetention::Directory),
+            |out| tar_packer::pack_layer_excluding(upper, without, out).map(drop),
+            |tar| self.add_layer_from_tar(tar, parent, None, TarPreservationMode::Directory),
         )
     }
 
     /// Finds a layer with this diff ID, whatever its parent layer. The returned pins protect it and its blob from
     /// garbage collection.
-    pub(crate) fn find_by_diff_id(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<Pin>)> {
-        self.index().layers_of(diff_id).find_map(|layer| {
-            let mut pins = vec![self.pin(&layer.chain_id)];
+    pub(crate) fn find_layer_by_diff_id(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<GcPin>)> {
+        self.index().layers_with_diff_id(diff_id).find_map(|layer| {
+            let mut pins = vec![self.pin_against_gc(&layer.chain_id)];
             // The layer may have been removed before it was pinned.
             let layer = self.index().layer(&layer.chain_id).cloned()?;
-            pins.extend(layer.blob.as_ref().map(|blob| self.pin(&blob.digest)));
+            pins.extend(layer.blob.as_ref().map(|blob| self.pin_against_gc(&blob.digest)));
             Some((layer, pins))
         })
     }
 
     /// Creates a layer with the same content as `layer`, but on top of the layer `parent`. Blocking.
-    pub(crate) fn copy_layer(
+    pub(crate) fn copy_layer_onto_parent(
         self: &Arc<Self>,
         layer: &LayerRecord,
         parent: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, Pin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
         let keep = match &layer.blob {
-            _ if layer.tar_split => TarRetention::Split,
-            Some(blob) => TarRetention::Blob(blob.clone()),
-            None => TarRetention::Directory,
+            _ if layer.tar_split => TarPreservationMode::Split,
+            Some(blob) => TarPreservationMode::Blob(blob.clone()),
+            None => TarPreservationMode::Directory,
         };
         pipe_between_threads(
-            |out| self.write_tar(layer, out),
-            |tar| self.add_tar(tar, parent, Some(&layer.diff_id), keep),
+            |out| self.write_layer_tar(layer, out),
+            |tar| self.add_layer_from_tar(tar, parent, Some(&layer.diff_id), keep),
         )
     }
 
     /// Returns a layer's compressed blob, creating and storing it if needed. Blocking.
-    pub(crate) fn ensure_compressed_blob(self: &Arc<Self>, layer: &LayerRecord) -> ImageResult<(BlobRecord, Pin)> {
+    pub(crate) fn ensure_compressed_blob(self: &Arc<Self>, layer: &LayerRecord) -> ImageResult<(BlobRecord, GcPin)> {
         if let Some(blob) = &layer.blob {
-            return Ok((blob.clone(), self.pin(&blob.digest)));
+            return Ok((blob.clone(), self.pin_against_gc(&blob.digest)));
         }
-        let temporary = self.temporary();
-        let mut encoder = encoder(temporary.path())?;
-        self.write_tar(layer, &mut encoder)?;
-        let blob = finish_blob(encoder, temporary.path())?;
-        let pin = self.pin(&blob.digest);
+        let temporary = self.new_temp_path();
+        let mut encoder = create_gzip_blob(temporary.path())?;
+        self.write_layer_tar(layer, &mut encoder)?;
+        let blob = finish_gzip_blob(encoder, temporary.path())?;
+        let pin = self.pin_against_gc(&blob.digest);
         self.move_blob_into_store(temporary.path(), &blob.digest)?;
         self.update_layer(LayerRecord { blob: Some(blob.clone()), ..layer.clone() })?;
         Ok((blob, pin))
     }
 
     /// Writes a layer's uncompressed tar (`tar_size` bytes) and verifies its digest. Blocking.
-    pub(crate) fn write_tar(&self, layer: &LayerRecord, out: impl Write) -> ImageResult<()> {
-        let (_, diff_id, _) = self.write_unchecked_tar(layer, HashingStream::new(out))?.finish();
-        check_unchanged(layer, diff_id)
+    pub(crate) fn write_layer_tar(&self, layer: &LayerRecord, out: impl Write) -> ImageResult<()> {
+        let (_, diff_id, _) = self.write_layer_tar_unverified(layer, HashingStream::new(out))?.finish();
+        verify_layer_diff_id(layer, diff_id)
     }
 
     /// Writes a layer's uncompressed tar to `out` without checking its digest, so the recipient must do that. Blocking.
-    pub(crate) fn write_unchecked_tar<W: Write>(&self, layer: &LayerRecord, mut out: W) -> ImageResult<W> {
+    pub(crate) fn write_layer_tar_unverified<W: Write>(&self, layer: &LayerRecord, mut out: W) -> ImageResult<W> {
         match &layer.blob {
             _ if layer.tar_split => {
                 let path = self.layer_path(&layer.chain_id);
-                tar_split::reassemble(&path, &mut out).map_err(ImageError::file("reading", &path))?;
+                tar_split::reassemble_tar(&path, &mut out).map_err(ImageError::wrap_file_error("reading", &path))?;
             }
-            None => out = pack::pack(&self.diff_path(&layer.chain_id), out)?,
+            None => out = tar_packer::pack_layer(&self.layer_diff_dir(&layer.chain_id), out)?,
             Some(blob) => {
                 let path = self.blob_path(&blob.digest);
-                let file = File::open(&path).map_err(ImageError::file("opening", &path))?;
-                let (compression, stream) = compress::detect(file)?;
-                let mut content = compress::decoder(compression, stream)?;
-                io::copy(&mut content, &mut out).map_err(ImageError::file("reading", &path))?;
+                let file = File::open(&path).map_err(ImageError::wrap_file_error("opening", &path))?;
+                let (compression, stream) = decompress::detect_compression(file)?;
+                let mut content = decompress::decompressing_reader(compression, stream)?;
+                io::copy(&mut content, &mut out).map_err(ImageError::wrap_file_error("reading", &path))?;
             }
         }
         Ok(out)
@@ -233,13 +240,13 @@ impl Store {
 }
 
 /// Finishes a gzip file and returns its blob record.
-fn finish_blob(encoder: Gzip, path: &Path) -> ImageResult<BlobRecord> {
-    let (mut file, digest, size) = encoder.finish().map_err(ImageError::file("compressing", path))?.finish();
-    file.flush().map_err(ImageError::file("compressing", path))?;
+fn finish_gzip_blob(encoder: GzipBlobWriter, path: &Path) -> ImageResult<BlobRecord> {
+    let (mut file, digest, size) = encoder.finish().map_err(ImageError::wrap_file_error("compressing", path))?.finish();
+    file.flush().map_err(ImageError::wrap_file_error("compressing", path))?;
     Ok(BlobRecord { digest, size, zstd: false })
 }
 
-fn check_unchanged(layer: &LayerRecord, actual: Digest) -> ImageResult<()> {
+fn verify_layer_diff_id(layer: &LayerRecord, actual: Digest) -> ImageResult<()> {
     if actual == layer.diff_id {
         return Ok(());
     }
@@ -251,14 +258,14 @@ fn pipe_between_threads<T>(
     write: impl FnOnce(&mut BufWriter<io::PipeWriter>) -> ImageResult<()> + Send,
     read: impl FnOnce(&mut dyn Read) -> ImageResult<T>,
 ) -> ImageResult<T> {
-    let (reader, writer) = io::pipe().map_err(ImageError::io("making a pipe"))?;
+    let (reader, writer) = io::pipe().map_err(ImageError::wrap_io_error("making a pipe"))?;
     std::thread::scope(|scope| {
         let packer = scope.spawn(move || {
             let mut out = BufWriter::new(writer);
             write(&mut out)?;
-            out.flush().map_err(ImageError::io("writing the layer"))
+            out.flush().map_err(ImageError::wrap_io_error("writing the layer"))
         });
-        let tar = PackerPipe { pipe: reader, packer: Some(packer), failure: None };
+        let tar = TarPipeReader { pipe: reader, packer: Some(packer), failure: None };
         let mut tar = io::BufReader::with_capacity(PIPE_BUFFER_BYTES, tar);
         let outcome = read(&mut tar);
         // Prefer the packer's error, which is the cause of the reader's.
@@ -267,13 +274,13 @@ fn pipe_between_threads<T>(
 }
 
 /// Reads a tar that another thread is packing. Reports EOF only if the packer succeeded.
-struct PackerPipe<'scope> {
+struct TarPipeReader<'scope> {
     pipe: io::PipeReader,
     packer: Option<ScopedJoinHandle<'scope, ImageResult<()>>>,
     failure: Option<ImageError>,
 }
 
-impl Read for PackerPipe<'_> {
+impl Read for TarPipeReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.pipe.read(buffer)?;
         if count > 0 || buffer.is_empty() {

@@ -4,20 +4,20 @@
 //! attached to their parents at the end; other entries go to numbered temporary files. Names in the archive are used
 //! only as map keys, never as paths.
 
-use super::compress::{self, Compression};
 use super::config::ImageConfig;
+use super::decompress::{self, Compression};
 use super::error::{ImageError, ImageResult};
 use super::index::{self, LayerRecord};
-use super::layer::{TarRetention, UnpackedLayer};
+use super::layer::{TarPreservationMode, UnpackedLayer};
 use super::manifest::{
-    self, ArchiveImage, Descriptor, ImageList, Manifest, ManifestDocument, NAME_ANNOTATION, Platform,
+    self, Descriptor, DockerArchiveManifestEntry, Manifest, ManifestList, ManifestOrList, NAME_ANNOTATION, Platform,
     REF_NAME_ANNOTATION,
 };
-use super::metadata_limit::MetadataLimitedReader;
-use super::store::{self, Pin, Store, TemporaryPath};
+use super::store::{self, ContentStore, GcPin, TemporaryPath};
+use super::tar_metadata_limit::MetadataLimitedReader;
 use crate::progress::{Progress, ProgressSender};
 use skep_model::Timestamp;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX};
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -41,21 +41,21 @@ const TAR_MAGIC: &[u8] = b"ustar";
 const TAR_MAGIC_AT: usize = 257;
 
 /// A stored layer and the pin that protects it from garbage collection.
-type PinnedLayer = (Arc<LayerRecord>, Pin);
+type PinnedLayer = (Arc<LayerRecord>, GcPin);
 
 /// Loads all images of an archive. Returns their names, or the IDs of unnamed ones. Blocking.
-pub(crate) fn load(
-    store: &Arc<Store>,
+pub(crate) fn load_image_archive(
+    store: &Arc<ContentStore>,
     stream: impl Read,
     progress: &ProgressSender,
     now: Timestamp,
 ) -> ImageResult<Vec<String>> {
-    let archive = Archive::extract(store, stream)?;
-    let mut work = Loader { store, archive: &archive, progress, now, pins: Vec::new() };
+    let archive = ExtractedArchive::extract(store, stream)?;
+    let mut work = ImageLoader { store, archive: &archive, progress, now, pins: Vec::new() };
     let mut loaded = Vec::new();
-    let outcome = archive.images().and_then(|images| {
+    let outcome = archive.list_images().and_then(|images| {
         images.iter().try_for_each(|image| {
-            loaded.extend(work.image(image)?);
+            loaded.extend(work.load_image(image)?);
             Ok(())
         })
     });
@@ -63,23 +63,23 @@ pub(crate) fn load(
     // The archive also pins layers.
     drop(archive);
     // Images loaded so far stay; layers and blobs of an image that failed do not.
-    store.collect()?;
+    store.collect_garbage()?;
     outcome.map(|()| loaded)
 }
 
 /// An image archive extracted to temporary files.
-struct Archive {
+struct ExtractedArchive {
     /// Entries by normalized name.
     files: HashMap<PathBuf, ArchiveEntry>,
     _directory: TemporaryPath,
 }
 
 enum ArchiveEntry {
-    Content(Content),
+    Content(ArchiveEntryContent),
     Link(PathBuf),
 }
 
-enum Content {
+enum ArchiveEntryContent {
     File {
         path: PathBuf,
         digest: Digest,
@@ -93,30 +93,30 @@ enum Content {
     /// different parent.
     Known {
         diff_id: Digest,
-        _pins: Vec<Pin>,
+        _pins: Vec<GcPin>,
     },
 }
 
 /// One image of an archive, independent of the archive's format.
-struct ImageEntry {
+struct ImageToLoad {
     config: PathBuf,
     layers: Vec<PathBuf>,
     names: Vec<String>,
     parent: Option<Digest>,
 }
 
-impl Archive {
-    fn extract(store: &Arc<Store>, stream: impl Read) -> ImageResult<Self> {
-        let directory = store.temporary();
-        std::fs::create_dir(directory.path()).map_err(ImageError::file("making", directory.path()))?;
-        let (compression, stream) = compress::detect(stream)?;
-        let (stream, meter) = MetadataLimitedReader::new(compress::decoder(compression, stream)?);
+impl ExtractedArchive {
+    fn extract(store: &Arc<ContentStore>, stream: impl Read) -> ImageResult<Self> {
+        let directory = store.new_temp_path();
+        std::fs::create_dir(directory.path()).map_err(ImageError::wrap_file_error("making", directory.path()))?;
+        let (compression, stream) = decompress::detect_compression(stream)?;
+        let (stream, meter) = MetadataLimitedReader::new(decompress::decompressing_reader(compression, stream)?);
         let mut tar = tar::Archive::new(stream);
         let mut files = HashMap::new();
-        meter.expect_metadata();
+        meter.begin_entry_metadata();
         for entry in tar.entries().map_err(ImageError::Tar)? {
             let mut entry = entry.map_err(ImageError::Tar)?;
-            meter.expect_content();
+            meter.begin_entry_content();
             if files.len() == ENTRIES_MAX {
                 return Err(ImageError::Limit(format!("the archive has more than {ENTRIES_MAX} files")));
             }
@@ -124,9 +124,9 @@ impl Archive {
             let stored = match entry.header().entry_type() {
                 tar::EntryType::Regular | tar::EntryType::Continuous => {
                     let path = directory.path().join(files.len().to_string());
-                    let content = match stored_layer(store, &name) {
+                    let content = match find_already_stored_layer(store, &name) {
                         Some(stored_layer) => stored_layer,
-                        None => store_entry(store, &mut entry, path)?,
+                        None => extract_archive_entry(store, &mut entry, path)?,
                     };
                     Some(ArchiveEntry::Content(content))
                 }
@@ -142,12 +142,12 @@ impl Archive {
                 files.insert(name, stored);
             }
             io::copy(&mut entry, &mut io::sink()).map_err(ImageError::Tar)?;
-            meter.expect_metadata();
+            meter.begin_entry_metadata();
         }
         Ok(Self { files, _directory: directory })
     }
 
-    fn find(&self, name: &Path) -> ImageResult<&Content> {
+    fn find_entry(&self, name: &Path) -> ImageResult<&ArchiveEntryContent> {
         let mut at = name;
         for _ in 0..LINKS_MAX {
             match self.files.get(at) {
@@ -160,54 +160,55 @@ impl Archive {
     }
 
     fn read_json(&self, name: &Path) -> ImageResult<Vec<u8>> {
-        let Content::File { path, .. } = self.find(name)? else {
+        let ArchiveEntryContent::File { path, .. } = self.find_entry(name)? else {
             return Err(ImageError::Archive(format!("\"{}\" is a tar", name.display())));
         };
-        let file = File::open(path).map_err(ImageError::file("opening", path))?;
-        store::read_limited(file, JSON_BYTES_MAX)
+        let file = File::open(path).map_err(ImageError::wrap_file_error("opening", path))?;
+        store::read_with_size_limit(file, JSON_BYTES_MAX)
             .map_err(|e| ImageError::Archive(format!("\"{}\": {e}", name.display())))
     }
 
-    fn images(&self) -> ImageResult<Vec<ImageEntry>> {
+    fn list_images(&self) -> ImageResult<Vec<ImageToLoad>> {
         let docker = Path::new("manifest.json");
         let oci = Path::new("index.json");
         if self.files.contains_key(docker) {
             let bad = |e: serde_json::Error| ImageError::Archive(format!("manifest.json: {e}"));
-            let images: Vec<ArchiveImage> = serde_json::from_slice(&self.read_json(docker)?).map_err(bad)?;
-            return images.into_iter().map(docker_image).collect();
+            let images: Vec<DockerArchiveManifestEntry> =
+                serde_json::from_slice(&self.read_json(docker)?).map_err(bad)?;
+            return images.into_iter().map(image_from_docker_manifest).collect();
         }
         if !self.files.contains_key(oci) {
             return Err(ImageError::Archive("it has neither a manifest.json nor an index.json".into()));
         }
-        let ManifestDocument::List(list) = manifest::parse(&self.read_json(oci)?)? else {
+        let ManifestOrList::List(list) = manifest::parse_manifest_or_list(&self.read_json(oci)?)? else {
             return Err(ImageError::Archive("index.json is not an index".into()));
         };
         let mut wanted = Vec::new();
         for descriptor in &list.manifests {
-            wanted.extend(self.oci_image(descriptor)?);
+            wanted.extend(self.read_oci_image(descriptor)?);
         }
         Ok(wanted)
     }
 
-    fn oci_image(&self, descriptor: &Descriptor) -> ImageResult<Option<ImageEntry>> {
-        let Some(manifest) = self.oci_manifest(descriptor)? else { return Ok(None) };
+    fn read_oci_image(&self, descriptor: &Descriptor) -> ImageResult<Option<ImageToLoad>> {
+        let Some(manifest) = self.resolve_oci_manifest(descriptor)? else { return Ok(None) };
         let annotation = |key: &str| descriptor.annotations.get(key);
         let whole = annotation(REF_NAME_ANNOTATION).filter(|name| name.contains([':', '/']));
-        Ok(Some(ImageEntry {
-            config: blob_name(&manifest.config.digest),
-            layers: manifest.layers.iter().map(|layer| blob_name(&layer.digest)).collect(),
+        Ok(Some(ImageToLoad {
+            config: blob_path_in_archive(&manifest.config.digest),
+            layers: manifest.layers.iter().map(|layer| blob_path_in_archive(&layer.digest)).collect(),
             names: annotation(NAME_ANNOTATION).or(whole).cloned().into_iter().collect(),
             parent: None,
         }))
     }
 
     /// Follows indexes to the manifest for the host's platform. Returns `None` if that is not an image.
-    fn oci_manifest(&self, descriptor: &Descriptor) -> ImageResult<Option<Manifest>> {
+    fn resolve_oci_manifest(&self, descriptor: &Descriptor) -> ImageResult<Option<Manifest>> {
         let mut at = descriptor.clone();
         for _ in 0..NESTING_MAX {
-            match manifest::parse(&self.read_json(&blob_name(&at.digest))?)? {
-                ManifestDocument::Image(manifest) => return Ok(is_image(&manifest).then_some(manifest)),
-                ManifestDocument::List(list) => match self.choose(&list)? {
+            match manifest::parse_manifest_or_list(&self.read_json(&blob_path_in_archive(&at.digest))?)? {
+                ManifestOrList::Image(manifest) => return Ok(is_image_manifest(&manifest).then_some(manifest)),
+                ManifestOrList::List(list) => match self.choose_platform_manifest(&list)? {
                     Some(chosen) => at = chosen.clone(),
                     None => return Ok(None),
                 },
@@ -217,21 +218,21 @@ impl Archive {
     }
 
     /// Chooses among the manifests present in the archive, preferring the host's platform.
-    fn choose<'a>(&self, list: &'a ImageList) -> ImageResult<Option<&'a Descriptor>> {
+    fn choose_platform_manifest<'a>(&self, list: &'a ManifestList) -> ImageResult<Option<&'a Descriptor>> {
         let here = Platform::parse("").map_err(ImageError::Model)?;
-        let present = |descriptor: &&Descriptor| self.files.contains_key(&blob_name(&descriptor.digest));
-        let chosen = list.choose(&here).filter(present);
+        let present = |descriptor: &&Descriptor| self.files.contains_key(&blob_path_in_archive(&descriptor.digest));
+        let chosen = list.best_match_for_platform(&here).filter(present);
         Ok(chosen.or_else(|| list.manifests.iter().find(|d| d.platform.is_none() && present(d))))
     }
 }
 
 /// Whether a manifest describes an image rather than an attestation or another artifact.
-fn is_image(manifest: &Manifest) -> bool {
+fn is_image_manifest(manifest: &Manifest) -> bool {
     matches!(manifest.config.media_type.as_str(), "" | manifest::OCI_CONFIG | manifest::DOCKER_CONFIG)
 }
 
-fn docker_image(image: ArchiveImage) -> ImageResult<ImageEntry> {
-    Ok(ImageEntry {
+fn image_from_docker_manifest(image: DockerArchiveManifestEntry) -> ImageResult<ImageToLoad> {
+    Ok(ImageToLoad {
         config: normalize_entry_name(Path::new(&image.config))?,
         layers: image.layers.iter().map(|layer| normalize_entry_name(Path::new(layer))).collect::<ImageResult<_>>()?,
         names: image.repo_tags,
@@ -239,7 +240,7 @@ fn docker_image(image: ArchiveImage) -> ImageResult<ImageEntry> {
     })
 }
 
-fn blob_name(digest: &Digest) -> PathBuf {
+fn blob_path_in_archive(digest: &Digest) -> PathBuf {
     Path::new(BLOBS).join(digest.hex())
 }
 
@@ -260,26 +261,30 @@ fn normalize_entry_name(name: &Path) -> ImageResult<PathBuf> {
 /// need not be unpacked.
 ///
 /// The entry's content is not checked. If it does not match the name, the stored layer is used all the same.
-fn stored_layer(store: &Arc<Store>, name: &Path) -> Option<Content> {
+fn find_already_stored_layer(store: &Arc<ContentStore>, name: &Path) -> Option<ArchiveEntryContent> {
     let hex = name.strip_prefix(BLOBS).ok()?.to_str()?;
     let diff_id = Digest::parse(&format!("sha256:{hex}")).ok()?;
-    let (_, pins) = store.find_by_diff_id(&diff_id)?;
-    Some(Content::Known { diff_id, _pins: pins })
+    let (_, pins) = store.find_layer_by_diff_id(&diff_id)?;
+    Some(ArchiveEntryContent::Known { diff_id, _pins: pins })
 }
 
-fn store_entry(store: &Arc<Store>, entry: &mut tar::Entry<'_, impl Read>, path: PathBuf) -> ImageResult<Content> {
+fn extract_archive_entry(
+    store: &Arc<ContentStore>,
+    entry: &mut tar::Entry<'_, impl Read>,
+    path: PathBuf,
+) -> ImageResult<ArchiveEntryContent> {
     let expected = entry.size();
     let mut start = Vec::with_capacity(TAR_HEADER_BYTES);
     entry.take(TAR_HEADER_BYTES as u64).read_to_end(&mut start).map_err(ImageError::Tar)?;
     let is_tar = start.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(TAR_MAGIC));
     let stream = Cursor::new(start).chain(entry);
     let (content, count) = if is_tar {
-        let unpacked = store.unpack_tar(stream, TarRetention::Split)?;
+        let unpacked = store.unpack_tar(stream, TarPreservationMode::Split)?;
         let diff_id = unpacked.diff_id.clone();
         let count = unpacked.tar_size;
-        (Content::Layer { diff_id, unpacked: Cell::new(Some(unpacked)) }, count)
+        (ArchiveEntryContent::Layer { diff_id, unpacked: Cell::new(Some(unpacked)) }, count)
     } else {
-        store_file(stream, path)?
+        write_to_temp_file(stream, path)?
     };
     if count != expected {
         return Err(ImageError::Tar(io::ErrorKind::UnexpectedEof.into()));
@@ -287,27 +292,27 @@ fn store_entry(store: &Arc<Store>, entry: &mut tar::Entry<'_, impl Read>, path: 
     Ok(content)
 }
 
-fn store_file(mut stream: impl Read, path: PathBuf) -> ImageResult<(Content, u64)> {
-    let file = File::create(&path).map_err(ImageError::file("making", &path))?;
+fn write_to_temp_file(mut stream: impl Read, path: PathBuf) -> ImageResult<(ArchiveEntryContent, u64)> {
+    let file = File::create(&path).map_err(ImageError::wrap_file_error("making", &path))?;
     let mut out = HashingStream::new(BufWriter::with_capacity(128 * 1024, file));
     io::copy(&mut stream, &mut out).map_err(ImageError::Tar)?;
     let (mut file, digest, count) = out.finish();
-    file.flush().map_err(ImageError::file("writing", &path))?;
-    Ok((Content::File { path, digest }, count))
+    file.flush().map_err(ImageError::wrap_file_error("writing", &path))?;
+    Ok((ArchiveEntryContent::File { path, digest }, count))
 }
 
 /// Loads the images of one archive into the store.
-struct Loader<'a> {
-    store: &'a Arc<Store>,
-    archive: &'a Archive,
+struct ImageLoader<'a> {
+    store: &'a Arc<ContentStore>,
+    archive: &'a ExtractedArchive,
     progress: &'a ProgressSender,
     now: Timestamp,
-    pins: Vec<Pin>,
+    pins: Vec<GcPin>,
 }
 
-impl Loader<'_> {
+impl ImageLoader<'_> {
     /// Loads one image and returns its names, or its ID if it has none.
-    fn image(&mut self, wanted: &ImageEntry) -> ImageResult<Vec<String>> {
+    fn load_image(&mut self, wanted: &ImageToLoad) -> ImageResult<Vec<String>> {
         let blob = self.archive.read_json(&wanted.config)?;
         let config = ImageConfig::parse(&blob)?;
         let expected = config.rootfs.diff_ids.len();
@@ -317,98 +322,103 @@ impl Loader<'_> {
                 "invalid manifest, layers length mismatch: expected {expected}, got {got}"
             )));
         }
-        let names = wanted.names.iter().map(|name| Reference::parse(name).map(index::normalize_reference));
-        let names: Vec<Reference> = names.collect::<Result<_, _>>()?;
+        let names = wanted.names.iter().map(|name| ImageReference::parse(name).map(index::normalize_reference));
+        let names: Vec<ImageReference> = names.collect::<Result<_, _>>()?;
         let mut chain: Option<Digest> = None;
         for (layer, diff_id) in wanted.layers.iter().zip(&config.rootfs.diff_ids) {
-            self.layer(layer, diff_id, chain.as_ref())?;
-            chain = Some(Digest::chain(chain.as_ref(), diff_id));
+            self.load_layer(layer, diff_id, chain.as_ref())?;
+            chain = Some(Digest::chain_id(chain.as_ref(), diff_id));
         }
         let parent = wanted.parent.clone().filter(|parent| self.store.index().image(parent).is_some());
-        let id = Digest::of(&blob);
-        self.report_renamed(&names, &id)?;
+        let id = Digest::compute(&blob);
+        self.report_reassigned_tags(&names, &id)?;
         self.store.add_image(&blob, parent, names.clone(), self.now)?;
         if names.is_empty() {
-            self.report(Progress::Stream(format!("Loaded image ID: {id}\n")))?;
+            self.report_progress(Progress::Stream(format!("Loaded image ID: {id}\n")))?;
             return Ok(vec![id.to_string()]);
         }
-        let names: Vec<String> = names.iter().map(Reference::familiar).collect();
+        let names: Vec<String> = names.iter().map(ImageReference::to_familiar_string).collect();
         for name in &names {
-            self.report(Progress::Stream(format!("Loaded image: {name}\n")))?;
+            self.report_progress(Progress::Stream(format!("Loaded image: {name}\n")))?;
         }
         Ok(names)
     }
 
-    fn layer(&mut self, name: &Path, diff_id: &Digest, parent: Option<&Digest>) -> ImageResult<()> {
-        let chain_id = Digest::chain(parent, diff_id);
-        let work_lock = self.store.work_lock(&chain_id);
+    fn load_layer(&mut self, name: &Path, diff_id: &Digest, parent: Option<&Digest>) -> ImageResult<()> {
+        let chain_id = Digest::chain_id(parent, diff_id);
+        let work_lock = self.store.lock_for_digest(&chain_id);
         let _turn = work_lock.blocking_lock();
-        self.pins.push(self.store.pin(&chain_id));
+        self.pins.push(self.store.pin_against_gc(&chain_id));
         if self.store.index().layer(&chain_id).is_some() {
             return Ok(());
         }
-        let (layer, pin) = match self.archive.find(name)? {
-            Content::File { path, digest } => self.file(path, digest, diff_id, parent)?,
-            Content::Layer { diff_id: actual, unpacked } => match unpacked.take() {
+        let (layer, pin) = match self.archive.find_entry(name)? {
+            ArchiveEntryContent::File { path, digest } => self.load_layer_from_file(path, digest, diff_id, parent)?,
+            ArchiveEntryContent::Layer { diff_id: actual, unpacked } => match unpacked.take() {
                 Some(unpacked) => self.store.add_unpacked_layer(unpacked, parent, Some(diff_id))?,
-                None => self.copy(actual, diff_id, parent)?,
+                None => self.copy_stored_layer(actual, diff_id, parent)?,
             },
-            Content::Known { diff_id: actual, .. } => self.copy(actual, diff_id, parent)?,
+            ArchiveEntryContent::Known { diff_id: actual, .. } => self.copy_stored_layer(actual, diff_id, parent)?,
         };
         self.pins.push(pin);
-        self.try_report(diff_id, layer.tar_size, layer.tar_size)
+        self.try_report_progress(diff_id, layer.tar_size, layer.tar_size)
     }
 
     /// Adds a layer from an archive entry that was saved to the temporary file `path`, because it is compressed or was
     /// not recognised as a tar.
-    fn file(
+    fn load_layer_from_file(
         &mut self,
         path: &Path,
         digest: &Digest,
         diff_id: &Digest,
         parent: Option<&Digest>,
     ) -> ImageResult<PinnedLayer> {
-        let open = || File::open(path).map_err(ImageError::file("opening", path));
+        let open = || File::open(path).map_err(ImageError::wrap_file_error("opening", path));
         let file = open()?;
-        let total = file.metadata().map_err(ImageError::file("reading", path))?.len();
-        self.try_report(diff_id, 0, total)?;
-        let (compression, stream) = compress::detect(file)?;
+        let total = file.metadata().map_err(ImageError::wrap_file_error("reading", path))?.len();
+        self.try_report_progress(diff_id, 0, total)?;
+        let (compression, stream) = decompress::detect_compression(file)?;
         if compression == Compression::Plain {
-            return self.store.add_tar(stream, parent, Some(diff_id), TarRetention::Split);
+            return self.store.add_layer_from_tar(stream, parent, Some(diff_id), TarPreservationMode::Split);
         }
-        self.pins.push(self.store.pin(digest));
-        self.keep_compressed(path, digest)?;
-        self.store.add_blob_layer(open()?, digest, total, parent, diff_id)
+        self.pins.push(self.store.pin_against_gc(digest));
+        self.link_into_blob_store(path, digest)?;
+        self.store.add_layer_from_blob(open()?, digest, total, parent, diff_id)
     }
 
     /// Adds a layer on top of `parent` by copying a stored layer that has the same content but a different parent.
-    fn copy(&self, actual: &Digest, expected: &Digest, parent: Option<&Digest>) -> ImageResult<PinnedLayer> {
+    fn copy_stored_layer(
+        &self,
+        actual: &Digest,
+        expected: &Digest,
+        parent: Option<&Digest>,
+    ) -> ImageResult<PinnedLayer> {
         if actual != expected {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: actual.to_string() });
         }
-        let found = self.store.find_by_diff_id(actual);
+        let found = self.store.find_layer_by_diff_id(actual);
         let (layer, _pins) = found.ok_or_else(|| ImageError::Archive(format!("the layer {actual} disappeared")))?;
-        self.store.copy_layer(&layer, parent)
+        self.store.copy_layer_onto_parent(&layer, parent)
     }
 
     /// Adds a compressed layer file to the blob store. It is hard-linked rather than moved, because another image of
     /// the archive may still need it.
-    fn keep_compressed(&self, path: &Path, digest: &Digest) -> ImageResult<()> {
+    fn link_into_blob_store(&self, path: &Path, digest: &Digest) -> ImageResult<()> {
         if self.store.has_blob(digest) {
             return Ok(());
         }
-        let link = self.store.temporary();
-        std::fs::hard_link(path, link.path()).map_err(ImageError::file("linking", path))?;
+        let link = self.store.new_temp_path();
+        std::fs::hard_link(path, link.path()).map_err(ImageError::wrap_file_error("linking", path))?;
         self.store.move_blob_into_store(link.path(), digest)
     }
 
-    fn report_renamed(&self, names: &[Reference], id: &Digest) -> ImageResult<()> {
+    fn report_reassigned_tags(&self, names: &[ImageReference], id: &Digest) -> ImageResult<()> {
         let index = self.store.index();
         for name in names {
-            if let Some(old) = index.reference(name).filter(|old| *old != id) {
-                self.report(Progress::Stream(format!(
+            if let Some(old) = index.image_id_for_reference(name).filter(|old| *old != id) {
+                self.report_progress(Progress::Stream(format!(
                     "The image {} already exists, renaming the old one with ID {old} to empty string\n",
-                    name.familiar()
+                    name.to_familiar_string()
                 )))?;
             }
         }
@@ -417,8 +427,8 @@ impl Loader<'_> {
 
     /// Reports a layer's load progress without blocking, so that a slow client does not delay other operations that
     /// wait for the same layer.
-    fn try_report(&self, diff_id: &Digest, current: u64, total: u64) -> ImageResult<()> {
-        let id = Some(diff_id.short().to_owned());
+    fn try_report_progress(&self, diff_id: &Digest, current: u64, total: u64) -> ImageResult<()> {
+        let id = Some(diff_id.short_hex().to_owned());
         let status = Progress::Status { id, status: "Loading layer".into(), current, total };
         match self.progress.try_send(status) {
             Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
@@ -426,7 +436,7 @@ impl Loader<'_> {
         }
     }
 
-    fn report(&self, progress: Progress) -> ImageResult<()> {
+    fn report_progress(&self, progress: Progress) -> ImageResult<()> {
         self.progress.blocking_send(progress).map_err(|_| ImageError::Cancelled)
     }
 }

@@ -4,13 +4,13 @@ use tokio::sync::mpsc;
 
 struct Scratch {
     dir: tempfile::TempDir,
-    store: Arc<Store>,
+    store: Arc<ContentStore>,
 }
 
 impl Scratch {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
+        let store = Arc::new(ContentStore::open(dir.path().join("image")).unwrap());
         Self { dir, store }
     }
 
@@ -20,7 +20,7 @@ impl Scratch {
 
     fn load_bytes(&self, bytes: &[u8]) -> Result<Vec<String>, String> {
         let (progress, _receiver) = mpsc::channel(100);
-        let loaded = load(&self.store, bytes, &progress, Timestamp(1)).map_err(|e| e.to_string());
+        let loaded = load_image_archive(&self.store, bytes, &progress, Timestamp(1)).map_err(|e| e.to_string());
         let left = std::fs::read_dir(self.dir.path().join("image/tmp")).unwrap().count();
         assert_eq!(left, 0, "temporary files stay");
         loaded
@@ -48,7 +48,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn config_of(layers: &[&[u8]]) -> Vec<u8> {
-    let diff_ids: Vec<String> = layers.iter().map(|layer| Digest::of(layer).to_string()).collect();
+    let diff_ids: Vec<String> = layers.iter().map(|layer| Digest::compute(layer).to_string()).collect();
     format!(
         r#"{{"os":"linux","architecture":"amd64","config":{{}},"rootfs":{{"type":"layers","diff_ids":{diff_ids:?}}}}}"#
     )
@@ -70,10 +70,10 @@ fn a_docker_archive_in_any_order_with_plain_and_gzip_layers() {
     assert_eq!(scratch.load_bytes(&gzip(&archive(&files))).unwrap(), ["a:1"]);
     let index = scratch.store.index();
     let image = index.find("a:1").unwrap();
-    assert_eq!(image.id, Digest::of(&config));
-    assert!(scratch.store.diff_path(&image.chain[1]).join("two").exists());
+    assert_eq!(image.id, Digest::compute(&config));
+    assert!(scratch.store.layer_diff_dir(&image.chain[1]).join("two").exists());
     // The gzip layer is kept as it came.
-    assert!(scratch.store.has_blob(&Digest::of(&zipped)));
+    assert!(scratch.store.has_blob(&Digest::compute(&zipped)));
 }
 
 #[test]
@@ -81,9 +81,9 @@ fn an_oci_layout_with_an_index_inside_the_index() {
     let layer = tar_of(&[("one", "1")]);
     let config = config_of(&[&layer]);
     let zipped = gzip(&layer);
-    let blob = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
+    let blob = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::compute(bytes).hex());
     let describe =
-        |bytes: &[u8], more: &str| format!(r#"{{"digest":"{}","size":{}{more}}}"#, Digest::of(bytes), bytes.len());
+        |bytes: &[u8], more: &str| format!(r#"{{"digest":"{}","size":{}{more}}}"#, Digest::compute(bytes), bytes.len());
     let manifest =
         format!(r#"{{"schemaVersion":2,"config":{},"layers":[{}]}}"#, describe(&config, ""), describe(&zipped, ""));
     let platform =
@@ -110,11 +110,13 @@ fn saved(images: &[(&str, &[&[u8]])], content: impl Fn(&Digest, &[u8]) -> Vec<u8
     let mut manifest = Vec::new();
     for (tag, layers) in images {
         let config = config_of(layers);
-        let names: Vec<String> = layers.iter().map(|layer| name(&Digest::of(layer))).collect();
-        let config_name = name(&Digest::of(&config));
+        let names: Vec<String> = layers.iter().map(|layer| name(&Digest::compute(layer))).collect();
+        let config_name = name(&Digest::compute(&config));
         manifest.push(format!(r#"{{"Config":"{config_name}","RepoTags":["{tag}"],"Layers":{names:?}}}"#));
         files.insert(config_name, config);
-        files.extend(layers.iter().map(|layer| (name(&Digest::of(layer)), content(&Digest::of(layer), layer))));
+        files.extend(
+            layers.iter().map(|layer| (name(&Digest::compute(layer)), content(&Digest::compute(layer), layer))),
+        );
     }
     files.insert("manifest.json".into(), format!("[{}]", manifest.join(",")).into_bytes());
     archive(&files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect::<Vec<_>>())
@@ -132,7 +134,7 @@ fn a_layer_stands_on_top_of_different_others() {
     for (name, layers) in images {
         for (chain_id, layer) in index.find(name).unwrap().chain.iter().zip(layers) {
             let mut tar = Vec::new();
-            scratch.store.write_tar(index.layer(chain_id).unwrap(), &mut tar).unwrap();
+            scratch.store.write_layer_tar(index.layer(chain_id).unwrap(), &mut tar).unwrap();
             assert!(tar == *layer, "{name}");
         }
     }
@@ -145,12 +147,12 @@ fn a_layer_that_is_there_is_taken_from_the_store_whatever_the_archive_has() {
     let scratch = Scratch::new();
     scratch.load_bytes(&saved(&[("a:1", &[&one])], |_, layer| layer.to_vec())).unwrap();
     let lie = tar_of(&[("one", "other")]);
-    let first = Digest::of(&one);
+    let first = Digest::compute(&one);
     let archive =
         saved(&[("b:1", &[&two, &one])], |digest, layer| if *digest == first { &lie } else { layer }.to_vec());
     assert_eq!(scratch.load_bytes(&archive).unwrap(), ["b:1"]);
     let index = scratch.store.index();
-    let file = scratch.store.diff_path(&index.find("b:1").unwrap().chain[1]).join("one");
+    let file = scratch.store.layer_diff_dir(&index.find("b:1").unwrap().chain[1]).join("one");
     assert_eq!(std::fs::read_to_string(file).unwrap(), "1");
     // If the store lacks the layer, the wrong name is detected.
     let error = Scratch::new().load_bytes(&archive).unwrap_err();

@@ -1,6 +1,6 @@
 //! JSON types for image manifests, indexes and archive manifests.
 
-use super::config::{ImageConfig, null_is_default};
+use super::config::{ImageConfig, deserialize_null_as_default};
 use super::error::{ImageError, ImageResult};
 use serde::{Deserialize, Serialize};
 use skep_model::image::ImageInfo;
@@ -29,14 +29,14 @@ pub(crate) struct Descriptor {
     pub(crate) media_type: String,
     pub(crate) digest: Digest,
     pub(crate) size: u64,
-    #[serde(default, deserialize_with = "null_is_default", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_null_as_default", skip_serializing_if = "Option::is_none")]
     pub(crate) platform: Option<Platform>,
-    #[serde(default, deserialize_with = "null_is_default", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, deserialize_with = "deserialize_null_as_default", skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) annotations: BTreeMap<String, String>,
 }
 
 /// Creates a descriptor without a platform or annotations.
-pub(crate) fn descriptor(media_type: &str, digest: &Digest, size: u64) -> Descriptor {
+pub(crate) fn new_descriptor(media_type: &str, digest: &Digest, size: u64) -> Descriptor {
     let platform = None;
     let annotations = BTreeMap::new();
     Descriptor { media_type: media_type.to_owned(), digest: digest.clone(), size, platform, annotations }
@@ -48,7 +48,7 @@ pub(crate) fn descriptor(media_type: &str, digest: &Digest, size: u64) -> Descri
 pub(crate) struct Platform {
     pub(crate) architecture: String,
     pub(crate) os: String,
-    #[serde(deserialize_with = "null_is_default", skip_serializing_if = "String::is_empty")]
+    #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) variant: String,
 }
 
@@ -60,55 +60,55 @@ pub(crate) struct Manifest {
     #[serde(default)]
     pub(crate) media_type: String,
     pub(crate) config: Descriptor,
-    #[serde(default, deserialize_with = "null_is_default")]
+    #[serde(default, deserialize_with = "deserialize_null_as_default")]
     pub(crate) layers: Vec<Descriptor>,
 }
 
 /// A manifest list or OCI index: images for several platforms, or the content of an OCI layout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct ImageList {
+pub(crate) struct ManifestList {
     pub(crate) schema_version: u32,
     #[serde(default)]
     pub(crate) media_type: String,
-    #[serde(default, deserialize_with = "null_is_default")]
+    #[serde(default, deserialize_with = "deserialize_null_as_default")]
     pub(crate) manifests: Vec<Descriptor>,
 }
 
 /// A parsed manifest body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ManifestDocument {
+pub(crate) enum ManifestOrList {
     Image(Manifest),
-    List(ImageList),
+    List(ManifestList),
 }
 
 /// Parses a manifest or a manifest list, distinguishing them by their fields.
-pub(crate) fn parse(body: &[u8]) -> ImageResult<ManifestDocument> {
+pub(crate) fn parse_manifest_or_list(body: &[u8]) -> ImageResult<ManifestOrList> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct ManifestFields {
+    struct ManifestTypeFields {
         #[serde(default)]
         schema_version: u32,
         #[serde(default)]
         manifests: Option<serde::de::IgnoredAny>,
     }
     let bad = |e: serde_json::Error| ImageError::Archive(format!("manifest: {e}"));
-    let shape: ManifestFields = serde_json::from_slice(body).map_err(bad)?;
+    let shape: ManifestTypeFields = serde_json::from_slice(body).map_err(bad)?;
     if shape.schema_version == 1 {
         return Err(ImageError::Archive(
             "manifest: schema version 1 is not supported; the image must be pushed again by a newer client".into(),
         ));
     }
     if shape.manifests.is_some() {
-        return serde_json::from_slice(body).map(ManifestDocument::List).map_err(bad);
+        return serde_json::from_slice(body).map(ManifestOrList::List).map_err(bad);
     }
-    serde_json::from_slice(body).map(ManifestDocument::Image).map_err(bad)
+    serde_json::from_slice(body).map(ManifestOrList::Image).map_err(bad)
 }
 
-impl ImageList {
+impl ManifestList {
     /// Returns the manifest that best matches the platform `wanted`. Among compatible CPU variants, the highest is
     /// chosen, such as `arm/v7` over `arm/v6`.
-    pub(crate) fn choose(&self, wanted: &Platform) -> Option<&Descriptor> {
+    pub(crate) fn best_match_for_platform(&self, wanted: &Platform) -> Option<&Descriptor> {
         let runs = wanted.compatible_variants();
         let rank = |descriptor: &Descriptor| {
             let offered = descriptor.platform.clone()?.normalize();
@@ -136,7 +136,7 @@ const ARCHITECTURES: [&str; 9] = ["amd64", "arm64", "arm", "386", "ppc64le", "s3
 
 impl Platform {
     /// Returns the platform that an image declares.
-    pub(crate) fn of(config: &ImageConfig) -> Self {
+    pub(crate) fn from_image_config(config: &ImageConfig) -> Self {
         let architecture = config.architecture.clone();
         let os = config.os.clone();
         Self { architecture, os, variant: config.variant.clone() }
@@ -210,7 +210,7 @@ impl fmt::Display for Platform {
 }
 
 /// Normalizes a platform string. Returns an empty string for the host's platform.
-pub(crate) fn foreign_platform(text: &str) -> Result<String, skep_model::Error> {
+pub(crate) fn normalize_non_host_platform(text: &str) -> Result<String, skep_model::Error> {
     let wanted = Platform::parse(text)?;
     let here = Platform::parse("")?;
     Ok(if wanted == here { String::new() } else { wanted.to_string() })
@@ -233,13 +233,13 @@ pub fn matches_platform(image: &ImageInfo, platform: &str) -> bool {
 /// One image's entry in the `manifest.json` of a Docker archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct ArchiveImage {
+pub(crate) struct DockerArchiveManifestEntry {
     pub(crate) config: String,
-    #[serde(default, deserialize_with = "null_is_default")]
+    #[serde(default, deserialize_with = "deserialize_null_as_default")]
     pub(crate) repo_tags: Vec<String>,
-    #[serde(default, deserialize_with = "null_is_default")]
+    #[serde(default, deserialize_with = "deserialize_null_as_default")]
     pub(crate) layers: Vec<String>,
-    #[serde(default, deserialize_with = "null_is_default", skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "deserialize_null_as_default", skip_serializing_if = "Option::is_none")]
     pub(crate) parent: Option<String>,
 }
 
@@ -251,7 +251,7 @@ mod tests {
         let platform = Platform { architecture: architecture.into(), os: "linux".into(), variant: variant.into() };
         Descriptor {
             media_type: OCI_MANIFEST.into(),
-            digest: Digest::of(format!("{architecture}{variant}").as_bytes()),
+            digest: Digest::compute(format!("{architecture}{variant}").as_bytes()),
             size: 1,
             platform: Some(platform),
             annotations: BTreeMap::new(),
@@ -264,9 +264,9 @@ mod tests {
 
     fn check_of(offered: &[(&str, &str)], platform: &str, expect: Option<&str>) {
         let manifests = offered.iter().map(|(architecture, variant)| descriptor(architecture, variant)).collect();
-        let list = ImageList { schema_version: 2, media_type: OCI_INDEX.into(), manifests };
-        let chosen = list.choose(&Platform::parse(platform).unwrap()).map(|d| d.digest.clone());
-        assert_eq!(chosen, expect.map(|word| Digest::of(word.as_bytes())), "{platform}");
+        let list = ManifestList { schema_version: 2, media_type: OCI_INDEX.into(), manifests };
+        let chosen = list.best_match_for_platform(&Platform::parse(platform).unwrap()).map(|d| d.digest.clone());
+        assert_eq!(chosen, expect.map(|word| Digest::compute(word.as_bytes())), "{platform}");
     }
 
     #[test]
@@ -299,11 +299,19 @@ mod tests {
 
     #[test]
     fn lists_and_images_are_distinguished_and_old_ones_refused() {
-        assert!(matches!(parse(br#"{"schemaVersion":2,"manifests":[]}"#).unwrap(), ManifestDocument::List(_)));
-        let digest = Digest::of(b"x");
+        assert!(matches!(
+            parse_manifest_or_list(br#"{"schemaVersion":2,"manifests":[]}"#).unwrap(),
+            ManifestOrList::List(_)
+        ));
+        let digest = Digest::compute(b"x");
         let image = format!(r#"{{"schemaVersion":2,"config":{{"digest":"{digest}","size":1}},"layers":null}}"#);
-        assert!(matches!(parse(image.as_bytes()).unwrap(), ManifestDocument::Image(_)));
-        assert!(parse(br#"{"schemaVersion":1,"fsLayers":[]}"#).unwrap_err().to_string().contains("version 1"));
-        assert!(parse(b"{}").is_err());
+        assert!(matches!(parse_manifest_or_list(image.as_bytes()).unwrap(), ManifestOrList::Image(_)));
+        assert!(
+            parse_manifest_or_list(br#"{"schemaVersion":1,"fsLayers":[]}"#)
+                .unwrap_err()
+                .to_string()
+                .contains("version 1")
+        );
+        assert!(parse_manifest_or_list(b"{}").is_err());
     }
 }

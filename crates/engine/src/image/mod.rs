@@ -9,34 +9,34 @@
 //! * `repositories.json`: the index
 
 pub(crate) mod archive_stream;
-pub(crate) mod attributes;
-pub(crate) mod compress;
 mod config;
 mod create;
+pub(crate) mod decompress;
+pub(crate) mod dir_walk;
 mod error;
-mod files;
-pub(crate) mod frames;
 mod gzip;
 mod history;
 mod index;
 mod layer;
+pub(crate) mod length_prefixed_frames;
 mod load;
 mod manifest;
-pub(crate) mod metadata_limit;
-mod open;
-pub(crate) mod pack;
-mod pack_header;
-mod pack_io;
-mod pack_sparse;
+mod merged_filesystem;
+mod open_and_repair;
 mod partial_downloads;
-mod peer;
+mod peer_transfer;
 mod registry;
 mod remove;
 mod save;
-pub(crate) mod sparse;
+pub(crate) mod sparse_tar_reader;
+mod sparse_tar_writer;
 mod store;
+pub(crate) mod tar_attributes;
+mod tar_header;
+mod tar_io_adapters;
+pub(crate) mod tar_metadata_limit;
+pub(crate) mod tar_packer;
 mod tar_split;
-pub(crate) mod tree;
 pub(crate) mod unpack;
 pub(crate) mod unpack_volume;
 pub(crate) mod whiteout;
@@ -45,24 +45,24 @@ use crate::config::EngineConfig;
 use crate::dedicated_thread;
 use crate::progress::ProgressSender;
 pub(crate) use error::{ImageError, ImageResult};
-pub use files::ImageFiles;
 pub use manifest::matches_platform;
-pub(crate) use manifest::{Platform, foreign_platform};
-pub(crate) use pack::is_opaque;
-pub use peer::{Duplex, ImageDescription, ImageGrant, LayerSource, OfferedImage};
+pub(crate) use manifest::{Platform, normalize_non_host_platform};
+pub use merged_filesystem::MountedImages;
+pub use peer_transfer::{AllowedImageContent, ImageMetadata, LayerSource, OfferedImage, PeerConnection};
 pub(crate) use registry::plugin::PulledPlugin;
-pub use remove::ImageUsersLookup;
+pub use remove::ContainersUsingImageFn;
 use skep_model::container::ContainerConfig;
-use skep_model::image::{HistoryEntry, ImageInfo, Reference};
+use skep_model::image::{HistoryEntry, ImageInfo, ImageReference};
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
-use skep_registry::Registries;
 pub use skep_registry::RegistryAuth;
+use skep_registry::RegistrySettings;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
-use store::Store;
+use store::ContentStore;
 pub(crate) use store::TemporaryPath;
+pub(crate) use tar_packer::is_opaque_dir;
 use tokio::io::AsyncRead;
 use tokio_util::io::SyncIoBridge;
 
@@ -71,7 +71,7 @@ pub(crate) const PLUGIN_COMMENT: &str = "root filesystem of a managed plugin";
 
 /// One result of removing an image: an untagged name or a deleted ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Removed {
+pub enum UntaggedOrDeleted {
     Untagged(String),
     Deleted(String),
 }
@@ -103,20 +103,20 @@ pub struct NewImage {
 /// The image store. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ImageStore {
-    store: Arc<Store>,
-    registries: Arc<Mutex<Arc<Registries>>>,
+    store: Arc<ContentStore>,
+    registries: Arc<Mutex<Arc<RegistrySettings>>>,
 }
 
 impl ImageStore {
     /// Opens or creates the store and removes incomplete blobs and layers.
     pub async fn open(config: &EngineConfig) -> Result<Self> {
         let root = config.data_root.join("image");
-        let store = blocking(move || {
+        let store = run_on_blocking_pool(move || {
             partial_downloads::remove_expired(&root, std::time::SystemTime::now());
-            Store::open(root)
+            ContentStore::open(root)
         })
         .await?;
-        let registries = Registries {
+        let registries = RegistrySettings {
             insecure: config.insecure_registries.clone(),
             mirrors: config.registry_mirrors.clone(),
             certificates: config.registry_certificates.clone(),
@@ -127,38 +127,38 @@ impl ImageStore {
 
     /// Replaces the lists of insecure registries (no valid certificate required) and Docker Hub mirrors. Running
     /// transfers keep the previous settings.
-    pub fn set_registries(&self, insecure: &[String], mirrors: &[String]) {
+    pub fn set_registry_config(&self, insecure: &[String], mirrors: &[String]) {
         let mut present = self.registries.lock().unwrap_or_else(PoisonError::into_inner);
         let insecure = insecure.to_vec();
         let mirrors = mirrors.to_vec();
-        *present = Arc::new(Registries { insecure, mirrors, ..Registries::clone(&present) });
+        *present = Arc::new(RegistrySettings { insecure, mirrors, ..RegistrySettings::clone(&present) });
     }
 
-    fn registries(&self) -> Arc<Registries> {
+    fn registry_config(&self) -> Arc<RegistrySettings> {
         self.registries.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns a unique path in `tmp/` for a file or directory, which is removed when the handle is dropped.
-    pub(crate) fn temporary(&self) -> TemporaryPath {
-        self.store.temporary()
+    pub(crate) fn new_temp_path(&self) -> TemporaryPath {
+        self.store.new_temp_path()
     }
 
     /// Returns the store's root directory.
-    pub fn root(&self) -> &Path {
-        self.store.root()
+    pub fn root_dir(&self) -> &Path {
+        self.store.root_dir()
     }
 
     /// Finds an image by reference, ID, `sha256:id` or unique ID prefix. Fails with `No such image: x`.
     pub fn resolve(&self, name: &str) -> Result<ImageInfo> {
         let index = self.store.index();
-        index.find(name).map(|image| index.info(image))
+        index.find(name).map(|image| index.image_info(image))
     }
 
     /// Lists all images except those of plugins, newest first.
     pub fn list(&self) -> Vec<ImageInfo> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.config.comment != PLUGIN_COMMENT);
-        let mut images: Vec<ImageInfo> = images.map(|image| index.info(image)).collect();
+        let mut images: Vec<ImageInfo> = images.map(|image| index.image_info(image)).collect();
         images.sort_by_key(|image| std::cmp::Reverse(image.created));
         images
     }
@@ -171,7 +171,7 @@ impl ImageStore {
     }
 
     /// Returns the total size of all images' layers, counting shared layers once.
-    pub(crate) fn layer_bytes(&self) -> u64 {
+    pub(crate) fn total_layer_bytes(&self) -> u64 {
         let index = self.store.index();
         let chains: std::collections::BTreeSet<_> = index.images().flat_map(|image| image.chain.iter()).collect();
         chains.into_iter().filter_map(|chain_id| index.layer(chain_id)).map(|layer| layer.size).sum()
@@ -180,7 +180,7 @@ impl ImageStore {
     /// Returns an image's history, newest entry first.
     pub fn history(&self, name: &str) -> Result<Vec<HistoryEntry>> {
         let index = self.store.index();
-        index.find(name).map(|image| history::history(&index, image))
+        index.find(name).map(|image| history::image_history(&index, image))
     }
 
     /// Returns an image's unpacked layer directories, topmost first, as overlayfs expects for `lowerdir`.
@@ -188,9 +188,9 @@ impl ImageStore {
         let index = self.store.index();
         let image = index.find(image_id)?;
         if image.chain.is_empty() {
-            return Ok(vec![self.store.empty_path()]);
+            return Ok(vec![self.store.empty_layer_dir()]);
         }
-        Ok(image.chain.iter().rev().map(|chain_id| self.store.diff_path(chain_id)).collect())
+        Ok(image.chain.iter().rev().map(|chain_id| self.store.layer_diff_dir(chain_id)).collect())
     }
 
     /// Pulls and returns an image. A reference without a tag or digest means `latest`.
@@ -232,9 +232,9 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
-        let reference = &Reference::parse(reference)?.with_default_tag();
+        let reference = &ImageReference::parse(reference)?.with_default_tag();
         let platform = platform.filter(|text| !text.is_empty()).map(Platform::parse).transpose()?;
-        let pull = registry::Pull {
+        let pull = registry::ImagePull {
             store: &self.store,
             reference,
             platform,
@@ -243,7 +243,7 @@ impl ImageStore {
             progress: &progress,
             now: now(),
         };
-        let id = registry::pull(pull, &self.registries(), auth.as_ref()).await?;
+        let id = registry::pull_image(pull, &self.registry_config(), auth.as_ref()).await?;
         self.resolve(&id.to_string())
     }
 
@@ -261,54 +261,62 @@ impl ImageStore {
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<()> {
-        let reference = Reference::parse(reference)?.with_default_tag();
+        let reference = ImageReference::parse(reference)?.with_default_tag();
         let what = (&reference, images);
-        registry::push(&self.store, &self.registries(), what, auth.as_ref(), &progress, now()).await
+        registry::push_tag(&self.store, &self.registry_config(), what, auth.as_ref(), &progress, now()).await
     }
 
     /// Fetches a plugin's `config.json` from a registry.
-    pub(crate) async fn plugin_config(&self, reference: &Reference, auth: Option<&RegistryAuth>) -> Result<Vec<u8>> {
-        registry::plugin::config(&self.registries(), reference, auth).await
+    pub(crate) async fn fetch_plugin_config(
+        &self,
+        reference: &ImageReference,
+        auth: Option<&RegistryAuth>,
+    ) -> Result<Vec<u8>> {
+        registry::plugin::fetch_plugin_config(&self.registry_config(), reference, auth).await
     }
 
     pub(crate) async fn pull_plugin(
         &self,
-        reference: &Reference,
+        reference: &ImageReference,
         auth: Option<&RegistryAuth>,
         progress: &ProgressSender,
     ) -> Result<PulledPlugin> {
-        registry::plugin::pull(&self.store, &self.registries(), reference, auth, progress, now()).await
+        registry::plugin::pull_plugin(&self.store, &self.registry_config(), reference, auth, progress, now()).await
     }
 
     /// Pushes a managed plugin to a registry. `plugin` holds the ID of the image with its root file system, and the
     /// content of its `config.json`.
     pub(crate) async fn push_plugin(
         &self,
-        reference: &Reference,
+        reference: &ImageReference,
         plugin: (&str, Vec<u8>),
         auth: Option<&RegistryAuth>,
         progress: &ProgressSender,
     ) -> Result<()> {
-        registry::push_plugin(&self.store, &self.registries(), reference, plugin, auth, progress).await
+        registry::push_plugin(&self.store, &self.registry_config(), reference, plugin, auth, progress).await
     }
 
     /// Verifies credentials against a registry (`host[:port]` or URL).
     ///
     /// # Errors
     /// `Unauthenticated` if they are rejected; other kinds if the registry cannot be queried.
-    pub async fn login(&self, server: &str, auth: &RegistryAuth) -> Result<()> {
-        skep_registry::login(&self.registries(), server, auth).await
+    pub async fn verify_registry_login(&self, server: &str, auth: &RegistryAuth) -> Result<()> {
+        skep_registry::verify_credentials(&self.registry_config(), server, auth).await
     }
 
     /// Fetches the digest and platforms of a remote reference without pulling it.
-    pub async fn remote_digest(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<RemoteDescriptor> {
-        let reference = Reference::parse(reference)?.with_default_tag();
-        registry::remote_digest(&self.registries(), &reference, auth.as_ref()).await
+    pub async fn fetch_remote_descriptor(
+        &self,
+        reference: &str,
+        auth: Option<RegistryAuth>,
+    ) -> Result<RemoteDescriptor> {
+        let reference = ImageReference::parse(reference)?.with_default_tag();
+        registry::fetch_remote_descriptor(&self.registry_config(), &reference, auth.as_ref()).await
     }
 
     /// Lists a repository's tags in its registry.
-    pub async fn remote_tags(&self, repository: &str, auth: Option<RegistryAuth>) -> Result<Vec<String>> {
-        registry::remote_tags(&self.registries(), &Reference::parse(repository)?, auth.as_ref()).await
+    pub async fn list_remote_tags(&self, repository: &str, auth: Option<RegistryAuth>) -> Result<Vec<String>> {
+        registry::list_remote_tags(&self.registry_config(), &ImageReference::parse(repository)?, auth.as_ref()).await
     }
 
     /// Creates a single-layer image from a root file system tar (`docker import`) and returns its ID.
@@ -326,8 +334,10 @@ impl ImageStore {
         let store = Arc::clone(&self.store);
         let reader = SyncIoBridge::new(tar);
         let message = message.to_owned();
-        on_client_thread(move || create::import(&store, reader, name, message, (&config, &platform), created, now()))
-            .await
+        run_on_dedicated_thread(move || {
+            create::import_rootfs_tar(&store, reader, name, message, (&config, &platform), created, now())
+        })
+        .await
     }
 
     /// Loads a Docker archive or an OCI layout (`docker load`) and reports `Loaded image: x` lines. Returns the names,
@@ -339,30 +349,34 @@ impl ImageStore {
     ) -> Result<Vec<String>> {
         let store = Arc::clone(&self.store);
         let reader = SyncIoBridge::new(tar);
-        on_client_thread(move || load::load(&store, reader, &progress, now())).await
+        run_on_dedicated_thread(move || load::load_image_archive(&store, reader, &progress, now())).await
     }
 
     /// Streams an archive that is both a Docker archive and an OCI layout (`docker save`). Later failures surface as
     /// read errors.
     pub async fn save(&self, names: &[String]) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
-        let plan = save::plan(&self.store, names)?;
-        Ok(save::stream(Arc::clone(&self.store), plan))
+        let plan = save::resolve_images_to_save(&self.store, names)?;
+        Ok(save::stream_archive(Arc::clone(&self.store), plan))
     }
 
     /// Streams an image archive in which the image has the given `names` instead of its local tags. If `images` lists
     /// several, they are combined into one multi-platform image.
-    pub async fn save_as(&self, images: &[String], names: &[String]) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
+    pub async fn save_with_names(
+        &self,
+        images: &[String],
+        names: &[String],
+    ) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
         let names = names.iter().map(|name| create::parse_tag(name)).collect::<Result<_>>()?;
-        let plan = save::plan(&self.store, images)?;
+        let plan = save::resolve_images_to_save(&self.store, images)?;
         let plan = if images.len() > 1 { plan.into_manifest_list(names)? } else { plan.with_names(names) };
-        Ok(save::stream(Arc::clone(&self.store), plan))
+        Ok(save::stream_archive(Arc::clone(&self.store), plan))
     }
 
     /// Adds a tag to an image, moving it from another image if necessary. Blocks briefly.
     pub fn tag(&self, name: &str, target: &str) -> Result<()> {
         let target = create::parse_tag(target)?;
-        self.store.change(|index| {
-            let id = index.find_any(name)?.id.clone();
+        self.store.update_index(|index| {
+            let id = index.find_including_damaged(name)?.id.clone();
             index.set_reference(target, &id, now());
             Ok(())
         })
@@ -375,8 +389,8 @@ impl ImageStore {
         name: &str,
         force: bool,
         in_use: &dyn Fn(&str) -> Vec<(String, bool)>,
-    ) -> Result<Vec<Removed>> {
-        remove::remove(&self.store, name, force, in_use)
+    ) -> Result<Vec<UntaggedOrDeleted>> {
+        remove::remove_image_or_tag(&self.store, name, force, in_use)
     }
 
     /// Removes an image like [`ImageStore::remove`], but keeps its untagged parents.
@@ -384,24 +398,24 @@ impl ImageStore {
         &self,
         name: &str,
         force: bool,
-        in_use: ImageUsersLookup<'_>,
-    ) -> Result<Vec<Removed>> {
+        in_use: ContainersUsingImageFn<'_>,
+    ) -> Result<Vec<UntaggedOrDeleted>> {
         remove::remove_keep_parents(&self.store, name, force, in_use)
     }
 
     /// Removes the named images, skipping those that cannot be removed.
-    pub(crate) fn prune(&self, names: &[String], in_use: ImageUsersLookup<'_>) -> Result<Vec<Removed>> {
-        remove::prune(&self.store, names, in_use)
+    pub(crate) fn prune(&self, names: &[String], in_use: ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeleted>> {
+        remove::prune_images(&self.store, names, in_use)
     }
 
     /// Stores a directory's content (an overlay upper directory, whiteouts included) as a layer.
-    pub async fn commit_dir(&self, parent_image: Option<&str>, upper: &Path) -> Result<NewLayer> {
-        self.commit_without(parent_image, upper, BTreeSet::new()).await
+    pub async fn commit_upper_dir(&self, parent_image: Option<&str>, upper: &Path) -> Result<NewLayer> {
+        self.commit_upper_dir_excluding(parent_image, upper, BTreeSet::new()).await
     }
 
-    /// Stores a directory as a layer like [`ImageStore::commit_dir`], excluding the paths in `without` (relative to
+    /// Stores a directory as a layer like [`ImageStore::commit_upper_dir`], excluding the paths in `without` (relative to
     /// `upper`).
-    pub(crate) async fn commit_without(
+    pub(crate) async fn commit_upper_dir_excluding(
         &self,
         parent_image: Option<&str>,
         upper: &Path,
@@ -413,10 +427,10 @@ impl ImageStore {
             None => None,
         };
         let upper = upper.to_owned();
-        blocking(move || {
-            let (layer, _pin) = store.add_directory(&upper, without, parent.as_ref())?;
+        run_on_blocking_pool(move || {
+            let (layer, _pin) = store.add_layer_from_upper_dir(&upper, without, parent.as_ref())?;
             // Pin the layer until `commit_image` releases it or the daemon restarts.
-            store.hold(&layer.chain_id);
+            store.pin_without_guard(&layer.chain_id);
             Ok(NewLayer { diff_id: layer.diff_id.to_string(), size: layer.size })
         })
         .await
@@ -425,34 +439,36 @@ impl ImageStore {
     /// Finds the stored layer with this `diff_id` that lies directly on top of the layers of `parent_image`. The result
     /// can be passed to [`ImageStore::commit_image`].
     pub(crate) fn reuse_layer(&self, parent_image: Option<&str>, diff_id: &str) -> Result<NewLayer> {
-        create::reuse_layer(&self.store, parent_image, diff_id)
+        create::pin_existing_layer(&self.store, parent_image, diff_id)
     }
 
     /// Creates an image by adding a config and an optional layer on top of a parent image. Returns its ID
     /// (`sha256:...`).
     pub async fn commit_image(&self, image: NewImage) -> Result<String> {
         let store = Arc::clone(&self.store);
-        blocking(move || create::commit(&store, &image)).await
+        run_on_blocking_pool(move || create::commit_image(&store, &image)).await
     }
 
     /// Atomically creates several images that alter only the config, and returns their IDs in order. The first image is
     /// based on the parent that it names, and each later image on the one before it.
-    pub async fn commit_chain(&self, images: Vec<NewImage>) -> Result<Vec<String>> {
+    pub async fn commit_image_chain(&self, images: Vec<NewImage>) -> Result<Vec<String>> {
         let store = Arc::clone(&self.store);
-        blocking(move || create::commit_chain(&store, &images)).await
+        run_on_blocking_pool(move || create::commit_image_chain(&store, &images)).await
     }
 }
 
 /// Runs `work` on a dedicated thread. This is for work that reads from an API client and so may block for a long time.
-async fn on_client_thread<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
-    match dedicated_thread::start("image", work)?.await {
+async fn run_on_dedicated_thread<T: Send + 'static>(
+    work: impl FnOnce() -> ImageResult<T> + Send + 'static,
+) -> Result<T> {
+    match dedicated_thread::spawn("image", work)?.await {
         Ok(outcome) => outcome.map_err(Error::from),
         Err(_) => Err(Error::internal("an image store operation was interrupted")),
     }
 }
 
 /// Runs file work on the blocking thread pool.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
+async fn run_on_blocking_pool<T: Send + 'static>(work: impl FnOnce() -> ImageResult<T> + Send + 'static) -> Result<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(Error::from),
         Err(e) => Err(Error::internal(format!("an image store operation was interrupted: {e}"))),
@@ -470,7 +486,7 @@ pub struct RemoteDescriptor {
 }
 
 #[cfg(fuzzing)]
-pub(crate) fn fuzz_documents(bytes: &[u8]) {
+pub(crate) fn fuzz_json_documents(bytes: &[u8]) {
     if let Ok(manifest::ManifestDocument::List(list)) = manifest::parse(bytes) {
         let _ = manifest::Platform::parse("linux/arm64/v8").map(|wanted| list.choose(&wanted).is_some());
     }
@@ -489,8 +505,8 @@ pub(crate) fn fuzz_layer(bytes: &[u8]) {
     let place = tempfile::tempdir_in("/dev/shm").expect("a folder of memory");
     let root = place.path().join("root");
     std::fs::create_dir(&root).expect("an empty folder");
-    if let Ok((compression, stream)) = compress::detect(bytes)
-        && let Ok(content) = compress::decoder(compression, stream)
+    if let Ok((compression, stream)) = decompress::detect(bytes)
+        && let Ok(content) = decompress::decoder(compression, stream)
     {
         // Limit the input, because highly compressible data would fill memory.
         let _ = unpack::unpack(std::io::Read::take(content, 1 << 20), &root);

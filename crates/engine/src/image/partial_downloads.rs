@@ -14,10 +14,10 @@ const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Writes and hashes a blob during its download.
-pub(crate) type Writer = HashingStream<BufWriter<File>>;
+pub(crate) type DownloadWriter = HashingStream<BufWriter<File>>;
 
 /// Returns the path of a blob's partial download below the store's root.
-pub(crate) fn path(root: &Path, digest: &Digest) -> PathBuf {
+pub(crate) fn partial_download_path(root: &Path, digest: &Digest) -> PathBuf {
     root.join(DIRECTORY).join(digest.hex())
 }
 
@@ -25,9 +25,9 @@ pub(crate) fn path(root: &Path, digest: &Digest) -> PathBuf {
 /// interrupted pull does not download it again.
 pub(crate) fn keep_for_resume(root: &Path, blob: &Path) -> ImageResult<()> {
     let directory = root.join(DIRECTORY);
-    std::fs::create_dir_all(&directory).map_err(ImageError::file("making", &directory))?;
+    std::fs::create_dir_all(&directory).map_err(ImageError::wrap_file_error("making", &directory))?;
     let Some(name) = blob.file_name() else { return Ok(()) };
-    std::fs::rename(blob, directory.join(name)).map_err(ImageError::file("moving", blob))
+    std::fs::rename(blob, directory.join(name)).map_err(ImageError::wrap_file_error("moving", blob))
 }
 
 /// Removes expired partial downloads. Failures are retried next time.
@@ -42,8 +42,8 @@ pub(crate) fn remove_expired(root: &Path, now: SystemTime) {
 }
 
 /// Opens a partial download for resuming. Starts from scratch if there is none or it exceeds `size`.
-pub(crate) fn open(path: &Path, size: u64) -> ImageResult<Writer> {
-    let failed = |step| ImageError::file(step, path);
+pub(crate) fn open_for_resume(path: &Path, size: u64) -> ImageResult<DownloadWriter> {
+    let failed = |step| ImageError::wrap_file_error(step, path);
     if let Some(directory) = path.parent() {
         std::fs::create_dir_all(directory).map_err(failed("making"))?;
     }
@@ -61,13 +61,13 @@ pub(crate) fn open(path: &Path, size: u64) -> ImageResult<Writer> {
         if count == 0 {
             return Ok(writer);
         }
-        writer.passed(&buffer[..count]);
+        writer.hash_earlier_bytes(&buffer[..count]);
     }
 }
 
 /// Starts a download from scratch, truncating any partial file.
-pub(crate) fn start_download(path: &Path) -> ImageResult<Writer> {
-    let file = File::create(path).map_err(ImageError::file("making", path))?;
+pub(crate) fn start_download(path: &Path) -> ImageResult<DownloadWriter> {
+    let file = File::create(path).map_err(ImageError::wrap_file_error("making", path))?;
     Ok(HashingStream::new(BufWriter::with_capacity(BUFFER_BYTES, file)))
 }
 
@@ -79,24 +79,24 @@ mod tests {
     #[test]
     fn a_download_goes_on_where_it_ended() {
         let dir = tempfile::tempdir().unwrap();
-        let file = path(dir.path(), &Digest::of(b"whole"));
-        let mut first = open(&file, 5).unwrap();
+        let file = partial_download_path(dir.path(), &Digest::compute(b"whole"));
+        let mut first = open_for_resume(&file, 5).unwrap();
         first.write_all(b"who").unwrap();
         drop(first);
-        let mut second = open(&file, 5).unwrap();
-        assert_eq!(second.bytes(), 3);
+        let mut second = open_for_resume(&file, 5).unwrap();
+        assert_eq!(second.byte_count(), 3);
         second.write_all(b"le").unwrap();
         second.flush().unwrap();
-        assert_eq!(second.finish().1, Digest::of(b"whole"));
+        assert_eq!(second.finish().1, Digest::compute(b"whole"));
         assert_eq!(std::fs::read(&file).unwrap(), b"whole");
-        assert_eq!(open(&file, 4).unwrap().bytes(), 0, "longer than the blob can be");
+        assert_eq!(open_for_resume(&file, 4).unwrap().byte_count(), 0, "longer than the blob can be");
     }
 
     #[test]
     fn old_beginnings_go() {
         let dir = tempfile::tempdir().unwrap();
-        let file = path(dir.path(), &Digest::of(b"x"));
-        drop(open(&file, 1).unwrap());
+        let file = partial_download_path(dir.path(), &Digest::compute(b"x"));
+        drop(open_for_resume(&file, 1).unwrap());
         let now = SystemTime::now();
         remove_expired(dir.path(), now);
         assert!(file.exists());

@@ -2,26 +2,26 @@
 //!
 //! The order of checks and the messages match Docker's, because clients and users rely on them.
 
-use super::Removed;
+use super::UntaggedOrDeleted;
 use super::error::ImageResult;
-use super::index::{Image, Index, normalize_reference};
-use super::store::Store;
-use skep_model::image::Reference;
+use super::index::{ImageIndex, StoredImage, normalize_reference};
+use super::store::ContentStore;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
 use skep_registry::Digest;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 /// A callback that takes an image ID and returns the containers that use it, each as (container ID, is running).
-pub type ImageUsersLookup<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
+pub type ContainersUsingImageFn<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 
 /// An image removal in progress. It edits a copy of the image index, which then replaces the original in one step.
 struct ImageRemoval<'a> {
-    index: &'a mut Index,
-    in_use: ImageUsersLookup<'a>,
-    done: Vec<Removed>,
+    index: &'a mut ImageIndex,
+    in_use: ContainersUsingImageFn<'a>,
+    done: Vec<UntaggedOrDeleted>,
     /// The removed images, whose layers may now be unused.
-    gone: Vec<Arc<Image>>,
+    gone: Vec<Arc<StoredImage>>,
     /// Whether to also remove untagged parent images.
     with_parents: bool,
 }
@@ -34,45 +34,54 @@ struct ConflictChecks {
 }
 
 /// The reason that an image cannot be removed.
-struct Conflict {
+struct RemovalConflict {
     message: String,
     /// Whether a container uses the image.
     used: bool,
 }
 
 /// Removes a name or an image, along with unused parents and layers. Blocking.
-pub(crate) fn remove(store: &Store, name: &str, force: bool, in_use: ImageUsersLookup<'_>) -> Result<Vec<Removed>> {
-    run(store, true, in_use, |removal| removal.run(name, force))
-}
-
-/// Removes a name or an image like [`remove`], but keeps untagged parents. Blocking.
-pub(crate) fn remove_keep_parents(
-    store: &Store,
+pub(crate) fn remove_image_or_tag(
+    store: &ContentStore,
     name: &str,
     force: bool,
-    in_use: ImageUsersLookup<'_>,
-) -> Result<Vec<Removed>> {
-    run(store, false, in_use, |removal| removal.run(name, force))
+    in_use: ContainersUsingImageFn<'_>,
+) -> Result<Vec<UntaggedOrDeleted>> {
+    run_removal_transaction(store, true, in_use, |removal| removal.remove_by_name_or_id(name, force))
+}
+
+/// Removes a name or an image like [`remove_image_or_tag`], but keeps untagged parents. Blocking.
+pub(crate) fn remove_keep_parents(
+    store: &ContentStore,
+    name: &str,
+    force: bool,
+    in_use: ContainersUsingImageFn<'_>,
+) -> Result<Vec<UntaggedOrDeleted>> {
+    run_removal_transaction(store, false, in_use, |removal| removal.remove_by_name_or_id(name, force))
 }
 
 /// Removes the named images in one index change, skipping those with conflicts. Blocking.
-pub(crate) fn prune(store: &Store, names: &[String], in_use: ImageUsersLookup<'_>) -> Result<Vec<Removed>> {
-    run(store, true, in_use, |removal| {
+pub(crate) fn prune_images(
+    store: &ContentStore,
+    names: &[String],
+    in_use: ContainersUsingImageFn<'_>,
+) -> Result<Vec<UntaggedOrDeleted>> {
+    run_removal_transaction(store, true, in_use, |removal| {
         for name in names {
             // An image that others depend on stays; that is not an error.
-            let _ = removal.run(name, false);
+            let _ = removal.remove_by_name_or_id(name, false);
         }
         Ok(())
     })
 }
 
-fn run(
-    store: &Store,
+fn run_removal_transaction(
+    store: &ContentStore,
     with_parents: bool,
-    in_use: ImageUsersLookup<'_>,
+    in_use: ContainersUsingImageFn<'_>,
     work: impl Fn(&mut ImageRemoval<'_>) -> Result<()>,
-) -> Result<Vec<Removed>> {
-    let (mut done, gone) = store.change(|index| {
+) -> Result<Vec<UntaggedOrDeleted>> {
+    let (mut done, gone) = store.update_index(|index| {
         let mut removal = ImageRemoval { index, in_use, done: Vec::new(), gone: Vec::new(), with_parents };
         work(&mut removal)?;
         Ok::<_, Error>((removal.done, removal.gone))
@@ -82,47 +91,48 @@ fn run(
 }
 
 /// Garbage-collects the content of removed images. Returns the deleted layers, topmost first.
-fn collect_garbage(store: &Store, gone: &[Arc<Image>]) -> ImageResult<Vec<Removed>> {
-    let removed: HashSet<Digest> = store.collect()?.into_iter().collect();
+fn collect_garbage(store: &ContentStore, gone: &[Arc<StoredImage>]) -> ImageResult<Vec<UntaggedOrDeleted>> {
+    let removed: HashSet<Digest> = store.collect_garbage()?.into_iter().collect();
     let mut reported = HashSet::new();
     let layers = gone.iter().flat_map(|image| image.chain.iter().rev());
     let layers = layers.filter(|chain_id| removed.contains(chain_id) && reported.insert((*chain_id).clone()));
-    Ok(layers.map(|chain_id| Removed::Deleted(chain_id.to_string())).collect())
+    Ok(layers.map(|chain_id| UntaggedOrDeleted::Deleted(chain_id.to_string())).collect())
 }
 
 impl ImageRemoval<'_> {
-    fn run(&mut self, name: &str, force: bool) -> Result<()> {
-        let image = Arc::clone(self.index.find_any(name)?);
-        if Index::is_id_prefix(&image, name) {
-            if is_one_repository(&image.names) {
-                self.check(&image, ConflictChecks { names: false, stopped: !force }).map_err(Error::from)?;
+    fn remove_by_name_or_id(&mut self, name: &str, force: bool) -> Result<()> {
+        let image = Arc::clone(self.index.find_including_damaged(name)?);
+        if ImageIndex::is_id_prefix(&image, name) {
+            if is_single_tag_with_digests(&image.names) {
+                self.check_conflicts(&image, ConflictChecks { names: false, stopped: !force }).map_err(Error::from)?;
                 for reference in &image.names {
                     self.untag(reference);
                 }
             }
-            return self.delete(&image, force, false);
+            return self.delete_image_and_parents(&image, force, false);
         }
-        self.remove_name(&image, name, force)
+        self.remove_reference(&image, name, force)
     }
 
     /// Removes one name, and the image too if that was its last name.
-    fn remove_name(&mut self, image: &Arc<Image>, name: &str, force: bool) -> Result<()> {
+    fn remove_reference(&mut self, image: &Arc<StoredImage>, name: &str, force: bool) -> Result<()> {
         if !force
-            && is_one_repository(&image.names)
+            && is_single_tag_with_digests(&image.names)
             && let Some((container, _)) = (self.in_use)(&image.id.to_string()).first()
         {
             return Err(Error::conflict(format!(
                 "conflict: unable to remove repository reference \"{name}\" (must force) - \
                  container {} is using its referenced image {}",
                 short_id(container),
-                image.id.short()
+                image.id.short_hex()
             )));
         }
-        let reference = normalize_reference(Reference::parse(name)?);
+        let reference = normalize_reference(ImageReference::parse(name)?);
         self.untag(&reference);
-        let same_repository =
-            |other: &&Reference| (&other.registry, &other.repository) == (&reference.registry, &reference.repository);
-        let mut left: Vec<Reference> = image.names.iter().filter(|other| **other != reference).cloned().collect();
+        let same_repository = |other: &&ImageReference| {
+            (&other.registry, &other.repository) == (&reference.registry, &reference.repository)
+        };
+        let mut left: Vec<ImageReference> = image.names.iter().filter(|other| **other != reference).cloned().collect();
         let tags_left = left.iter().filter(same_repository).any(|other| other.digest.is_none());
         if reference.digest.is_none() && !tags_left {
             // Remove the repository's digest references along with its last tag.
@@ -132,48 +142,48 @@ impl ImageRemoval<'_> {
             }
             left = others;
         }
-        if left.is_empty() { self.delete(image, force, true) } else { Ok(()) }
+        if left.is_empty() { self.delete_image_and_parents(image, force, true) } else { Ok(()) }
     }
 
-    fn untag(&mut self, reference: &Reference) {
+    fn untag(&mut self, reference: &ImageReference) {
         self.index.remove_reference(reference);
-        self.done.push(Removed::Untagged(reference.familiar()));
+        self.done.push(UntaggedOrDeleted::Untagged(reference.to_familiar_string()));
     }
 
     /// Deletes an image and its unused parents. If `quiet` is set, an image that is still in use is kept without an
     /// error; callers set it when they have already removed one of the image's names.
-    fn delete(&mut self, image: &Arc<Image>, force: bool, quiet: bool) -> Result<()> {
+    fn delete_image_and_parents(&mut self, image: &Arc<StoredImage>, force: bool, quiet: bool) -> Result<()> {
         let Some(current) = self.index.image(&image.id).cloned() else { return Ok(()) };
-        if let Err(conflict) = self.check(&current, ConflictChecks { names: !force, stopped: !force }) {
+        if let Err(conflict) = self.check_conflicts(&current, ConflictChecks { names: !force, stopped: !force }) {
             let is_dangling = current.names.is_empty() && !self.index.has_children(&current.id);
             return if quiet && (!is_dangling || conflict.used) { Ok(()) } else { Err(conflict.into()) };
         }
-        self.drop_image(&current);
+        self.remove_from_index(&current);
         // A build's intermediate images are removed with the last image based on them.
         let mut parent = current.record.parent.clone().filter(|_| self.with_parents);
         while let Some(image) = parent.and_then(|id| self.index.image(&id).cloned()) {
-            if self.check(&image, ConflictChecks { names: true, stopped: true }).is_err() {
+            if self.check_conflicts(&image, ConflictChecks { names: true, stopped: true }).is_err() {
                 break;
             }
-            self.drop_image(&image);
+            self.remove_from_index(&image);
             parent = image.record.parent.clone();
         }
         Ok(())
     }
 
-    fn drop_image(&mut self, image: &Arc<Image>) {
+    fn remove_from_index(&mut self, image: &Arc<StoredImage>) {
         for reference in &image.names {
             self.untag(reference);
         }
         self.index.remove_image(&image.id);
-        self.done.push(Removed::Deleted(image.id.to_string()));
+        self.done.push(UntaggedOrDeleted::Deleted(image.id.to_string()));
         self.gone.push(Arc::clone(image));
     }
 
-    fn check(&self, image: &Image, checks: ConflictChecks) -> std::result::Result<(), Conflict> {
+    fn check_conflicts(&self, image: &StoredImage, checks: ConflictChecks) -> std::result::Result<(), RemovalConflict> {
         let conflict = |must: &str, why: &str, used: bool| {
-            let message = format!("conflict: unable to delete {} ({must}) - {why}", image.id.short());
-            Err(Conflict { message, used })
+            let message = format!("conflict: unable to delete {} ({must}) - {why}", image.id.short_hex());
+            Err(RemovalConflict { message, used })
         };
         if self.index.has_children(&image.id) {
             return conflict("cannot be forced", "image has dependent child images", false);
@@ -196,14 +206,14 @@ impl ImageRemoval<'_> {
     }
 }
 
-impl From<Conflict> for Error {
-    fn from(conflict: Conflict) -> Self {
+impl From<RemovalConflict> for Error {
+    fn from(conflict: RemovalConflict) -> Self {
         Self::conflict(conflict.message)
     }
 }
 
 /// Whether all `names` belong to the same repository, and at most one of them is a tag rather than a digest.
-fn is_one_repository(names: &[Reference]) -> bool {
+fn is_single_tag_with_digests(names: &[ImageReference]) -> bool {
     let tags = names.iter().filter(|name| name.digest.is_none()).count();
     let repositories: BTreeSet<_> = names.iter().map(|name| (&name.registry, &name.repository)).collect();
     names.len() <= 1 || (tags <= 1 && repositories.len() == 1)

@@ -9,7 +9,7 @@ const RUNNING: &str = "aaaaaaaaaaaaaaaaaaaa";
 
 struct Scratch {
     _dir: tempfile::TempDir,
-    store: Arc<Store>,
+    store: Arc<ContentStore>,
     /// The ID of `one:latest`, which has an untagged child.
     one: String,
 }
@@ -18,22 +18,29 @@ impl Scratch {
     fn new() -> Self {
         // Use tmpfs: these tests are about decisions, and every change is synced to disk.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-        let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
+        let store = Arc::new(ContentStore::open(dir.path().join("image")).unwrap());
         let tar = tar_of(&[("file", "content")]);
         let name = Some(create::parse_tag("one").unwrap());
         let config = ContainerConfig::default();
         let platform = super::super::manifest::Platform::parse("").unwrap();
-        let one =
-            create::import(&store, &tar[..], name, String::new(), (&config, &platform), Timestamp(1), Timestamp(1))
-                .unwrap();
+        let one = create::import_rootfs_tar(
+            &store,
+            &tar[..],
+            name,
+            String::new(),
+            (&config, &platform),
+            Timestamp(1),
+            Timestamp(1),
+        )
+        .unwrap();
         Self { _dir: dir, store, one }
     }
 
     fn tag(&self, name: &str) {
         let id = Digest::parse(&self.one).unwrap();
         self.store
-            .change(|index| {
-                index.set_reference(normalize_reference(Reference::parse(name)?), &id, Timestamp(2));
+            .update_index(|index| {
+                index.set_reference(normalize_reference(ImageReference::parse(name)?), &id, Timestamp(2));
                 Ok::<_, Error>(())
             })
             .unwrap();
@@ -50,7 +57,7 @@ impl Scratch {
             comment: String::new(),
             author: String::new(),
         };
-        create::commit(&self.store, &image).unwrap()
+        create::commit_image(&self.store, &image).unwrap()
     }
 
     fn remove(&self, name: &str, force: bool) -> Result<Vec<String>, String> {
@@ -62,12 +69,12 @@ impl Scratch {
             let used = containers.iter().map(|(id, running)| ((*id).to_owned(), *running));
             if id == self.one { used.collect() } else { Vec::new() }
         };
-        let removed = remove(&self.store, name, force, &in_use).map_err(|e| e.message)?;
+        let removed = remove_image_or_tag(&self.store, name, force, &in_use).map_err(|e| e.message)?;
         Ok(removed
             .into_iter()
             .map(|line| match line {
-                Removed::Untagged(name) => format!("Untagged: {name}"),
-                Removed::Deleted(id) => format!("Deleted: {id}"),
+                UntaggedOrDeleted::Untagged(name) => format!("Untagged: {name}"),
+                UntaggedOrDeleted::Deleted(id) => format!("Deleted: {id}"),
             })
             .collect())
     }
@@ -100,7 +107,7 @@ fn one_of_several_names_only_untags() {
 #[test]
 fn digests_go_with_the_last_tag_of_their_repository() {
     let scratch = Scratch::new();
-    let digest = format!("one@{}", Digest::of(b"manifest"));
+    let digest = format!("one@{}", Digest::compute(b"manifest"));
     scratch.tag(&digest);
     scratch.tag("two");
     let lines = scratch.remove("one", false).unwrap();
@@ -173,7 +180,7 @@ fn layers_that_others_use_stay() {
     assert_eq!(lines, [format!("Deleted: {child}")]);
     let index = scratch.store.index();
     let image = index.find("one").unwrap();
-    assert!(scratch.store.diff_path(&image.chain[0]).join("file").exists());
+    assert!(scratch.store.layer_diff_dir(&image.chain[0]).join("file").exists());
 }
 
 #[test]
@@ -181,7 +188,7 @@ fn history_names_the_images_that_are_known() {
     let scratch = Scratch::new();
     let child = scratch.child(None);
     let index = scratch.store.index();
-    let entries = super::super::history::history(&index, index.find(&child).unwrap());
+    let entries = super::super::history::image_history(&index, index.find(&child).unwrap());
     let lines: Vec<_> = entries.iter().map(|e| (e.id.as_str(), e.created_by.as_str(), e.size, e.tags.len())).collect();
     assert_eq!(lines, [(child.as_str(), "CMD x", 0, 0), (scratch.one.as_str(), "", 7, 1)]);
 }

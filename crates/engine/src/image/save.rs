@@ -3,16 +3,16 @@
 //! All sizes are known in advance, so the archive is streamed without temporary files.
 
 use super::error::{ImageError, ImageResult};
-use super::index::{Image, Index, LayerRecord};
+use super::index::{ImageIndex, LayerRecord, StoredImage};
 use super::manifest::{
-    ArchiveImage, Descriptor, ImageList, Manifest, NAME_ANNOTATION, OCI_CONFIG, OCI_INDEX, OCI_LAYER, OCI_MANIFEST,
-    Platform, REF_NAME_ANNOTATION, descriptor,
+    Descriptor, DockerArchiveManifestEntry, Manifest, ManifestList, NAME_ANNOTATION, OCI_CONFIG, OCI_INDEX, OCI_LAYER,
+    OCI_MANIFEST, Platform, REF_NAME_ANNOTATION, new_descriptor,
 };
-use super::store::{Pin, Store};
+use super::store::{ContentStore, GcPin};
 use crate::dedicated_thread;
 use bytes::Bytes;
 use serde::Serialize;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
 use skep_registry::Digest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,18 +29,18 @@ const CHUNKS_AHEAD: usize = 8;
 const LAYOUT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
 /// The images and layers to save, pinned against removal.
-pub(crate) struct SavePlan {
-    images: Vec<(Arc<Image>, BTreeSet<Reference>)>,
+pub(crate) struct ImagesToSave {
+    images: Vec<(Arc<StoredImage>, BTreeSet<ImageReference>)>,
     layers: BTreeMap<Digest, Arc<LayerRecord>>,
     /// If set, the images are saved as one multi-platform image with these names.
-    list: Option<BTreeSet<Reference>>,
-    _pins: Vec<Pin>,
+    list: Option<BTreeSet<ImageReference>>,
+    _pins: Vec<GcPin>,
 }
 
 /// Resolves the names to save. A repository without a tag means all of its tags.
-pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<SavePlan> {
+pub(crate) fn resolve_images_to_save(store: &Arc<ContentStore>, names: &[String]) -> Result<ImagesToSave> {
     let index = store.index();
-    let mut images: Vec<(Arc<Image>, BTreeSet<Reference>)> = Vec::new();
+    let mut images: Vec<(Arc<StoredImage>, BTreeSet<ImageReference>)> = Vec::new();
     for name in names {
         for (image, tag) in find_images(&index, name)? {
             let at = images.iter().position(|(known, _)| known.id == image.id).unwrap_or_else(|| {
@@ -53,21 +53,21 @@ pub(crate) fn plan(store: &Arc<Store>, names: &[String]) -> Result<SavePlan> {
     let mut pins = Vec::new();
     let mut layers = BTreeMap::new();
     for (image, _) in &images {
-        pins.push(store.pin(&image.id));
+        pins.push(store.pin_against_gc(&image.id));
         for chain_id in image.chain.iter() {
-            pins.push(store.pin(chain_id));
+            pins.push(store.pin_against_gc(chain_id));
             let layer = store.index().layer(chain_id).cloned();
             let layer = layer.ok_or_else(|| Error::not_found(format!("No such image: {}", image.id)))?;
-            pins.extend(layer.blob.as_ref().map(|blob| store.pin(&blob.digest)));
+            pins.extend(layer.blob.as_ref().map(|blob| store.pin_against_gc(&blob.digest)));
             layers.insert(layer.diff_id.clone(), layer);
         }
     }
-    Ok(SavePlan { images, layers, list: None, _pins: pins })
+    Ok(ImagesToSave { images, layers, list: None, _pins: pins })
 }
 
-impl SavePlan {
+impl ImagesToSave {
     /// Replaces the names under which the image is saved. For use when exactly one image is being saved.
-    pub(crate) fn with_names(mut self, names: BTreeSet<Reference>) -> Self {
+    pub(crate) fn with_names(mut self, names: BTreeSet<ImageReference>) -> Self {
         if let [(_, own)] = self.images.as_mut_slice() {
             *own = names;
         }
@@ -76,9 +76,11 @@ impl SavePlan {
 
     /// Makes the archive hold the images as one multi-platform image with the given `names`. The image for the host's
     /// platform is put first, because `docker load` does not read manifest lists.
-    pub(crate) fn into_manifest_list(mut self, names: BTreeSet<Reference>) -> Result<Self> {
+    pub(crate) fn into_manifest_list(mut self, names: BTreeSet<ImageReference>) -> Result<Self> {
         let here = Platform::parse("")?;
-        if let Some(number) = self.images.iter().position(|(image, _)| Platform::of(&image.config) == here) {
+        if let Some(number) =
+            self.images.iter().position(|(image, _)| Platform::from_image_config(&image.config) == here)
+        {
             self.images.swap(0, number);
         }
         self.list = Some(names);
@@ -86,10 +88,10 @@ impl SavePlan {
     }
 }
 
-fn find_images(index: &Index, name: &str) -> Result<Vec<(Arc<Image>, Option<Reference>)>> {
-    let reference = Reference::parse(name).ok();
+fn find_images(index: &ImageIndex, name: &str) -> Result<Vec<(Arc<StoredImage>, Option<ImageReference>)>> {
+    let reference = ImageReference::parse(name).ok();
     if let Some(repository) = reference.as_ref().filter(|r| r.tag.is_none() && r.digest.is_none()) {
-        let same = |tag: &&Reference| {
+        let same = |tag: &&ImageReference| {
             tag.digest.is_none() && (&tag.registry, &tag.repository) == (&repository.registry, &repository.repository)
         };
         let tagged: Vec<_> = index
@@ -101,17 +103,17 @@ fn find_images(index: &Index, name: &str) -> Result<Vec<(Arc<Image>, Option<Refe
         }
     }
     let image = index.find(name)?;
-    let by_name = reference.filter(|_| !Index::is_id_prefix(image, name)).filter(|r| r.tag.is_some());
+    let by_name = reference.filter(|_| !ImageIndex::is_id_prefix(image, name)).filter(|r| r.tag.is_some());
     Ok(vec![(Arc::clone(image), by_name.map(super::index::normalize_reference))])
 }
 
 /// Starts writing the archive and returns its reader. A failure surfaces as a read error.
-pub(crate) fn stream(store: Arc<Store>, plan: SavePlan) -> Box<dyn AsyncRead + Send + Unpin> {
+pub(crate) fn stream_archive(store: Arc<ContentStore>, plan: ImagesToSave) -> Box<dyn AsyncRead + Send + Unpin> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let failed = sender.clone();
-    let started = dedicated_thread::start("image", move || {
+    let started = dedicated_thread::spawn("image", move || {
         let out = BufWriter::with_capacity(CHUNK_BYTES, ChannelWriter(sender.clone()));
-        if let Err(error) = write(&store, &plan, out) {
+        if let Err(error) = write_archive(&store, &plan, out) {
             // Sending fails only if the reader is gone, which is then the error itself.
             let _ = sender.blocking_send(Err(io::Error::other(error.to_string())));
         }
@@ -138,76 +140,76 @@ impl Write for ChannelWriter {
     }
 }
 
-fn write(store: &Store, plan: &SavePlan, out: impl Write) -> ImageResult<()> {
-    let mut archive = Writer { tar: tar::Builder::new(out) };
+fn write_archive(store: &ContentStore, plan: &ImagesToSave, out: impl Write) -> ImageResult<()> {
+    let mut archive = ImageArchiveWriter { tar: tar::Builder::new(out) };
     for (diff_id, layer) in &plan.layers {
-        archive.layer(store, diff_id, layer)?;
+        archive.write_layer(store, diff_id, layer)?;
     }
-    let mut list = ImageList { schema_version: 2, media_type: OCI_INDEX.into(), manifests: Vec::new() };
+    let mut list = ManifestList { schema_version: 2, media_type: OCI_INDEX.into(), manifests: Vec::new() };
     let mut images = Vec::new();
     for (image, tags) in &plan.images {
         let config = store.read_json_blob(&image.id)?;
-        archive.write_file(&blob_name(&image.id), &config)?;
+        archive.write_file(&blob_path_in_archive(&image.id), &config)?;
         let manifest = oci_manifest(plan, image, config.len() as u64);
         let body = to_json(&manifest)?;
-        let digest = Digest::of(&body);
-        archive.write_file(&blob_name(&digest), &body)?;
-        let found = descriptor(OCI_MANIFEST, &digest, body.len() as u64);
+        let digest = Digest::compute(&body);
+        archive.write_file(&blob_path_in_archive(&digest), &body)?;
+        let found = new_descriptor(OCI_MANIFEST, &digest, body.len() as u64);
         if plan.list.is_some() {
-            list.manifests.push(Descriptor { platform: Some(Platform::of(&image.config)), ..found });
+            list.manifests.push(Descriptor { platform: Some(Platform::from_image_config(&image.config)), ..found });
         } else {
-            list.manifests.extend(oci_entries(&found, tags));
+            list.manifests.extend(oci_index_entries(&found, tags));
         }
         if plan.list.is_some() && !images.is_empty() {
             continue;
         }
-        images.push(ArchiveImage {
-            config: blob_name(&image.id),
-            repo_tags: plan.list.as_ref().unwrap_or(tags).iter().map(Reference::familiar).collect(),
-            layers: image.config.rootfs.diff_ids.iter().map(blob_name).collect(),
+        images.push(DockerArchiveManifestEntry {
+            config: blob_path_in_archive(&image.id),
+            repo_tags: plan.list.as_ref().unwrap_or(tags).iter().map(ImageReference::to_familiar_string).collect(),
+            layers: image.config.rootfs.diff_ids.iter().map(blob_path_in_archive).collect(),
             parent: None,
         });
     }
     if let Some(names) = &plan.list {
         let body = to_json(&list)?;
-        let digest = Digest::of(&body);
-        archive.write_file(&blob_name(&digest), &body)?;
-        list.manifests = oci_entries(&descriptor(OCI_INDEX, &digest, body.len() as u64), names);
+        let digest = Digest::compute(&body);
+        archive.write_file(&blob_path_in_archive(&digest), &body)?;
+        list.manifests = oci_index_entries(&new_descriptor(OCI_INDEX, &digest, body.len() as u64), names);
     }
     archive.write_file("index.json", &to_json(&list)?)?;
     archive.write_file("manifest.json", &to_json(&images)?)?;
     archive.write_file("oci-layout", LAYOUT)?;
-    let failed = ImageError::io("writing the archive");
+    let failed = ImageError::wrap_io_error("writing the archive");
     let mut out = archive.tar.into_inner().map_err(failed)?;
-    out.flush().map_err(ImageError::io("writing the archive"))
+    out.flush().map_err(ImageError::wrap_io_error("writing the archive"))
 }
 
-fn oci_manifest(plan: &SavePlan, image: &Image, config_size: u64) -> Manifest {
+fn oci_manifest(plan: &ImagesToSave, image: &StoredImage, config_size: u64) -> Manifest {
     let size = |diff_id| plan.layers.get(diff_id).map_or(0, |layer| layer.tar_size);
     let diff_ids = image.config.rootfs.diff_ids.iter();
     Manifest {
         schema_version: 2,
         media_type: OCI_MANIFEST.into(),
-        config: descriptor(OCI_CONFIG, &image.id, config_size),
-        layers: diff_ids.map(|diff_id| descriptor(OCI_LAYER, diff_id, size(diff_id))).collect(),
+        config: new_descriptor(OCI_CONFIG, &image.id, config_size),
+        layers: diff_ids.map(|diff_id| new_descriptor(OCI_LAYER, diff_id, size(diff_id))).collect(),
     }
 }
 
 /// Returns one OCI index entry per tag, or a single unnamed entry.
-fn oci_entries(found: &Descriptor, tags: &BTreeSet<Reference>) -> Vec<Descriptor> {
+fn oci_index_entries(found: &Descriptor, tags: &BTreeSet<ImageReference>) -> Vec<Descriptor> {
     let entry = |annotations| Descriptor { annotations, ..found.clone() };
     if tags.is_empty() {
         return vec![entry(BTreeMap::new())];
     }
-    let named = |tag: &Reference| {
-        let whole = super::index::format_canonical(tag);
+    let named = |tag: &ImageReference| {
+        let whole = super::index::format_canonical_reference(tag);
         let short = tag.tag.clone().unwrap_or_default();
         entry([(NAME_ANNOTATION.to_owned(), whole), (REF_NAME_ANNOTATION.to_owned(), short)].into())
     };
     tags.iter().map(named).collect()
 }
 
-fn blob_name(digest: &Digest) -> String {
+fn blob_path_in_archive(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 
@@ -215,25 +217,25 @@ fn to_json(value: &impl Serialize) -> ImageResult<Vec<u8>> {
     serde_json::to_vec(value).map_err(|e| ImageError::Archive(e.to_string()))
 }
 
-struct Writer<W: Write> {
+struct ImageArchiveWriter<W: Write> {
     tar: tar::Builder<W>,
 }
 
-impl<W: Write> Writer<W> {
+impl<W: Write> ImageArchiveWriter<W> {
     fn write_file(&mut self, name: &str, content: &[u8]) -> ImageResult<()> {
         let mut header = tar_header(content.len() as u64);
-        self.tar.append_data(&mut header, name, content).map_err(ImageError::io("writing the archive"))
+        self.tar.append_data(&mut header, name, content).map_err(ImageError::wrap_io_error("writing the archive"))
     }
 
-    fn layer(&mut self, store: &Store, diff_id: &Digest, layer: &LayerRecord) -> ImageResult<()> {
-        let failed = || ImageError::io::<io::Error>("writing the archive");
+    fn write_layer(&mut self, store: &ContentStore, diff_id: &Digest, layer: &LayerRecord) -> ImageResult<()> {
+        let failed = || ImageError::wrap_io_error::<io::Error>("writing the archive");
         let mut header = tar_header(layer.tar_size);
-        header.set_path(blob_name(diff_id)).map_err(failed())?;
+        header.set_path(blob_path_in_archive(diff_id)).map_err(failed())?;
         header.set_cksum();
         // The builder needs a reader but our content comes from a writer, so it gets only the header.
         self.tar.append(&header, io::empty()).map_err(failed())?;
         let out = self.tar.get_mut();
-        store.write_tar(layer, &mut *out)?;
+        store.write_layer_tar(layer, &mut *out)?;
         let padding = layer.tar_size.next_multiple_of(512) - layer.tar_size;
         out.write_all(&vec![0; padding as usize]).map_err(failed())
     }

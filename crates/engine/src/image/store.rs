@@ -1,17 +1,17 @@
 //! The on-disk image store and its crash-consistency rules.
 //!
 //! `repositories.json` alone defines which images exist. It is replaced atomically, after everything it refers to is on
-//! disk. Unreferenced blobs and layers are removed at startup or with the last image that used them. A [`Pin`] protects
+//! disk. Unreferenced blobs and layers are removed at startup or with the last image that used them. A [`GcPin`] protects
 //! content that work in progress needs.
 
 use super::config::ImageConfig;
+use super::dir_walk;
 use super::error::{ImageError, ImageResult};
-use super::index::{ImageRecord, Index, LayerRecord};
-use super::tree;
-use crate::mutex::lock;
+use super::index::{ImageIndex, ImageRecord, LayerRecord};
+use crate::mutex::lock_ignoring_poison;
 use crate::state_file;
 use skep_model::Timestamp;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_os::{AtomicFile, Durability};
 use skep_registry::{Digest, HashingStream, JSON_BYTES_MAX, chain_ids};
 use std::collections::{BTreeSet, HashMap};
@@ -26,9 +26,9 @@ pub(super) const LAYER_FILE: &str = "layer.json";
 
 /// The image store's directories, index and locks.
 #[derive(Debug)]
-pub(crate) struct Store {
+pub(crate) struct ContentStore {
     root: PathBuf,
-    index: RwLock<Arc<Index>>,
+    index: RwLock<Arc<ImageIndex>>,
     /// Serializes updates of the image index, from writing it to disk until it is made current. Code that also locks
     /// `pins` must take this lock first.
     changing: Mutex<()>,
@@ -46,12 +46,12 @@ pub(crate) struct Store {
 
 /// Protects a layer or blob from garbage collection until dropped.
 #[derive(Debug)]
-pub(crate) struct Pin {
-    store: Arc<Store>,
+pub(crate) struct GcPin {
+    store: Arc<ContentStore>,
     digest: Digest,
 }
 
-impl Drop for Pin {
+impl Drop for GcPin {
     fn drop(&mut self) {
         self.store.unpin(&self.digest);
     }
@@ -69,14 +69,14 @@ impl TemporaryPath {
 
 impl Drop for TemporaryPath {
     fn drop(&mut self) {
-        if let Err(error) = tree::remove_path(&self.0) {
+        if let Err(error) = dir_walk::remove_path_recursively(&self.0) {
             // The next start empties tmp/.
             tracing::warn!(%error, "cannot remove a temporary file of the image store");
         }
     }
 }
 
-impl Store {
+impl ContentStore {
     /// Creates a store whose index is not loaded yet.
     pub(super) fn new(root: PathBuf) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl Store {
 
     // --- paths ---
 
-    pub(crate) fn root(&self) -> &Path {
+    pub(crate) fn root_dir(&self) -> &Path {
         &self.root
     }
 
@@ -110,17 +110,17 @@ impl Store {
     }
 
     /// Returns the directory with a layer's unpacked content.
-    pub(crate) fn diff_path(&self, chain_id: &Digest) -> PathBuf {
+    pub(crate) fn layer_diff_dir(&self, chain_id: &Digest) -> PathBuf {
         self.layer_path(chain_id).join("diff")
     }
 
     /// Returns an always-empty directory, used as the lower layer of an image without layers.
-    pub(crate) fn empty_path(&self) -> PathBuf {
+    pub(crate) fn empty_layer_dir(&self) -> PathBuf {
         self.root.join("empty")
     }
 
     /// Returns an unused path in `tmp/`.
-    pub(crate) fn temporary(&self) -> TemporaryPath {
+    pub(crate) fn new_temp_path(&self) -> TemporaryPath {
         let number = self.temporary.fetch_add(1, Ordering::Relaxed);
         TemporaryPath(self.root.join("tmp").join(number.to_string()))
     }
@@ -128,36 +128,36 @@ impl Store {
     // --- the index ---
 
     /// Returns a snapshot of the index.
-    pub(crate) fn index(&self) -> Arc<Index> {
+    pub(crate) fn index(&self) -> Arc<ImageIndex> {
         Arc::clone(&self.index.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Applies a change to the index, writing it to disk before it becomes visible. Blocking.
-    pub(crate) fn change<T, E: From<ImageError>>(
+    pub(crate) fn update_index<T, E: From<ImageError>>(
         &self,
-        change: impl FnOnce(&mut Index) -> Result<T, E>,
+        change: impl FnOnce(&mut ImageIndex) -> Result<T, E>,
     ) -> Result<T, E> {
-        let _changing = lock(&self.changing);
+        let _changing = lock_ignoring_poison(&self.changing);
         let mut next = (*self.index()).clone();
         let outcome = change(&mut next)?;
-        let bytes = serde_json::to_vec_pretty(&next.to_file()).map_err(|e| ImageError::Archive(e.to_string()))?;
+        let bytes = serde_json::to_vec_pretty(&next.to_index_file()).map_err(|e| ImageError::Archive(e.to_string()))?;
         let path = self.index_path();
-        let written = state_file::replace_json(&path, &bytes, Durability::Durable);
-        written.map_err(ImageError::file("writing", &path))?;
-        self.swap(next);
+        let written = state_file::write_json_atomically(&path, &bytes, Durability::Durable);
+        written.map_err(ImageError::wrap_file_error("writing", &path))?;
+        self.replace_index(next);
         Ok(outcome)
     }
 
     /// Adds an unpacked layer to the in-memory index. The index file is not rewritten, because each layer is recorded
     /// on disk in its own `layer.json`.
     pub(crate) fn add_layer(&self, layer: LayerRecord) {
-        let _changing = lock(&self.changing);
+        let _changing = lock_ignoring_poison(&self.changing);
         let mut next = (*self.index()).clone();
-        next.set_layer(layer);
-        self.swap(next);
+        next.insert_layer(layer);
+        self.replace_index(next);
     }
 
-    pub(super) fn swap(&self, next: Index) {
+    pub(super) fn replace_index(&self, next: ImageIndex) {
         *self.index.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
     }
 
@@ -168,18 +168,18 @@ impl Store {
         self: &Arc<Self>,
         blob: &[u8],
         parent: Option<Digest>,
-        names: Vec<Reference>,
+        names: Vec<ImageReference>,
         now: Timestamp,
     ) -> ImageResult<Digest> {
         let config = Arc::new(ImageConfig::parse(blob)?);
-        let id = Digest::of(blob);
-        let _pin = self.pin(&id);
+        let id = Digest::compute(blob);
+        let _pin = self.pin_against_gc(&id);
         self.put_blob(blob)?;
-        self.sync()?;
-        self.change(|index| {
-            check_layers(index, Some(&*config))?;
+        self.sync_to_disk()?;
+        self.update_index(|index| {
+            check_layers_exist(index, Some(&*config))?;
             index.add_image(&id, config, ImageRecord { parent, ..ImageRecord::default() });
-            index.record_added(&id, now);
+            index.set_image_added_time(&id, now);
             for name in names {
                 index.set_reference(name, &id, now);
             }
@@ -195,17 +195,17 @@ impl Store {
     ) -> ImageResult<Vec<Digest>> {
         let configs =
             blobs.iter().map(|blob| ImageConfig::parse(blob).map(Arc::new)).collect::<ImageResult<Vec<_>>>()?;
-        let ids: Vec<Digest> = blobs.iter().map(|blob| Digest::of(blob)).collect();
-        let _pins: Vec<Pin> = ids.iter().map(|id| self.pin(id)).collect();
+        let ids: Vec<Digest> = blobs.iter().map(|blob| Digest::compute(blob)).collect();
+        let _pins: Vec<GcPin> = ids.iter().map(|id| self.pin_against_gc(id)).collect();
         for (blob, id) in blobs.iter().zip(&ids) {
             self.put_blob_without_dir_sync(blob, id)?;
         }
         let directory = self.root.join("blobs/sha256");
         let synced = File::open(&directory).and_then(|directory| directory.sync_all());
-        synced.map_err(ImageError::file("syncing", &directory))?;
-        self.sync()?;
-        self.change(|index| {
-            check_layers(index, configs.last().map(|config| &**config))?;
+        synced.map_err(ImageError::wrap_file_error("syncing", &directory))?;
+        self.sync_to_disk()?;
+        self.update_index(|index| {
+            check_layers_exist(index, configs.last().map(|config| &**config))?;
             let mut parent = parent;
             for (config, id) in configs.into_iter().zip(&ids) {
                 let record = ImageRecord { parent: parent.replace(id.clone()), ..ImageRecord::default() };
@@ -222,14 +222,14 @@ impl Store {
         self: &Arc<Self>,
         id: &Digest,
         manifests: &[Vec<u8>],
-        name: impl FnOnce(&mut Index),
+        name: impl FnOnce(&mut ImageIndex),
     ) -> ImageResult<()> {
-        let digests: Vec<Digest> = manifests.iter().map(|body| Digest::of(body)).collect();
-        let _pins: Vec<Pin> = digests.iter().map(|digest| self.pin(digest)).collect();
+        let digests: Vec<Digest> = manifests.iter().map(|body| Digest::compute(body)).collect();
+        let _pins: Vec<GcPin> = digests.iter().map(|digest| self.pin_against_gc(digest)).collect();
         // Their directory entries need not be durable: losing them only makes the image harder to share.
         manifests.iter().zip(&digests).try_for_each(|(body, digest)| self.put_blob_without_dir_sync(body, digest))?;
-        self.change(|index| {
-            if index.complete_image(id).is_none() {
+        self.update_index(|index| {
+            if index.image_if_complete(id).is_none() {
                 return Err(ImageError::Archive("the image was removed while it was pulled".into()));
             }
             index.add_manifests(id, digests);
@@ -242,10 +242,10 @@ impl Store {
     fn put_blob_without_dir_sync(&self, bytes: &[u8], digest: &Digest) -> ImageResult<()> {
         let path = self.blob_path(digest);
         // Stage under a unique name, because two pulls may store the same blob at once.
-        let staged = self.temporary();
+        let staged = self.new_temp_path();
         let written = AtomicFile::new(staged.path()).durability(Durability::Whole).write(bytes);
         let written = written.and_then(|()| std::fs::rename(staged.path(), &path));
-        written.map_err(ImageError::file("storing", &path))
+        written.map_err(ImageError::wrap_file_error("storing", &path))
     }
 
     // --- blobs ---
@@ -256,18 +256,18 @@ impl Store {
 
     /// Stores bytes under their digest.
     pub(crate) fn put_blob(&self, bytes: &[u8]) -> ImageResult<Digest> {
-        let digest = Digest::of(bytes);
+        let digest = Digest::compute(bytes);
         let path = self.blob_path(&digest);
         self.put_blob_without_dir_sync(bytes, &digest)?;
         let synced = std::fs::File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all());
-        synced.map_err(ImageError::file("storing", &path))?;
+        synced.map_err(ImageError::wrap_file_error("storing", &path))?;
         Ok(digest)
     }
 
     /// Moves a completed file into the blob store.
     pub(crate) fn move_blob_into_store(&self, from: &Path, digest: &Digest) -> ImageResult<()> {
         let path = self.blob_path(digest);
-        std::fs::rename(from, &path).map_err(ImageError::file("storing", &path))?;
+        std::fs::rename(from, &path).map_err(ImageError::wrap_file_error("storing", &path))?;
         self.written.fetch_add(1, Ordering::AcqRel);
         Ok(())
     }
@@ -275,9 +275,10 @@ impl Store {
     /// Reads a config and checks it against its digest.
     pub(crate) fn read_json_blob(&self, digest: &Digest) -> ImageResult<Vec<u8>> {
         let path = self.blob_path(digest);
-        let file = File::open(&path).map_err(ImageError::file("opening", &path))?;
+        let file = File::open(&path).map_err(ImageError::wrap_file_error("opening", &path))?;
         let mut reader = HashingStream::new(file);
-        let bytes = read_limited(&mut reader, JSON_BYTES_MAX).map_err(ImageError::file("reading", &path))?;
+        let bytes =
+            read_with_size_limit(&mut reader, JSON_BYTES_MAX).map_err(ImageError::wrap_file_error("reading", &path))?;
         let (_, actual, _) = reader.finish();
         if actual != *digest {
             return Err(ImageError::DigestMismatch { expected: digest.to_string(), actual: actual.to_string() });
@@ -290,12 +291,12 @@ impl Store {
     /// Moves a completed layer directory (containing `diff/`) into the store. If the layer was added concurrently, the
     /// existing one is kept.
     pub(crate) fn move_layer_into_store(&self, from: &Path, layer: LayerRecord) -> ImageResult<()> {
-        write_layer_file(from, &layer)?;
+        write_layer_json(from, &layer)?;
         let path = self.layer_path(&layer.chain_id);
         match std::fs::rename(from, &path) {
             Ok(()) => {}
             Err(e) if matches!(e.raw_os_error(), Some(libc::EEXIST | libc::ENOTEMPTY)) => return Ok(()),
-            Err(e) => return Err(ImageError::file("storing", &path)(e)),
+            Err(e) => return Err(ImageError::wrap_file_error("storing", &path)(e)),
         }
         self.written.fetch_add(1, Ordering::AcqRel);
         self.add_layer(layer);
@@ -304,25 +305,25 @@ impl Store {
 
     /// Updates an existing layer's record, such as after compressing it.
     pub(crate) fn update_layer(&self, layer: LayerRecord) -> ImageResult<()> {
-        write_layer_file(&self.layer_path(&layer.chain_id), &layer)?;
+        write_layer_json(&self.layer_path(&layer.chain_id), &layer)?;
         self.add_layer(layer);
         Ok(())
     }
 
     // --- pins and collection ---
 
-    pub(crate) fn pin(self: &Arc<Self>, digest: &Digest) -> Pin {
-        self.hold(digest);
-        Pin { store: Arc::clone(self), digest: digest.clone() }
+    pub(crate) fn pin_against_gc(self: &Arc<Self>, digest: &Digest) -> GcPin {
+        self.pin_without_guard(digest);
+        GcPin { store: Arc::clone(self), digest: digest.clone() }
     }
 
-    /// Protects a layer or blob from garbage collection until [`Store::unpin`] is called, without returning a guard.
-    pub(crate) fn hold(&self, digest: &Digest) {
-        *lock(&self.pins).entry(digest.clone()).or_default() += 1;
+    /// Protects a layer or blob from garbage collection until [`ContentStore::unpin`] is called, without returning a guard.
+    pub(crate) fn pin_without_guard(&self, digest: &Digest) {
+        *lock_ignoring_poison(&self.pins).entry(digest.clone()).or_default() += 1;
     }
 
     pub(crate) fn unpin(&self, digest: &Digest) {
-        let mut pins = lock(&self.pins);
+        let mut pins = lock_ignoring_poison(&self.pins);
         if let Some(count) = pins.get_mut(digest) {
             *count -= 1;
             if *count == 0 {
@@ -333,8 +334,8 @@ impl Store {
 
     /// Returns the lock to hold while downloading or unpacking the content with this digest, so that the same work is
     /// not done twice concurrently.
-    pub(crate) fn work_lock(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
-        let mut work_lock = lock(&self.work_lock);
+    pub(crate) fn lock_for_digest(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
+        let mut work_lock = lock_ignoring_poison(&self.work_lock);
         work_lock.retain(|_, held| held.strong_count() > 0);
         if let Some(held) = work_lock.get(digest).and_then(Weak::upgrade) {
             return held;
@@ -346,34 +347,34 @@ impl Store {
 
     /// Removes the layers and blobs that are neither referenced nor pinned. Returns the chain IDs of removed layers.
     /// Blocking.
-    pub(crate) fn collect(&self) -> ImageResult<Vec<Digest>> {
+    pub(crate) fn collect_garbage(&self) -> ImageResult<Vec<Digest>> {
         let mut removed = Vec::new();
         let mut waste = Vec::new();
         {
-            let _changing = lock(&self.changing);
-            let pins = lock(&self.pins);
+            let _changing = lock_ignoring_poison(&self.changing);
+            let pins = lock_ignoring_poison(&self.pins);
             let mut next = (*self.index()).clone();
             for layer in next.take_unused_layers(|chain_id| pins.contains_key(chain_id)) {
-                waste.push(self.move_to_temporary(&self.layer_path(&layer.chain_id))?);
+                waste.push(self.move_to_temp_dir(&self.layer_path(&layer.chain_id))?);
                 removed.push(layer.chain_id.clone());
             }
             let kept: BTreeSet<PathBuf> =
                 next.used_blobs().iter().chain(pins.keys()).map(|digest| self.blob_path(digest)).collect();
             for path in list_directory(&self.root.join("blobs/sha256"))? {
                 if !kept.contains(&path) {
-                    waste.push(self.move_to_temporary(&path)?);
+                    waste.push(self.move_to_temp_dir(&path)?);
                 }
             }
-            self.swap(next);
+            self.replace_index(next);
         }
         // Dropping removes the content, outside the locks.
         drop(waste);
         Ok(removed)
     }
 
-    fn move_to_temporary(&self, path: &Path) -> ImageResult<TemporaryPath> {
-        let temporary = self.temporary();
-        std::fs::rename(path, temporary.path()).map_err(ImageError::file("removing", path))?;
+    fn move_to_temp_dir(&self, path: &Path) -> ImageResult<TemporaryPath> {
+        let temporary = self.new_temp_path();
+        std::fs::rename(path, temporary.path()).map_err(ImageError::wrap_file_error("removing", path))?;
         Ok(temporary)
     }
 
@@ -381,12 +382,12 @@ impl Store {
 
     /// Flushes all layers and blobs stored so far to disk. Uses one `syncfs`, because that is far cheaper than an fsync
     /// per unpacked file.
-    pub(crate) fn sync(&self) -> ImageResult<()> {
-        let mut synced = lock(&self.synced);
+    pub(crate) fn sync_to_disk(&self) -> ImageResult<()> {
+        let mut synced = lock_ignoring_poison(&self.synced);
         let written = self.written.load(Ordering::Acquire);
         if *synced < written {
-            let root = tree::open_root(&self.root)?;
-            rustix::fs::syncfs(&root).map_err(|e| ImageError::file("syncing", &self.root)(e.into()))?;
+            let root = dir_walk::open_root_dir(&self.root)?;
+            rustix::fs::syncfs(&root).map_err(|e| ImageError::wrap_file_error("syncing", &self.root)(e.into()))?;
             *synced = written;
         }
         Ok(())
@@ -395,7 +396,7 @@ impl Store {
 
 /// Checks that an image's layers are still in the index, because removing another image may have deleted them since the
 /// caller looked them up.
-fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> {
+fn check_layers_exist(index: &ImageIndex, config: Option<&ImageConfig>) -> ImageResult<()> {
     let chain = config.map(|config| chain_ids(&config.rootfs.diff_ids)).unwrap_or_default();
     match chain.iter().find(|layer| index.layer(layer).is_none()) {
         Some(missing) => Err(ImageError::Config(format!("layer {missing} is not in the store"))),
@@ -405,26 +406,26 @@ fn check_layers(index: &Index, config: Option<&ImageConfig>) -> ImageResult<()> 
 
 /// Replaces a layer's `layer.json` atomically. The file is not synced to disk until an image that uses the layer is
 /// added.
-pub(super) fn write_layer_file(directory: &Path, layer: &LayerRecord) -> ImageResult<()> {
+pub(super) fn write_layer_json(directory: &Path, layer: &LayerRecord) -> ImageResult<()> {
     let bytes = serde_json::to_vec(layer).map_err(|e| ImageError::Archive(e.to_string()))?;
     let path = directory.join(LAYER_FILE);
     let file = AtomicFile::new(&path).mode(0o666).durability(Durability::Volatile);
-    file.write(&bytes).map_err(ImageError::file("writing", &path))
+    file.write(&bytes).map_err(ImageError::wrap_file_error("writing", &path))
 }
 
 /// Sets a directory's mode to 0755, so that containers can read it regardless of our umask.
 pub(crate) fn make_world_readable(path: &Path) -> ImageResult<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))
-        .map_err(ImageError::file("setting the mode of", path))
+        .map_err(ImageError::wrap_file_error("setting the mode of", path))
 }
 
 fn list_directory(directory: &Path) -> ImageResult<Vec<PathBuf>> {
-    let failed = |e| ImageError::file("listing", directory)(e);
+    let failed = |e| ImageError::wrap_file_error("listing", directory)(e);
     std::fs::read_dir(directory).map_err(failed)?.map(|entry| Ok(entry.map_err(failed)?.path())).collect()
 }
 
 /// Reads to the end, failing if there are more than `limit` bytes.
-pub(crate) fn read_limited(reader: impl Read, limit: u64) -> std::io::Result<Vec<u8>> {
+pub(crate) fn read_with_size_limit(reader: impl Read, limit: u64) -> std::io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take(limit + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > limit {

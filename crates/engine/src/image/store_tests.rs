@@ -14,14 +14,14 @@ pub(crate) fn tar_of(files: &[(&str, &str)]) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-pub(crate) fn open(dir: &tempfile::TempDir) -> Arc<Store> {
-    Arc::new(Store::open(dir.path().join("image")).unwrap())
+pub(crate) fn open(dir: &tempfile::TempDir) -> Arc<ContentStore> {
+    Arc::new(ContentStore::open(dir.path().join("image")).unwrap())
 }
 
-pub(crate) fn import(store: &Arc<Store>, name: &str, content: &str) -> ImageResult<String> {
+pub(crate) fn import(store: &Arc<ContentStore>, name: &str, content: &str) -> ImageResult<String> {
     let tar = tar_of(&[("file", content)]);
     let name = Some(create::parse_tag(name).unwrap());
-    create::import(
+    create::import_rootfs_tar(
         store,
         &tar[..],
         name,
@@ -44,9 +44,9 @@ fn an_import_survives_a_restart() {
     let index = open(&dir).index();
     let image = index.find("a:1").unwrap();
     assert_eq!(image.id.to_string(), id);
-    let info = index.info(image);
+    let info = index.image_info(image);
     assert_eq!((info.size, info.comment.as_str(), info.repo_tags), (7, "imported", vec!["a:1".to_owned()]));
-    let file = open(&dir).diff_path(&image.chain[0]).join("file");
+    let file = open(&dir).layer_diff_dir(&image.chain[0]).join("file");
     assert_eq!(std::fs::read_to_string(file).unwrap(), "content");
 }
 
@@ -55,7 +55,7 @@ fn opening_drops_half_made_and_unused_things() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     import(&store, "a", "content").unwrap();
-    let (unused, pin) = store.add_foreign_tar(&tar_of(&[("x", "y")])[..], None, None).unwrap();
+    let (unused, pin) = store.add_layer_from_external_tar(&tar_of(&[("x", "y")])[..], None, None).unwrap();
     drop(pin);
     std::fs::create_dir_all(dir.path().join("image/tmp/7/diff")).unwrap();
     std::fs::create_dir_all(dir.path().join("image/layers/half/diff")).unwrap();
@@ -73,7 +73,7 @@ fn a_bad_tar_leaves_nothing_behind() {
     let store = open(&dir);
     let mut tar = tar_of(&[("file", "content")]);
     tar.truncate(515);
-    let image = create::import(
+    let image = create::import_rootfs_tar(
         &store,
         &tar[..],
         None,
@@ -92,8 +92,8 @@ fn a_bad_tar_leaves_nothing_behind() {
 fn the_digest_of_a_layer_is_checked() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let wrong = Digest::of(b"other");
-    let error = store.add_foreign_tar(&tar_of(&[("x", "y")])[..], None, Some(&wrong)).unwrap_err();
+    let wrong = Digest::compute(b"other");
+    let error = store.add_layer_from_external_tar(&tar_of(&[("x", "y")])[..], None, Some(&wrong)).unwrap_err();
     assert!(matches!(error, ImageError::DigestMismatch { .. }), "{error}");
     assert_eq!(names_in(&dir, "layers").len(), 0);
 }
@@ -114,11 +114,11 @@ fn a_damaged_image_is_left_out_and_others_stay() {
 fn pinned_layers_are_not_collected() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let (layer, pin) = store.add_foreign_tar(&tar_of(&[("x", "y")])[..], None, None).unwrap();
-    assert_eq!(store.collect().unwrap(), []);
+    let (layer, pin) = store.add_layer_from_external_tar(&tar_of(&[("x", "y")])[..], None, None).unwrap();
+    assert_eq!(store.collect_garbage().unwrap(), []);
     drop(pin);
-    assert_eq!(store.collect().unwrap(), std::slice::from_ref(&layer.chain_id));
-    assert!(!store.diff_path(&layer.chain_id).exists());
+    assert_eq!(store.collect_garbage().unwrap(), std::slice::from_ref(&layer.chain_id));
+    assert!(!store.layer_diff_dir(&layer.chain_id).exists());
     assert_eq!(names_in(&dir, "blobs/sha256").len(), 0);
     assert_eq!(names_in(&dir, "tmp").len(), 0);
 }

@@ -5,9 +5,9 @@
 //! padding. Like Docker's tar-split library, this module stores everything except file contents in `tar-split.zst`, and
 //! reads the contents from the unpacked layer. That is much cheaper than compressing the tar and stores nothing twice.
 
+use super::dir_walk;
 use super::error::{ImageError, ImageResult};
-use super::gzip::{self, Gzip};
-use super::tree;
+use super::gzip::{self, GzipBlobWriter};
 use rustix::fs::{Mode, OFlags};
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -31,13 +31,13 @@ const NAME_BYTES_MAX: u32 = 1024 * 1024;
 /// saved instead.
 pub(crate) struct TarRecorder {
     directory: PathBuf,
-    split: RefCell<Option<Split>>,
-    whole: RefCell<Option<Gzip>>,
+    split: RefCell<Option<TarSplitWriter>>,
+    whole: RefCell<Option<GzipBlobWriter>>,
 }
 
 /// Writes tar-split records. Each starts with a name length, a data length and a name. If the name is empty, the data
 /// follows as raw tar bytes. Otherwise the data is the content of the unpacked file with that name.
-struct Split {
+struct TarSplitWriter {
     out: zstd::stream::write::Encoder<'static, BufWriter<File>>,
     /// How many more bytes of the tar stream are the current file's content. They are skipped, because the unpacked
     /// file holds them.
@@ -47,32 +47,33 @@ struct Split {
 impl TarRecorder {
     /// Creates a recorder that stores the tar's headers and padding, but not the contents that the unpacked files
     /// already hold.
-    pub(crate) fn split(directory: &Path) -> ImageResult<Self> {
+    pub(crate) fn new_tar_split(directory: &Path) -> ImageResult<Self> {
         let path = directory.join(FILE_NAME);
         let open = || zstd::stream::write::Encoder::new(BufWriter::new(File::create(&path)?), ZSTD_LEVEL);
-        let split = Split { out: open().map_err(ImageError::file("making", &path))?, content_left: 0 };
+        let split =
+            TarSplitWriter { out: open().map_err(ImageError::wrap_file_error("making", &path))?, content_left: 0 };
         Ok(Self { directory: directory.to_owned(), split: RefCell::new(Some(split)), whole: RefCell::default() })
     }
 
     /// Creates a recorder that compresses the whole tar.
-    pub(crate) fn whole(directory: &Path) -> ImageResult<Self> {
-        let whole = gzip::encoder(&directory.join(WHOLE_FILE_NAME))?;
+    pub(crate) fn new_compressed_copy(directory: &Path) -> ImageResult<Self> {
+        let whole = gzip::create_gzip_blob(&directory.join(WHOLE_FILE_NAME))?;
         Ok(Self { directory: directory.to_owned(), split: RefCell::default(), whole: RefCell::new(Some(whole)) })
     }
 
-    fn passed(&self, bytes: &[u8]) -> io::Result<()> {
+    fn record_bytes(&self, bytes: &[u8]) -> io::Result<()> {
         if let Some(split) = &mut *self.split.borrow_mut() {
-            return split.passed(bytes);
+            return split.record_bytes(bytes);
         }
         self.whole.borrow_mut().as_mut().map_or(Ok(()), |whole| whole.write_all(bytes))
     }
 
     /// Announces that the next `size` bytes of the tar are the content of the file `path`.
-    pub(crate) fn expect_content(&self, path: &Path, size: u64) -> io::Result<()> {
+    pub(crate) fn begin_file_content(&self, path: &Path, size: u64) -> io::Result<()> {
         match &mut *self.split.borrow_mut() {
             Some(split) if size > 0 => {
                 split.content_left = size;
-                split.record(path.as_os_str().as_bytes(), size)
+                split.write_record_header(path.as_os_str().as_bytes(), size)
             }
             _ => Ok(()),
         }
@@ -80,36 +81,36 @@ impl TarRecorder {
 
     /// Switches from saving only the tar's headers to saving a compressed copy of the whole tar. Call this before an
     /// unpacked file is removed, because the part of the tar read so far is rebuilt from those files.
-    pub(crate) fn expect_removal(&self) -> io::Result<()> {
+    pub(crate) fn switch_to_compressed_copy(&self) -> io::Result<()> {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;
-        let mut whole = gzip::encoder(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;
-        reassemble(&self.directory, &mut whole)?;
+        let mut whole = gzip::create_gzip_blob(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;
+        reassemble_tar(&self.directory, &mut whole)?;
         std::fs::remove_file(self.directory.join(FILE_NAME))?;
         self.whole.replace(Some(whole));
         Ok(())
     }
 
     /// Finishes recording. Returns the compressed tar, or `None` if only tar-split data was stored.
-    pub(crate) fn finish(self) -> io::Result<Option<Gzip>> {
-        self.split.into_inner().map_or(Ok(()), Split::finish)?;
+    pub(crate) fn finish(self) -> io::Result<Option<GzipBlobWriter>> {
+        self.split.into_inner().map_or(Ok(()), TarSplitWriter::finish)?;
         Ok(self.whole.into_inner())
     }
 }
 
-impl Split {
-    fn passed(&mut self, bytes: &[u8]) -> io::Result<()> {
+impl TarSplitWriter {
+    fn record_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         let content = usize::try_from(self.content_left).map_or(bytes.len(), |left| left.min(bytes.len()));
         self.content_left -= content as u64;
         let rest = &bytes[content..];
         if rest.is_empty() {
             return Ok(());
         }
-        self.record(b"", rest.len() as u64)?;
+        self.write_record_header(b"", rest.len() as u64)?;
         self.out.write_all(rest)
     }
 
-    fn record(&mut self, name: &[u8], length: u64) -> io::Result<()> {
+    fn write_record_header(&mut self, name: &[u8], length: u64) -> io::Result<()> {
         let name_length = u32::try_from(name.len()).map_err(io::Error::other)?;
         self.out.write_all(&name_length.to_le_bytes())?;
         self.out.write_all(&length.to_le_bytes())?;
@@ -130,20 +131,20 @@ pub(crate) struct RecordingReader<'a, R> {
 impl<R: Read> Read for RecordingReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        self.recorder.map_or(Ok(()), |recorder| recorder.passed(&buffer[..count]))?;
+        self.recorder.map_or(Ok(()), |recorder| recorder.record_bytes(&buffer[..count]))?;
         Ok(count)
     }
 }
 
 /// Whether a layer's directory contains tar-split data.
-pub(crate) fn has_split_data(directory: &Path) -> bool {
+pub(crate) fn has_tar_split_data(directory: &Path) -> bool {
     directory.join(FILE_NAME).exists()
 }
 
 /// Reassembles a layer's tar from its tar-split data and files. The caller verifies the digest.
-pub(crate) fn reassemble(directory: &Path, out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn reassemble_tar(directory: &Path, out: &mut impl Write) -> io::Result<()> {
     let mut records = BufReader::new(zstd::stream::read::Decoder::new(File::open(directory.join(FILE_NAME))?)?);
-    let diff = super::tree::open_root(&directory.join("diff")).map_err(io::Error::other)?;
+    let diff = super::dir_walk::open_root_dir(&directory.join("diff")).map_err(io::Error::other)?;
     let mut name_length = [0; 4];
     while !std::io::BufRead::fill_buf(&mut records)?.is_empty() {
         let mut length = [0; 8];
@@ -161,7 +162,7 @@ pub(crate) fn reassemble(directory: &Path, out: &mut impl Write) -> io::Result<(
         let mut name = vec![0; name_length as usize];
         records.read_exact(&mut name)?;
         let path = Path::new(OsStr::from_bytes(&name));
-        let parent = tree::open_in_root(&diff, path.parent().unwrap_or_else(|| Path::new("")))?;
+        let parent = dir_walk::open_dir_in_root(&diff, path.parent().unwrap_or_else(|| Path::new("")))?;
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = rustix::fs::openat(&parent, path.file_name().unwrap_or_default(), flags, Mode::empty())?;
         copy_exactly(&mut File::from(file), length, out)?;

@@ -1,5 +1,5 @@
-use super::super::layer::TarRetention;
-use super::super::store::Store;
+use super::super::layer::TarPreservationMode;
+use super::super::store::ContentStore;
 use skep_registry::Digest;
 use std::io::Read;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ fn entry(tar: &mut Builder<Vec<u8>>, kind: EntryType, name: &str, link: &str, da
 /// Unpacks a tar and reassembles it. `split` is whether it should need no compressed copy.
 fn check(tar: &[u8], split: bool) {
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
-    let (layer, _pin) = store.add_tar(tar, None, None, TarRetention::Split).unwrap();
+    let store = Arc::new(ContentStore::open(dir.path().join("image")).unwrap());
+    let (layer, _pin) = store.add_layer_from_tar(tar, None, None, TarPreservationMode::Split).unwrap();
     assert_eq!((layer.tar_split, layer.blob.is_none()), (split, split));
     let mut again = Vec::new();
-    store.write_tar(&layer, &mut again).unwrap();
+    store.write_layer_tar(&layer, &mut again).unwrap();
     assert!(again == tar, "{} bytes became {}", tar.len(), again.len());
     // Also check the pushed blob and a copy on another parent.
     let (blob, _pin) = store.ensure_compressed_blob(&layer).unwrap();
@@ -34,7 +34,7 @@ fn check(tar: &[u8], split: bool) {
     let mut inflated = Vec::new();
     flate2::read::GzDecoder::new(blob).read_to_end(&mut inflated).unwrap();
     assert!(inflated == tar);
-    let (copy, _pin) = store.copy_layer(&layer, Some(&Digest::of(b"below"))).unwrap();
+    let (copy, _pin) = store.copy_layer_onto_parent(&layer, Some(&Digest::compute(b"below"))).unwrap();
     assert_eq!(copy.diff_id, layer.diff_id);
 }
 
@@ -83,13 +83,14 @@ fn a_tar_that_removes_its_own_files_is_kept_whole() {
 #[test]
 fn a_changed_file_is_noticed() {
     let dir = tempfile::tempdir().unwrap();
-    let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
+    let store = Arc::new(ContentStore::open(dir.path().join("image")).unwrap());
     let mut tar = Builder::new(Vec::new());
     entry(&mut tar, EntryType::Regular, "file", "", b"content");
-    let (layer, _pin) = store.add_tar(&tar.into_inner().unwrap()[..], None, None, TarRetention::Split).unwrap();
+    let (layer, _pin) =
+        store.add_layer_from_tar(&tar.into_inner().unwrap()[..], None, None, TarPreservationMode::Split).unwrap();
     for content in ["changed", "short", "much longer"] {
-        std::fs::write(store.diff_path(&layer.chain_id).join("file"), content).unwrap();
-        assert!(store.write_tar(&layer, std::io::sink()).is_err(), "{content}");
+        std::fs::write(store.layer_diff_dir(&layer.chain_id).join("file"), content).unwrap();
+        assert!(store.write_layer_tar(&layer, std::io::sink()).is_err(), "{content}");
     }
 }
 
@@ -118,10 +119,10 @@ mod random {
             }
             let tar = tar.into_inner().unwrap();
             let dir = tempfile::tempdir().unwrap();
-            let store = Arc::new(Store::open(dir.path().join("image")).unwrap());
-            if let Ok((layer, _pin)) = store.add_tar(&tar[..], None, None, TarRetention::Split) {
+            let store = Arc::new(ContentStore::open(dir.path().join("image")).unwrap());
+            if let Ok((layer, _pin)) = store.add_layer_from_tar(&tar[..], None, None, TarPreservationMode::Split) {
                 let mut again = Vec::new();
-                store.write_tar(&layer, &mut again).unwrap();
+                store.write_layer_tar(&layer, &mut again).unwrap();
                 prop_assert!(again == tar);
             }
         }

@@ -4,14 +4,17 @@
 //! so a symlink planted by an earlier entry resolves inside the root, as it would in the container. The last component
 //! of a name is never followed.
 
-use super::attributes::{Attributes, DEFAULT_ACL_XATTR, apply, parse_attributes, set_times, set_xattr, to_timestamps};
+use super::dir_walk::{self, open_dir_in_root};
 use super::error::{ImageError, ImageResult};
-use super::metadata_limit::MetadataLimitedReader;
-use super::sparse::SparseFile;
+use super::sparse_tar_reader::SparseFile;
+use super::tar_attributes::{
+    DEFAULT_ACL_XATTR, TarEntryAttributes, apply_attributes, mtime_to_timestamps, parse_attributes, set_file_times,
+    set_xattr,
+};
+use super::tar_metadata_limit::MetadataLimitedReader;
 use super::tar_split::{RecordingReader, TarRecorder};
-use super::tree::{self, open_in_root};
-use super::unpack_volume::{self, DISK_BLOCK_BYTES, TRAILER_BYTES_MAX, VolumeFile, WRITEBACK_BYTES};
-use super::whiteout::{self, Mark};
+use super::unpack_volume::{self, DISK_BLOCK_BYTES, SparseFileWriter, TRAILER_BYTES_MAX, WRITEBACK_BYTES};
+use super::whiteout::{self, WhiteoutKind};
 use crate::sys::disk_space::FreeSpaceGuard;
 use crate::sys::writeback;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -46,48 +49,48 @@ pub(crate) struct UnpackSummary {
 ///
 /// Whiteouts are converted to overlayfs form: character devices 0/0 and the opaque attribute. Reads to the end of the
 /// stream. On error the directory is left partly filled, so callers unpack into a temporary one.
-pub(crate) fn unpack(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
-    unpack_recorded(stream, root, None)
+pub(crate) fn unpack_layer(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
+    unpack_and_record_tar(stream, root, None)
 }
 
-/// Unpacks a layer like [`unpack`], while `recorder` records the tar for later reassembly.
-pub(crate) fn unpack_recorded(
+/// Unpacks a layer like [`unpack_layer`], while `recorder` records the tar for later reassembly.
+pub(crate) fn unpack_and_record_tar(
     stream: impl Read,
     root: &Path,
     recorder: Option<&TarRecorder>,
 ) -> ImageResult<UnpackSummary> {
-    unpack_with(Unpacker::new(root, recorder)?, stream)
+    unpack_all_entries(TarUnpacker::new(root, recorder)?, stream)
 }
 
 /// Unpacks a volume's tar archive below `root`. Unlike for a layer, whiteouts get no special treatment, only disk space
 /// limits the size, and the tar's end marker is required.
 pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<UnpackSummary> {
-    unpack_with(Unpacker { is_volume: true, ..Unpacker::new(root, None)? }, stream)
+    unpack_all_entries(TarUnpacker { is_volume: true, ..TarUnpacker::new(root, None)? }, stream)
 }
 
-fn unpack_with(mut unpacker: Unpacker<'_>, stream: impl Read) -> ImageResult<UnpackSummary> {
+fn unpack_all_entries(mut unpacker: TarUnpacker<'_>, stream: impl Read) -> ImageResult<UnpackSummary> {
     let recorder = unpacker.recorder;
     let (stream, meter) = MetadataLimitedReader::new(RecordingReader { inner: stream, recorder });
     let mut archive = tar::Archive::new(stream);
-    meter.expect_metadata();
+    meter.begin_entry_metadata();
     for entry in archive.entries().map_err(ImageError::Tar)? {
         let mut entry = entry.map_err(ImageError::Tar)?;
-        unpacker.unpack_entry(&mut entry, &meter.expect_content())?;
-        drain(&mut entry, u64::MAX).map_err(ImageError::Tar)?;
-        meter.expect_metadata();
+        unpacker.unpack_entry(&mut entry, &meter.begin_entry_content())?;
+        discard_rest_of_stream(&mut entry, u64::MAX).map_err(ImageError::Tar)?;
+        meter.begin_entry_metadata();
     }
-    meter.expect_content();
+    meter.begin_entry_content();
     if unpacker.is_volume {
-        unpack_volume::check_end_marker(archive.into_inner())?;
+        unpack_volume::check_tar_end_marker(archive.into_inner())?;
     } else {
         // The digest of a layer covers what follows the end marker.
-        drain(&mut archive.into_inner(), TRAILER_BYTES_MAX).map_err(ImageError::Tar)?;
+        discard_rest_of_stream(&mut archive.into_inner(), TRAILER_BYTES_MAX).map_err(ImageError::Tar)?;
     }
     unpacker.finish()
 }
 
 /// Reads and discards the rest of a stream. Fails if it reaches `limit` bytes.
-fn drain(reader: &mut impl Read, limit: u64) -> io::Result<()> {
+fn discard_rest_of_stream(reader: &mut impl Read, limit: u64) -> io::Result<()> {
     let count = io::copy(&mut reader.take(limit), &mut io::sink())?;
     if count == limit {
         return Err(io::Error::other("too much data after the end of the archive"));
@@ -95,7 +98,7 @@ fn drain(reader: &mut impl Read, limit: u64) -> io::Result<()> {
     Ok(())
 }
 
-struct Unpacker<'a> {
+struct TarUnpacker<'a> {
     root: OwnedFd,
     recorder: Option<&'a TarRecorder>,
     /// The previous entry's open parent directory, cached because most entries share it.
@@ -111,10 +114,10 @@ struct Unpacker<'a> {
     buffer: Vec<u8>,
 }
 
-impl<'a> Unpacker<'a> {
+impl<'a> TarUnpacker<'a> {
     fn new(root: &Path, recorder: Option<&'a TarRecorder>) -> ImageResult<Self> {
         Ok(Self {
-            root: tree::open_root(root)?,
+            root: dir_walk::open_root_dir(root)?,
             recorder,
             parent: None,
             directories: Vec::new(),
@@ -137,17 +140,19 @@ impl<'a> Unpacker<'a> {
             return Ok(());
         }
         self.done.entries += 1;
-        if self.done.entries > tree::TREE_ENTRIES_MAX {
-            return Err(ImageError::Limit(format!("the archive has more than {} entries", tree::TREE_ENTRIES_MAX)));
+        if self.done.entries > dir_walk::TREE_ENTRIES_MAX {
+            return Err(ImageError::Limit(format!("the archive has more than {} entries", dir_walk::TREE_ENTRIES_MAX)));
         }
-        let sparse = SparseFile::of(extended).map_err(ImageError::Tar)?;
+        let sparse = SparseFile::from_pax_records(extended).map_err(ImageError::Tar)?;
         let named = sparse.as_ref().and_then(|sparse| sparse.name.clone());
-        let path = clean_name(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
-        let name = display(&path);
+        let path = sanitize_entry_name(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
+        let name = path_to_string(&path);
         let mut attributes = parse_attributes(entry.header(), extended)
             .map_err(|source| ImageError::Entry { name: name.clone(), source })?;
         if self.is_volume {
-            self.reserve.check_write(&self.root, DISK_BLOCK_BYTES).map_err(ImageError::io("unpacking"))?;
+            self.reserve
+                .check_space_for_write(&self.root, DISK_BLOCK_BYTES)
+                .map_err(ImageError::wrap_io_error("unpacking"))?;
             let xattrs = extended.iter().filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value)));
             let marks = xattrs.filter(|(name, _)| whiteout::is_overlay_xattr(name));
             attributes.xattrs.extend(marks.map(|(name, value)| (OsStr::from_bytes(name).to_owned(), value.clone())));
@@ -156,52 +161,52 @@ impl<'a> Unpacker<'a> {
             return self.apply_root_attributes(kind, &attributes).map_err(|source| ImageError::Entry { name, source });
         };
         let directory = path.parent().unwrap_or_else(|| Path::new(""));
-        self.open_parent(directory).map_err(|source| ImageError::Entry { name: name.clone(), source })?;
-        match whiteout::mark(base).filter(|_| !self.is_volume) {
-            Some(Mark::Opaque) => self.make_opaque(),
-            Some(Mark::Metadata) => Ok(()),
-            Some(Mark::Illegal) => return Err(ImageError::BadEntry { name, why: "not a legal whiteout" }),
-            Some(Mark::Whiteout(hidden)) => self.create_whiteout(hidden),
+        self.open_parent_dir(directory).map_err(|source| ImageError::Entry { name: name.clone(), source })?;
+        match whiteout::classify_whiteout(base).filter(|_| !self.is_volume) {
+            Some(WhiteoutKind::Opaque) => self.mark_parent_dir_opaque(),
+            Some(WhiteoutKind::Metadata) => Ok(()),
+            Some(WhiteoutKind::Illegal) => return Err(ImageError::BadEntry { name, why: "not a legal whiteout" }),
+            Some(WhiteoutKind::Whiteout(hidden)) => self.create_whiteout(hidden),
             None if kind.is_hard_link() => return self.create_hard_link(entry, base, name),
-            None => self.create(entry, (kind, sparse), &path, base, &attributes),
+            None => self.create_entry(entry, (kind, sparse), &path, base, &attributes),
         }
         .map_err(|source| ImageError::Entry { name, source })
     }
 
     /// Applies the attributes of the root's own entry (`./`).
-    fn apply_root_attributes(&mut self, kind: EntryType, attributes: &Attributes) -> io::Result<()> {
+    fn apply_root_attributes(&mut self, kind: EntryType, attributes: &TarEntryAttributes) -> io::Result<()> {
         if !kind.is_dir() {
             return Err(io::Error::other("the root must be a directory"));
         }
         let fd = rustix::io::dup(&self.root)?;
-        apply(fd.as_fd(), attributes)?;
+        apply_attributes(fd.as_fd(), attributes)?;
         self.done.has_root = true;
         self.directories.push((PathBuf::new(), attributes.modified, attributes.default_acl.clone()));
         Ok(())
     }
 
     /// Opens the directory `path` as `self.parent`, creating missing directories.
-    fn open_parent(&mut self, path: &Path) -> io::Result<()> {
+    fn open_parent_dir(&mut self, path: &Path) -> io::Result<()> {
         if self.parent.as_ref().is_some_and(|(cached, _)| cached == path) {
             return Ok(());
         }
-        let fd = match open_in_root(&self.root, path) {
-            Err(Errno::NOENT) => self.create_parents(path)?,
+        let fd = match open_dir_in_root(&self.root, path) {
+            Err(Errno::NOENT) => self.create_parent_dirs(path)?,
             other => other?,
         };
         self.parent = Some((path.to_owned(), fd));
         Ok(())
     }
 
-    fn create_parents(&self, path: &Path) -> io::Result<OwnedFd> {
+    fn create_parent_dirs(&self, path: &Path) -> io::Result<OwnedFd> {
         let mut at = PathBuf::new();
-        let mut fd = open_in_root(&self.root, &at)?;
+        let mut fd = open_dir_in_root(&self.root, &at)?;
         for component in path.components() {
             at.push(component);
-            fd = match open_in_root(&self.root, &at) {
+            fd = match open_dir_in_root(&self.root, &at) {
                 Err(Errno::NOENT) => {
                     rustix::fs::mkdirat(&fd, component.as_os_str(), IMPLIED_DIRECTORY_MODE)?;
-                    let made = open_in_root(&self.root, &at)?;
+                    let made = open_dir_in_root(&self.root, &at)?;
                     // The daemon's umask must not decide what containers may read.
                     rustix::fs::fchmod(&made, IMPLIED_DIRECTORY_MODE)?;
                     made
@@ -212,23 +217,23 @@ impl<'a> Unpacker<'a> {
         Ok(fd)
     }
 
-    fn parent(&self) -> io::Result<BorrowedFd<'_>> {
+    fn parent_dir_fd(&self) -> io::Result<BorrowedFd<'_>> {
         let (_, fd) = self.parent.as_ref().ok_or_else(|| io::Error::other("no directory is open"))?;
         Ok(fd.as_fd())
     }
 
-    fn make_opaque(&self) -> io::Result<()> {
-        set_opaque(self.parent()?)
+    fn mark_parent_dir_opaque(&self) -> io::Result<()> {
+        set_opaque_xattr(self.parent_dir_fd()?)
     }
 
     /// Creates an overlayfs whiteout that hides the file `hidden` of lower layers. If this layer already has an entry
     /// with that name, the entry is kept instead, and made opaque if it is a directory.
     fn create_whiteout(&self, hidden: &OsStr) -> io::Result<()> {
-        let parent = self.parent()?;
+        let parent = self.parent_dir_fd()?;
         match stat_if_exists(parent, hidden)? {
             None => Ok(rustix::fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0)?),
             Some(stat) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => {
-                set_opaque(open_nofollow(parent, hidden)?.as_fd())
+                set_opaque_xattr(open_nofollow(parent, hidden)?.as_fd())
             }
             Some(_) => Ok(()),
         }
@@ -236,90 +241,92 @@ impl<'a> Unpacker<'a> {
 
     fn create_hard_link(&self, entry: &tar::Entry<'_, impl Read>, base: &OsStr, name: String) -> ImageResult<()> {
         let target = entry.link_name_bytes().unwrap_or_default();
-        let target = clean_name(&target)?;
+        let target = sanitize_entry_name(&target)?;
         let Some(target_base) = target.file_name() else {
             return Err(ImageError::BadEntry { name, why: "a hard link to the root" });
         };
         let link = || -> io::Result<()> {
-            let from = open_in_root(&self.root, target.parent().unwrap_or_else(|| Path::new("")))?;
+            let from = open_dir_in_root(&self.root, target.parent().unwrap_or_else(|| Path::new("")))?;
             // Check the target first, so that a bad link does not destroy the file it would replace.
             rustix::fs::statat(&from, target_base, AtFlags::SYMLINK_NOFOLLOW)?;
-            self.remove_existing(base, false)?;
-            Ok(rustix::fs::linkat(&from, target_base, self.parent()?, base, AtFlags::empty())?)
+            self.remove_existing_entry(base, false)?;
+            Ok(rustix::fs::linkat(&from, target_base, self.parent_dir_fd()?, base, AtFlags::empty())?)
         };
-        link()
-            .map_err(|source| ImageError::Entry { name: format!("{name}\", a link to \"{}", display(&target)), source })
+        link().map_err(|source| ImageError::Entry {
+            name: format!("{name}\", a link to \"{}", path_to_string(&target)),
+            source,
+        })
     }
 
-    fn create(
+    fn create_entry(
         &mut self,
         entry: &mut tar::Entry<'_, impl Read>,
         (kind, sparse): (EntryType, Option<SparseFile>),
         path: &Path,
         base: &OsStr,
-        attributes: &Attributes,
+        attributes: &TarEntryAttributes,
     ) -> io::Result<()> {
-        let room = self.remove_existing(base, kind.is_dir())?;
+        let room = self.remove_existing_entry(base, kind.is_dir())?;
         match kind {
             EntryType::Directory => return self.create_directory(path, base, attributes, room),
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                return self.file(entry, sparse, path, base, attributes);
+                return self.create_regular_file(entry, sparse, path, base, attributes);
             }
             EntryType::Symlink => {
                 let target = entry.link_name_bytes().unwrap_or_default();
-                rustix::fs::symlinkat(OsStr::from_bytes(&target), self.parent()?, base)?;
-                return self.apply_to_name(base, attributes, false);
+                rustix::fs::symlinkat(OsStr::from_bytes(&target), self.parent_dir_fd()?, base)?;
+                return self.apply_attributes_by_name(base, attributes, false);
             }
             EntryType::Char => self.create_special_file(entry, FileType::CharacterDevice, base, attributes)?,
             EntryType::Block => self.create_special_file(entry, FileType::BlockDevice, base, attributes)?,
             EntryType::Fifo => self.create_special_file(entry, FileType::Fifo, base, attributes)?,
             other => return Err(io::Error::other(format!("unknown entry type {:?}", char::from(other.as_byte())))),
         }
-        self.apply_to_name(base, attributes, true)
+        self.apply_attributes_by_name(base, attributes, true)
     }
 
     /// Removes any existing entry named `base` from the directory being unpacked into. A subdirectory is kept if
     /// `keep_directory` is set.
-    fn remove_existing(&self, base: &OsStr, keep_directory: bool) -> io::Result<PreviousEntry> {
-        let parent = self.parent()?;
-        let Some(stat) = stat_if_exists(parent, base)? else { return Ok(PreviousEntry::Free) };
+    fn remove_existing_entry(&self, base: &OsStr, keep_directory: bool) -> io::Result<PreviousPathState> {
+        let parent = self.parent_dir_fd()?;
+        let Some(stat) = stat_if_exists(parent, base)? else { return Ok(PreviousPathState::Free) };
         let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         if is_directory && keep_directory {
-            return Ok(PreviousEntry::Directory);
+            return Ok(PreviousPathState::Directory);
         }
-        self.recorder.map_or(Ok(()), TarRecorder::expect_removal)?;
-        tree::remove_tree(parent, base)?;
+        self.recorder.map_or(Ok(()), TarRecorder::switch_to_compressed_copy)?;
+        dir_walk::remove_tree(parent, base)?;
         let hidden = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0;
-        Ok(if hidden { PreviousEntry::Whiteout } else { PreviousEntry::Free })
+        Ok(if hidden { PreviousPathState::Whiteout } else { PreviousPathState::Free })
     }
 
     fn create_directory(
         &mut self,
         path: &Path,
         base: &OsStr,
-        attributes: &Attributes,
-        room: PreviousEntry,
+        attributes: &TarEntryAttributes,
+        room: PreviousPathState,
     ) -> io::Result<()> {
-        let parent = self.parent()?;
-        if room != PreviousEntry::Directory {
+        let parent = self.parent_dir_fd()?;
+        if room != PreviousPathState::Directory {
             rustix::fs::mkdirat(parent, base, IMPLIED_DIRECTORY_MODE)?;
         }
         let fd = open_nofollow(parent, base)?;
-        apply(fd.as_fd(), attributes)?;
-        if room == PreviousEntry::Whiteout && !self.is_volume {
-            set_opaque(fd.as_fd())?;
+        apply_attributes(fd.as_fd(), attributes)?;
+        if room == PreviousPathState::Whiteout && !self.is_volume {
+            set_opaque_xattr(fd.as_fd())?;
         }
         self.directories.push((path.to_owned(), attributes.modified, attributes.default_acl.clone()));
         Ok(())
     }
 
-    fn file(
+    fn create_regular_file(
         &mut self,
         entry: &mut tar::Entry<'_, impl Read>,
         mapped: Option<SparseFile>,
         path: &Path,
         base: &OsStr,
-        attributes: &Attributes,
+        attributes: &TarEntryAttributes,
     ) -> io::Result<()> {
         let size = mapped.as_ref().map_or_else(|| entry.size(), |mapped| mapped.size);
         let sparse = mapped.is_some() || entry.header().entry_type() == EntryType::GNUSparse;
@@ -332,26 +339,28 @@ impl<'a> Unpacker<'a> {
             return Err(io::Error::other(format!("sparse files are larger than {SPARSE_BYTES_MAX} bytes")));
         }
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let fd = rustix::fs::openat(self.parent()?, base, flags, Mode::RUSR | Mode::WUSR)?;
+        let fd = rustix::fs::openat(self.parent_dir_fd()?, base, flags, Mode::RUSR | Mode::WUSR)?;
         let mut file = std::fs::File::from(fd);
         if let Some(recorder) = self.recorder.filter(|_| !sparse) {
-            recorder.expect_content(path, size)?;
+            recorder.begin_file_content(path, size)?;
         }
-        let mut of_volume = VolumeFile { file: &mut file, reserve: &mut self.reserve };
+        let mut of_volume = SparseFileWriter { file: &mut file, reserve: &mut self.reserve };
         let written = match (mapped, self.is_volume) {
             (Some(mapped), true) => {
-                mapped.write(entry, &mut of_volume).and_then(|()| file.set_len(size)).map(|()| size)?
+                mapped.write_data_ranges(entry, &mut of_volume).and_then(|()| file.set_len(size)).map(|()| size)?
             }
-            (Some(mapped), false) => mapped.write(entry, &mut file).and_then(|()| file.set_len(size)).map(|()| size)?,
+            (Some(mapped), false) => {
+                mapped.write_data_ranges(entry, &mut file).and_then(|()| file.set_len(size)).map(|()| size)?
+            }
             (None, true) => of_volume.copy_from(entry, &mut self.buffer)?,
-            (None, false) => copy(entry, &mut file, &mut self.buffer, sparse)?,
+            (None, false) => copy_entry_content(entry, &mut file, &mut self.buffer, sparse)?,
         };
         if written != size {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends in the middle of the file"));
         }
         self.done.size = self.done.size.saturating_add(size);
-        apply(file.as_fd(), attributes)?;
-        set_times(&file, attributes.modified)
+        apply_attributes(file.as_fd(), attributes)?;
+        set_file_times(&file, attributes.modified)
     }
 
     fn create_special_file(
@@ -359,7 +368,7 @@ impl<'a> Unpacker<'a> {
         entry: &tar::Entry<'_, impl Read>,
         file_type: FileType,
         base: &OsStr,
-        attributes: &Attributes,
+        attributes: &TarEntryAttributes,
     ) -> io::Result<()> {
         let header = entry.header();
         let device = match file_type {
@@ -369,30 +378,36 @@ impl<'a> Unpacker<'a> {
                 header.device_minor()?.unwrap_or_default(),
             ),
         };
-        Ok(rustix::fs::mknodat(self.parent()?, base, file_type, attributes.mode, device)?)
+        Ok(rustix::fs::mknodat(self.parent_dir_fd()?, base, file_type, attributes.mode, device)?)
     }
 
     /// Sets owner, mode and time by name, for entries that cannot be opened.
-    fn apply_to_name(&self, base: &OsStr, attributes: &Attributes, with_mode: bool) -> io::Result<()> {
-        let parent = self.parent()?;
+    fn apply_attributes_by_name(
+        &self,
+        base: &OsStr,
+        attributes: &TarEntryAttributes,
+        with_mode: bool,
+    ) -> io::Result<()> {
+        let parent = self.parent_dir_fd()?;
         let nofollow = AtFlags::SYMLINK_NOFOLLOW;
         rustix::fs::chownat(parent, base, Some(attributes.uid), Some(attributes.gid), nofollow)?;
         if with_mode {
             // We just created this entry and it is not a symlink, so nothing can be followed.
             rustix::fs::chmodat(parent, base, attributes.mode, AtFlags::empty())?;
         }
-        Ok(rustix::fs::utimensat(parent, base, &to_timestamps(attributes.modified), nofollow)?)
+        Ok(rustix::fs::utimensat(parent, base, &mtime_to_timestamps(attributes.modified), nofollow)?)
     }
 
     fn finish(self) -> ImageResult<UnpackSummary> {
         for (path, modified, default_acl) in self.directories.iter().rev() {
             // A later entry may have replaced the directory.
-            if let Ok(fd) = open_in_root(&self.root, path) {
+            if let Ok(fd) = open_dir_in_root(&self.root, path) {
                 if let Some(list) = default_acl {
                     set_xattr(fd.as_fd(), OsStr::new(DEFAULT_ACL_XATTR), list)
-                        .map_err(|e| ImageError::file("setting the default access of", path)(e))?;
+                        .map_err(|e| ImageError::wrap_file_error("setting the default access of", path)(e))?;
                 }
-                set_times(&fd, *modified).map_err(|e| ImageError::file("setting the time of", path)(e))?;
+                set_file_times(&fd, *modified)
+                    .map_err(|e| ImageError::wrap_file_error("setting the time of", path)(e))?;
             }
         }
         Ok(self.done)
@@ -401,14 +416,14 @@ impl<'a> Unpacker<'a> {
 
 /// The state of a path before an entry is written to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PreviousEntry {
+enum PreviousPathState {
     Free,
     Directory,
     Whiteout,
 }
 
 /// Resolves `.` and `..` in a name and drops a leading `/`. Fails if the name escapes the root.
-fn clean_name(name: &[u8]) -> ImageResult<PathBuf> {
+fn sanitize_entry_name(name: &[u8]) -> ImageResult<PathBuf> {
     let climbs = || ImageError::EscapesRoot(String::from_utf8_lossy(name).into_owned());
     if name.contains(&0) {
         return Err(climbs());
@@ -424,7 +439,7 @@ fn clean_name(name: &[u8]) -> ImageResult<PathBuf> {
     Ok(clean)
 }
 
-fn display(path: &Path) -> String {
+fn path_to_string(path: &Path) -> String {
     path.display().to_string()
 }
 
@@ -441,12 +456,17 @@ fn stat_if_exists(parent: BorrowedFd<'_>, base: &OsStr) -> io::Result<Option<rus
     }
 }
 
-fn set_opaque(directory: BorrowedFd<'_>) -> io::Result<()> {
+fn set_opaque_xattr(directory: BorrowedFd<'_>) -> io::Result<()> {
     Ok(rustix::fs::fsetxattr(directory, whiteout::OPAQUE_XATTR, b"y", XattrFlags::empty())?)
 }
 
 /// Copies an entry's content to a file, preserving the holes of a sparse one.
-fn copy(from: &mut impl Read, file: &mut std::fs::File, buffer: &mut [u8], sparse: bool) -> io::Result<u64> {
+fn copy_entry_content(
+    from: &mut impl Read,
+    file: &mut std::fs::File,
+    buffer: &mut [u8],
+    sparse: bool,
+) -> io::Result<u64> {
     let mut total = 0_u64;
     loop {
         let count = match from.read(buffer) {
@@ -463,7 +483,7 @@ fn copy(from: &mut impl Read, file: &mut std::fs::File, buffer: &mut [u8], spars
         }
         total += count as u64;
         if total % WRITEBACK_BYTES < count as u64 {
-            writeback::start(file);
+            writeback::start_writeback(file);
         }
     }
     if sparse {

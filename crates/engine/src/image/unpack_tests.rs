@@ -69,7 +69,7 @@ impl Scratch {
     }
 
     fn unpack(&self, tar: Tar) -> ImageResult<UnpackSummary> {
-        let result = unpack(&tar.bytes()[..], &self.at(""));
+        let result = unpack_layer(&tar.bytes()[..], &self.at(""));
         let outside: Vec<_> = std::fs::read_dir(self.dir.path().join("outside")).unwrap().collect();
         assert_eq!(outside.len(), 1, "something was written outside of the root");
         assert_eq!(std::fs::read_to_string(self.dir.path().join("outside/secret")).unwrap(), "untouched");
@@ -174,10 +174,10 @@ fn truncated_and_garbage_tars_are_errors() {
     let whole = Tar::new().file("a", &"x".repeat(2000)).bytes();
     for length in [1, 100, 511, 513, 1000, 2511] {
         let scratch = Scratch::new();
-        assert!(unpack(&whole[..length], &scratch.at("")).is_err(), "{length}");
+        assert!(unpack_layer(&whole[..length], &scratch.at("")).is_err(), "{length}");
     }
     let scratch = Scratch::new();
-    assert!(unpack(&[7_u8; 4096][..], &scratch.at("")).is_err());
+    assert!(unpack_layer(&[7_u8; 4096][..], &scratch.at("")).is_err());
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn oversized_metadata_is_refused_before_it_fills_memory() {
     header.set_cksum();
     let stream = io::Cursor::new(header.as_bytes().to_vec()).chain(io::repeat(b'a'));
     let scratch = Scratch::new();
-    let error = unpack(stream, &scratch.at("")).unwrap_err().to_string();
+    let error = unpack_layer(stream, &scratch.at("")).unwrap_err().to_string();
     assert!(error.contains("metadata of one entry is too large"), "{error}");
 }
 
@@ -296,7 +296,7 @@ fn later_entries_replace_earlier_ones() {
 fn an_empty_archive_is_an_empty_layer() {
     let scratch = Scratch::new();
     assert_eq!(scratch.unpack(Tar::new()).unwrap(), UnpackSummary::default());
-    assert_eq!(unpack(&b""[..], &scratch.at("")).unwrap(), UnpackSummary::default());
+    assert_eq!(unpack_layer(&b""[..], &scratch.at("")).unwrap(), UnpackSummary::default());
 }
 
 mod random {
@@ -309,7 +309,7 @@ mod random {
         #[test]
         fn a_random_header_is_refused(bytes in proptest::collection::vec(any::<u8>(), 512..4096)) {
             let scratch = Scratch::new();
-            prop_assert!(unpack(&bytes[..], &scratch.at("")).is_err());
+            prop_assert!(unpack_layer(&bytes[..], &scratch.at("")).is_err());
         }
 
         #[test]
@@ -331,7 +331,7 @@ mod random {
                 bytes[block + 148..block + 156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
             }
             let scratch = Scratch::new();
-            let _ = unpack(&bytes[..], &scratch.at(""));
+            let _ = unpack_layer(&bytes[..], &scratch.at(""));
             prop_assert_eq!(std::fs::read_dir(scratch.dir.path().join("outside")).unwrap().count(), 1);
             prop_assert_eq!(std::fs::read_dir(scratch.dir.path()).unwrap().count(), 2);
         }

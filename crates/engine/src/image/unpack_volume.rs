@@ -18,7 +18,7 @@ pub(super) const TRAILER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Checks that the archive ends with a complete end marker (two zero blocks) and nothing else. `rest` is what the tar
 /// reader left unread after it stopped at the first zero block or at EOF. Reading `rest` to the end also makes a
 /// decompressor verify its checksum.
-pub(super) fn check_end_marker(rest: impl Read) -> ImageResult<()> {
+pub(super) fn check_tar_end_marker(rest: impl Read) -> ImageResult<()> {
     let mut rest = rest.take(TRAILER_BYTES_MAX);
     let mut buffer = [0; DISK_BLOCK_BYTES];
     let mut total = 0;
@@ -27,7 +27,7 @@ pub(super) fn check_end_marker(rest: impl Read) -> ImageResult<()> {
         if count == 0 {
             break;
         }
-        if !is_zero(&buffer[..count]) {
+        if !is_all_zeros(&buffer[..count]) {
             return Err(ImageError::Archive("data follows its end marker: it is damaged, or several archives".into()));
         }
         total += count;
@@ -42,7 +42,7 @@ pub(super) fn check_end_marker(rest: impl Read) -> ImageResult<()> {
 }
 
 /// Converts a disk-full error to a clear message, so that it is not mistaken for a bad archive.
-pub(crate) fn explain_full_disk(error: ImageError) -> ImageError {
+pub(crate) fn clarify_disk_full_error(error: ImageError) -> ImageError {
     match &error {
         ImageError::Entry { source, .. } | ImageError::File { source, .. } | ImageError::Io { source, .. }
             if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
@@ -54,12 +54,12 @@ pub(crate) fn explain_full_disk(error: ImageError) -> ImageError {
 }
 
 /// Writes a new file of a volume. Blocks of zeros become holes, so the caller must set the file's length at the end.
-pub(super) struct VolumeFile<'a> {
+pub(super) struct SparseFileWriter<'a> {
     pub(super) file: &'a mut File,
     pub(super) reserve: &'a mut FreeSpaceGuard,
 }
 
-impl VolumeFile<'_> {
+impl SparseFileWriter<'_> {
     /// Writes all of `content`, and returns its length.
     pub(super) fn copy_from(&mut self, content: &mut impl Read, buffer: &mut [u8]) -> io::Result<u64> {
         let mut total = 0;
@@ -73,23 +73,23 @@ impl VolumeFile<'_> {
             self.write_all(&buffer[..count])?;
             total += count as u64;
             if total % WRITEBACK_BYTES < count as u64 {
-                writeback::start(self.file);
+                writeback::start_writeback(self.file);
             }
         }
     }
 }
 
-impl Write for VolumeFile<'_> {
+impl Write for SparseFileWriter<'_> {
     /// Writes the leading blocks of `data` that are either all zeros, which become a hole, or all non-zero. Returns the
     /// number of bytes consumed.
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let is_hole = data.chunks(DISK_BLOCK_BYTES).next().is_some_and(is_zero);
-        let run = data.chunks(DISK_BLOCK_BYTES).take_while(|block| is_zero(block) == is_hole);
+        let is_hole = data.chunks(DISK_BLOCK_BYTES).next().is_some_and(is_all_zeros);
+        let run = data.chunks(DISK_BLOCK_BYTES).take_while(|block| is_all_zeros(block) == is_hole);
         let count: usize = run.map(<[u8]>::len).sum();
         if is_hole {
             self.file.seek(SeekFrom::Current(count as i64))?;
         } else {
-            self.reserve.check_write(&*self.file, count)?;
+            self.reserve.check_space_for_write(&*self.file, count)?;
             self.file.write_all(&data[..count])?;
         }
         Ok(count)
@@ -100,13 +100,13 @@ impl Write for VolumeFile<'_> {
     }
 }
 
-impl Seek for VolumeFile<'_> {
+impl Seek for SparseFileWriter<'_> {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
         self.file.seek(position)
     }
 }
 
-fn is_zero(block: &[u8]) -> bool {
+fn is_all_zeros(block: &[u8]) -> bool {
     static ZEROS: [u8; DISK_BLOCK_BYTES] = [0; DISK_BLOCK_BYTES];
     ZEROS.starts_with(block)
 }

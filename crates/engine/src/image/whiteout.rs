@@ -16,7 +16,7 @@ pub(crate) const OPAQUE_NAME: &str = ".wh..wh..opq";
 
 /// The kind of whiteout that a `.wh.` file name in a layer's tar stands for.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Mark<'a> {
+pub(crate) enum WhiteoutKind<'a> {
     /// The containing directory is opaque.
     Opaque,
     /// The given name is deleted from lower layers.
@@ -28,17 +28,17 @@ pub(crate) enum Mark<'a> {
 }
 
 /// Classifies a tar entry's file name. Returns `None` if it is not a whiteout.
-pub(crate) fn mark(name: &OsStr) -> Option<Mark<'_>> {
+pub(crate) fn classify_whiteout(name: &OsStr) -> Option<WhiteoutKind<'_>> {
     let bytes = name.as_bytes();
     if bytes == OPAQUE_NAME.as_bytes() {
-        return Some(Mark::Opaque);
+        return Some(WhiteoutKind::Opaque);
     }
     if bytes.starts_with(METADATA_PREFIX) {
-        return Some(Mark::Metadata);
+        return Some(WhiteoutKind::Metadata);
     }
     Some(match bytes.strip_prefix(PREFIX)? {
-        b"" | b"." | b".." => Mark::Illegal,
-        hidden => Mark::Whiteout(OsStr::from_bytes(hidden)),
+        b"" | b"." | b".." => WhiteoutKind::Illegal,
+        hidden => WhiteoutKind::Whiteout(OsStr::from_bytes(hidden)),
     })
 }
 
@@ -66,17 +66,17 @@ pub(crate) fn is_overlay_xattr(name: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn check(name: &str, expect: Option<Mark<'_>>) {
-        assert_eq!(mark(OsStr::new(name)), expect, "{name}");
+    fn check(name: &str, expect: Option<WhiteoutKind<'_>>) {
+        assert_eq!(classify_whiteout(OsStr::new(name)), expect, "{name}");
     }
 
     #[test]
     fn names_that_mean_deletion() {
-        check(".wh.x", Some(Mark::Whiteout(OsStr::new("x"))));
-        check(".wh..wh..opq", Some(Mark::Opaque));
-        check(".wh..wh.plnk", Some(Mark::Metadata));
-        check(".wh...", Some(Mark::Illegal));
-        check(".wh.", Some(Mark::Illegal));
+        check(".wh.x", Some(WhiteoutKind::Whiteout(OsStr::new("x"))));
+        check(".wh..wh..opq", Some(WhiteoutKind::Opaque));
+        check(".wh..wh.plnk", Some(WhiteoutKind::Metadata));
+        check(".wh...", Some(WhiteoutKind::Illegal));
+        check(".wh.", Some(WhiteoutKind::Illegal));
         check(".wha", None);
         assert_eq!(whiteout_name(OsStr::new("x")), ".wh.x");
     }

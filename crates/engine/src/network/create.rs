@@ -1,17 +1,17 @@
 //! Creates and removes networks, including `docker_gwbridge`, which is created automatically.
 
-use crate::config::{AddressPool, Defaults};
-use crate::id::new_id;
+use crate::config::{AddressPool, EngineDefaults};
+use crate::id::generate_id;
 use crate::network::{
-    GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, Networks, OPTION_BRIDGE_NAME, OPTION_GATEWAY_MODE,
-    OPTION_GATEWAY_MODE_IPV6, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PARENT, PREDEFINED, State,
-    desired_network, direct_mode, ipam,
+    GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager, NetworkTable, OPTION_BRIDGE_NAME, OPTION_GATEWAY_MODE,
+    OPTION_GATEWAY_MODE_IPV6, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PARENT, PREDEFINED,
+    desired_network, ipam, macvlan_or_ipvlan_mode,
 };
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::network::{IpamConfig, NetworkInfo, NetworkScope, NetworkSpec};
-use skep_model::stored::Unknown;
-use skep_model::{Error, Result, validate};
+use skep_model::stored::UnknownFields;
+use skep_model::{Error, Result, name_validation};
 use skep_os::now;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -19,35 +19,40 @@ use std::sync::OnceLock;
 /// Number of network ID digits in a bridge's name.
 const BRIDGE_ID_LENGTH: usize = 12;
 
-impl Networks {
+impl NetworkManager {
     pub(crate) async fn create(&self, spec: NetworkSpec) -> Result<NetworkId> {
-        let spec = if spec.config_from.is_empty() { spec } else { self.apply_config_from(spec)? };
-        let spec = check(with_defaults(spec, &self.config.defaults))?;
+        let spec = if spec.config_from.is_empty() { spec } else { self.apply_config_from_network(spec)? };
+        let spec = validate_network_spec(with_default_bridge_options(spec, &self.config.defaults))?;
         let routes = host_routes();
         let pools = &self.config.defaults.address_pools;
-        let id = NetworkId(new_id());
+        let id = NetworkId(generate_id());
         let info = {
-            let mut state = self.lock();
-            let info = fill_in_defaults(spec, id.clone(), &state, &routes, pools)?;
+            let mut state = self.lock_state();
+            let info = assign_subnet_and_bridge(spec, id.clone(), &state, &routes, pools)?;
             state.insert(info.clone());
-            if let Err(error) = self.save(&state) {
+            if let Err(error) = self.save_local_networks(&state) {
                 state.remove(&id);
                 return Err(error);
             }
             info
         };
         if let Some(network) = desired_network(&info)
-            && let Err(error) = self.netd.put_network(network).await
+            && let Err(error) = self.netd.upsert_network(network).await
         {
-            self.forget_network(&id)?;
+            self.remove_network_record(&id)?;
             return Err(error);
         }
-        self.events.emit_object("network", "create", &id.0, &[("name", &info.spec.name), ("type", &info.spec.driver)]);
+        self.events.emit_object_event(
+            "network",
+            "create",
+            &id.0,
+            &[("name", &info.spec.name), ("type", &info.spec.driver)],
+        );
         Ok(id)
     }
 
     /// Completes a specification from the network that `--config-from` names.
-    fn apply_config_from(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
+    fn apply_config_from_network(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
         let from = self.find(&spec.config_from)?.spec;
         if !from.config_only {
             return Err(Error::invalid(format!("{} is not a config-only network", from.name)));
@@ -63,10 +68,10 @@ impl Networks {
         Ok(NetworkSpec { name, driver, attachable, config_from, labels, config_only: false, ..from })
     }
 
-    fn forget_network(&self, id: &NetworkId) -> Result<()> {
-        let mut state = self.lock();
+    fn remove_network_record(&self, id: &NetworkId) -> Result<()> {
+        let mut state = self.lock_state();
         state.remove(id);
-        self.save(&state)
+        self.save_local_networks(&state)
     }
 
     pub(crate) async fn remove(&self, name: &str) -> Result<()> {
@@ -75,8 +80,8 @@ impl Networks {
             return Err(Error::forbidden(format!("{name} is a pre-defined network and cannot be removed")));
         }
         {
-            let mut state = self.lock();
-            if let Some(user) = state.local_records().find(|other| other.spec.config_from == info.spec.name) {
+            let mut state = self.lock_state();
+            if let Some(user) = state.local_networks().find(|other| other.spec.config_from == info.spec.name) {
                 return Err(Error::forbidden(format!(
                     "configuration network {} is in use by {}",
                     info.spec.name, user.spec.name
@@ -90,12 +95,12 @@ impl Networks {
                 )));
             }
             state.remove(&info.id);
-            self.save(&state)?;
+            self.save_local_networks(&state)?;
         }
         if desired_network(&info).is_some() {
             self.netd.remove_network(&info.id).await?;
         }
-        self.events.emit_object(
+        self.events.emit_object_event(
             "network",
             "destroy",
             &info.id.0,
@@ -104,12 +109,12 @@ impl Networks {
         Ok(())
     }
 
-    pub(crate) fn adopt(&self, info: NetworkInfo) {
-        self.lock().adopt(info);
-        self.notify_adopted();
+    pub(crate) fn register_swarm_network(&self, info: NetworkInfo) {
+        self.lock_state().upsert_swarm_network(info);
+        self.notify_swarm_network_added();
     }
 
-    pub(crate) async fn gateway(&self) -> Result<NetworkInfo> {
+    pub(crate) async fn ensure_gateway_network(&self) -> Result<NetworkInfo> {
         if let Ok(info) = self.find(GATEWAY_NETWORK) {
             return Ok(info);
         }
@@ -139,7 +144,7 @@ const MTU_RANGE: std::ops::RangeInclusive<u32> = 68..=65_535;
 const MTU_MIN_IPV6: u32 = 1280;
 
 /// Adds the daemon's default options to a bridge network that does not set them.
-fn with_defaults(mut spec: NetworkSpec, defaults: &Defaults) -> NetworkSpec {
+fn with_default_bridge_options(mut spec: NetworkSpec, defaults: &EngineDefaults) -> NetworkSpec {
     if matches!(spec.driver.as_str(), "" | "bridge") {
         for (key, value) in &defaults.network_options {
             spec.options.entry(key.clone()).or_insert_with(|| value.clone());
@@ -148,14 +153,14 @@ fn with_defaults(mut spec: NetworkSpec, defaults: &Defaults) -> NetworkSpec {
     spec
 }
 
-fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
+fn validate_network_spec(mut spec: NetworkSpec) -> Result<NetworkSpec> {
     if spec.name.trim().is_empty() {
         return Err(Error::invalid("network name cannot be empty"));
     }
     if PREDEFINED.contains(&spec.name.as_str()) {
         return Err(Error::forbidden(format!("operation is not permitted on predefined {} network ", spec.name)));
     }
-    validate::network_name(&spec.name)?;
+    name_validation::validate_network_name(&spec.name)?;
     match spec.driver.as_str() {
         "" | "bridge" => spec.driver = "bridge".into(),
         "host" | "null" => {
@@ -176,14 +181,16 @@ fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
     // Compose files may list IPv6 subnets even if the network has no IPv6.
     spec.ipam.retain(|config| spec.enable_ipv6 || !matches!(config.subnet, Some(IpNet::V6(_))));
     for config in &spec.ipam {
-        check_ipam(config)?;
+        validate_ipam_config(config)?;
         if let Some(subnet) = config.subnet.filter(|subnet| spec.disable_ipv4 && subnet.addr().is_ipv4()) {
             return Err(Error::invalid(format!(
                 "invalid network config:\ninvalid subnet {subnet}: IPv4 is not enabled for the network"
             )));
         }
     }
-    if !spec.internal && [OPTION_GATEWAY_MODE, OPTION_GATEWAY_MODE_IPV6].iter().any(|key| is_isolated(&spec, key)) {
+    if !spec.internal
+        && [OPTION_GATEWAY_MODE, OPTION_GATEWAY_MODE_IPV6].iter().any(|key| is_gateway_mode_isolated(&spec, key))
+    {
         return Err(Error::invalid("gateway mode 'isolated' can only be used for an internal network"));
     }
     let low = if spec.enable_ipv6 { MTU_MIN_IPV6 } else { *MTU_RANGE.start() };
@@ -197,7 +204,7 @@ fn check(mut spec: NetworkSpec) -> Result<NetworkSpec> {
 
 /// Whether the driver option named `option`, which sets the IPv4 or IPv6 gateway mode, has the value `isolated`. The
 /// host then has no address of that family in the network.
-fn is_isolated(spec: &NetworkSpec, option: &str) -> bool {
+fn is_gateway_mode_isolated(spec: &NetworkSpec, option: &str) -> bool {
     spec.driver == "bridge" && spec.options.get(option).is_some_and(|mode| mode == "isolated")
 }
 
@@ -207,7 +214,7 @@ fn check_macvlan_options(spec: &NetworkSpec) -> Result<()> {
     if spec.options.get(OPTION_PARENT).is_none_or(String::is_empty) {
         return Err(Error::invalid(format!("{driver} networks need a parent interface on the host: -o parent=eth0")));
     }
-    if direct_mode(spec) == Some(None) {
+    if macvlan_or_ipvlan_mode(spec) == Some(None) {
         return Err(Error::invalid(format!("unknown {driver} mode in the option {driver}_mode")));
     }
     let known = [OPTION_PARENT, OPTION_MTU, &format!("{driver}_mode")];
@@ -217,7 +224,7 @@ fn check_macvlan_options(spec: &NetworkSpec) -> Result<()> {
     }
 }
 
-fn check_ipam(config: &IpamConfig) -> Result<()> {
+fn validate_ipam_config(config: &IpamConfig) -> Result<()> {
     let Some(subnet) = config.subnet else {
         let gateway = config.gateway.map(|address| address.to_string()).unwrap_or_default();
         return Err(Error::invalid(format!("no matching subnet for gateway {gateway}")));
@@ -243,24 +250,24 @@ fn check_ipam(config: &IpamConfig) -> Result<()> {
 }
 
 /// Fills in a new network's unspecified subnet, gateway and bridge name.
-fn fill_in_defaults(
+fn assign_subnet_and_bridge(
     mut spec: NetworkSpec,
     id: NetworkId,
-    state: &State,
+    state: &NetworkTable,
     routes: &[IpNet],
     pools: &[AddressPool],
 ) -> Result<NetworkInfo> {
-    if state.local_records().any(|record| record.spec.name == spec.name) {
+    if state.local_networks().any(|record| record.spec.name == spec.name) {
         return Err(Error::conflict(format!("network with name {} already exists", spec.name)));
     }
     if spec.config_only {
         // A config-only network reserves no addresses; the networks based on it do.
         return Ok(NetworkInfo { id, created: now(), spec, ..NetworkInfo::default() });
     }
-    let taken = state.subnets();
+    let taken = state.subnets_in_use();
     for config in &mut spec.ipam {
         let Some(subnet) = config.subnet else { continue };
-        if let Some(other) = taken.iter().find(|other| ipam::overlaps(subnet, **other)) {
+        if let Some(other) = taken.iter().find(|other| ipam::subnets_overlap(subnet, **other)) {
             return Err(Error::forbidden(format!(
                 "Pool overlaps with other one on this address space: {subnet} with {other}"
             )));
@@ -270,23 +277,27 @@ fn fill_in_defaults(
     if !spec.disable_ipv4 && !spec.ipam.iter().any(|config| matches!(config.subnet, Some(IpNet::V4(_)))) {
         let mut avoid = taken.clone();
         avoid.extend_from_slice(routes);
-        let subnet = ipam::choose_subnet(pools, &avoid).ok_or_else(|| {
+        let subnet = ipam::choose_ipv4_subnet(pools, &avoid).ok_or_else(|| {
             Error::internal("could not find an available, non-overlapping IPv4 address pool among the defaults to assign to the network")
         })?;
-        spec.ipam.insert(0, ipam_config_for(subnet));
+        spec.ipam.insert(0, ipam_config_for_subnet(subnet));
     }
     if spec.enable_ipv6 && !spec.ipam.iter().any(|config| matches!(config.subnet, Some(IpNet::V6(_)))) {
-        spec.ipam
-            .push(ipam_config_for(ipam::choose_subnet_ipv6(pools, &taken).unwrap_or_else(|| unique_local_subnet(&id))));
+        spec.ipam.push(ipam_config_for_subnet(
+            ipam::choose_ipv6_subnet(pools, &taken).unwrap_or_else(|| unique_local_subnet(&id)),
+        ));
     }
-    let without_gateway = [is_isolated(&spec, OPTION_GATEWAY_MODE), is_isolated(&spec, OPTION_GATEWAY_MODE_IPV6)];
+    let without_gateway = [
+        is_gateway_mode_isolated(&spec, OPTION_GATEWAY_MODE),
+        is_gateway_mode_isolated(&spec, OPTION_GATEWAY_MODE_IPV6),
+    ];
     for config in &mut spec.ipam {
         if config.subnet.is_some_and(|subnet| without_gateway[usize::from(subnet.addr().is_ipv6())]) {
             config.gateway = None;
         }
     }
     let bridge = match spec.options.get(OPTION_BRIDGE_NAME) {
-        _ if direct_mode(&spec).is_some() => String::new(),
+        _ if macvlan_or_ipvlan_mode(&spec).is_some() => String::new(),
         Some(name) if name.is_empty() || name.len() > INTERFACE_NAME_LENGTH_MAX || name.contains('/') => {
             return Err(Error::invalid(format!("invalid bridge name: {name}")));
         }
@@ -308,9 +319,15 @@ fn fill_in_defaults(
     })
 }
 
-pub(super) fn ipam_config_for(subnet: IpNet) -> IpamConfig {
+pub(super) fn ipam_config_for_subnet(subnet: IpNet) -> IpamConfig {
     let gateway = Some(ipam::default_gateway(subnet));
-    IpamConfig { subnet: Some(subnet), ip_range: None, gateway, aux_addresses: BTreeMap::new(), unknown: Unknown::NONE }
+    IpamConfig {
+        subnet: Some(subnet),
+        ip_range: None,
+        gateway,
+        aux_addresses: BTreeMap::new(),
+        unknown: UnknownFields::NONE,
+    }
 }
 
 /// Derives a unique local IPv6 /64 from the network's random ID.
@@ -335,7 +352,7 @@ pub(super) fn host_routes() -> Vec<IpNet> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_model::netstate::{DirectMode, NetworkKind};
+    use skep_model::network_state::{MacvlanOrIpvlanMode, NetworkKind};
 
     fn config(subnet: &str, gateway: Option<&str>) -> IpamConfig {
         IpamConfig {
@@ -351,15 +368,15 @@ mod tests {
         NetworkSpec { name: name.into(), ipam, ..Default::default() }
     }
 
-    fn make(state: &mut State, spec: NetworkSpec) -> Result<NetworkInfo> {
-        let info = fill_in_defaults(check(spec)?, NetworkId(new_id()), state, &[], &[])?;
+    fn make(state: &mut NetworkTable, spec: NetworkSpec) -> Result<NetworkInfo> {
+        let info = assign_subnet_and_bridge(validate_network_spec(spec)?, NetworkId(generate_id()), state, &[], &[])?;
         state.insert(info.clone());
         Ok(info)
     }
 
     #[test]
     fn networks_get_a_subnet_a_gateway_and_a_bridge() {
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let first = make(&mut state, spec("one", vec![])).unwrap();
         assert_eq!(first.spec.ipam[0].subnet.unwrap().to_string(), "172.18.0.0/16");
         assert_eq!(first.spec.ipam[0].gateway.unwrap().to_string(), "172.18.0.1");
@@ -370,7 +387,7 @@ mod tests {
 
     #[test]
     fn a_network_with_ipv6_has_a_subnet_of_each_family() {
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let dual = |name: &str, ipam| NetworkSpec { enable_ipv6: true, ..spec(name, ipam) };
         let own = make(&mut state, dual("own", vec![config("fd00:9::/64", None)])).unwrap();
         let subnets: Vec<String> = own.spec.ipam.iter().map(|c| c.subnet.unwrap().to_string()).collect();
@@ -391,7 +408,7 @@ mod tests {
 
     #[test]
     fn a_network_on_the_hosts_own_needs_a_link_and_a_known_mode() {
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let direct = |driver: &str, options: &[(&str, &str)]| NetworkSpec {
             driver: driver.into(),
             options: options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect(),
@@ -407,12 +424,12 @@ mod tests {
         }
         let made = make(&mut state, direct("ipvlan", &[("parent", "eth0"), ("ipvlan_mode", "l3")])).unwrap();
         let kind = desired_network(&made).unwrap().kind;
-        assert_eq!(kind, NetworkKind::Direct { parent: "eth0".into(), mode: DirectMode::IpvlanL3 });
+        assert_eq!(kind, NetworkKind::Direct { parent: "eth0".into(), mode: MacvlanOrIpvlanMode::IpvlanL3 });
     }
 
     #[test]
     fn names_of_the_swarm_and_of_this_machine_are_apart() {
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let of_swarm = |id: &str, name: &str| NetworkInfo {
             id: id.into(),
             scope: NetworkScope::Swarm,
@@ -421,12 +438,12 @@ mod tests {
         };
         let local = make(&mut state, spec("app", vec![])).unwrap();
         // A swarm network being removed, its successor, and a local network all share a name.
-        state.adopt(of_swarm("old", "app"));
-        state.adopt(of_swarm("new", "app"));
-        let found = |state: &State, name: &str| state.find(name).map(|info| info.id.0);
+        state.upsert_swarm_network(of_swarm("old", "app"));
+        state.upsert_swarm_network(of_swarm("new", "app"));
+        let found = |state: &NetworkTable, name: &str| state.find(name).map(|info| info.id.0);
         assert_eq!(found(&state, "app"), Ok(local.id.0.clone()));
         assert_eq!((found(&state, "old"), found(&state, "new")), (Ok("old".into()), Ok("new".into())));
-        state.adopt(of_swarm("other", "db"));
+        state.upsert_swarm_network(of_swarm("other", "db"));
         let own = make(&mut state, spec("db", vec![])).unwrap();
         assert_eq!(found(&state, "db"), Ok(own.id.0));
     }
@@ -435,9 +452,9 @@ mod tests {
     fn a_subnet_for_two_has_room_for_two_without_the_host() {
         let mut wanted = spec("two", vec![config("10.9.0.0/31", None)]);
         wanted.options.insert(OPTION_GATEWAY_MODE.into(), "isolated".into());
-        assert!(check(wanted.clone()).is_err());
-        let checked = check(NetworkSpec { internal: true, ..wanted }).unwrap();
-        let mut state = State::default();
+        assert!(validate_network_spec(wanted.clone()).is_err());
+        let checked = validate_network_spec(NetworkSpec { internal: true, ..wanted }).unwrap();
+        let mut state = NetworkTable::default();
         let made = make(&mut state, checked).unwrap();
         let pool = &mut state.pools.get_mut(&made.id).unwrap()[0];
         assert_eq!([(); 3].map(|()| pool.allocate().is_some()), [true, true, false]);
@@ -445,7 +462,7 @@ mod tests {
 
     #[test]
     fn a_configuration_takes_no_addresses() {
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let only = NetworkSpec { config_only: true, ..spec("like", vec![config("10.9.0.0/24", None)]) };
         let made = make(&mut state, only).unwrap();
         assert!(desired_network(&made).is_none() && made.bridge.is_empty());
@@ -454,14 +471,14 @@ mod tests {
 
     #[test]
     fn a_subnet_of_a_family_that_is_off_is_left_out() {
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let made = make(&mut state, spec("one", vec![config("fd00:9::/64", None)])).unwrap();
         assert!(made.spec.ipam.iter().all(|config| config.subnet.unwrap().addr().is_ipv4()));
     }
 
     #[test]
     fn clashes_are_refused_in_docker_words() {
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         make(&mut state, spec("one", vec![config("10.9.0.0/24", None)])).unwrap();
         let mut check = |spec, text: &str| assert_eq!(make(&mut state, spec).unwrap_err().message, text);
         check(spec("one", vec![]), "network with name one already exists");

@@ -1,10 +1,11 @@
 //! The default bridge network, which is reconciled with the daemon's configuration at each start.
 
-use crate::config::{DefaultBridge, EngineConfig};
-use crate::id::new_id;
-use crate::network::create::{host_routes, ipam_config_for, unique_local_subnet};
+use crate::config::{DefaultBridgeConfig, EngineConfig};
+use crate::id::generate_id;
+use crate::network::create::{host_routes, ipam_config_for_subnet, unique_local_subnet};
 use crate::network::{
-    OPTION_BRIDGE_NAME, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PUBLISH_ADDRESS, State, ipam,
+    NetworkTable, OPTION_BRIDGE_NAME, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PUBLISH_ADDRESS,
+    ipam,
 };
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
@@ -22,7 +23,7 @@ const DEFAULT_ADDRESS: &str = "172.17.0.1/16";
 ///
 /// # Errors
 /// Fails only on an internal error, never because of the configuration.
-pub(super) fn reconcile(state: &mut State, config: &EngineConfig) -> Result<()> {
+pub(super) fn reconcile_default_bridge(state: &mut NetworkTable, config: &EngineConfig) -> Result<()> {
     let known = state.records.values().find(|record| record.spec.name == NAME).cloned();
     if let Some(known) = &known {
         state.remove(&known.id);
@@ -33,8 +34,8 @@ pub(super) fn reconcile(state: &mut State, config: &EngineConfig) -> Result<()> 
     }
     let addresses = known.as_ref().and_then(|known| known.spec.ipam.first().cloned());
     let addresses = match addresses {
-        Some(present) if matches_config(&present, config) => present,
-        Some(present) if has_processes(&config.exec_root) => {
+        Some(present) if ipam_matches_daemon_config(&present, config) => present,
+        Some(present) if may_have_running_containers(&config.exec_root) => {
             tracing::warn!(
                 "the default bridge keeps its addresses while containers run: stop them and start the daemon again \
                  to apply the configured ones"
@@ -44,15 +45,15 @@ pub(super) fn reconcile(state: &mut State, config: &EngineConfig) -> Result<()> 
         _ => choose_ipam_config(state, config)?,
     };
     let present_ipv6 = known.as_ref().and_then(|known| known.spec.ipam.iter().find(|config| is_ipv6(config)).cloned());
-    let (id, created) = known.map_or_else(|| (NetworkId(new_id()), now()), |known| (known.id, known.created));
-    let ipv6 = bridge.ipv6.then(|| choose_ipv6(bridge, present_ipv6, state, config, &id));
+    let (id, created) = known.map_or_else(|| (NetworkId(generate_id()), now()), |known| (known.id, known.created));
+    let ipv6 = bridge.ipv6.then(|| choose_ipv6_subnet(bridge, present_ipv6, state, config, &id));
     let spec = bridge_spec(bridge, [addresses].into_iter().chain(ipv6).collect());
     let link = bridge.link.as_deref().unwrap_or(LINK).to_owned();
     state.insert(NetworkInfo { id, created, spec, bridge: link, ..NetworkInfo::default() });
     Ok(())
 }
 
-fn bridge_spec(bridge: &DefaultBridge, ipam: Vec<IpamConfig>) -> NetworkSpec {
+fn bridge_spec(bridge: &DefaultBridgeConfig, ipam: Vec<IpamConfig>) -> NetworkSpec {
     let options = [
         ("com.docker.network.bridge.default_bridge", "true".to_owned()),
         (OPTION_INTER_CONTAINER, bridge.inter_container.to_string()),
@@ -77,7 +78,7 @@ fn is_ipv6(config: &IpamConfig) -> bool {
 }
 
 /// Whether the network's current addresses still match the configuration.
-fn matches_config(present: &IpamConfig, config: &EngineConfig) -> bool {
+fn ipam_matches_daemon_config(present: &IpamConfig, config: &EngineConfig) -> bool {
     let Some(subnet) = present.subnet else { return false };
     if present.ip_range != config.defaults.bridge.range {
         return false;
@@ -89,56 +90,56 @@ fn matches_config(present: &IpamConfig, config: &EngineConfig) -> bool {
     }
 }
 
-fn choose_ipam_config(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
+fn choose_ipam_config(state: &NetworkTable, config: &EngineConfig) -> Result<IpamConfig> {
     let range = config.defaults.bridge.range;
     let chosen = choose_subnet(state, config)?;
     let is_inside = |range: &IpNet| chosen.subnet.is_some_and(|subnet| subnet.contains(range));
     match range {
         // A range outside the default subnet also becomes the subnet.
         Some(range) if !is_inside(&range) && config.bridge_address.is_none() => {
-            Ok(IpamConfig { ip_range: Some(range), ..ipam_config_for(range) })
+            Ok(IpamConfig { ip_range: Some(range), ..ipam_config_for_subnet(range) })
         }
         range => Ok(IpamConfig { ip_range: range, ..chosen }),
     }
 }
 
 /// Chooses the IPv6 subnet: the configured one, else the existing one, else a new one.
-fn choose_ipv6(
-    bridge: &DefaultBridge,
+fn choose_ipv6_subnet(
+    bridge: &DefaultBridgeConfig,
     present: Option<IpamConfig>,
-    state: &State,
+    state: &NetworkTable,
     config: &EngineConfig,
     id: &NetworkId,
 ) -> IpamConfig {
     if let Some(address) = bridge.ipv6_address {
-        let wanted = ipam_config_for(address.trunc());
+        let wanted = ipam_config_for_subnet(address.trunc());
         let names_host = address.addr() != address.network();
         return IpamConfig { gateway: if names_host { Some(address.addr()) } else { wanted.gateway }, ..wanted };
     }
     present.unwrap_or_else(|| {
-        let free = ipam::choose_subnet_ipv6(&config.defaults.address_pools, &state.subnets());
-        ipam_config_for(free.unwrap_or_else(|| unique_local_subnet(id)))
+        let free = ipam::choose_ipv6_subnet(&config.defaults.address_pools, &state.subnets_in_use());
+        ipam_config_for_subnet(free.unwrap_or_else(|| unique_local_subnet(id)))
     })
 }
 
-fn choose_subnet(state: &State, config: &EngineConfig) -> Result<IpamConfig> {
+fn choose_subnet(state: &NetworkTable, config: &EngineConfig) -> Result<IpamConfig> {
     if let Some(address) = config.bridge_address {
-        return Ok(IpamConfig { gateway: Some(address.addr()), ..ipam_config_for(address.trunc()) });
+        return Ok(IpamConfig { gateway: Some(address.addr()), ..ipam_config_for_subnet(address.trunc()) });
     }
     let usual: IpNet = DEFAULT_ADDRESS.parse().map_err(|_| Error::internal("default bridge address"))?;
     if !config.defaults.address_pools.iter().any(|pool| pool.base.addr().is_ipv4()) {
-        return Ok(ipam_config_for(usual.trunc()));
+        return Ok(ipam_config_for_subnet(usual.trunc()));
     }
-    let taken = [state.subnets(), host_routes()].concat();
-    let chosen = ipam::choose_subnet(&config.defaults.address_pools, &taken).unwrap_or_else(|| {
+    let taken = [state.subnets_in_use(), host_routes()].concat();
+    let chosen = ipam::choose_ipv4_subnet(&config.defaults.address_pools, &taken).unwrap_or_else(|| {
         tracing::warn!("default-address-pools has no free subnet for the default bridge: it gets {DEFAULT_ADDRESS}");
         usual.trunc()
     });
-    Ok(ipam_config_for(chosen))
+    Ok(ipam_config_for_subnet(chosen))
 }
 
 /// Whether any container may have kept running while the daemon was down.
-fn has_processes(exec_root: &Path) -> bool {
+fn may_have_running_containers(exec_root: &Path) -> bool {
     let runs = std::fs::read_dir(exec_root.join("c")).into_iter().flatten().flatten().map(|entry| entry.path());
     runs.into_iter().any(|run| run.join("started.json").exists() && !run.join("exit.json").exists())
 }
@@ -146,7 +147,7 @@ fn has_processes(exec_root: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{AddressPool, Defaults};
+    use crate::config::{AddressPool, EngineDefaults};
 
     fn config(exec_root: &Path) -> EngineConfig {
         EngineConfig {
@@ -163,19 +164,19 @@ mod tests {
             dns_search: Vec::new(),
             dns_options: Vec::new(),
             bridge_address: None,
-            defaults: Defaults::default(),
+            defaults: EngineDefaults::default(),
         }
     }
 
-    fn settled(state: &mut State, config: &EngineConfig) -> Option<NetworkInfo> {
-        reconcile(state, config).unwrap();
+    fn settled(state: &mut NetworkTable, config: &EngineConfig) -> Option<NetworkInfo> {
+        reconcile_default_bridge(state, config).unwrap();
         state.find(NAME).ok()
     }
 
     #[test]
     fn each_start_brings_it_to_the_configuration() {
         let directory = tempfile::tempdir().unwrap();
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let mut config = config(directory.path());
         let subnet = |info: &NetworkInfo| info.spec.ipam[0].subnet.unwrap().to_string();
         let first = settled(&mut state, &config).unwrap();
@@ -198,7 +199,7 @@ mod tests {
     #[test]
     fn it_has_ipv6_and_a_range_of_its_subnet_where_that_is_asked_for() {
         let directory = tempfile::tempdir().unwrap();
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let mut config = config(directory.path());
         let mut ipam = |config: &EngineConfig| settled(&mut state, config).unwrap().spec.ipam;
         config.defaults.bridge.ipv6 = true;
@@ -215,14 +216,14 @@ mod tests {
             let now = ipam(&config);
             assert_eq!((now[0].subnet, now[0].ip_range), (subnet.parse().ok(), range.parse().ok()));
         }
-        config.defaults.bridge = DefaultBridge::default();
+        config.defaults.bridge = DefaultBridgeConfig::default();
         assert_eq!(ipam(&config).len(), 1);
     }
 
     #[test]
     fn containers_that_run_keep_their_addresses() {
         let directory = tempfile::tempdir().unwrap();
-        let mut state = State::default();
+        let mut state = NetworkTable::default();
         let mut config = config(directory.path());
         let before = settled(&mut state, &config).unwrap();
         let run = directory.path().join("c/0123456789abcdef");

@@ -1,12 +1,12 @@
 //! Validates a container's requested endpoints and reserves their addresses and DNS names.
 
-use crate::id::new_id;
-use crate::network::{GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, Networks, State, has_dns};
+use crate::id::generate_id;
+use crate::network::{GATEWAY_NETWORK, INTERFACE_NAME_LENGTH_MAX, NetworkManager, NetworkTable, has_embedded_dns};
 use ipnet::IpNet;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
 use skep_model::id::EndpointId;
-use skep_model::network::{NetworkContainer, NetworkInfo, NetworkScope, mac_of, mac_text};
-use skep_model::stored::Unknown;
+use skep_model::network::{NetworkContainer, NetworkInfo, NetworkScope, format_mac, mac_from_ip};
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ const OPTION_INTERFACE: &str = "com.docker.network.endpoint.ifname";
 /// # Errors
 /// A network does not exist, an address is invalid for its network, or two networks have the same name.
 pub(crate) fn requested_endpoints(
-    networks: &Networks,
+    networks: &NetworkManager,
     mode: &str,
     wanted: BTreeMap<String, EndpointConfig>,
     mac_address: &str,
@@ -43,7 +43,7 @@ pub(crate) fn requested_endpoints(
         endpoints.push((main.clone(), EndpointConfig::default()));
     }
     for (network, config) in endpoints {
-        check_address(&network, &config)?;
+        validate_endpoint_config(&network, &config)?;
         let name = &network.spec.name;
         let before = out.insert(name.clone(), new_endpoint(&network, config));
         // A swarm network and a local one may share a name, but a container's endpoints are keyed by name.
@@ -62,17 +62,17 @@ fn new_endpoint(network: &NetworkInfo, config: EndpointConfig) -> EndpointInfo {
 }
 
 /// Returns the interface name that the user requested for an endpoint, if any.
-pub(crate) fn interface_of(config: &EndpointConfig) -> Option<&str> {
+pub(crate) fn requested_interface_name(config: &EndpointConfig) -> Option<&str> {
     config.driver_opts.get(OPTION_INTERFACE).map(String::as_str).filter(|name| !name.is_empty())
 }
 
 /// Validates an endpoint's configuration. A static address requires a user-defined network whose subnet contains it.
-pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> Result<()> {
+pub(crate) fn validate_endpoint_config(network: &NetworkInfo, config: &EndpointConfig) -> Result<()> {
     if network.spec.config_only {
         let name = &network.spec.name;
         return Err(Error::forbidden(format!("{name} is a config-only network, not for containers")));
     }
-    if let Some(name) = interface_of(config)
+    if let Some(name) = requested_interface_name(config)
         && (name.len() > INTERFACE_NAME_LENGTH_MAX || name.contains(|c: char| c == '/' || c.is_whitespace()))
     {
         return Err(Error::invalid(format!("invalid interface name \"{name}\": at most 15 letters, without a slash")));
@@ -80,7 +80,7 @@ pub(crate) fn check_address(network: &NetworkInfo, config: &EndpointConfig) -> R
     // An IPv6 address is ignored, like an IPv6 subnet, if the network has no IPv6.
     let ipv6 = config.ipv6_address.filter(|_| network.spec.enable_ipv6 || network.scope == NetworkScope::Swarm);
     let Some(address) = config.ipv4_address.or(ipv6) else { return Ok(()) };
-    if !has_dns(network) && network.spec.name != GATEWAY_NETWORK {
+    if !has_embedded_dns(network) && network.spec.name != GATEWAY_NETWORK {
         return Err(Error::invalid("user specified IP address is supported on user defined networks only"));
     }
     let subnets = network.spec.ipam.iter().filter_map(|config| config.subnet);
@@ -104,13 +104,13 @@ pub(crate) fn reset_endpoint(endpoint: &mut EndpointInfo) {
 }
 
 /// Whether containers in this network mode have endpoints of their own.
-pub(super) fn has_endpoints(mode: &str) -> bool {
+pub(super) fn network_mode_has_endpoints(mode: &str) -> bool {
     mode != "host" && mode != "none" && !mode.starts_with("container:")
 }
 
-impl State {
+impl NetworkTable {
     /// Reserves the addresses of one endpoint.
-    pub(crate) fn reserve_endpoint(
+    pub(crate) fn reserve_endpoint_addresses(
         &mut self,
         info: &ContainerInfo,
         name: &str,
@@ -119,22 +119,22 @@ impl State {
         let network = self.find(&requested.network_id.0).or_else(|_| self.find(name))?;
         let mut endpoint = EndpointInfo {
             network_id: network.id.clone(),
-            endpoint_id: EndpointId(new_id()),
+            endpoint_id: EndpointId(generate_id()),
             config: requested.config.clone(),
             ..EndpointInfo::default()
         };
         let pools = self.pools.get_mut(&network.id).map(Vec::as_mut_slice).unwrap_or_default();
         for (pool, config) in pools.iter_mut().zip(&network.spec.ipam) {
-            let is_v4 = matches!(pool.net(), IpNet::V4(_));
+            let is_v4 = matches!(pool.subnet(), IpNet::V4(_));
             let wanted = if is_v4 { requested.config.ipv4_address } else { requested.config.ipv6_address };
             // On a swarm network, only the manager allocates addresses.
-            let wanted = wanted.filter(|address| pool.net().contains(address));
+            let wanted = wanted.filter(|address| pool.subnet().contains(address));
             let taken = if is_v4 { endpoint.ip_address.is_some() } else { endpoint.ipv6_address.is_some() };
             if taken || (network.scope == NetworkScope::Swarm && wanted.is_none()) {
                 continue;
             }
             let address = match wanted {
-                Some(address) if pool.claim(address) => address,
+                Some(address) if pool.reserve_address(address) => address,
                 Some(_) => return Err(Error::forbidden("Address already in use")),
                 None => pool.allocate().ok_or_else(|| {
                     Error::internal(format!(
@@ -142,17 +142,17 @@ impl State {
                         if is_v4 { "IPv4" } else { "IPv6" },
                         network.spec.name,
                         network.id,
-                        pool.net()
+                        pool.subnet()
                     ))
                 })?,
             };
             if is_v4 {
                 endpoint.ip_address = Some(address);
-                endpoint.ip_prefix_len = pool.net().prefix_len();
+                endpoint.ip_prefix_len = pool.subnet().prefix_len();
                 endpoint.gateway = config.gateway;
             } else {
                 endpoint.ipv6_address = Some(address);
-                endpoint.ipv6_prefix_len = pool.net().prefix_len();
+                endpoint.ipv6_prefix_len = pool.subnet().prefix_len();
                 endpoint.ipv6_gateway = config.gateway;
             }
         }
@@ -160,11 +160,11 @@ impl State {
             return Err(Error::internal(format!("network {} assigned no address", network.spec.name)));
         };
         endpoint.mac_address = if requested.config.mac_address.is_empty() {
-            mac_text(mac_of(address))
+            format_mac(mac_from_ip(address))
         } else {
             requested.config.mac_address.clone()
         };
-        endpoint.dns_names = if has_dns(&network) { dns_names(info, &endpoint.config) } else { Vec::new() };
+        endpoint.dns_names = if has_embedded_dns(&network) { dns_names(info, &endpoint.config) } else { Vec::new() };
         self.record_endpoint(info, &endpoint);
         Ok(endpoint)
     }
@@ -178,7 +178,7 @@ impl State {
             mac_address: endpoint.mac_address.clone(),
             ipv4: net(endpoint.ip_address, endpoint.ip_prefix_len),
             ipv6: net(endpoint.ipv6_address, endpoint.ipv6_prefix_len),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         };
         self.endpoints.entry(endpoint.network_id.clone()).or_default().insert(info.id.clone(), entry);
     }
@@ -195,10 +195,10 @@ impl State {
         }
     }
 
-    pub(super) fn adopt_endpoint(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
+    pub(super) fn restore_endpoint(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
         for address in endpoint.ip_address.iter().chain(&endpoint.ipv6_address) {
             for pool in self.pools.get_mut(&endpoint.network_id).into_iter().flatten() {
-                pool.claim(*address);
+                pool.reserve_address(*address);
             }
         }
         self.record_endpoint(info, endpoint);
@@ -208,7 +208,7 @@ impl State {
 /// Returns a container's DNS names on a network, its own name first.
 pub fn dns_names(info: &ContainerInfo, config: &EndpointConfig) -> Vec<String> {
     let own = [info.name.as_str()].into_iter();
-    let all = own.chain(config.aliases.iter().map(String::as_str)).chain([info.id.short(), &info.config.hostname]);
+    let all = own.chain(config.aliases.iter().map(String::as_str)).chain([info.id.short_id(), &info.config.hostname]);
     let mut names: Vec<String> = Vec::new();
     for name in all.filter(|name| !name.is_empty()) {
         if !names.iter().any(|known| known == name) {

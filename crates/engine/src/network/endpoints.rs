@@ -1,16 +1,18 @@
 //! Manages a container's network endpoints. Their addresses are reserved before the container's shim starts, connected
 //! before its process runs, and released when it exits.
 
-use crate::network::endpoint_config::{has_endpoints, interface_of};
-use crate::network::etc_files::{self, DnsSettings, QueryOrigin};
-use crate::network::ports::PortBindings;
-use crate::network::primary_endpoint::{can_publish_ports, interface_order, primary_endpoint};
-use crate::network::{FindContainer, Networks, OPTION_PUBLISH_ADDRESS, State, host_resolv_conf, links};
+use crate::network::endpoint_config::{network_mode_has_endpoints, requested_interface_name};
+use crate::network::etc_files::{self, DnsQueryNamespace, DnsSettings};
+use crate::network::host_port_allocator::PortBindings;
+use crate::network::primary_endpoint::{can_publish_ports, endpoints_in_interface_order, primary_endpoint};
+use crate::network::{
+    FindContainerFn, NetworkManager, NetworkTable, OPTION_PUBLISH_ADDRESS, host_resolv_conf, legacy_links,
+};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_model::container::{ContainerInfo, EndpointInfo};
-use skep_model::netstate::{ConnectRequest, DesiredEndpoint, DesiredPort, ResolverConfig};
-use skep_model::network::{PortBinding, PortKey, Protocol, mac_of};
+use skep_model::network::{PortAndProtocol, PortBinding, Protocol, mac_from_ip};
+use skep_model::network_state::{ConnectEndpointsRequest, DesiredEndpoint, DesiredPortForward, ResolverConfig};
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
@@ -21,32 +23,38 @@ use std::sync::Once;
 /// The network setup for one run of a container: its reserved addresses and host ports, and the contents of its `hosts`
 /// and `resolv.conf`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub(crate) struct NetworkPlan {
+pub(crate) struct ContainerNetworkSetup {
     pub(crate) new_namespace: bool,
     pub(crate) endpoints: BTreeMap<String, EndpointInfo>,
-    pub(crate) ports: BTreeMap<PortKey, Vec<PortBinding>>,
+    pub(crate) ports: BTreeMap<PortAndProtocol, Vec<PortBinding>>,
     #[serde(skip)]
     pub(crate) resolv_conf: String,
     #[serde(skip)]
     pub(crate) hosts: String,
 }
 
-impl Networks {
+impl NetworkManager {
     /// Reserves a container's addresses and ports, and generates its `resolv.conf` and `hosts`.
-    pub(crate) fn plan(&self, info: &ContainerInfo, find: FindContainer<'_>) -> Result<NetworkPlan> {
+    pub(crate) fn prepare_container_network(
+        &self,
+        info: &ContainerInfo,
+        find: FindContainerFn<'_>,
+    ) -> Result<ContainerNetworkSetup> {
         let mode = info.host.network_mode.as_str();
-        let mut plan =
-            NetworkPlan { new_namespace: mode != "host" && !mode.starts_with("container:"), ..NetworkPlan::default() };
-        if has_endpoints(mode) && !info.config.network_disabled {
-            self.reserve(info, &mut plan)?;
+        let mut plan = ContainerNetworkSetup {
+            new_namespace: mode != "host" && !mode.starts_with("container:"),
+            ..ContainerNetworkSetup::default()
+        };
+        if network_mode_has_endpoints(mode) && !info.config.network_disabled {
+            self.reserve_addresses_and_ports(info, &mut plan)?;
         }
         let with_dns = plan.endpoints.values().any(|attachment| !attachment.dns_names.is_empty());
-        let settings = self.resolver_settings(info);
+        let settings = self.container_dns_settings(info);
         let host_file = host_resolv_conf();
         plan.resolv_conf = if with_dns {
-            etc_files::resolv_conf_embedded(&host_file, &settings)
+            etc_files::resolv_conf_for_embedded_dns(&host_file, &settings)
         } else {
-            let from = query_origin(mode, &plan.endpoints);
+            let from = dns_query_namespace(mode, &plan.endpoints);
             if !plan.endpoints.is_empty() && etc_files::uses_public_dns(&host_file, &settings, from) {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
@@ -56,9 +64,9 @@ impl Networks {
                     );
                 });
             }
-            etc_files::resolv_conf_of_host(&host_file, &settings, from)
+            etc_files::resolv_conf_for_host_dns(&host_file, &settings, from)
         };
-        plan.hosts = self.hosts_of(info, &plan, find);
+        plan.hosts = self.container_hosts_file(info, &plan, find);
         if let Some(other) = mode.strip_prefix("container:") {
             // Containers that share a network namespace also share these files.
             let other = find(other)?;
@@ -68,18 +76,18 @@ impl Networks {
             plan.hosts = text(&other.hosts_path).unwrap_or(plan.hosts);
         } else if mode == "host" {
             plan.hosts = String::from_utf8_lossy(&std::fs::read("/etc/hosts").unwrap_or_default()).into_owned();
-            for (name, address) in etc_files::extra_hosts(&info.host, &self.host_gateways()) {
+            for (name, address) in etc_files::extra_hosts(&info.host, &self.host_gateway_addresses()) {
                 plan.hosts.push_str(&format!("{address}\t{name}\n"));
             }
         }
         Ok(plan)
     }
 
-    fn reserve(&self, info: &ContainerInfo, plan: &mut NetworkPlan) -> Result<()> {
-        let mut state = self.lock();
+    fn reserve_addresses_and_ports(&self, info: &ContainerInfo, plan: &mut ContainerNetworkSetup) -> Result<()> {
+        let mut state = self.lock_state();
         let mut reserve_all = || -> Result<()> {
             for (name, requested) in &info.endpoints {
-                let attachment = state.reserve_endpoint(info, name, requested)?;
+                let attachment = state.reserve_endpoint_addresses(info, name, requested)?;
                 plan.endpoints.insert(name.clone(), attachment);
             }
             if can_publish_ports(&state, info, &plan.endpoints) {
@@ -97,7 +105,7 @@ impl Networks {
         result
     }
 
-    fn resolver_settings(&self, info: &ContainerInfo) -> DnsSettings {
+    fn container_dns_settings(&self, info: &ContainerInfo) -> DnsSettings {
         let or = |own: &Vec<String>, default: &Vec<String>| if own.is_empty() { default.clone() } else { own.clone() };
         DnsSettings {
             servers: if info.host.dns.is_empty() { self.config.dns.clone() } else { info.host.dns.clone() },
@@ -108,17 +116,17 @@ impl Networks {
 
     /// Returns a container's `resolv.conf` in two variants: with the host's DNS servers and with the embedded resolver.
     pub(crate) fn resolv_conf_variants(&self, info: &ContainerInfo) -> (String, String) {
-        let settings = self.resolver_settings(info);
+        let settings = self.container_dns_settings(info);
         let host_file = host_resolv_conf();
-        let from = query_origin(&info.host.network_mode, &info.endpoints);
+        let from = dns_query_namespace(&info.host.network_mode, &info.endpoints);
         (
-            etc_files::resolv_conf_of_host(&host_file, &settings, from),
-            etc_files::resolv_conf_embedded(&host_file, &settings),
+            etc_files::resolv_conf_for_host_dns(&host_file, &settings, from),
+            etc_files::resolv_conf_for_embedded_dns(&host_file, &settings),
         )
     }
 
     /// Returns the addresses that the special value `host-gateway` in `--add-host` stands for.
-    fn host_gateways(&self) -> Vec<IpAddr> {
+    fn host_gateway_addresses(&self) -> Vec<IpAddr> {
         if !self.config.defaults.host_gateways.is_empty() {
             return self.config.defaults.host_gateways.clone();
         }
@@ -126,11 +134,16 @@ impl Networks {
         bridge.spec.ipam.first().and_then(|config| config.gateway).into_iter().collect()
     }
 
-    fn hosts_of(&self, info: &ContainerInfo, plan: &NetworkPlan, find: FindContainer<'_>) -> String {
-        let mut extra = etc_files::extra_hosts(&info.host, &self.host_gateways());
+    fn container_hosts_file(
+        &self,
+        info: &ContainerInfo,
+        plan: &ContainerNetworkSetup,
+        find: FindContainerFn<'_>,
+    ) -> String {
+        let mut extra = etc_files::extra_hosts(&info.host, &self.host_gateway_addresses());
         for attachment in info.endpoints.values() {
             for link in &attachment.config.links {
-                let (name, alias) = links::split_link(link);
+                let (name, alias) = legacy_links::split_name_and_alias(link);
                 let Ok(other) = find(name) else { continue };
                 let address =
                     other.endpoints.values().find(|l| l.network_id == attachment.network_id).and_then(|l| l.ip_address);
@@ -144,44 +157,49 @@ impl Networks {
             .values()
             .flat_map(|attachment| attachment.ip_address.into_iter().chain(attachment.ipv6_address))
             .collect();
-        etc_files::render_hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
+        etc_files::render_etc_hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
     }
 
     /// Creates the endpoints reserved in `plan` inside the container's network namespace, which is that of the shim
     /// process `shim_pid`.
-    pub(crate) async fn connect(&self, info: &ContainerInfo, plan: &NetworkPlan, shim_pid: u32) -> Result<()> {
+    pub(crate) async fn connect_container(
+        &self,
+        info: &ContainerInfo,
+        plan: &ContainerNetworkSetup,
+        shim_pid: u32,
+    ) -> Result<()> {
         if plan.endpoints.is_empty() {
             return Ok(());
         }
         let mut with_plan = info.clone();
         with_plan.endpoints.clone_from(&plan.endpoints);
         with_plan.ports.clone_from(&plan.ports);
-        let request = self.connect_request(&with_plan, Path::new(&namespace_of(shim_pid)));
-        self.netd.connect(request).await.map_err(|error| match error.kind {
-            ErrorKind::Conflict => publish_error(&self.lock(), info, &plan.endpoints, &error.message),
+        let request = self.build_connect_request(&with_plan, Path::new(&netns_path(shim_pid)));
+        self.netd.connect_container(request).await.map_err(|error| match error.kind {
+            ErrorKind::Conflict => port_publish_error(&self.lock_state(), info, &plan.endpoints, &error.message),
             _ => error,
         })?;
         for attachment in plan.endpoints.values() {
-            self.emit("connect", info, attachment);
+            self.emit_network_event("connect", info, attachment);
         }
         Ok(())
     }
 
-    pub(crate) fn emit(&self, action: &str, info: &ContainerInfo, attachment: &EndpointInfo) {
+    pub(crate) fn emit_network_event(&self, action: &str, info: &ContainerInfo, attachment: &EndpointInfo) {
         let network = self.find(&attachment.network_id.0).unwrap_or_default();
         let attributes = [
             ("container", info.id.0.as_str()),
             ("name", network.spec.name.as_str()),
             ("type", network.spec.driver.as_str()),
         ];
-        self.events.emit_object("network", action, &attachment.network_id.0, &attributes);
+        self.events.emit_object_event("network", action, &attachment.network_id.0, &attributes);
     }
 
     /// Builds the request that asks the network daemon to create a container's endpoints in the namespace `netns`. They
     /// are listed in the order of their interfaces, `eth0` first.
-    pub(crate) fn connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectRequest {
-        let order = interface_order(info, &info.endpoints);
-        let main = primary_endpoint(&self.lock(), info, &info.endpoints).map(|(name, _)| name.to_owned());
+    pub(crate) fn build_connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectEndpointsRequest {
+        let order = endpoints_in_interface_order(info, &info.endpoints);
+        let main = primary_endpoint(&self.lock_state(), info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
             .iter()
             // The "none" network appears as an endpoint only in `inspect`.
@@ -190,30 +208,33 @@ impl Networks {
             .filter_map(|(number, name)| {
                 let attachment = info.endpoints.get(*name)?;
                 let is_main = main.as_deref() == Some(*name);
-                let interface = interface_of(&attachment.config).map_or_else(|| format!("eth{number}"), str::to_owned);
+                let interface =
+                    requested_interface_name(&attachment.config).map_or_else(|| format!("eth{number}"), str::to_owned);
                 let mut endpoint = desired_endpoint(info, attachment, netns, interface, is_main);
                 endpoint.ports.iter_mut().for_each(|port| port.relayed = self.config.defaults.relays_ports);
                 Some(endpoint)
             })
             .collect();
         let resolver = endpoints.iter().any(|attachment| !attachment.dns_names.is_empty()).then(|| ResolverConfig {
-            upstream: self.resolver_settings(info).servers,
-            is_foreign: self.config.defaults.user_range(&info.host).is_some(),
+            upstream: self.container_dns_settings(info).servers,
+            is_foreign: self.config.defaults.userns_range(&info.host).is_some(),
             links: info
                 .endpoints
                 .values()
-                .flat_map(|attachment| attachment.config.links.iter().map(|link| links::split_link(link)))
+                .flat_map(|attachment| {
+                    attachment.config.links.iter().map(|link| legacy_links::split_name_and_alias(link))
+                })
                 .map(|(name, alias)| (alias.to_ascii_lowercase(), name.trim_start_matches('/').to_ascii_lowercase()))
                 .collect(),
         });
-        ConnectRequest { endpoints, resolver }
+        ConnectEndpointsRequest { endpoints, resolver }
     }
 
     /// After a container has failed to start, disconnects the endpoints in `plan` and releases what was reserved for
     /// them.
-    pub(crate) async fn roll_back_plan(&self, info: &ContainerInfo, plan: &NetworkPlan) {
+    pub(crate) async fn roll_back_network_setup(&self, info: &ContainerInfo, plan: &ContainerNetworkSetup) {
         if !plan.endpoints.is_empty()
-            && let Err(error) = self.netd.disconnect(&info.id).await
+            && let Err(error) = self.netd.disconnect_container(&info.id).await
         {
             tracing::warn!(id = %info.id, %error, "cannot detach after a failed start");
         }
@@ -221,23 +242,23 @@ impl Networks {
     }
 
     /// Disconnects a container's endpoints after it exits, and only then releases its addresses and ports.
-    pub(crate) async fn release(&self, info: &ContainerInfo) {
+    pub(crate) async fn disconnect_and_release(&self, info: &ContainerInfo) {
         let connected: Vec<&EndpointInfo> =
             info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).collect();
         if connected.is_empty() {
             return;
         }
-        if let Err(error) = self.netd.disconnect(&info.id).await {
+        if let Err(error) = self.netd.disconnect_container(&info.id).await {
             tracing::warn!(id = %info.id, %error, "cannot detach");
         }
         for attachment in connected {
-            self.emit("disconnect", info, attachment);
+            self.emit_network_event("disconnect", info, attachment);
         }
         self.release_reservations(info, &info.endpoints);
     }
 
     fn release_reservations(&self, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) {
-        let mut state = self.lock();
+        let mut state = self.lock_state();
         for attachment in endpoints.values() {
             state.release_endpoint(info, attachment);
         }
@@ -245,27 +266,30 @@ impl Networks {
     }
 
     /// Reserves again the addresses and host ports of a container that is still running when the daemon starts.
-    pub(crate) fn adopt_endpoints(&self, info: &ContainerInfo) {
-        let mut state = self.lock();
+    pub(crate) fn restore_reservations(&self, info: &ContainerInfo) {
+        let mut state = self.lock_state();
         for attachment in info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()) {
-            state.adopt_endpoint(info, attachment);
+            state.restore_endpoint(info, attachment);
         }
-        state.ports.adopt(&info.id, &info.ports);
+        state.ports.restore_reservations(&info.id, &info.ports);
     }
 }
 
 /// Reserves all host ports that a container publishes. If any of them is unavailable, none is reserved.
 pub(super) fn reserve_ports(
-    state: &mut State,
+    state: &mut NetworkTable,
     info: &ContainerInfo,
     endpoints: &BTreeMap<String, EndpointInfo>,
 ) -> Result<PortBindings> {
-    let usual = publish_address(state, info, endpoints);
-    state.ports.reserve(info, usual, &is_free).map_err(|taken| publish_error(state, info, endpoints, &taken.0))
+    let usual = default_publish_address(state, info, endpoints);
+    state
+        .ports
+        .reserve_container_ports(info, usual, &is_host_port_free)
+        .map_err(|taken| port_publish_error(state, info, endpoints, &taken.0))
 }
 
-fn publish_error(
-    state: &State,
+fn port_publish_error(
+    state: &NetworkTable,
     info: &ContainerInfo,
     endpoints: &BTreeMap<String, EndpointInfo>,
     reason: &str,
@@ -281,22 +305,26 @@ fn publish_error(
 
 /// Returns the host address for published ports that specify none, as configured on the network that carries the
 /// container's ports. `None` means all addresses.
-fn publish_address(state: &State, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) -> Option<IpAddr> {
+fn default_publish_address(
+    state: &NetworkTable,
+    info: &ContainerInfo,
+    endpoints: &BTreeMap<String, EndpointInfo>,
+) -> Option<IpAddr> {
     let network = primary_endpoint(state, info, endpoints)
         .and_then(|(_, attachment)| state.find(&attachment.network_id.0).ok())?;
     let address: IpAddr = network.spec.options.get(OPTION_PUBLISH_ADDRESS)?.parse().ok()?;
     (!address.is_unspecified()).then_some(address)
 }
 
-fn query_origin(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> QueryOrigin {
+fn dns_query_namespace(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> DnsQueryNamespace {
     match mode {
-        "host" => QueryOrigin::Host,
-        _ => QueryOrigin::Own { ipv6: endpoints.values().any(|attachment| attachment.ipv6_address.is_some()) },
+        "host" => DnsQueryNamespace::Host,
+        _ => DnsQueryNamespace::Own { ipv6: endpoints.values().any(|attachment| attachment.ipv6_address.is_some()) },
     }
 }
 
 /// Returns the path of a container's network namespace, given the PID of its shim, which runs in the same namespace.
-pub(crate) fn namespace_of(shim_pid: u32) -> String {
+pub(crate) fn netns_path(shim_pid: u32) -> String {
     format!("/proc/{shim_pid}/ns/net")
 }
 
@@ -311,7 +339,7 @@ fn desired_endpoint(
     let addresses = net(attachment.ip_address, attachment.ip_prefix_len)
         .into_iter()
         .chain(net(attachment.ipv6_address, attachment.ipv6_prefix_len));
-    let port = |key: &PortKey, binding: &PortBinding| DesiredPort {
+    let port = |key: &PortAndProtocol, binding: &PortBinding| DesiredPortForward {
         host_ip: binding.host_ip,
         host_port: binding.host_port,
         container_port: key.port,
@@ -327,7 +355,7 @@ fn desired_endpoint(
         interface,
         addresses: addresses.collect(),
         mac: parse_mac(&attachment.mac_address)
-            .unwrap_or_else(|| attachment.ip_address.or(attachment.ipv6_address).map(mac_of).unwrap_or_default()),
+            .unwrap_or_else(|| attachment.ip_address.or(attachment.ipv6_address).map(mac_from_ip).unwrap_or_default()),
         default_route: is_main,
         dns_names: attachment.dns_names.clone(),
         ports: if is_main { ports.collect() } else { Vec::new() },
@@ -346,7 +374,7 @@ pub(crate) fn parse_mac(text: &str) -> Option<[u8; 6]> {
 }
 
 /// Whether a port can be bound on the host, meaning that no other process listens on it.
-fn is_free(port: u16, protocol: Protocol) -> bool {
+fn is_host_port_free(port: u16, protocol: Protocol) -> bool {
     let address = (std::net::Ipv4Addr::UNSPECIFIED, port);
     match protocol {
         Protocol::Tcp => std::net::TcpListener::bind(address).is_ok(),

@@ -10,7 +10,7 @@ const EMBEDDED_RESOLVER: &str = "127.0.0.11";
 const PUBLIC_RESOLVERS: [&str; 2] = ["8.8.8.8", "8.8.4.4"];
 
 /// Generates `/etc/hosts`: the fixed entries, the extra hosts, then the container's own addresses and hostname.
-pub(crate) fn render_hosts(extra: &[(String, String)], own: &[IpAddr], hostname: &str, domainname: &str) -> String {
+pub(crate) fn render_etc_hosts(extra: &[(String, String)], own: &[IpAddr], hostname: &str, domainname: &str) -> String {
     let mut text = String::from(
         "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\n\
          ff00::0\tip6-mcastprefix\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters\n",
@@ -51,7 +51,7 @@ pub(crate) struct DnsSettings {
 
 /// The network namespace from which a container queries the host's DNS servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum QueryOrigin {
+pub(crate) enum DnsQueryNamespace {
     /// The host's network namespace.
     Host,
     /// The container's own network namespace, with or without IPv6.
@@ -59,7 +59,7 @@ pub(crate) enum QueryOrigin {
 }
 
 /// Generates `resolv.conf` for a container that uses the embedded resolver.
-pub(crate) fn resolv_conf_embedded(host_file: &ResolvConf, settings: &DnsSettings) -> String {
+pub(crate) fn resolv_conf_for_embedded_dns(host_file: &ResolvConf, settings: &DnsSettings) -> String {
     let mut options = settings.options.clone();
     if !options.iter().any(|option| option.starts_with("ndots:")) {
         options.push("ndots:0".into());
@@ -68,13 +68,21 @@ pub(crate) fn resolv_conf_embedded(host_file: &ResolvConf, settings: &DnsSetting
 }
 
 /// Generates `resolv.conf` for a container that queries the host's DNS servers directly.
-pub(crate) fn resolv_conf_of_host(host_file: &ResolvConf, settings: &DnsSettings, from: QueryOrigin) -> String {
+pub(crate) fn resolv_conf_for_host_dns(
+    host_file: &ResolvConf,
+    settings: &DnsSettings,
+    from: DnsQueryNamespace,
+) -> String {
     let mut servers: Vec<String> = settings.servers.iter().map(IpAddr::to_string).collect();
     if uses_public_dns(host_file, settings, from) {
         servers = PUBLIC_RESOLVERS.iter().map(|&server| server.to_owned()).collect();
     } else if servers.is_empty() {
-        servers =
-            host_file.servers.iter().filter(|server| is_reachable(server, from)).map(ToString::to_string).collect();
+        servers = host_file
+            .servers
+            .iter()
+            .filter(|server| is_nameserver_reachable(server, from))
+            .map(ToString::to_string)
+            .collect();
     }
     let options = if settings.options.is_empty() { &host_file.options } else { &settings.options };
     render_resolv_conf(&servers, &search_domains(host_file, settings), options)
@@ -82,17 +90,17 @@ pub(crate) fn resolv_conf_of_host(host_file: &ResolvConf, settings: &DnsSettings
 
 /// Whether a container falls back to public DNS servers because it can reach none of the host's. All its queries then
 /// go there, including those for internal names.
-pub(crate) fn uses_public_dns(host_file: &ResolvConf, settings: &DnsSettings, from: QueryOrigin) -> bool {
+pub(crate) fn uses_public_dns(host_file: &ResolvConf, settings: &DnsSettings, from: DnsQueryNamespace) -> bool {
     // On the host's network, a file without servers works the same as it does for the host.
-    from != QueryOrigin::Host
+    from != DnsQueryNamespace::Host
         && settings.servers.is_empty()
-        && !host_file.servers.iter().any(|server| is_reachable(server, from))
+        && !host_file.servers.iter().any(|server| is_nameserver_reachable(server, from))
 }
 
-fn is_reachable(server: &NameServer, from: QueryOrigin) -> bool {
+fn is_nameserver_reachable(server: &NameServer, from: DnsQueryNamespace) -> bool {
     match from {
-        QueryOrigin::Host => true,
-        QueryOrigin::Own { ipv6 } => {
+        DnsQueryNamespace::Host => true,
+        DnsQueryNamespace::Own { ipv6 } => {
             !server.address.is_loopback() && !server.is_link_local() && (ipv6 || server.address.is_ipv4())
         }
     }
@@ -125,15 +133,15 @@ mod tests {
     use super::*;
 
     const HOST: &str = "# x\nnameserver 127.0.0.53\nnameserver 10.0.0.2\nsearch corp.example\noptions edns0\n";
-    const OWN: QueryOrigin = QueryOrigin::Own { ipv6: false };
+    const OWN: DnsQueryNamespace = DnsQueryNamespace::Own { ipv6: false };
 
-    fn of_host(file: &str, settings: &DnsSettings, from: QueryOrigin) -> String {
-        resolv_conf_of_host(&ResolvConf::parse(file.as_bytes()), settings, from)
+    fn of_host(file: &str, settings: &DnsSettings, from: DnsQueryNamespace) -> String {
+        resolv_conf_for_host_dns(&ResolvConf::parse(file.as_bytes()), settings, from)
     }
 
     #[test]
     fn user_networks_ask_us() {
-        let text = resolv_conf_embedded(&ResolvConf::parse(HOST.as_bytes()), &DnsSettings::default());
+        let text = resolv_conf_for_embedded_dns(&ResolvConf::parse(HOST.as_bytes()), &DnsSettings::default());
         assert_eq!(text, "nameserver 127.0.0.11\nsearch corp.example\noptions ndots:0\n");
     }
 
@@ -145,7 +153,7 @@ mod tests {
         for out_of_reach in ["127.0.0.1", "::1", "fe80::1%eth0", "2001:db8::53"] {
             assert_eq!(of_host(&format!("nameserver {out_of_reach}\n"), &nothing, OWN), public, "{out_of_reach}");
         }
-        let dual = QueryOrigin::Own { ipv6: true };
+        let dual = DnsQueryNamespace::Own { ipv6: true };
         assert_eq!(of_host("nameserver 2001:db8::53\n", &nothing, dual), "nameserver 2001:db8::53\n");
         let settings =
             DnsSettings { servers: vec!["1.1.1.1".parse().unwrap()], search: vec![".".into()], options: vec![] };
@@ -155,9 +163,12 @@ mod tests {
     #[test]
     fn the_hosts_network_has_the_hosts_servers() {
         let nothing = DnsSettings::default();
-        assert!(of_host(HOST, &nothing, QueryOrigin::Host).starts_with("nameserver 127.0.0.53\n"));
-        assert_eq!(of_host("nameserver fe80::1%eth0\n", &nothing, QueryOrigin::Host), "nameserver fe80::1%eth0\n");
-        assert_eq!(of_host("", &nothing, QueryOrigin::Host), "");
+        assert!(of_host(HOST, &nothing, DnsQueryNamespace::Host).starts_with("nameserver 127.0.0.53\n"));
+        assert_eq!(
+            of_host("nameserver fe80::1%eth0\n", &nothing, DnsQueryNamespace::Host),
+            "nameserver fe80::1%eth0\n"
+        );
+        assert_eq!(of_host("", &nothing, DnsQueryNamespace::Host), "");
     }
 
     #[test]
@@ -165,7 +176,7 @@ mod tests {
         let host =
             HostConfig { extra_hosts: vec!["db:10.1.1.1".into(), "up:host-gateway".into()], ..Default::default() };
         let extra = extra_hosts(&host, &["172.17.0.1".parse().unwrap()]);
-        let text = render_hosts(&extra, &["172.17.0.2".parse().unwrap()], "abc", "");
+        let text = render_etc_hosts(&extra, &["172.17.0.2".parse().unwrap()], "abc", "");
         assert!(text.ends_with("10.1.1.1\tdb\n172.17.0.1\tup\n172.17.0.2\tabc\n"));
     }
 }

@@ -10,7 +10,7 @@ const SCAN_MAX: u128 = 1 << 20;
 
 /// The address allocator of one subnet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Pool {
+pub(crate) struct AddressAllocator {
     net: IpNet,
     /// The part of the subnet `net` from which addresses are allocated.
     range: IpNet,
@@ -20,7 +20,7 @@ pub(crate) struct Pool {
     last: Option<IpAddr>,
 }
 
-impl Pool {
+impl AddressAllocator {
     /// Creates a pool in which the `reserved` addresses (gateway, auxiliary) are never allocated.
     pub(crate) fn new(net: IpNet, range: Option<IpNet>, reserved: impl IntoIterator<Item = IpAddr>) -> Self {
         let mut used: BTreeSet<IpAddr> = reserved.into_iter().collect();
@@ -34,7 +34,7 @@ impl Pool {
         Self { net, range: range.unwrap_or(net), used, last: None }
     }
 
-    pub(crate) fn net(&self) -> IpNet {
+    pub(crate) fn subnet(&self) -> IpNet {
         self.net
     }
 
@@ -54,7 +54,7 @@ impl Pool {
     }
 
     /// Reserves a specific address. Returns `false` if it is in use or outside this subnet.
-    pub(crate) fn claim(&mut self, address: IpAddr) -> bool {
+    pub(crate) fn reserve_address(&mut self, address: IpAddr) -> bool {
         self.net.contains(&address) && self.used.insert(address)
     }
 
@@ -90,7 +90,7 @@ fn default_pools() -> Vec<AddressPool> {
 const SUBNETS_MAX: usize = 1 << 16;
 
 /// Returns the first IPv4 subnet of the pools that overlaps nothing in `taken`.
-pub(crate) fn choose_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
+pub(crate) fn choose_ipv4_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
     let is_ipv4 = |pool: &&AddressPool| pool.base.addr().is_ipv4();
     if pools.iter().any(|pool| is_ipv4(&pool)) {
         return first_free_subnet(pools.iter().filter(is_ipv4), taken);
@@ -99,17 +99,17 @@ pub(crate) fn choose_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<Ip
 }
 
 /// Returns the first IPv6 subnet of the pools that overlaps nothing in `taken`. IPv6 has no default pools.
-pub(crate) fn choose_subnet_ipv6(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
+pub(crate) fn choose_ipv6_subnet(pools: &[AddressPool], taken: &[IpNet]) -> Option<IpNet> {
     first_free_subnet(pools.iter().filter(|pool| pool.base.addr().is_ipv6()), taken)
 }
 
 fn first_free_subnet<'a>(pools: impl Iterator<Item = &'a AddressPool>, taken: &[IpNet]) -> Option<IpNet> {
     let subnets = |pool: &AddressPool| pool.base.subnets(pool.size).into_iter().flatten().take(SUBNETS_MAX);
-    pools.flat_map(subnets).find(|candidate| !taken.iter().any(|other| overlaps(*candidate, *other)))
+    pools.flat_map(subnets).find(|candidate| !taken.iter().any(|other| subnets_overlap(*candidate, *other)))
 }
 
 /// Whether two subnets share an address.
-pub(crate) fn overlaps(a: IpNet, b: IpNet) -> bool {
+pub(crate) fn subnets_overlap(a: IpNet, b: IpNet) -> bool {
     a.contains(&b.network()) || b.contains(&a.network())
 }
 
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn addresses_are_given_in_turn_and_not_reused_at_once() {
-        let mut pool = Pool::new(net("10.0.0.0/29"), None, [ip("10.0.0.1")]);
+        let mut pool = AddressAllocator::new(net("10.0.0.0/29"), None, [ip("10.0.0.1")]);
         assert_eq!(pool.allocate(), Some(ip("10.0.0.2")));
         assert_eq!(pool.allocate(), Some(ip("10.0.0.3")));
         pool.release(ip("10.0.0.2"));
@@ -158,8 +158,12 @@ mod tests {
 
     #[test]
     fn a_claimed_address_is_not_assigned_again() {
-        let mut pool = Pool::new(net("10.0.0.0/24"), Some(net("10.0.0.128/25")), [ip("10.0.0.1")]);
-        assert!(!pool.claim(ip("10.0.0.1")) && !pool.claim(ip("10.0.1.2")) && pool.claim(ip("10.0.0.128")));
+        let mut pool = AddressAllocator::new(net("10.0.0.0/24"), Some(net("10.0.0.128/25")), [ip("10.0.0.1")]);
+        assert!(
+            !pool.reserve_address(ip("10.0.0.1"))
+                && !pool.reserve_address(ip("10.0.1.2"))
+                && pool.reserve_address(ip("10.0.0.128"))
+        );
         assert_eq!(pool.allocate(), Some(ip("10.0.0.129")));
     }
 
@@ -167,7 +171,7 @@ mod tests {
     fn subnets_are_chosen_around_what_exists() {
         let check = |taken: &[&str], expect: Option<&str>| {
             let taken: Vec<IpNet> = taken.iter().map(|text| net(text)).collect();
-            assert_eq!(choose_subnet(&[], &taken), expect.map(net), "{taken:?}");
+            assert_eq!(choose_ipv4_subnet(&[], &taken), expect.map(net), "{taken:?}");
         };
         check(&[], Some("172.18.0.0/16"));
         check(&["172.16.0.0/14"], Some("172.20.0.0/16"));
@@ -181,14 +185,14 @@ mod tests {
         let pools = [pool("10.200.0.0/23", 24), pool("10.9.0.0/16", 16), pool("fd00:7::/48", 64)];
         let mut taken = Vec::new();
         for expect in ["10.200.0.0/24", "10.200.1.0/24", "10.9.0.0/16"] {
-            let chosen = choose_subnet(&pools, &taken).unwrap();
+            let chosen = choose_ipv4_subnet(&pools, &taken).unwrap();
             assert_eq!(chosen, net(expect));
             taken.push(chosen);
         }
-        assert_eq!(choose_subnet(&pools, &taken), None);
-        assert_eq!(choose_subnet_ipv6(&pools, &[net("fd00:7::/64")]), Some(net("fd00:7:0:1::/64")));
-        assert_eq!(choose_subnet_ipv6(&[], &[]), None);
-        assert_eq!(choose_subnet(&[pool("fd00:7::/48", 64)], &[]), Some(net("172.18.0.0/16")));
+        assert_eq!(choose_ipv4_subnet(&pools, &taken), None);
+        assert_eq!(choose_ipv6_subnet(&pools, &[net("fd00:7::/64")]), Some(net("fd00:7:0:1::/64")));
+        assert_eq!(choose_ipv6_subnet(&[], &[]), None);
+        assert_eq!(choose_ipv4_subnet(&[pool("fd00:7::/48", 64)], &[]), Some(net("172.18.0.0/16")));
     }
 
     #[test]

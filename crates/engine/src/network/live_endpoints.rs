@@ -1,46 +1,46 @@
 //! Changes the endpoints of running containers.
 
-use crate::network::Networks;
-use crate::network::endpoint_config::interface_of;
+use crate::network::NetworkManager;
+use crate::network::endpoint_config::requested_interface_name;
 use crate::network::endpoints::reserve_ports;
-use crate::network::ports::PortBindings;
+use crate::network::host_port_allocator::PortBindings;
 use crate::network::primary_endpoint::{can_publish_ports, has_external_connectivity};
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, EndpointInfo};
-use skep_model::netstate::EndpointNames;
+use skep_model::network_state::DnsNamesByEndpoint;
 use std::path::Path;
 
-impl Networks {
+impl NetworkManager {
     /// Connects a running container to the network `name`. Returns the new endpoint and the container's published
     /// ports. These ports can change, because they are bound only once the container has a network with external
     /// connectivity.
-    pub(crate) async fn connect_running(
+    pub(crate) async fn connect_running_container(
         &self,
         info: &ContainerInfo,
         name: &str,
         requested: &EndpointInfo,
     ) -> Result<(EndpointInfo, PortBindings)> {
-        let attachment = self.lock().reserve_endpoint(info, name, requested)?;
+        let attachment = self.lock_state().reserve_endpoint_addresses(info, name, requested)?;
         let mut with_endpoint = info.clone();
         with_endpoint.endpoints.insert(name.to_owned(), attachment.clone());
-        let mut request = self.connect_request(&with_endpoint, Path::new(&info.sandbox_key));
+        let mut request = self.build_connect_request(&with_endpoint, Path::new(&info.sandbox_key));
         let present: Vec<String> = info.endpoints.values().map(|attachment| attachment.endpoint_id.0.clone()).collect();
         request.endpoints.retain(|endpoint| !present.contains(&endpoint.id.0));
         for endpoint in &mut request.endpoints {
             // Existing endpoints keep their interface names and the default route.
-            if interface_of(&attachment.config).is_none() {
-                endpoint.interface = format!("eth{}", next_interface(info));
+            if requested_interface_name(&attachment.config).is_none() {
+                endpoint.interface = format!("eth{}", next_interface_number(info));
             }
             endpoint.default_route &= info.endpoints.values().all(|attachment| attachment.gateway.is_none());
             endpoint.ports.clear();
         }
         let takes_default_route = request.endpoints.iter().any(|endpoint| endpoint.default_route);
-        if let Err(error) = self.netd.connect(request).await {
-            self.lock().release_endpoint(info, &attachment);
+        if let Err(error) = self.netd.connect_container(request).await {
+            self.lock_state().release_endpoint(info, &attachment);
             return Err(error);
         }
         let gains_way_out = {
-            let state = self.lock();
+            let state = self.lock_state();
             !has_external_connectivity(&state, &info.endpoints)
                 && has_external_connectivity(&state, &with_endpoint.endpoints)
         };
@@ -50,12 +50,12 @@ impl Networks {
             Ok(info.ports.clone())
         };
         if ports.is_err()
-            && let Err(error) = self.disconnect_running(info, &attachment).await
+            && let Err(error) = self.disconnect_running_container(info, &attachment).await
         {
             tracing::warn!(id = %info.id, network = name, %error, "cannot undo a failed connect");
         }
         let ports = ports?;
-        self.emit("connect", info, &attachment);
+        self.emit_network_event("connect", info, &attachment);
         if !attachment.dns_names.is_empty() {
             self.switch_to_embedded_dns(info)?;
         }
@@ -68,45 +68,49 @@ impl Networks {
     pub(crate) async fn update_primary_endpoint(&self, info: &ContainerInfo) -> Result<PortBindings> {
         let mut settled = info.clone();
         {
-            let mut state = self.lock();
+            let mut state = self.lock_state();
             if !can_publish_ports(&state, info, &info.endpoints) {
                 settled.ports.clear();
             } else if info.ports.is_empty() {
                 settled.ports = reserve_ports(&mut state, info, &info.endpoints)?;
             }
         }
-        let mut request = self.connect_request(&settled, Path::new(&info.sandbox_key));
+        let mut request = self.build_connect_request(&settled, Path::new(&info.sandbox_key));
         request.endpoints.retain(|endpoint| endpoint.default_route);
-        let outcome = if request.endpoints.is_empty() { Ok(()) } else { self.netd.connect(request).await };
+        let outcome = if request.endpoints.is_empty() { Ok(()) } else { self.netd.connect_container(request).await };
         let held = if outcome.is_ok() { &settled.ports } else { &info.ports };
         if held.is_empty() {
-            self.lock().ports.release(&info.id);
+            self.lock_state().ports.release(&info.id);
         }
         outcome.map(|()| settled.ports)
     }
 
     /// Updates the DNS names of a renamed container's endpoints, dropping the old name.
-    pub(crate) async fn rename_endpoints(&self, info: &ContainerInfo) {
+    pub(crate) async fn update_endpoint_dns_names(&self, info: &ContainerInfo) {
         let connected: Vec<&EndpointInfo> =
             info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).collect();
         {
-            let mut state = self.lock();
+            let mut state = self.lock_state();
             connected.iter().for_each(|attachment| state.record_endpoint(info, attachment));
         }
         let named = connected.iter().filter(|attachment| !attachment.dns_names.is_empty());
-        let names: EndpointNames =
+        let names: DnsNamesByEndpoint =
             named.map(|attachment| (attachment.endpoint_id.clone(), attachment.dns_names.clone())).collect();
         if !names.is_empty()
-            && let Err(error) = self.netd.rename(names).await
+            && let Err(error) = self.netd.set_endpoint_dns_names(names).await
         {
             tracing::warn!(id = %info.id, %error, "the container keeps its old name on its networks until its next start");
         }
     }
 
     /// Removes an endpoint from a running container and releases its addresses.
-    pub(crate) async fn disconnect_running(&self, info: &ContainerInfo, attachment: &EndpointInfo) -> Result<()> {
+    pub(crate) async fn disconnect_running_container(
+        &self,
+        info: &ContainerInfo,
+        attachment: &EndpointInfo,
+    ) -> Result<()> {
         self.netd.disconnect_endpoint(&attachment.endpoint_id).await?;
-        self.lock().release_endpoint(info, attachment);
+        self.lock_state().release_endpoint(info, attachment);
         Ok(())
     }
 
@@ -125,7 +129,7 @@ impl Networks {
 
 /// Returns the number for the next `ethN` interface: one above the highest in use, so that gaps left by disconnected
 /// endpoints are not refilled.
-fn next_interface(info: &ContainerInfo) -> usize {
+fn next_interface_number(info: &ContainerInfo) -> usize {
     let connected = info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).count();
     let inside = Path::new("/proc").join(info.state.pid.to_string()).join("net/dev");
     // The file is missing if the container has just exited.

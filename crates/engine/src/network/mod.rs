@@ -6,33 +6,33 @@ mod default_bridge;
 pub(crate) mod endpoint_config;
 pub(crate) mod endpoints;
 mod etc_files;
+mod host_port_allocator;
 mod ipam;
-mod links;
+mod legacy_links;
 mod live_endpoints;
-mod ports;
 mod primary_endpoint;
 mod repair;
 
 pub use create::host_has_ipv6;
 pub use endpoint_config::dns_names;
-pub use links::split_link as link_parts;
-pub(crate) use links::{check_links, link_variables};
-pub(crate) use repair::repair;
-pub use skep_model::netstate::GATEWAY_NETWORK;
+pub use legacy_links::split_name_and_alias as link_parts;
+pub(crate) use legacy_links::{check_linked_containers_exist, env_for_all_links};
+pub(crate) use repair::repair_networks_file;
+pub use skep_model::network_state::GATEWAY_NETWORK;
 
 use crate::config::EngineConfig;
-use crate::events::Events;
-use crate::id::new_id;
-use crate::mutex::lock;
+use crate::events::EventBus;
+use crate::id::generate_id;
+use crate::mutex::lock_ignoring_poison;
 use crate::netd::Netd;
-use crate::shared::Shared;
+use crate::shared_state::SharedEngineState;
 use crate::state_file;
-use ipam::Pool;
-use ports::PortTable;
+use host_port_allocator::HostPortTable;
+use ipam::AddressAllocator;
 use skep_model::container::ContainerInfo;
 use skep_model::id::{ContainerId, NetworkId};
-use skep_model::netstate::{DesiredNetwork, DirectMode, LocalNetState, NetworkKind, Subnet};
 use skep_model::network::{IpamConfig, NetworkContainer, NetworkInfo, NetworkScope, NetworkSpec};
+use skep_model::network_state::{DesiredNetwork, LocalNetState, MacvlanOrIpvlanMode, NetworkKind, Subnet};
 use skep_model::resolv_conf::ResolvConf;
 use skep_model::{Error, Result};
 use skep_os::{Durability, now};
@@ -43,7 +43,7 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// Looks up another container by name or ID, for `--link` and `--network container:`.
-pub(crate) type FindContainer<'a> = &'a dyn Fn(&str) -> Result<Arc<ContainerInfo>>;
+pub(crate) type FindContainerFn<'a> = &'a dyn Fn(&str) -> Result<Arc<ContainerInfo>>;
 
 const RECORDS: &str = "network/networks.json";
 /// Networks that always exist and cannot be removed.
@@ -62,37 +62,37 @@ const INTERFACE_NAME_LENGTH_MAX: usize = 15;
 const OPTION_PARENT: &str = "parent";
 
 /// Returns the mode of a macvlan or ipvlan network: `None` for other drivers, `Some(None)` for an unknown mode.
-pub(crate) fn direct_mode(spec: &NetworkSpec) -> Option<Option<DirectMode>> {
+pub(crate) fn macvlan_or_ipvlan_mode(spec: &NetworkSpec) -> Option<Option<MacvlanOrIpvlanMode>> {
     let mode = |key: &str| spec.options.get(key).map(String::as_str).unwrap_or_default();
     match spec.driver.as_str() {
-        "macvlan" => Some(DirectMode::parse("macvlan", mode("macvlan_mode"))),
-        "ipvlan" => Some(DirectMode::parse("ipvlan", mode("ipvlan_mode"))),
+        "macvlan" => Some(MacvlanOrIpvlanMode::parse("macvlan", mode("macvlan_mode"))),
+        "ipvlan" => Some(MacvlanOrIpvlanMode::parse("ipvlan", mode("ipvlan_mode"))),
         _ => None,
     }
 }
 
 /// The local and swarm networks known on this host.
-pub(crate) struct Networks {
+pub(crate) struct NetworkManager {
     config: Arc<EngineConfig>,
-    events: Arc<Events>,
+    events: Arc<EventBus>,
     netd: Arc<dyn Netd>,
     path: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<NetworkTable>,
     /// Notified when a swarm network is registered.
     adopted: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct NetworkTable {
     records: BTreeMap<NetworkId, NetworkInfo>,
-    pools: BTreeMap<NetworkId, Vec<Pool>>,
+    pools: BTreeMap<NetworkId, Vec<AddressAllocator>>,
     endpoints: BTreeMap<NetworkId, BTreeMap<ContainerId, NetworkContainer>>,
-    ports: PortTable,
+    ports: HostPortTable,
 }
 
-impl Networks {
+impl NetworkManager {
     /// Loads the network records and creates any missing predefined networks.
-    pub(crate) fn open(shared: &Shared, netd: Arc<dyn Netd>) -> Result<Self> {
+    pub(crate) fn open(shared: &SharedEngineState, netd: Arc<dyn Netd>) -> Result<Self> {
         let config = &shared.config;
         let path = config.data_root.join(RECORDS);
         let records: Vec<NetworkInfo> = match std::fs::read(&path) {
@@ -111,33 +111,33 @@ impl Networks {
             adopted: watch::Sender::default(),
         };
         {
-            let mut state = lock(&networks.state);
+            let mut state = lock_ignoring_poison(&networks.state);
             for record in records {
                 state.insert(record);
             }
-            default_bridge::reconcile(&mut state, config)?;
+            default_bridge::reconcile_default_bridge(&mut state, config)?;
             for name in PREDEFINED.into_iter().filter(|name| *name != default_bridge::NAME) {
                 if !state.records.values().any(|record| record.spec.name == name) {
                     state.insert(predefined_network(name));
                 }
             }
-            networks.save(&state)?;
+            networks.save_local_networks(&state)?;
         }
         Ok(networks)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        lock(&self.state)
+    fn lock_state(&self) -> std::sync::MutexGuard<'_, NetworkTable> {
+        lock_ignoring_poison(&self.state)
     }
 
     /// Finds a network by ID, name or unique ID prefix.
     pub(crate) fn find(&self, name: &str) -> Result<NetworkInfo> {
-        self.lock().find(name)
+        self.lock_state().find(name)
     }
 
     pub(crate) fn list(&self) -> Vec<NetworkInfo> {
-        let state = self.lock();
-        state.records.keys().filter_map(|id| state.info(id)).collect()
+        let state = self.lock_state();
+        state.records.keys().filter_map(|id| state.network_with_endpoints(id)).collect()
     }
 
     /// Waits until the engine knows the swarm networks that a container is connected to. They are not stored locally,
@@ -151,7 +151,7 @@ impl Networks {
     }
 
     /// Sends the complete desired state of local networks and endpoints to netd.
-    pub(crate) async fn sync(&self, containers: &[Arc<ContainerInfo>]) -> Result<()> {
+    pub(crate) async fn sync_to_netd(&self, containers: &[Arc<ContainerInfo>]) -> Result<()> {
         let mut state = LocalNetState {
             networks: self.list().iter().filter_map(desired_network).collect(),
             leaves_forwarding: self.config.defaults.leaves_forwarding,
@@ -164,41 +164,41 @@ impl Networks {
             if !info.state.status.is_running() || info.sandbox_key.is_empty() {
                 continue;
             }
-            let request = self.connect_request(info, Path::new(&info.sandbox_key));
+            let request = self.build_connect_request(info, Path::new(&info.sandbox_key));
             if let (Some(resolver), Some(endpoint)) = (request.resolver, request.endpoints.first()) {
                 state.resolvers.insert(endpoint.netns.clone(), resolver);
             }
             state.endpoints.extend(request.endpoints);
         }
-        self.netd.sync(state).await
+        self.netd.replace_local_state(state).await
     }
 
-    fn notify_adopted(&self) {
+    fn notify_swarm_network_added(&self) {
         self.adopted.send_replace(());
     }
 
     /// Saves the local networks. Swarm networks are not saved, because the manager resends them.
-    fn save(&self, state: &State) -> Result<()> {
-        let local: Vec<&NetworkInfo> = state.local_records().collect();
+    fn save_local_networks(&self, state: &NetworkTable) -> Result<()> {
+        let local: Vec<&NetworkInfo> = state.local_networks().collect();
         let bytes = serde_json::to_vec(&local).map_err(|e| Error::internal(e.to_string()))?;
-        state_file::write(&self.path, &bytes, Durability::Durable)
+        state_file::write_state_file(&self.path, &bytes, Durability::Durable)
     }
 }
 
-impl State {
+impl NetworkTable {
     pub(crate) fn find(&self, name: &str) -> Result<NetworkInfo> {
         let not_found = || Error::not_found(format!("network {name} not found"));
-        if let Some(info) = self.info(&NetworkId(name.to_owned())) {
+        if let Some(info) = self.network_with_endpoints(&NetworkId(name.to_owned())) {
             return Ok(info);
         }
         // A local network takes precedence over a swarm network of the same name.
         let named = self.records.values().filter(|record| record.spec.name == name);
         if let Some(record) = named.min_by_key(|record| record.scope != NetworkScope::Local) {
-            return self.info(&record.id).ok_or_else(not_found);
+            return self.network_with_endpoints(&record.id).ok_or_else(not_found);
         }
         let mut found = self.records.keys().filter(|id| !name.is_empty() && id.0.starts_with(name));
         match (found.next(), found.next()) {
-            (Some(id), None) => self.info(id).ok_or_else(not_found),
+            (Some(id), None) => self.network_with_endpoints(id).ok_or_else(not_found),
             (Some(_), Some(_)) => {
                 Err(Error::invalid(format!("network {name} is ambiguous (2 matches found based on ID prefix)")))
             }
@@ -207,7 +207,7 @@ impl State {
     }
 
     /// Returns a network's record together with the endpoints of its running containers.
-    fn info(&self, id: &NetworkId) -> Option<NetworkInfo> {
+    fn network_with_endpoints(&self, id: &NetworkId) -> Option<NetworkInfo> {
         let mut info = self.records.get(id)?.clone();
         info.containers = self.endpoints.get(id).cloned().unwrap_or_default();
         Some(info)
@@ -215,12 +215,12 @@ impl State {
 
     /// Returns the networks that were created on this host rather than by the swarm. A local network may have the same
     /// name as a swarm network.
-    fn local_records(&self) -> impl Iterator<Item = &NetworkInfo> {
+    fn local_networks(&self) -> impl Iterator<Item = &NetworkInfo> {
         self.records.values().filter(|record| record.scope == NetworkScope::Local)
     }
 
     /// Adds or updates a swarm network.
-    fn adopt(&mut self, info: NetworkInfo) {
+    fn upsert_swarm_network(&mut self, info: NetworkInfo) {
         let known = self.records.get(&info.id).is_some_and(|record| record.spec.ipam == info.spec.ipam);
         if known {
             // Keep the current allocations in its pools.
@@ -232,7 +232,7 @@ impl State {
 
     fn insert(&mut self, record: NetworkInfo) {
         let configs = record.spec.ipam.iter().filter(|_| !record.spec.config_only);
-        let pools = configs.filter_map(pool_of).collect();
+        let pools = configs.filter_map(ipam_config_to_allocator).collect();
         self.pools.insert(record.id.clone(), pools);
         self.records.insert(record.id.clone(), record);
     }
@@ -244,14 +244,14 @@ impl State {
     }
 
     /// Returns the subnets in use by any network.
-    fn subnets(&self) -> Vec<ipnet::IpNet> {
-        self.pools.values().flatten().map(Pool::net).collect()
+    fn subnets_in_use(&self) -> Vec<ipnet::IpNet> {
+        self.pools.values().flatten().map(AddressAllocator::subnet).collect()
     }
 }
 
-fn pool_of(config: &IpamConfig) -> Option<Pool> {
+fn ipam_config_to_allocator(config: &IpamConfig) -> Option<AddressAllocator> {
     let reserved = config.gateway.into_iter().chain(config.aux_addresses.values().copied());
-    Some(Pool::new(config.subnet?, config.ip_range, reserved))
+    Some(AddressAllocator::new(config.subnet?, config.ip_range, reserved))
 }
 
 fn predefined_network(name: &str) -> NetworkInfo {
@@ -262,7 +262,7 @@ fn predefined_network(name: &str) -> NetworkInfo {
         ipam_driver: "default".into(),
         ..NetworkSpec::default()
     };
-    NetworkInfo { id: NetworkId(new_id()), created: now(), spec, ..NetworkInfo::default() }
+    NetworkInfo { id: NetworkId(generate_id()), created: now(), spec, ..NetworkInfo::default() }
 }
 
 /// Converts a network to the description from which the network daemon sets it up. Returns `None` if the engine has
@@ -270,7 +270,7 @@ fn predefined_network(name: &str) -> NetworkInfo {
 pub(crate) fn desired_network(info: &NetworkInfo) -> Option<DesiredNetwork> {
     let option = |key: &str| info.spec.options.get(key).map(String::as_str);
     let enabled = |key: &str| !matches!(option(key), Some("false" | "0"));
-    let kind = match direct_mode(&info.spec) {
+    let kind = match macvlan_or_ipvlan_mode(&info.spec) {
         _ if info.scope != NetworkScope::Local || info.spec.config_only => return None,
         Some(mode) => NetworkKind::Direct { parent: option(OPTION_PARENT)?.to_owned(), mode: mode? },
         None if info.spec.driver != "bridge" => return None,
@@ -292,14 +292,14 @@ pub(crate) fn desired_network(info: &NetworkInfo) -> Option<DesiredNetwork> {
             .collect(),
         internal: info.spec.internal,
         mtu: option(OPTION_MTU).and_then(|mtu| mtu.parse().ok()).unwrap_or(0),
-        dns: has_dns(info),
+        dns: has_embedded_dns(info),
         encrypted: false,
     })
 }
 
 /// Whether containers on this network can resolve each other by name. That is not the case on the predefined networks
 /// or on `docker_gwbridge`.
-pub(crate) fn has_dns(info: &NetworkInfo) -> bool {
+pub(crate) fn has_embedded_dns(info: &NetworkInfo) -> bool {
     !PREDEFINED.contains(&info.spec.name.as_str()) && info.spec.name != GATEWAY_NETWORK
 }
 

@@ -1,6 +1,6 @@
 //! Chooses a container's primary endpoint, which carries its default route and published ports.
 
-use crate::network::{GATEWAY_NETWORK, State, direct_mode};
+use crate::network::{GATEWAY_NETWORK, NetworkTable, macvlan_or_ipvlan_mode};
 use skep_model::container::{ContainerInfo, EndpointInfo};
 use skep_model::network::{NetworkInfo, NetworkScope};
 use std::cmp::Reverse;
@@ -11,11 +11,12 @@ type EndpointMap = BTreeMap<String, EndpointInfo>;
 /// Returns the endpoint that carries a container's default route and published ports. This is its endpoint on
 /// `docker_gwbridge`, if any, or else the externally connected endpoint with the highest gateway priority.
 pub(super) fn primary_endpoint<'a>(
-    state: &State,
+    state: &NetworkTable,
     info: &ContainerInfo,
     endpoints: &'a EndpointMap,
 ) -> Option<(&'a str, &'a EndpointInfo)> {
-    let in_order = interface_order(info, endpoints).into_iter().filter_map(|name| Some((name, endpoints.get(name)?)));
+    let in_order =
+        endpoints_in_interface_order(info, endpoints).into_iter().filter_map(|name| Some((name, endpoints.get(name)?)));
     // Ties go to the first endpoint in interface order.
     in_order.min_by_key(|(name, endpoint)| {
         let is_externally_connected = state.records.get(&endpoint.network_id).is_some_and(is_externally_connected);
@@ -26,7 +27,7 @@ pub(super) fn primary_endpoint<'a>(
 
 /// Whether a container with these endpoints can reach external networks. An endpoint on `docker_gwbridge` does not
 /// count if all the container's other networks are internal, because the firewall then lets only replies out.
-pub(super) fn has_external_connectivity(state: &State, endpoints: &EndpointMap) -> bool {
+pub(super) fn has_external_connectivity(state: &NetworkTable, endpoints: &EndpointMap) -> bool {
     let network = |endpoint: &EndpointInfo| state.records.get(&endpoint.network_id);
     let mut others =
         endpoints.iter().filter(|(name, _)| *name != GATEWAY_NETWORK).map(|(_, endpoint)| network(endpoint)).peekable();
@@ -38,10 +39,11 @@ pub(super) fn has_external_connectivity(state: &State, endpoints: &EndpointMap) 
 
 /// Whether a container's ports can be published on the host. They are not published for a macvlan or ipvlan network,
 /// because there the container's ports are directly reachable.
-pub(super) fn can_publish_ports(state: &State, info: &ContainerInfo, endpoints: &EndpointMap) -> bool {
+pub(super) fn can_publish_ports(state: &NetworkTable, info: &ContainerInfo, endpoints: &EndpointMap) -> bool {
     let network =
         primary_endpoint(state, info, endpoints).and_then(|(_, endpoint)| state.records.get(&endpoint.network_id));
-    has_external_connectivity(state, endpoints) && network.is_some_and(|network| direct_mode(&network.spec).is_none())
+    has_external_connectivity(state, endpoints)
+        && network.is_some_and(|network| macvlan_or_ipvlan_mode(&network.spec).is_none())
 }
 
 /// Whether a network itself gives its containers external connectivity. An overlay network does not, because its
@@ -52,7 +54,7 @@ fn is_externally_connected(network: &NetworkInfo) -> bool {
 
 /// Returns a container's network names in the order of its interfaces. The network that its network mode names comes
 /// first, then the others sorted by name, and `docker_gwbridge` last.
-pub(super) fn interface_order<'a>(info: &ContainerInfo, endpoints: &'a EndpointMap) -> Vec<&'a str> {
+pub(super) fn endpoints_in_interface_order<'a>(info: &ContainerInfo, endpoints: &'a EndpointMap) -> Vec<&'a str> {
     let mut names: Vec<&str> = endpoints.keys().map(String::as_str).collect();
     let mode = info.host.network_mode.as_str();
     let is_main =

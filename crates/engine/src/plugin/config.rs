@@ -12,30 +12,30 @@ pub(crate) const VOLUME_DRIVER: &str = "docker.volumedriver/1.0";
 pub struct PluginConfig {
     pub description: String,
     pub documentation: String,
-    pub interface: Interface,
+    pub interface: PluginInterface,
     pub entrypoint: Vec<String>,
     #[serde(rename(serialize = "WorkDir", deserialize = "workdir"))]
     pub working_dir: String,
-    #[serde(skip_serializing_if = "User::is_root")]
-    pub user: User,
-    pub network: Network,
-    pub linux: Linux,
+    #[serde(skip_serializing_if = "PluginUser::is_root")]
+    pub user: PluginUser,
+    pub network: PluginNetworkConfig,
+    pub linux: PluginLinuxConfig,
     #[serde(rename(serialize = "PropagatedMount", deserialize = "propagatedmount"))]
     pub propagated_mount: String,
     #[serde(rename(serialize = "IpcHost", deserialize = "ipchost"))]
     pub ipc_host: bool,
     #[serde(rename(serialize = "PidHost", deserialize = "pidhost"))]
     pub pid_host: bool,
-    pub mounts: Vec<Mount>,
-    pub env: Vec<Env>,
-    pub args: Args,
+    pub mounts: Vec<PluginMount>,
+    pub env: Vec<PluginEnvVar>,
+    pub args: PluginArgs,
     #[serde(rename(serialize = "rootfs"))]
     pub rootfs: RootFs,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
-pub struct Interface {
+pub struct PluginInterface {
     /// The implemented interfaces, such as `docker.volumedriver/1.0`.
     pub types: Vec<String>,
     /// Name of the socket in `/run/docker/plugins`.
@@ -44,12 +44,12 @@ pub struct Interface {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "UPPERCASE"))]
-pub struct User {
+pub struct PluginUser {
     pub uid: u32,
     pub gid: u32,
 }
 
-impl User {
+impl PluginUser {
     fn is_root(&self) -> bool {
         *self == Self::default()
     }
@@ -57,7 +57,7 @@ impl User {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Network {
+pub struct PluginNetworkConfig {
     /// The network type: `host`, `bridge` or `none`.
     #[serde(rename(serialize = "Type", deserialize = "type"))]
     pub kind: String,
@@ -65,16 +65,16 @@ pub struct Network {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
-pub struct Linux {
+pub struct PluginLinuxConfig {
     pub capabilities: Vec<String>,
     #[serde(rename(serialize = "AllowAllDevices", deserialize = "allowalldevices"))]
     pub allow_all_devices: bool,
-    pub devices: Vec<Device>,
+    pub devices: Vec<PluginDevice>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
-pub struct Device {
+pub struct PluginDevice {
     pub name: String,
     pub description: String,
     pub settable: Vec<String>,
@@ -83,7 +83,7 @@ pub struct Device {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
-pub struct Mount {
+pub struct PluginMount {
     pub name: String,
     pub description: String,
     pub settable: Vec<String>,
@@ -96,7 +96,7 @@ pub struct Mount {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
-pub struct Env {
+pub struct PluginEnvVar {
     pub name: String,
     pub description: String,
     pub settable: Vec<String>,
@@ -105,7 +105,7 @@ pub struct Env {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
-pub struct Args {
+pub struct PluginArgs {
     pub name: String,
     pub description: String,
     pub settable: Vec<String>,
@@ -123,12 +123,12 @@ pub struct RootFs {
 /// The effective settings: the config's values, changed by `plugin set`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all(serialize = "PascalCase"))]
-pub struct Settings {
-    pub mounts: Vec<Mount>,
+pub struct PluginSettings {
+    pub mounts: Vec<PluginMount>,
     /// Environment variables, as `NAME=value`.
     pub env: Vec<String>,
     pub args: Vec<String>,
-    pub devices: Vec<Device>,
+    pub devices: Vec<PluginDevice>,
 }
 
 /// A host privilege that a plugin requires and the user must grant.
@@ -144,7 +144,7 @@ pub struct Privilege {
 ///
 /// # Errors
 /// The JSON is malformed or a value has the wrong type.
-pub(crate) fn read<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+pub(crate) fn parse_json_case_insensitive<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     let bad = |error: serde_json::Error| Error::invalid(format!("invalid plugin config: {error}"));
     serde_json::from_value(normalize_json_keys(serde_json::from_slice(bytes).map_err(bad)?)).map_err(bad)
 }
@@ -165,7 +165,7 @@ impl PluginConfig {
     ///
     /// # Errors
     /// A required field is missing or invalid, or the socket name escapes its directory.
-    pub(crate) fn check(&self) -> Result<()> {
+    pub(crate) fn validate(&self) -> Result<()> {
         let bad = |why: &str| Err(Error::invalid(format!("invalid plugin config: {why}")));
         if self.entrypoint.is_empty() {
             return bad("Entrypoint is empty");
@@ -190,9 +190,9 @@ impl PluginConfig {
         }
     }
 
-    pub(crate) fn settings(&self) -> Settings {
-        let value = |env: &Env| env.value.as_ref().map(|value| format!("{}={value}", env.name));
-        Settings {
+    pub(crate) fn default_settings(&self) -> PluginSettings {
+        let value = |env: &PluginEnvVar| env.value.as_ref().map(|value| format!("{}={value}", env.name));
+        PluginSettings {
             mounts: self.mounts.clone(),
             env: self.env.iter().filter_map(value).collect(),
             args: self.args.value.clone(),
@@ -202,16 +202,17 @@ impl PluginConfig {
 
     /// Returns the settings for a plugin that is upgraded to this config. They are this config's defaults, except that
     /// environment variables which are still settable keep their values from `other`, the previous settings.
-    pub(crate) fn settings_migrated_from(&self, other: &Settings) -> Settings {
-        let known =
-            |settings: Settings, line: &String| self.set(&settings, std::slice::from_ref(line)).unwrap_or(settings);
-        other.env.iter().fold(self.settings(), known)
+    pub(crate) fn migrate_settings(&self, other: &PluginSettings) -> PluginSettings {
+        let known = |settings: PluginSettings, line: &String| {
+            self.apply_setting_changes(&settings, std::slice::from_ref(line)).unwrap_or(settings)
+        };
+        other.env.iter().fold(self.default_settings(), known)
     }
 
     /// Returns the privileges that the user must grant to the plugin. Their wording matches Docker's, because clients
     /// grant them by sending the same texts back.
     #[must_use]
-    pub fn privileges(&self) -> Vec<Privilege> {
+    pub fn required_privileges(&self) -> Vec<Privilege> {
         let mut out = Vec::new();
         let mut add = |name: &str, description: &str, value: Vec<String>| {
             out.push(Privilege { name: name.into(), description: description.into(), value });
@@ -245,14 +246,14 @@ impl PluginConfig {
     ///
     /// # Errors
     /// The two lists differ.
-    pub(crate) fn check_granted(&self, granted: &[Privilege]) -> Result<()> {
+    pub(crate) fn check_privileges_granted(&self, granted: &[Privilege]) -> Result<()> {
         let sorted = |list: &[Privilege]| {
             let mut list: Vec<_> = list.iter().map(|one| (one.name.clone(), one.value.clone())).collect();
             list.iter_mut().for_each(|(_, value)| value.sort());
             list.sort();
             list
         };
-        if sorted(&self.privileges()) == sorted(granted) {
+        if sorted(&self.required_privileges()) == sorted(granted) {
             return Ok(());
         }
         Err(Error::invalid("incorrect privileges: the granted privileges differ from those that the plugin requires"))
@@ -262,16 +263,20 @@ impl PluginConfig {
     ///
     /// # Errors
     /// A setting is unknown or not settable.
-    pub(crate) fn set(&self, settings: &Settings, assignments: &[String]) -> Result<Settings> {
+    pub(crate) fn apply_setting_changes(
+        &self,
+        settings: &PluginSettings,
+        assignments: &[String],
+    ) -> Result<PluginSettings> {
         let mut next = settings.clone();
         for assignment in assignments {
             let (key, value) = assignment.split_once('=').unwrap_or((assignment, ""));
-            self.set_one(&mut next, key, value)?;
+            self.apply_setting_change(&mut next, key, value)?;
         }
         Ok(next)
     }
 
-    fn set_one(&self, settings: &mut Settings, key: &str, value: &str) -> Result<()> {
+    fn apply_setting_change(&self, settings: &mut PluginSettings, key: &str, value: &str) -> Result<()> {
         let allow = |settable: &[String], field: &str| match settable.iter().any(|one| one == field) {
             true => Ok(()),
             false => Err(Error::invalid(format!("{key:?} is not settable"))),
@@ -303,7 +308,7 @@ impl PluginConfig {
 }
 
 #[cfg(fuzzing)]
-pub(crate) fn fuzz(bytes: &[u8]) {
+pub(crate) fn fuzz_plugin_config(bytes: &[u8]) {
     if let Ok(config) = read::<PluginConfig>(bytes) {
         let _ = config.check();
         let _ = config.check_granted(&config.privileges());
@@ -328,30 +333,30 @@ mod tests {
 
     #[test]
     fn it_is_read_in_any_case_and_written_in_dockers() {
-        let config: PluginConfig = read(SSHFS).unwrap();
-        config.check().unwrap();
+        let config: PluginConfig = parse_json_case_insensitive(SSHFS).unwrap();
+        config.validate().unwrap();
         assert_eq!((config.propagated_mount.as_str(), config.network.kind.as_str()), ("/mnt/volumes", "host"));
         let written = serde_json::to_vec(&config).unwrap();
         assert!(String::from_utf8_lossy(&written).contains(r#""PropagatedMount":"/mnt/volumes""#));
-        assert_eq!(read::<PluginConfig>(&written).unwrap(), config);
+        assert_eq!(parse_json_case_insensitive::<PluginConfig>(&written).unwrap(), config);
     }
 
     #[test]
     fn exactly_what_it_wants_must_be_granted() {
-        let config: PluginConfig = read(SSHFS).unwrap();
-        let mut wanted = config.privileges();
+        let config: PluginConfig = parse_json_case_insensitive(SSHFS).unwrap();
+        let mut wanted = config.required_privileges();
         let names: Vec<&str> = wanted.iter().map(|one| one.name.as_str()).collect();
         assert_eq!(names, ["network", "mount", "mount", "device", "capabilities"]);
         wanted.reverse();
-        config.check_granted(&wanted).unwrap();
+        config.check_privileges_granted(&wanted).unwrap();
         wanted.pop();
-        assert!(config.check_granted(&wanted).is_err());
+        assert!(config.check_privileges_granted(&wanted).is_err());
     }
 
     #[test]
     fn only_what_is_settable_can_be_set() {
-        let config: PluginConfig = read(SSHFS).unwrap();
-        let set = |assignment: &str| config.set(&config.settings(), &[assignment.to_owned()]);
+        let config: PluginConfig = parse_json_case_insensitive(SSHFS).unwrap();
+        let set = |assignment: &str| config.apply_setting_changes(&config.default_settings(), &[assignment.to_owned()]);
         assert_eq!(set("DEBUG=1").unwrap().env, ["DEBUG=1"]);
         assert_eq!(set("sshkeys.source=/root/.ssh/").unwrap().mounts[1].source.as_deref(), Some("/root/.ssh/"));
         assert!(set("NOSUCH=1").is_err() && set("args=x").is_err());
@@ -365,8 +370,11 @@ mod tests {
             r#"{"entrypoint":["/x"],"interface":{"socket":"x.sock","types":["docker.networkdriver/1.0"]}}"#,
             r#"{"entrypoint":["/x"],"interface":{"socket":"x.sock"},"network":{"type":"other"}}"#,
         ] {
-            assert!(read::<PluginConfig>(text.as_bytes()).unwrap().check().is_err(), "{text}");
+            assert!(
+                parse_json_case_insensitive::<PluginConfig>(text.as_bytes()).unwrap().validate().is_err(),
+                "{text}"
+            );
         }
-        assert!(read::<PluginConfig>(br#"{"entrypoint": 3}"#).is_err());
+        assert!(parse_json_case_insensitive::<PluginConfig>(br#"{"entrypoint": 3}"#).is_err());
     }
 }

@@ -2,16 +2,16 @@
 //!
 //! `<data root>/plugins/<id>/` holds our record, `plugin.json`, and an exact copy of the registry's `config.json`.
 
-use super::call::{Address, Plugin};
-use super::config::{self, PluginConfig, Settings};
-use crate::directories::{delete_tree, is_being_removed, subdirectories};
-use crate::mutex::lock;
-use crate::paths::Paths;
-use crate::shared::Shared;
-use crate::state_file::{self, Unreadable};
+use super::client::{PluginAddress, PluginClient};
+use super::config::{self, PluginConfig, PluginSettings};
+use crate::dir_cleanup::{has_removal_suffix, list_subdirectories, remove_dir_tree};
+use crate::mutex::lock_ignoring_poison;
+use crate::paths::EnginePaths;
+use crate::shared_state::SharedEngineState;
+use crate::state_file::{self, UnreadableFileError};
 use serde::{Deserialize, Serialize};
 use skep_model::id::ContainerId;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
 use skep_os::Durability;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub struct PluginInfo {
     /// The full reference that the plugin was pulled from.
     pub reference: String,
     pub enabled: bool,
-    pub settings: Settings,
+    pub settings: PluginSettings,
     pub config: PluginConfig,
     /// The container that the plugin runs in.
     pub container: ContainerId,
@@ -43,29 +43,29 @@ pub(crate) struct InstalledPlugins {
     table: Mutex<BTreeMap<String, PluginInfo>>,
     /// The IDs of the plugins whose `plugin.json` cannot be read. Their data is never cleaned up automatically.
     unreadable: Mutex<BTreeSet<String>>,
-    paths: Arc<Paths>,
+    paths: Arc<EnginePaths>,
 }
 
 impl InstalledPlugins {
-    pub(crate) fn open(shared: &Shared) -> Result<Self> {
+    pub(crate) fn open(shared: &SharedEngineState) -> Result<Self> {
         let root = shared.config.data_root.join("plugins");
         let paths = shared.paths.clone();
-        crate::root_dirs::make(&root)?;
+        crate::data_dir_permissions::create_private_dir(&root)?;
         let mut table = BTreeMap::new();
         let mut unreadable = BTreeSet::new();
-        let (names, complete) = subdirectories(&root);
+        let (names, complete) = list_subdirectories(&root);
         if let Err(error) = complete {
             tracing::error!(directory = %root.display(), %error, "plugins may be missing until the daemon starts again");
             unreadable.insert(String::new());
         }
         for name in names {
             let directory = root.join(&name);
-            match load(&directory.join(RECORD)) {
+            match load_plugin_record(&directory.join(RECORD)) {
                 Ok(Some(plugin)) if plugin.id == name => {
                     table.insert(name, plugin);
                 }
-                _ if is_being_removed(&name) => {
-                    if let Err(error) = delete_tree(&directory) {
+                _ if has_removal_suffix(&name) => {
+                    if let Err(error) = remove_dir_tree(&directory) {
                         tracing::warn!(%error, "cannot delete the files of a removed plugin");
                     }
                 }
@@ -83,19 +83,19 @@ impl InstalledPlugins {
     }
 
     /// Whether this ID or ID prefix may belong to a plugin with an unreadable record.
-    pub(crate) fn is_unreadable(&self, id: &str) -> bool {
-        lock(&self.unreadable).iter().any(|known| known.is_empty() || known.starts_with(id))
+    pub(crate) fn has_unreadable_record(&self, id: &str) -> bool {
+        lock_ignoring_poison(&self.unreadable).iter().any(|known| known.is_empty() || known.starts_with(id))
     }
 
     /// Returns the IDs of the plugins whose directory has no `plugin.json`, because the installation was interrupted or
     /// the file was lost.
     pub(crate) fn ids_without_record(&self) -> Vec<String> {
-        let unreadable = lock(&self.unreadable);
+        let unreadable = lock_ignoring_poison(&self.unreadable);
         unreadable.iter().filter(|id| !id.is_empty() && !self.plugin_dir(id).join(RECORD).exists()).cloned().collect()
     }
 
     pub(crate) fn list(&self) -> Vec<PluginInfo> {
-        lock(&self.table).values().cloned().collect()
+        lock_ignoring_poison(&self.table).values().cloned().collect()
     }
 
     /// Finds a plugin by ID, name (with or without `:latest`) or unique ID prefix.
@@ -103,8 +103,8 @@ impl InstalledPlugins {
     /// # Errors
     /// No installed plugin matches (`plugin "x" not found`).
     pub(crate) fn get(&self, name: &str) -> Result<PluginInfo> {
-        let table = lock(&self.table);
-        let full = Reference::parse(name).map(|reference| reference.with_default_tag().familiar());
+        let table = lock_ignoring_poison(&self.table);
+        let full = ImageReference::parse(name).map(|reference| reference.with_default_tag().to_familiar_string());
         let by_name = table.values().find(|plugin| full.as_ref().is_ok_and(|full| plugin.name == *full));
         let mut by_prefix = table.values().filter(|plugin| !name.is_empty() && plugin.id.starts_with(name));
         let found = by_name.or_else(|| by_prefix.next().filter(|_| by_prefix.next().is_none()));
@@ -117,39 +117,39 @@ impl InstalledPlugins {
 
     pub(crate) fn save(&self, plugin: PluginInfo) -> Result<()> {
         let bytes = serde_json::to_vec(&plugin).map_err(|error| Error::internal(error.to_string()))?;
-        state_file::write(&self.plugin_dir(&plugin.id).join(RECORD), &bytes, Durability::Durable)?;
-        lock(&self.table).insert(plugin.id.clone(), plugin);
+        state_file::write_state_file(&self.plugin_dir(&plugin.id).join(RECORD), &bytes, Durability::Durable)?;
+        lock_ignoring_poison(&self.table).insert(plugin.id.clone(), plugin);
         Ok(())
     }
 
-    pub(crate) fn forget(&self, id: &str) -> Result<()> {
-        lock(&self.table).remove(id);
-        lock(&self.unreadable).remove(id);
-        delete_tree(&self.plugin_dir(id))
+    pub(crate) fn remove(&self, id: &str) -> Result<()> {
+        lock_ignoring_poison(&self.table).remove(id);
+        lock_ignoring_poison(&self.unreadable).remove(id);
+        remove_dir_tree(&self.plugin_dir(id))
     }
 
     /// Returns the managed plugin that a volume driver name refers to, if any.
     ///
     /// # Errors
     /// The plugin is disabled.
-    pub(crate) fn managed_plugin(&self, name: &str) -> Result<Option<Plugin>> {
+    pub(crate) fn client_for_driver_name(&self, name: &str) -> Result<Option<PluginClient>> {
         let Ok(plugin) = self.get(name) else { return Ok(None) };
         if !plugin.enabled {
             return Err(Error::conflict(format!("plugin {} found but disabled", plugin.name)));
         }
-        Ok(Some(self.plugin_handle(&plugin)))
+        Ok(Some(self.plugin_client(&plugin)))
     }
 
     /// Returns handles for all enabled plugins.
-    pub(crate) fn enabled_plugins(&self) -> Vec<Plugin> {
-        self.list().iter().filter(|plugin| plugin.enabled).map(|plugin| self.plugin_handle(plugin)).collect()
+    pub(crate) fn enabled_plugins(&self) -> Vec<PluginClient> {
+        self.list().iter().filter(|plugin| plugin.enabled).map(|plugin| self.plugin_client(plugin)).collect()
     }
 
-    pub(crate) fn plugin_handle(&self, plugin: &PluginInfo) -> Plugin {
+    pub(crate) fn plugin_client(&self, plugin: &PluginInfo) -> PluginClient {
         let dir = self.paths.plugin_run_dir(&plugin.id);
-        Plugin {
+        PluginClient {
             name: plugin.name.clone(),
-            address: Address::Unix(dir.join("s").join(&plugin.config.interface.socket)),
+            address: PluginAddress::Unix(dir.join("s").join(&plugin.config.interface.socket)),
             mounts: Some((plugin.config.propagated_mount.clone().into(), dir.join("m"))),
         }
     }
@@ -163,7 +163,7 @@ pub(crate) fn log_unreadable_record(directory: &Path, reason: &str) {
     );
 }
 
-fn load(path: &Path) -> Result<Option<PluginInfo>, Unreadable> {
+fn load_plugin_record(path: &Path) -> Result<Option<PluginInfo>, UnreadableFileError> {
     let Some(bytes) = state_file::read_bytes(path)? else { return Ok(None) };
-    config::read(&bytes).map(Some).map_err(|error| Unreadable::new(path, error, bytes))
+    config::parse_json_case_insensitive(&bytes).map(Some).map_err(|error| UnreadableFileError::new(path, error, bytes))
 }

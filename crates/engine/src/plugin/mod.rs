@@ -1,16 +1,16 @@
 //! Plugins: programs that extend the engine through Docker's plugin protocol (HTTP on a socket).
 
-mod call;
+mod client;
 pub(crate) mod config;
-mod find;
+mod discovery;
 mod installed;
 pub(crate) mod run_dir;
 pub(crate) mod volume_driver;
 
-pub(crate) use call::Plugin;
+pub(crate) use client::PluginClient;
 #[cfg(fuzzing)]
 pub(crate) use config::fuzz;
-pub use config::{PluginConfig, Privilege, Settings};
-pub(crate) use find::SearchPath;
+pub use config::{PluginConfig, PluginSettings, Privilege};
+pub(crate) use discovery::PluginSearchPath;
 pub use installed::PluginInfo;
 pub(crate) use installed::{InstalledPlugins, log_unreadable_record};

@@ -1,8 +1,8 @@
 //! A managed plugin's run directory. The subdirectory `s` holds the plugin's socket, and `m` holds its propagated
 //! mounts.
 
-use crate::directories::remove_leftovers;
-use crate::paths::Paths;
+use crate::dir_cleanup::remove_dir_best_effort;
+use crate::paths::EnginePaths;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result};
@@ -13,13 +13,13 @@ use std::path::PathBuf;
 ///
 /// # Errors
 /// The directories or the shared mount cannot be created.
-pub(crate) fn create_dirs(paths: &Paths, id: &str) -> Result<()> {
+pub(crate) fn create_dirs(paths: &EnginePaths, id: &str) -> Result<()> {
     let dir = paths.plugin_run_dir(id);
     let shared = dir.join("m");
     for directory in [&shared, &dir.join("s")] {
         std::fs::create_dir_all(directory)?;
     }
-    if crate::sys::propagation::is_shared_mount(&shared)? {
+    if crate::sys::mount_propagation::is_shared_mount(&shared)? {
         return Ok(());
     }
     let change = |source: Option<&PathBuf>, flags| mount(source, &shared, None::<&str>, flags, None::<&str>);
@@ -30,18 +30,18 @@ pub(crate) fn create_dirs(paths: &Paths, id: &str) -> Result<()> {
         .map_err(|errno| Error::internal(format!("share {}: {}", shared.display(), errno.desc())))
 }
 
-pub(crate) fn clear(paths: &Paths, id: &str) {
+pub(crate) fn clear_plugin_run_dir(paths: &EnginePaths, id: &str) {
     let dir = paths.plugin_run_dir(id);
     // It is not a mount point if its setup failed.
     while umount2(&dir.join("m"), MntFlags::MNT_DETACH).is_ok() {}
     let _ = std::fs::remove_dir(dir.join("m"));
-    remove_leftovers(&dir.join("s"));
+    remove_dir_best_effort(&dir.join("s"));
     // Fails with ENOTEMPTY if a mount is stuck, whose content must not be deleted.
     let _ = std::fs::remove_dir(dir);
 }
 
 /// Prepares the run directory before a plugin's container starts. Does nothing for other containers.
-pub(crate) fn prepare(paths: &Paths, info: &ContainerInfo) -> Result<()> {
+pub(crate) fn prepare_plugin_run_dir(paths: &EnginePaths, info: &ContainerInfo) -> Result<()> {
     if info.plugin.is_empty() {
         return Ok(());
     }

@@ -3,24 +3,24 @@
 //! A plugin's state file is written last on installation and deleted first on removal. An interrupted operation
 //! therefore leaves only a container or image without a state file, which the next startup removes.
 
-mod run;
+mod lifecycle;
 
-use crate::container::{Containers, Logs, Registry, RemoveOptions};
-use crate::events::Events;
-use crate::id::new_id;
-use crate::image::{NewImage, PLUGIN_COMMENT, RegistryAuth, compress, unpack};
-use crate::image_usage::Images;
-use crate::paths::Paths;
+use crate::container::{ContainerIndex, ContainerLifecycle, ContainerLogReader, RemoveOptions};
+use crate::events::EventBus;
+use crate::id::generate_id;
+use crate::image::{NewImage, PLUGIN_COMMENT, RegistryAuth, decompress, unpack};
+use crate::image_usage::ImageManager;
+use crate::paths::EnginePaths;
 use crate::plugin::{InstalledPlugins, PluginConfig, PluginInfo, Privilege, config, run_dir};
 use crate::progress::ProgressSender;
-use crate::shared::Shared;
-use crate::tasks::Tasks;
-use crate::volume::Volumes;
+use crate::shared_state::SharedEngineState;
+use crate::task_spawner::AsyncTaskSpawner;
+use crate::volume::VolumeManager;
 use crate::{dedicated_thread, state_file};
 use serde_json::{Value, json};
 use skep_model::container::ContainerConfig;
 use skep_model::id::ContainerId;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
 use skep_os::{Durability, now};
 use std::io::Read;
@@ -35,7 +35,7 @@ const CONFIG_BYTES_MAX: u64 = 1 << 20;
 const CONTENT_BYTES_MAX: u64 = 8 << 30;
 
 /// A plugin's image ID and its raw `config.json`.
-struct PluginContent {
+struct PluginImageAndConfig {
     image: String,
     config: Vec<u8>,
 }
@@ -45,25 +45,25 @@ pub(crate) struct PluginManager {
     /// Serializes the operations that change a plugin.
     turn: tokio::sync::Mutex<()>,
     installed: Arc<InstalledPlugins>,
-    registry: Arc<Registry>,
-    containers: Arc<Containers>,
-    logs: Arc<Logs>,
-    images: Arc<Images>,
-    volumes: Arc<Volumes>,
-    paths: Arc<Paths>,
-    events: Arc<Events>,
-    tasks: Arc<Tasks>,
+    registry: Arc<ContainerIndex>,
+    containers: Arc<ContainerLifecycle>,
+    logs: Arc<ContainerLogReader>,
+    images: Arc<ImageManager>,
+    volumes: Arc<VolumeManager>,
+    paths: Arc<EnginePaths>,
+    events: Arc<EventBus>,
+    tasks: Arc<AsyncTaskSpawner>,
 }
 
 impl PluginManager {
     pub(crate) fn new(
-        shared: &Shared,
+        shared: &SharedEngineState,
         installed: Arc<InstalledPlugins>,
-        registry: Arc<Registry>,
-        containers: Arc<Containers>,
-        logs: Arc<Logs>,
-        images: Arc<Images>,
-        volumes: Arc<Volumes>,
+        registry: Arc<ContainerIndex>,
+        containers: Arc<ContainerLifecycle>,
+        logs: Arc<ContainerLogReader>,
+        images: Arc<ImageManager>,
+        volumes: Arc<VolumeManager>,
     ) -> Self {
         Self {
             turn: tokio::sync::Mutex::default(),
@@ -80,11 +80,17 @@ impl PluginManager {
     }
 
     /// Returns the privileges that a plugin in a registry requires.
-    pub(crate) async fn privileges(&self, remote: &str, auth: Option<RegistryAuth>) -> Result<Vec<Privilege>> {
-        let reference = Reference::parse(remote)?.with_default_tag();
-        let config: PluginConfig = config::read(&self.images.store().plugin_config(&reference, auth.as_ref()).await?)?;
-        config.check()?;
-        Ok(config.privileges())
+    pub(crate) async fn fetch_required_privileges(
+        &self,
+        remote: &str,
+        auth: Option<RegistryAuth>,
+    ) -> Result<Vec<Privilege>> {
+        let reference = ImageReference::parse(remote)?.with_default_tag();
+        let config: PluginConfig = config::parse_json_case_insensitive(
+            &self.images.store().fetch_plugin_config(&reference, auth.as_ref()).await?,
+        )?;
+        config.validate()?;
+        Ok(config.required_privileges())
     }
 
     /// Pulls and installs a plugin in the disabled state. Returns its name.
@@ -97,12 +103,12 @@ impl PluginManager {
         progress: ProgressSender,
     ) -> Result<String> {
         let wanted = if alias.is_empty() { remote } else { alias };
-        self.free_plugin_name(wanted)?;
+        self.require_unused_plugin_name(wanted)?;
         // Pull before taking the lock, so that other plugins do not wait for a registry.
         let (reference, material) = self.fetch_plugin(remote, granted, auth, progress).await?;
         let _turn = self.turn.lock().await;
         let plugin = self.add_plugin(wanted, reference, material).await?;
-        self.events.emit_object("plugin", "pull", &plugin.name, &[("name", &plugin.name)]);
+        self.events.emit_object_event("plugin", "pull", &plugin.name, &[("name", &plugin.name)]);
         Ok(plugin.name)
     }
 
@@ -113,15 +119,17 @@ impl PluginManager {
         granted: &[Privilege],
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
-    ) -> Result<(String, PluginContent)> {
-        let reference = Reference::parse(remote)?.with_default_tag();
-        let wanted: PluginConfig = config::read(&self.images.store().plugin_config(&reference, auth.as_ref()).await?)?;
-        wanted.check()?;
-        wanted.check_granted(granted)?;
+    ) -> Result<(String, PluginImageAndConfig)> {
+        let reference = ImageReference::parse(remote)?.with_default_tag();
+        let wanted: PluginConfig = config::parse_json_case_insensitive(
+            &self.images.store().fetch_plugin_config(&reference, auth.as_ref()).await?,
+        )?;
+        wanted.validate()?;
+        wanted.check_privileges_granted(granted)?;
         let pulled = self.images.store().pull_plugin(&reference, auth.as_ref(), &progress).await?;
-        let material = PluginContent { image: pulled.image.to_string(), config: pulled.config };
+        let material = PluginImageAndConfig { image: pulled.image.to_string(), config: pulled.config };
         // Check again: the tag may have moved to another plugin in between.
-        config::read::<PluginConfig>(&material.config)?.check_granted(granted)?;
+        config::parse_json_case_insensitive::<PluginConfig>(&material.config)?.check_privileges_granted(granted)?;
         let full = format!("{}/{}", reference.registry, reference.repository);
         Ok((format!("{full}:{}", reference.tag.as_deref().unwrap_or("latest")), material))
     }
@@ -136,24 +144,28 @@ impl PluginManager {
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<()> {
-        self.disabled_plugin(name)?;
+        self.require_disabled_plugin(name)?;
         let (reference, material) = self.fetch_plugin(remote, granted, auth, progress).await?;
         let _turn = self.turn.lock().await;
-        let before = self.disabled_plugin(name)?;
-        let config: PluginConfig = config::read(&material.config)?;
-        let settings = config.settings_migrated_from(&before.settings);
+        let before = self.require_disabled_plugin(name)?;
+        let config: PluginConfig = config::parse_json_case_insensitive(&material.config)?;
+        let settings = config.migrate_settings(&before.settings);
         let mut plugin = PluginInfo { reference, config, settings, ..before.clone() };
-        let old_image = self.registry.info(before.container.as_str())?.image_id.clone();
-        plugin.container = self.containers.create(self.plugin_container(&plugin, &material.image)?).await?.0;
+        let old_image = self.registry.find_info(before.container.as_str())?.image_id.clone();
+        plugin.container = self.containers.create(self.plugin_container_spec(&plugin, &material.image)?).await?.0;
         // Once the record is saved, the old container is orphaned and can be swept.
-        state_file::write(&self.installed.plugin_dir(&plugin.id).join(CONFIG), &material.config, Durability::Durable)?;
+        state_file::write_state_file(
+            &self.installed.plugin_dir(&plugin.id).join(CONFIG),
+            &material.config,
+            Durability::Durable,
+        )?;
         self.installed.save(plugin.clone())?;
-        self.discard_plugin(&before.container, &old_image).await;
-        self.events.emit_object("plugin", "upgrade", &plugin.name, &[("name", &plugin.name)]);
+        self.remove_container_and_image(&before.container, &old_image).await;
+        self.events.emit_object_event("plugin", "upgrade", &plugin.name, &[("name", &plugin.name)]);
         Ok(())
     }
 
-    fn disabled_plugin(&self, name: &str) -> Result<PluginInfo> {
+    fn require_disabled_plugin(&self, name: &str) -> Result<PluginInfo> {
         let plugin = self.installed.get(name)?;
         if plugin.enabled {
             return Err(Error::conflict(format!("plugin {} must be disabled before upgrading", plugin.name)));
@@ -167,15 +179,15 @@ impl PluginManager {
         name: &str,
         archive: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<String> {
-        let full_name = self.free_plugin_name(name)?;
-        let directory = self.images.store().temporary();
+        let full_name = self.require_unused_plugin_name(name)?;
+        let directory = self.images.store().new_temp_path();
         let path = directory.path().to_owned();
         let bridge = SyncIoBridge::new(archive);
-        let read = dedicated_thread::start("plugin", move || unpack_plugin(bridge, &path))?;
+        let read = dedicated_thread::spawn("plugin", move || unpack_plugin(bridge, &path))?;
         let config = read.await.map_err(|error| Error::internal(error.to_string()))??;
-        config::read::<PluginConfig>(&config)?.check()?;
-        let layer = self.images.store().commit_dir(None, &directory.path().join("rootfs")).await?;
-        let config = with_layer(&config, &layer.diff_id)?;
+        config::parse_json_case_insensitive::<PluginConfig>(&config)?.validate()?;
+        let layer = self.images.store().commit_upper_dir(None, &directory.path().join("rootfs")).await?;
+        let config = set_rootfs_layer_in_config(&config, &layer.diff_id)?;
         let image = NewImage {
             parent: None,
             platform: String::new(),
@@ -187,20 +199,20 @@ impl PluginManager {
             author: String::new(),
         };
         let image = self.images.store().commit_image(image).await?;
-        let reference = Reference::parse(&full_name)?;
+        let reference = ImageReference::parse(&full_name)?;
         let full = format!("{}/{}:{}", reference.registry, reference.repository, reference.tag.unwrap_or_default());
         let _turn = self.turn.lock().await;
-        let plugin = self.add_plugin(name, full, PluginContent { image, config }).await?;
-        self.events.emit_object("plugin", "create", &plugin.name, &[("name", &plugin.name)]);
+        let plugin = self.add_plugin(name, full, PluginImageAndConfig { image, config }).await?;
+        self.events.emit_object_event("plugin", "create", &plugin.name, &[("name", &plugin.name)]);
         Ok(plugin.name)
     }
 
-    fn free_plugin_name(&self, wanted: &str) -> Result<String> {
-        let reference = Reference::parse(wanted)?.with_default_tag();
+    fn require_unused_plugin_name(&self, wanted: &str) -> Result<String> {
+        let reference = ImageReference::parse(wanted)?.with_default_tag();
         if reference.digest.is_some() {
             return Err(Error::invalid("a plugin's name has a tag, not a digest: give it one with --alias"));
         }
-        let name = reference.familiar();
+        let name = reference.to_familiar_string();
         match self.installed.get(&name) {
             Ok(_) => Err(Error::conflict(format!("plugin \"{name}\" already exists"))),
             Err(_) => Ok(name),
@@ -211,18 +223,18 @@ impl PluginManager {
         self: &Arc<Self>,
         name: &str,
         reference: String,
-        material: PluginContent,
+        material: PluginImageAndConfig,
     ) -> Result<PluginInfo> {
         // The name may have been taken while the plugin was fetched.
-        let name = self.free_plugin_name(name).inspect_err(|_| {
+        let name = self.require_unused_plugin_name(name).inspect_err(|_| {
             if let Err(error) = self.images.remove(&material.image, false) {
                 tracing::debug!(%error, "cannot remove the image of a plugin that was not installed");
             }
         })?;
-        let config: PluginConfig = config::read(&material.config)?;
-        let settings = config.settings();
-        let mut plugin = PluginInfo { id: new_id(), name, reference, settings, config, ..PluginInfo::default() };
-        let spec = self.plugin_container(&plugin, &material.image);
+        let config: PluginConfig = config::parse_json_case_insensitive(&material.config)?;
+        let settings = config.default_settings();
+        let mut plugin = PluginInfo { id: generate_id(), name, reference, settings, config, ..PluginInfo::default() };
+        let spec = self.plugin_container_spec(&plugin, &material.image);
         let made = match spec {
             Ok(spec) => self.containers.create(spec).await,
             Err(error) => Err(error),
@@ -231,19 +243,19 @@ impl PluginManager {
             plugin.container = id;
             let directory = self.installed.plugin_dir(&plugin.id);
             std::fs::create_dir_all(&directory)?;
-            state_file::write(&directory.join(CONFIG), &material.config, Durability::Durable)?;
+            state_file::write_state_file(&directory.join(CONFIG), &material.config, Durability::Durable)?;
             self.installed.save(plugin.clone())
         });
         if let Err(error) = saved {
-            self.discard_plugin(&plugin.container, &material.image).await;
-            run_dir::clear(&self.paths, &plugin.id);
+            self.remove_container_and_image(&plugin.container, &material.image).await;
+            run_dir::clear_plugin_run_dir(&self.paths, &plugin.id);
             return Err(error);
         }
         Ok(plugin)
     }
 
     /// Removes a plugin's container and image. If that fails, they are removed at the next daemon startup.
-    async fn discard_plugin(self: &Arc<Self>, container: &ContainerId, image: &str) {
+    async fn remove_container_and_image(self: &Arc<Self>, container: &ContainerId, image: &str) {
         if !container.is_empty() {
             let options = RemoveOptions { force: true, volumes: true };
             if let Err(error) = self.containers.remove(container.as_str(), options).await {
@@ -255,7 +267,7 @@ impl PluginManager {
     }
 
     /// Changes the settings of a disabled plugin.
-    pub(crate) async fn set(self: &Arc<Self>, name: &str, assignments: &[String]) -> Result<()> {
+    pub(crate) async fn update_settings(self: &Arc<Self>, name: &str, assignments: &[String]) -> Result<()> {
         let _turn = self.turn.lock().await;
         let mut plugin = self.installed.get(name)?;
         if plugin.enabled {
@@ -264,9 +276,9 @@ impl PluginManager {
                 plugin.name
             )));
         }
-        plugin.settings = plugin.config.set(&plugin.settings, assignments)?;
+        plugin.settings = plugin.config.apply_setting_changes(&plugin.settings, assignments)?;
         self.containers
-            .reconfigure(&plugin.container, |before| self.plugin_container(&plugin, &before.image_id))
+            .reconfigure(&plugin.container, |before| self.plugin_container_spec(&plugin, &before.image_id))
             .await?;
         self.installed.save(plugin)
     }
@@ -284,18 +296,18 @@ impl PluginManager {
             self.check_plugin_unused(&plugin)?;
         }
         let image = self.registry.find(plugin.container.as_str()).map(|container| container.info().image_id.clone());
-        self.installed.forget(&plugin.id)?;
-        self.discard_plugin(&plugin.container, &image.unwrap_or_default()).await;
-        run_dir::clear(&self.paths, &plugin.id);
-        self.events.emit_object("plugin", "remove", &plugin.name, &[("name", &plugin.name)]);
+        self.installed.remove(&plugin.id)?;
+        self.remove_container_and_image(&plugin.container, &image.unwrap_or_default()).await;
+        run_dir::clear_plugin_run_dir(&self.paths, &plugin.id);
+        self.events.emit_object_event("plugin", "remove", &plugin.name, &[("name", &plugin.name)]);
         Ok(plugin)
     }
 
     pub(crate) async fn push(&self, name: &str, auth: Option<RegistryAuth>, progress: ProgressSender) -> Result<()> {
         let plugin = self.installed.get(name)?;
-        let reference = Reference::parse(&plugin.name)?;
+        let reference = ImageReference::parse(&plugin.name)?;
         let config = std::fs::read(self.installed.plugin_dir(&plugin.id).join(CONFIG))?;
-        let image = self.registry.info(plugin.container.as_str())?.image_id.clone();
+        let image = self.registry.find_info(plugin.container.as_str())?.image_id.clone();
         self.images.store().push_plugin(&reference, (&image, config), auth.as_ref(), &progress).await
     }
 
@@ -310,8 +322,8 @@ impl PluginManager {
 
 fn unpack_plugin(stream: impl Read, directory: &Path) -> Result<Vec<u8>> {
     std::fs::create_dir(directory)?;
-    let (compression, stream) = compress::detect(stream)?;
-    unpack::unpack(compress::decoder(compression, stream)?.take(CONTENT_BYTES_MAX), directory)?;
+    let (compression, stream) = decompress::detect_compression(stream)?;
+    unpack::unpack_layer(decompress::decompressing_reader(compression, stream)?.take(CONTENT_BYTES_MAX), directory)?;
     let missing = |what: &str| Error::invalid(format!("the directory of a plugin needs {what}"));
     // The archive is untrusted, so neither may be a symlink.
     let is = |name: &str, kind: fn(&std::fs::FileType) -> bool| {
@@ -329,7 +341,7 @@ fn unpack_plugin(stream: impl Read, directory: &Path) -> Result<Vec<u8>> {
 }
 
 /// Sets the `rootfs` field of a plugin config to a single layer.
-fn with_layer(config: &[u8], diff_id: &str) -> Result<Vec<u8>> {
+fn set_rootfs_layer_in_config(config: &[u8], diff_id: &str) -> Result<Vec<u8>> {
     let bad = |error: serde_json::Error| Error::invalid(format!("invalid plugin config: {error}"));
     let mut value: Value = serde_json::from_slice(config).map_err(bad)?;
     if let Some(fields) = value.as_object_mut() {

@@ -1,7 +1,7 @@
 //! The changes in a writable layer, as `docker diff` lists them.
 
-use crate::image::tree;
-use crate::image::{ImageError, ImageResult, is_opaque};
+use crate::image::dir_walk;
+use crate::image::{ImageError, ImageResult, is_opaque_dir};
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{AtFlags, FileType};
 use rustix::io::Errno;
@@ -19,23 +19,24 @@ pub enum ChangeKind {
 
 /// One path that differs from the image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Change {
+pub struct ChangedPath {
     /// The absolute path inside the container.
     pub path: String,
     pub kind: ChangeKind,
 }
 
-pub(super) fn changes(upper: &Path, lower: &[PathBuf]) -> ImageResult<Vec<Change>> {
+pub(super) fn list_changed_paths(upper: &Path, lower: &[PathBuf]) -> ImageResult<Vec<ChangedPath>> {
     let lower = LowerLayers::open(lower)?;
-    let root = tree::open_root(upper)?;
+    let root = dir_walk::open_root_dir(upper)?;
     let changes = std::cell::RefCell::new(Vec::new());
-    let add = |path: &Path, kind| changes.borrow_mut().push(Change { path: format!("/{}", path.display()), kind });
-    tree::walk(
+    let add = |path: &Path, kind| changes.borrow_mut().push(ChangedPath { path: format!("/{}", path.display()), kind });
+    dir_walk::walk_tree(
         root.as_fd(),
         |directory, fd| {
-            if is_opaque(fd) && !directory.as_os_str().is_empty() {
-                let here: BTreeSet<OsString> = names(fd.try_clone_to_owned(), directory)?.into_iter().collect();
-                for name in lower.names(directory)? {
+            if is_opaque_dir(fd) && !directory.as_os_str().is_empty() {
+                let here: BTreeSet<OsString> =
+                    list_entry_names(fd.try_clone_to_owned(), directory)?.into_iter().collect();
+                for name in lower.merged_entry_names(directory)? {
                     if !here.contains(&name) {
                         add(&directory.join(name), ChangeKind::Deleted);
                     }
@@ -60,9 +61,9 @@ pub(super) fn changes(upper: &Path, lower: &[PathBuf]) -> ImageResult<Vec<Change
     Ok(changes)
 }
 
-fn names(directory: std::io::Result<OwnedFd>, path: &Path) -> ImageResult<Vec<OsString>> {
-    let directory = directory.map_err(ImageError::file("listing", path))?;
-    tree::names(&directory).map_err(|e| ImageError::file("listing", path)(e.into()))
+fn list_entry_names(directory: std::io::Result<OwnedFd>, path: &Path) -> ImageResult<Vec<OsString>> {
+    let directory = directory.map_err(ImageError::wrap_file_error("listing", path))?;
+    dir_walk::read_entry_names(&directory).map_err(|e| ImageError::wrap_file_error("listing", path)(e.into()))
 }
 
 /// A merged view of the lower layers.
@@ -73,7 +74,7 @@ struct LowerLayers {
 
 /// The result of looking up a path in one layer.
 #[derive(Debug, PartialEq, Eq)]
-enum LayerLookup {
+enum LayerLookupResult {
     /// The path exists in this layer. `merges` is set if it is a directory whose content is merged with that of lower
     /// layers.
     Here { merges: bool },
@@ -85,33 +86,35 @@ enum LayerLookup {
 
 impl LowerLayers {
     fn open(layers: &[PathBuf]) -> ImageResult<Self> {
-        Ok(Self { roots: layers.iter().map(|path| tree::open_root(path)).collect::<ImageResult<_>>()? })
+        Ok(Self { roots: layers.iter().map(|path| dir_walk::open_root_dir(path)).collect::<ImageResult<_>>()? })
     }
 
     fn contains(&self, path: &Path) -> ImageResult<bool> {
         for root in &self.roots {
             match lookup_in_layer(root, path)? {
-                LayerLookup::Here { .. } => return Ok(true),
-                LayerLookup::Hidden => return Ok(false),
-                LayerLookup::No => {}
+                LayerLookupResult::Here { .. } => return Ok(true),
+                LayerLookupResult::Hidden => return Ok(false),
+                LayerLookupResult::No => {}
             }
         }
         Ok(false)
     }
 
     /// Returns the names in a directory, merged across all layers.
-    fn names(&self, path: &Path) -> ImageResult<BTreeSet<OsString>> {
+    fn merged_entry_names(&self, path: &Path) -> ImageResult<BTreeSet<OsString>> {
         let mut seen = BTreeSet::new();
         let mut hidden = BTreeSet::new();
         for root in &self.roots {
             match lookup_in_layer(root, path)? {
-                LayerLookup::No => continue,
-                LayerLookup::Hidden => break,
-                LayerLookup::Here { merges } => {
-                    if let Ok(directory) = tree::open_dir(root.as_fd(), path) {
-                        for name in names(Ok(directory), path)? {
+                LayerLookupResult::No => continue,
+                LayerLookupResult::Hidden => break,
+                LayerLookupResult::Here { merges } => {
+                    if let Ok(directory) = dir_walk::open_dir_no_symlinks(root.as_fd(), path) {
+                        for name in list_entry_names(Ok(directory), path)? {
                             let is_new = !hidden.contains(&name);
-                            if is_new && matches!(lookup_in_layer(root, &path.join(&name))?, LayerLookup::Here { .. }) {
+                            if is_new
+                                && matches!(lookup_in_layer(root, &path.join(&name))?, LayerLookupResult::Here { .. })
+                            {
                                 seen.insert(name);
                             } else {
                                 hidden.insert(name);
@@ -129,29 +132,29 @@ impl LowerLayers {
 }
 
 /// Looks up `path` in one layer, honouring whiteouts and opaque directories along the way.
-fn lookup_in_layer(root: &OwnedFd, path: &Path) -> ImageResult<LayerLookup> {
-    let failed = |e: Errno| ImageError::file("looking at", path)(e.into());
-    let mut directory = tree::open_dir(root.as_fd(), Path::new("")).map_err(failed)?;
+fn lookup_in_layer(root: &OwnedFd, path: &Path) -> ImageResult<LayerLookupResult> {
+    let failed = |e: Errno| ImageError::wrap_file_error("looking at", path)(e.into());
+    let mut directory = dir_walk::open_dir_no_symlinks(root.as_fd(), Path::new("")).map_err(failed)?;
     let mut hides = false;
     let mut components = path.components().peekable();
     while let Some(component) = components.next() {
         let name = component.as_os_str();
         let stat = match rustix::fs::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
-            Err(Errno::NOENT) => return Ok(if hides { LayerLookup::Hidden } else { LayerLookup::No }),
+            Err(Errno::NOENT) => return Ok(if hides { LayerLookupResult::Hidden } else { LayerLookupResult::No }),
             Err(e) => return Err(failed(e)),
         };
         let kind = FileType::from_raw_mode(stat.st_mode);
         if kind == FileType::CharacterDevice && stat.st_rdev == 0 {
-            return Ok(LayerLookup::Hidden);
+            return Ok(LayerLookupResult::Hidden);
         }
         let is_last = components.peek().is_none();
         if kind != FileType::Directory {
             // A file in place of a parent directory hides that directory in lower layers.
-            return Ok(if is_last { LayerLookup::Here { merges: false } } else { LayerLookup::Hidden });
+            return Ok(if is_last { LayerLookupResult::Here { merges: false } } else { LayerLookupResult::Hidden });
         }
-        directory = tree::open_dir(directory.as_fd(), Path::new(name)).map_err(failed)?;
-        hides |= is_opaque(directory.as_fd());
+        directory = dir_walk::open_dir_no_symlinks(directory.as_fd(), Path::new(name)).map_err(failed)?;
+        hides |= is_opaque_dir(directory.as_fd());
     }
-    Ok(LayerLookup::Here { merges: !hides })
+    Ok(LayerLookupResult::Here { merges: !hides })
 }

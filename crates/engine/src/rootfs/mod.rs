@@ -7,13 +7,13 @@ mod changes;
 mod mount;
 pub(crate) mod mount_points;
 
-pub use changes::{Change, ChangeKind};
+pub use changes::{ChangeKind, ChangedPath};
 pub(crate) use mount::OverlayOptions;
 pub use mount::{DetachedMount, mount_layers};
 
-use crate::image::tree;
-pub use crate::image::tree::size;
-use skep_model::shim::OverlayMount;
+use crate::image::dir_walk;
+pub use crate::image::dir_walk::total_file_size;
+use skep_model::shim_protocol::OverlayMount;
 use skep_model::{Error, Result};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ const OVERLAYFS_MAGIC: i64 = 0x794c_7630;
 
 /// The paths of one container's writable layer. Constructing this does no I/O.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rootfs {
+pub struct OverlayDirs {
     /// The container's writable layer.
     pub upper: PathBuf,
     /// The overlayfs work directory.
@@ -33,9 +33,9 @@ pub struct Rootfs {
     pub merged: PathBuf,
 }
 
-impl Rootfs {
+impl OverlayDirs {
     /// Returns a container's overlay paths, whether or not they exist.
-    pub fn at(data_root: &Path, container_id: &str) -> Self {
+    pub fn for_container(data_root: &Path, container_id: &str) -> Self {
         let base = container_overlay_dir(data_root, container_id);
         Self { upper: base.join("diff"), work: base.join("work"), merged: base.join("merged") }
     }
@@ -45,14 +45,14 @@ impl Rootfs {
     /// # Errors
     /// They already exist, or the data root is on overlayfs, which cannot hold another overlay's upper layer.
     pub fn create(data_root: &Path, container_id: &str) -> Result<Self> {
-        let rootfs = Self::at(data_root, container_id);
+        let rootfs = Self::for_container(data_root, container_id);
         let base = container_overlay_dir(data_root, container_id);
         let make = |path: &Path, mode: u32| {
             std::fs::DirBuilder::new().mode(mode).create(path).map_err(|e| path_error("making", path, &e))
         };
         let all = base.parent().unwrap_or(data_root);
         std::fs::create_dir_all(all).map_err(|e| path_error("making", all, &e))?;
-        refuse_overlay(all)?;
+        reject_dir_on_overlayfs(all)?;
         make(&base, 0o710)?;
         make(&rootfs.upper, 0o755)?;
         // This is the container's root directory, so the daemon's umask must not restrict it.
@@ -66,12 +66,12 @@ impl Rootfs {
     /// Removes a container's overlay directories and any mount left by a crash. Succeeds if they are already gone.
     /// Blocking.
     pub fn remove(data_root: &Path, container_id: &str) -> Result<()> {
-        mount::detach(&Self::at(data_root, container_id).merged)?;
-        tree::remove_path(&container_overlay_dir(data_root, container_id)).map_err(Error::from)
+        mount::unmount_lazily(&Self::for_container(data_root, container_id).merged)?;
+        dir_walk::remove_path_recursively(&container_overlay_dir(data_root, container_id)).map_err(Error::from)
     }
 
     /// Returns the overlay for the shim to mount. `lower` lists the layers topmost first.
-    pub fn overlay(&self, lower: Vec<PathBuf>) -> OverlayMount {
+    pub fn to_overlay_mount(&self, lower: Vec<PathBuf>) -> OverlayMount {
         OverlayMount { lower, upper: self.upper.clone(), work: self.work.clone() }
     }
 
@@ -80,19 +80,19 @@ impl Rootfs {
     ///
     /// Do not use this for a running container, whose own mount holds the upper directory; use `/proc/<pid>/root`
     /// instead. Blocking.
-    pub fn with_mounted<T>(&self, lower: &[PathBuf], work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
-        let mounted = mount::mount_overlay(&self.overlay(lower.to_vec()), &self.merged)?;
+    pub fn with_mounted_rootfs<T>(&self, lower: &[PathBuf], work: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+        let mounted = mount::mount_overlay(&self.to_overlay_mount(lower.to_vec()), &self.merged)?;
         work(mounted.path())
     }
 
     /// Lists the differences from the layers below, sorted by path: `docker diff`. Blocking.
-    pub fn changes(&self, lower: &[PathBuf]) -> Result<Vec<Change>> {
-        changes::changes(&self.upper, lower).map_err(Error::from)
+    pub fn list_changes(&self, lower: &[PathBuf]) -> Result<Vec<ChangedPath>> {
+        changes::list_changed_paths(&self.upper, lower).map_err(Error::from)
     }
 
     /// Returns the total size of the files in the writable layer. Blocking.
-    pub fn size(&self) -> Result<u64> {
-        size(&self.upper)
+    pub fn writable_layer_size(&self) -> Result<u64> {
+        total_file_size(&self.upper)
     }
 }
 
@@ -100,7 +100,7 @@ fn container_overlay_dir(data_root: &Path, container_id: &str) -> PathBuf {
     data_root.join("overlay").join(container_id)
 }
 
-fn refuse_overlay(directory: &Path) -> Result<()> {
+fn reject_dir_on_overlayfs(directory: &Path) -> Result<()> {
     let stat = rustix::fs::statfs(directory).map_err(|e| path_error("looking at", directory, &e.into()))?;
     if stat.f_type == OVERLAYFS_MAGIC {
         return Err(Error::internal(format!(

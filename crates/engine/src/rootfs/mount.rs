@@ -1,11 +1,11 @@
 //! Short-lived overlayfs mounts through which the engine itself accesses the files of an image or container.
 
-use super::{path_error, refuse_overlay};
+use super::{path_error, reject_dir_on_overlayfs};
 use rustix::fd::{AsRawFd, OwnedFd};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
-use skep_model::shim::OverlayMount;
+use skep_model::shim_protocol::OverlayMount;
 use skep_model::{Error, Result};
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
@@ -37,14 +37,14 @@ pub fn mount_layers(lower: &[PathBuf], at: &Path) -> Result<DetachedMount> {
     match lower {
         [] => Err(Error::internal("no layers to mount")),
         // Overlayfs needs at least two layers; a single one can be used directly.
-        [only] => open_mounted(only),
-        _ => mount(lower, None, at),
+        [only] => open_mount_root(only),
+        _ => mount_detached(lower, None, at),
     }
 }
 
 pub(super) fn mount_overlay(overlay: &OverlayMount, at: &Path) -> Result<DetachedMount> {
-    refuse_overlay(&overlay.upper)?;
-    mount(&overlay.lower, Some((&overlay.upper, &overlay.work)), at)
+    reject_dir_on_overlayfs(&overlay.upper)?;
+    mount_detached(&overlay.lower, Some((&overlay.upper, &overlay.work)), at)
 }
 
 /// The options of an overlay mount.
@@ -63,11 +63,14 @@ impl OverlayOptions {
         }
         let mut layers = Vec::new();
         let mut options =
-            format_options(lower.iter().map(|path| escape_path(path)).collect::<Result<Vec<_>>>()?, &more);
+            format_overlay_options(lower.iter().map(|path| escape_path(path)).collect::<Result<Vec<_>>>()?, &more);
         if options.len() > OPTIONS_BYTES_MAX {
             // With many layers, use the shorter `/proc/self/fd` paths.
-            layers = lower.iter().map(|path| open_path(path)).collect::<Result<_>>()?;
-            options = self::format_options(layers.iter().map(|fd| fd_path(fd).display().to_string()).collect(), &more);
+            layers = lower.iter().map(|path| open_path_fd(path)).collect::<Result<_>>()?;
+            options = self::format_overlay_options(
+                layers.iter().map(|fd| proc_fd_path(fd).display().to_string()).collect(),
+                &more,
+            );
         }
         if options.len() > OPTIONS_BYTES_MAX {
             return Err(Error::invalid(format!("{} layers are more than can be mounted", lower.len())));
@@ -78,41 +81,41 @@ impl OverlayOptions {
 }
 
 /// Mounts an overlay on `at` and detaches it immediately. The returned descriptor keeps it alive.
-fn mount(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<DetachedMount> {
+fn mount_detached(lower: &[PathBuf], upper: Option<(&Path, &Path)>, at: &Path) -> Result<DetachedMount> {
     let stack = OverlayOptions::new(lower, upper)?;
     let refused = |e: Errno| path_error("mounting overlayfs on", at, &e.into());
     rustix::mount::mount("overlay", at, "overlay", MountFlags::empty(), stack.options.as_c_str()).map_err(refused)?;
-    let mounted = open_mounted(at);
-    detach(at)?;
+    let mounted = open_mount_root(at);
+    unmount_lazily(at)?;
     mounted
 }
 
 /// Formats the overlayfs mount options. They include `redirect_dir=off`, so that a renamed directory is copied and the
 /// upper directory can be stored as a self-contained layer.
-fn format_options(lower: Vec<String>, more: &str) -> String {
+fn format_overlay_options(lower: Vec<String>, more: &str) -> String {
     format!("lowerdir={}{more},redirect_dir=off,metacopy=off,index=off", lower.join(":"))
 }
 
 /// Lazily unmounts `at`. Succeeds if nothing is mounted there.
-pub(super) fn detach(at: &Path) -> Result<()> {
+pub(super) fn unmount_lazily(at: &Path) -> Result<()> {
     match rustix::mount::unmount(at, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
         Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
         Err(e) => Err(path_error("unmounting", at, &e.into())),
     }
 }
 
-fn open_mounted(path: &Path) -> Result<DetachedMount> {
-    let root = open_path(path)?;
-    let path = fd_path(&root);
+fn open_mount_root(path: &Path) -> Result<DetachedMount> {
+    let root = open_path_fd(path)?;
+    let path = proc_fd_path(&root);
     Ok(DetachedMount { _root: root, path })
 }
 
-fn open_path(path: &Path) -> Result<OwnedFd> {
+fn open_path_fd(path: &Path) -> Result<OwnedFd> {
     rustix::fs::open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .map_err(|e| path_error("opening", path, &e.into()))
 }
 
-fn fd_path(fd: &OwnedFd) -> PathBuf {
+fn proc_fd_path(fd: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }
 

@@ -13,17 +13,17 @@ const STANDARD_MOUNT_POINTS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "et
 /// Finds the empty files and directories that the runtime created as mount points in the writable layer `upper`, and
 /// returns their relative paths. `layers` are the image's layers, topmost first. `mounts` are the absolute mount
 /// targets to check besides standard ones such as `/proc`.
-pub(crate) fn find_created(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
+pub(crate) fn find_created_mount_points(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
     let mut made = BTreeSet::new();
-    for path in with_parents(mounts).iter().map(String::as_str).chain(STANDARD_MOUNT_POINTS) {
+    for path in paths_with_ancestors(mounts).iter().map(String::as_str).chain(STANDARD_MOUNT_POINTS) {
         let Ok(found) = upper.join(path).symlink_metadata() else { continue };
         let is_empty = match found.is_dir() {
-            true => contains_only(&upper.join(path), |name| made.contains(&Path::new(path).join(name))),
+            true => all_dir_entries_match(&upper.join(path), |name| made.contains(&Path::new(path).join(name))),
             false => found.is_file() && found.len() == 0,
         };
         // A directory that the image also has counts as a change only if its mode or owner differs.
         let is_new =
-            metadata_in_image(layers, path).is_none_or(|below| found.is_dir() && same_directory(&found, &below));
+            metadata_in_image(layers, path).is_none_or(|below| found.is_dir() && has_same_dir_metadata(&found, &below));
         if is_empty && is_new {
             made.insert(path.into());
         }
@@ -31,13 +31,13 @@ pub(crate) fn find_created(upper: &Path, layers: &[PathBuf], mounts: &[String]) 
     made
 }
 
-fn contains_only(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> bool {
+fn all_dir_entries_match(directory: &Path, is_known: impl Fn(&OsStr) -> bool) -> bool {
     let names = std::fs::read_dir(directory);
     names.is_ok_and(|mut names| names.all(|entry| entry.is_ok_and(|entry| is_known(&entry.file_name()))))
 }
 
 /// Returns the mount points and their parent directories, deepest first.
-fn with_parents(mounts: &[String]) -> Vec<String> {
+fn paths_with_ancestors(mounts: &[String]) -> Vec<String> {
     let mut paths = Vec::new();
     for mount in mounts {
         let mut path = mount.trim_matches('/');
@@ -58,7 +58,7 @@ fn metadata_in_image(layers: &[PathBuf], path: &str) -> Option<Metadata> {
     (!is_whiteout).then_some(found)
 }
 
-fn same_directory(one: &Metadata, other: &Metadata) -> bool {
+fn has_same_dir_metadata(one: &Metadata, other: &Metadata) -> bool {
     other.is_dir() && (one.mode(), one.uid(), one.gid()) == (other.mode(), other.uid(), other.gid())
 }
 
@@ -81,7 +81,7 @@ mod tests {
         fs::write(upper.join("etc/resolv.conf"), "written by the command").unwrap();
         fs::write(upper.join("dev/node"), "").unwrap();
         let check = |mounts: &[String], expect: &[&str]| {
-            let made = find_created(&upper, std::slice::from_ref(&layer), mounts);
+            let made = find_created_mount_points(&upper, std::slice::from_ref(&layer), mounts);
             assert_eq!(made.iter().map(|path| path.to_str().unwrap()).collect::<Vec<_>>(), expect);
         };
         check(&["/data/deep/er".to_owned()], &["data", "data/deep", "data/deep/er", "etc/hosts", "proc"]);

@@ -25,8 +25,8 @@ impl Scratch {
         vec![self.dir.path().join("high"), self.dir.path().join("low")]
     }
 
-    fn create(&self) -> Rootfs {
-        Rootfs::create(self.dir.path(), "c1").unwrap()
+    fn create(&self) -> OverlayDirs {
+        OverlayDirs::create(self.dir.path(), "c1").unwrap()
     }
 }
 
@@ -39,7 +39,7 @@ fn is_mounted(path: &Path) -> bool {
 fn a_mount_shows_all_layers_and_writes_to_the_upper_one() {
     let scratch = Scratch::new();
     let rootfs = scratch.create();
-    let seen = rootfs.with_mounted(&scratch.lower(), |root| {
+    let seen = rootfs.with_mounted_rootfs(&scratch.lower(), |root| {
         std::fs::write(root.join("etc/new"), "new").unwrap();
         assert!(!is_mounted(&rootfs.merged), "nobody else sees the mount");
         Ok(std::fs::read_to_string(root.join("etc/high")).unwrap()
@@ -47,12 +47,12 @@ fn a_mount_shows_all_layers_and_writes_to_the_upper_one() {
     });
     assert_eq!(seen.unwrap(), "highlow");
     assert_eq!(std::fs::read_to_string(rootfs.upper.join("etc/new")).unwrap(), "new");
-    assert_eq!(rootfs.size().unwrap(), 3);
-    let failed: Result<()> = rootfs.with_mounted(&scratch.lower(), |_| Err(Error::internal("no")));
+    assert_eq!(rootfs.writable_layer_size().unwrap(), 3);
+    let failed: Result<()> = rootfs.with_mounted_rootfs(&scratch.lower(), |_| Err(Error::internal("no")));
     assert!(failed.is_err() && !is_mounted(&rootfs.merged));
-    Rootfs::remove(scratch.dir.path(), "c1").unwrap();
+    OverlayDirs::remove(scratch.dir.path(), "c1").unwrap();
     assert!(!rootfs.upper.exists());
-    Rootfs::remove(scratch.dir.path(), "c1").unwrap();
+    OverlayDirs::remove(scratch.dir.path(), "c1").unwrap();
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn changes_are_listed_as_docker_does() {
     let scratch = Scratch::new();
     let rootfs = scratch.create();
     rootfs
-        .with_mounted(&scratch.lower(), |root| {
+        .with_mounted_rootfs(&scratch.lower(), |root| {
             std::fs::remove_file(root.join("etc/gone")).unwrap();
             std::fs::write(root.join("etc/keep"), "changed").unwrap();
             std::fs::write(root.join("etc/new"), "new").unwrap();
@@ -70,7 +70,7 @@ fn changes_are_listed_as_docker_does() {
             Ok(())
         })
         .unwrap();
-    let changes = rootfs.changes(&scratch.lower()).unwrap();
+    let changes = rootfs.list_changes(&scratch.lower()).unwrap();
     let lines: Vec<String> = changes.iter().map(|c| format!("{:?} {}", c.kind, c.path)).collect();
     assert_eq!(
         lines,
@@ -107,8 +107,9 @@ fn paths_with_separators_are_mounted() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = dir.path().join("a:b,c\\d");
     write(scratch.join("low/file"), "x");
-    let rootfs = Rootfs::create(&scratch, "c1").unwrap();
-    let entries = rootfs.with_mounted(&[scratch.join("low")], |root| Ok(std::fs::read_dir(root).unwrap().count()));
+    let rootfs = OverlayDirs::create(&scratch, "c1").unwrap();
+    let entries =
+        rootfs.with_mounted_rootfs(&[scratch.join("low")], |root| Ok(std::fs::read_dir(root).unwrap().count()));
     assert_eq!(entries.unwrap(), 1);
 }
 
@@ -116,7 +117,7 @@ fn paths_with_separators_are_mounted() {
 fn an_overlay_as_data_root_is_refused_with_a_reason() {
     let scratch = Scratch::new();
     let rootfs = scratch.create();
-    let error = rootfs.with_mounted(&scratch.lower(), |root| Rootfs::create(root, "c2")).unwrap_err();
+    let error = rootfs.with_mounted_rootfs(&scratch.lower(), |root| OverlayDirs::create(root, "c2")).unwrap_err();
     assert!(error.message.contains("is on overlayfs"), "{error}");
 }
 
@@ -126,5 +127,5 @@ fn whiteouts_of_nothing_are_no_change() {
     let rootfs = scratch.create();
     let gone = rootfs.upper.join("never");
     rustix::fs::mknodat(rustix::fs::CWD, gone, FileType::CharacterDevice, Mode::empty(), 0).unwrap();
-    assert_eq!(rootfs.changes(&scratch.lower()).unwrap(), []);
+    assert_eq!(rootfs.list_changes(&scratch.lower()).unwrap(), []);
 }

@@ -22,7 +22,7 @@ pub struct DiskSpace {
 
 impl DiskSpace {
     /// Measures the file system that holds `file`.
-    pub(crate) fn of(file: impl AsFd) -> io::Result<Self> {
+    pub(crate) fn measure(file: impl AsFd) -> io::Result<Self> {
         let found = rustix::fs::fstatvfs(file)?;
         Ok(Self::new(found.f_blocks.saturating_mul(found.f_frsize), found.f_bavail.saturating_mul(found.f_frsize)))
     }
@@ -50,13 +50,13 @@ impl FreeSpaceGuard {
     ///
     /// # Errors
     /// [`io::ErrorKind::StorageFull`] if the free space has fallen to the safety margin.
-    pub(crate) fn check_write(&mut self, file: impl AsFd, bytes: usize) -> io::Result<()> {
+    pub(crate) fn check_space_for_write(&mut self, file: impl AsFd, bytes: usize) -> io::Result<()> {
         self.unchecked_bytes += bytes as u64;
         if self.unchecked_bytes < CHECK_BYTES {
             return Ok(());
         }
         self.unchecked_bytes = 0;
-        let space = DiskSpace::of(file)?;
+        let space = DiskSpace::measure(file)?;
         if space.has_room_for(CHECK_BYTES) {
             return Ok(());
         }

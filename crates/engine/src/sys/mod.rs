@@ -1,13 +1,13 @@
 //! The engine's low-level system calls, including those without a safe wrapper, and host probing at startup.
 #![allow(unsafe_code)]
 
+pub(crate) mod detached_mounts;
 pub mod disk_space;
-pub mod kernel;
-mod legacy_overlay;
-pub(crate) mod mounts;
+pub mod kernel_features;
+pub(crate) mod mount_propagation;
+mod old_kernel_overlayfs;
+pub(crate) mod openat2_retry;
 pub(crate) mod process;
-pub(crate) mod propagation;
-pub(crate) mod remount;
-pub(crate) mod resolve;
-pub(crate) mod stopped_rootfs;
+pub(crate) mod socket_remount;
+pub(crate) mod stopped_container_rootfs;
 pub(crate) mod writeback;

@@ -1,6 +1,6 @@
 //! Process helpers: running the shim without exposing our binary to containers, and handling PID reuse.
 
-use super::{legacy_overlay, mounts};
+use super::{detached_mounts, old_kernel_overlayfs};
 use procfs::FromRead;
 use procfs::process::Stat;
 use rustix::mount::{MountFlags, OpenTreeFlags, mount_bind, mount_remount, open_tree};
@@ -27,7 +27,7 @@ impl ShimBinary {
     /// Opens the shim executable at `path` through a read-only mount, or directly if mounting is not permitted.
     /// `monitor_bytes` is the small program that a shim executes once its container runs.
     pub(crate) fn open(path: &Path, monitor_bytes: &'static [u8]) -> Self {
-        let readonly = detach_readonly(path)
+        let readonly = create_readonly_mount(path)
             .inspect_err(|error| tracing::warn!(%error, "cannot protect the shim's binary from containers"))
             .ok();
         Self { path: path.to_owned(), readonly, monitor_bytes, monitor: OnceLock::new() }
@@ -35,9 +35,9 @@ impl ShimBinary {
 
     /// Returns a memfd with the monitor program, which is handed to a new shim as its stdout. If the memfd cannot be
     /// created, returns `/dev/null`, and the shim then supervises its container without switching to the monitor.
-    pub(crate) fn monitor(&self) -> std::io::Result<Stdio> {
+    pub(crate) fn monitor_binary_as_stdio(&self) -> std::io::Result<Stdio> {
         let file = self.monitor.get_or_init(|| {
-            skep_os::memory_program(c"skep-monitor", self.monitor_bytes)
+            skep_os::create_executable_memfd(c"skep-monitor", self.monitor_bytes)
                 .inspect_err(
                     |error| tracing::warn!(%error, "cannot execute the monitor from a memfd: shims use more memory"),
                 )
@@ -47,7 +47,7 @@ impl ShimBinary {
     }
 
     /// Returns the path to execute in order to start a shim.
-    pub(crate) fn executable(&self) -> PathBuf {
+    pub(crate) fn executable_path(&self) -> PathBuf {
         match &self.readonly {
             Some(fd) => PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd())),
             None => self.path.clone(),
@@ -55,35 +55,35 @@ impl ShimBinary {
     }
 }
 
-fn detach_readonly(path: &Path) -> std::io::Result<OwnedFd> {
-    if !mounts::has_mount_setattr() {
-        return detach_readonly_by_thread(path);
+fn create_readonly_mount(path: &Path) -> std::io::Result<OwnedFd> {
+    if !detached_mounts::has_mount_setattr() {
+        return readonly_mount_for_old_kernels(path);
     }
-    let mount = copy_of_mount(path)?;
-    mounts::set_readonly(&mount, false)?;
+    let mount = clone_mount(path)?;
+    detached_mounts::set_mount_readonly(&mount, false)?;
     Ok(mount)
 }
 
-fn copy_of_mount(path: &Path) -> std::io::Result<OwnedFd> {
+fn clone_mount(path: &Path) -> std::io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     Ok(open_tree(rustix::fs::CWD, path, flags)?)
 }
 
 /// Creates a detached read-only mount on kernels before 5.12, by remounting it in a temporary thread's mount namespace
 /// and cloning the result.
-fn detach_readonly_by_thread(path: &Path) -> std::io::Result<OwnedFd> {
+fn readonly_mount_for_old_kernels(path: &Path) -> std::io::Result<OwnedFd> {
     let work = || {
-        legacy_overlay::enter_own_namespace()?;
+        old_kernel_overlayfs::unshare_mount_namespace()?;
         mount_bind(path, path)?;
         mount_remount(path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
-        copy_of_mount(path)
+        clone_mount(path)
     };
     let joined = std::thread::scope(|scope| scope.spawn(work).join());
     joined.unwrap_or_else(|_| Err(std::io::Error::other("a mounting thread panicked")))
 }
 
 /// Returns a process's start time in clock ticks since boot, or `None` if it has exited.
-pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
+pub(crate) fn process_start_time_ticks(pid: u32) -> Option<u64> {
     // Reading fails once the process has been reaped.
     let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
     let has_exited = matches!(stat.state, 'Z' | 'X');
@@ -92,11 +92,11 @@ pub(crate) fn start_ticks(pid: u32) -> Option<u64> {
 
 /// Whether the process with this PID and start time is still running.
 pub(crate) fn is_alive(pid: u32, ticks: u64) -> bool {
-    pid != 0 && start_ticks(pid) == Some(ticks)
+    pid != 0 && process_start_time_ticks(pid) == Some(ticks)
 }
 
 /// Opens a pidfd, which keeps referring to the same process even if the PID is reused.
-pub(crate) fn open_pid(pid: u32) -> std::io::Result<OwnedFd> {
+pub(crate) fn open_pidfd(pid: u32) -> std::io::Result<OwnedFd> {
     let pid = libc::pid_t::try_from(pid).map_err(|_| std::io::Error::from(std::io::ErrorKind::InvalidInput))?;
     // SAFETY: takes two integers and returns a new descriptor.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
@@ -117,8 +117,8 @@ pub(crate) fn kill_on_parent_death(command: &mut tokio::process::Command) {
 }
 
 /// Sends SIGKILL to the process with this PID and start time, never to one that reused the PID.
-pub(crate) fn kill(pid: u32, ticks: u64) {
-    let Ok(process) = open_pid(pid) else { return };
+pub(crate) fn kill_if_same_process(pid: u32, ticks: u64) {
+    let Ok(process) = open_pidfd(pid) else { return };
     if is_alive(pid, ticks) {
         // Fails only with ESRCH, when the process has ended by itself.
         let _ = rustix::process::pidfd_send_signal(&process, rustix::process::Signal::KILL);
@@ -126,7 +126,10 @@ pub(crate) fn kill(pid: u32, ticks: u64) {
 }
 
 /// Registers a descriptor with the Tokio runtime for readiness events.
-pub(crate) fn watch(fd: OwnedFd, interest: tokio::io::Interest) -> std::io::Result<tokio::io::unix::AsyncFd<OwnedFd>> {
+pub(crate) fn register_async_fd(
+    fd: OwnedFd,
+    interest: tokio::io::Interest,
+) -> std::io::Result<tokio::io::unix::AsyncFd<OwnedFd>> {
     // SAFETY: an `OwnedFd` names the same open file until it is dropped, and it is
     // dropped only after it was taken off the runtime's list.
     let watched = unsafe { tokio::io::unix::AsyncFd::register_with_interest(fd, interest) };

@@ -30,24 +30,24 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
     }
     let copies = VolumeTransfers::new(directory.path().to_owned());
     let pass = |is_last| {
-        let pass = MovePass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
-        copies.send(("v", &from), &MovePassHeader::default(), &pass, Vec::new()).unwrap()
+        let pass = VolumeMovePass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
+        copies.send_move_pass(("v", &from), &VolumeMoveHeader::default(), &pass, Vec::new()).unwrap()
     };
-    copies.receive("v", &pass(false)[..]).unwrap();
+    copies.receive_move_pass("v", &pass(false)[..]).unwrap();
     shell(
         &from,
         "touch -r same-size time; echo 2 >same-size; touch -r time same-size; rm -r gone; mv old new; echo f >gone",
     );
     let second = pass(true);
     assert!(second.len() < 10_000, "{}", second.len());
-    copies.receive("v", &second[..]).unwrap();
-    copies.swap_in("v", &to).unwrap();
+    copies.receive_move_pass("v", &second[..]).unwrap();
+    copies.swap_in_staged_content("v", &to).unwrap();
     assert_eq!(listing(&to), listing(&from));
     assert_eq!(xattr::get(to.join("a"), "trusted.overlay.opaque").unwrap().unwrap(), b"y");
 
-    assert!(copies.receive("v", &second[..]).unwrap_err().to_string().contains("first pass"));
+    assert!(copies.receive_move_pass("v", &second[..]).unwrap_err().to_string().contains("first pass"));
     let whole = pass(true);
-    assert!(copies.receive("v", &whole[..whole.len() - 2]).is_err());
+    assert!(copies.receive_move_pass("v", &whole[..whole.len() - 2]).is_err());
     assert_eq!(fs::read_dir(&copies.incoming).unwrap().count(), 0);
 }
 
@@ -74,12 +74,12 @@ fn an_archive_that_is_cut_anywhere_is_refused() {
     let mut bzip2 = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
     bzip2.write_all(&plain).unwrap();
     let xz = Command::new("tar").args(["-cJ", "."]).current_dir(&from).output().unwrap().stdout;
-    let zstd = write(&from, Options::default(), Vec::new()).unwrap();
+    let zstd = write_volume_archive(&from, Options::default(), Vec::new()).unwrap();
     let archives = [(plain, 64), (gzip.finish().unwrap(), 1), (bzip2.finish().unwrap(), 1), (xz, 1), (zstd, 1)];
     for (number, (archive, step)) in archives.into_iter().enumerate() {
-        copies.unpack("v", &BTreeSet::new(), &archive[..]).unwrap();
+        copies.unpack_to_staging_dir("v", &BTreeSet::new(), &archive[..]).unwrap();
         for length in (0..archive.len()).step_by(step) {
-            let unpacked = copies.unpack("v", &BTreeSet::new(), &archive[..length]);
+            let unpacked = copies.unpack_to_staging_dir("v", &BTreeSet::new(), &archive[..length]);
             assert!(unpacked.is_err(), "archive {number} was taken with {length} of {} bytes", archive.len());
             assert!(!copies.incoming.join("v").exists());
         }
@@ -90,7 +90,7 @@ fn an_archive_that_is_cut_anywhere_is_refused() {
 fn entries_after_the_end_marker_are_not_dropped_silently() {
     let (_directory, from, copies) = volume_with("echo one >a");
     let twice = plain_archive(&from, Options::default()).repeat(2);
-    let error = copies.unpack("v", &BTreeSet::new(), &twice[..]).unwrap_err();
+    let error = copies.unpack_to_staging_dir("v", &BTreeSet::new(), &twice[..]).unwrap_err();
     assert!(error.to_string().contains("data follows its end marker"), "{error}");
 }
 
@@ -99,10 +99,10 @@ fn an_archive_without_a_root_entry_leaves_the_root_as_it_was() {
     let (_directory, from, copies) = volume_with("echo one >a; chown 999:998 .; chmod 2700 .");
     xattr::set(&from, "trusted.kept", b"yes").unwrap();
     let tar = |names: &str| Command::new("tar").args(["-c", names]).current_dir(&from).output().unwrap().stdout;
-    assert!(copies.unpack("v", &BTreeSet::new(), &tar(".")[..]).unwrap().has_root);
-    assert!(!copies.unpack("v", &BTreeSet::new(), &tar("a")[..]).unwrap().has_root);
-    copies.copy_root_attributes("v", &from).unwrap();
-    copies.swap_in("v", &from).unwrap();
+    assert!(copies.unpack_to_staging_dir("v", &BTreeSet::new(), &tar(".")[..]).unwrap().has_root);
+    assert!(!copies.unpack_to_staging_dir("v", &BTreeSet::new(), &tar("a")[..]).unwrap().has_root);
+    copies.copy_root_dir_attributes("v", &from).unwrap();
+    copies.swap_in_staged_content("v", &from).unwrap();
     assert_eq!(shell(&from, "stat -c '%u:%g %a' ."), "999:998 2700\n");
     assert_eq!(xattr::get(&from, "trusted.kept").unwrap().unwrap(), b"yes");
 }
@@ -119,7 +119,7 @@ fn sparse_files_stay_sparse_with_us_and_with_gnu_tar() {
     let with_zeros = plain_archive(&from, Options { sparse_bytes_max: 0, ..Options::default() });
     assert!(with_zeros.len() > 9 << 20);
     for archive in [&sparse, &with_zeros] {
-        copies.unpack("v", &BTreeSet::new(), &archive[..]).unwrap();
+        copies.unpack_to_staging_dir("v", &BTreeSet::new(), &archive[..]).unwrap();
         assert_eq!(listing(&copies.incoming.join("v")), listing(&from));
         assert!(size_on_disk(&copies.incoming.join("v")).unwrap() < 100_000);
     }

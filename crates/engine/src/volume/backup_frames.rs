@@ -19,7 +19,7 @@ impl<W: Write> FrameWriter<W> {
         self.0.write_all(&0_u32.to_be_bytes())
     }
 
-    pub(crate) fn fail(&mut self, reason: &str) -> io::Result<()> {
+    pub(crate) fn write_failure(&mut self, reason: &str) -> io::Result<()> {
         self.0.write_all(&FAILURE.to_be_bytes())?;
         self.0.write_all(reason.as_bytes())
     }
@@ -71,7 +71,7 @@ mod tests {
         let mut writer = FrameWriter(Vec::new());
         writer.write_all(b"data").unwrap();
         writer.end_archive().unwrap();
-        writer.fail("the disk broke").unwrap();
+        writer.write_failure("the disk broke").unwrap();
         let mut stream = &writer.0[..];
         assert_eq!(read_frame(&mut stream).await.unwrap().unwrap(), b"data");
         assert_eq!(read_frame(&mut stream).await.unwrap(), None);

@@ -1,6 +1,6 @@
 //! Measures a volume's disk usage.
 
-use crate::image::{ImageError, ImageResult, tree};
+use crate::image::{ImageError, ImageResult, dir_walk};
 use std::collections::HashSet;
 use std::os::fd::AsFd;
 use std::path::Path;
@@ -10,10 +10,10 @@ const STAT_BLOCK_BYTES: u64 = 512;
 
 /// Returns the disk usage of everything below `directory`, in bytes. Holes do not count, and hard links count once.
 pub(crate) fn size_on_disk(directory: &Path) -> ImageResult<u64> {
-    let root = tree::open_root(directory)?;
+    let root = dir_walk::open_root_dir(directory)?;
     let mut linked = HashSet::new();
     let mut bytes = 0;
-    tree::walk(
+    dir_walk::walk_tree(
         root.as_fd(),
         |_, _| Ok::<_, ImageError>(true),
         |node| {

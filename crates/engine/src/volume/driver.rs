@@ -1,22 +1,22 @@
 //! Volume drivers: a local directory, sshfs, or a plugin.
 
-use super::records::{Ownership, Records};
-use super::{VolumeUsers, Volumes, filesystem, sshfs};
-use crate::id::new_id;
-use crate::plugin::{Plugin, volume_driver};
+use super::records::{VolumeOwnership, VolumeRecordStore};
+use super::{VolumeManager, VolumeUsageLookup, local_driver_mount, sshfs};
+use crate::id::generate_id;
+use crate::plugin::{PluginClient, volume_driver};
 use skep_model::id::ContainerId;
 use skep_model::volume::VolumeInfo;
-use skep_model::{Error, Result, Timestamp, validate};
+use skep_model::{Error, Result, Timestamp, name_validation};
 use skep_os::now;
 use std::collections::BTreeMap;
 
 /// The driver that provides a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Driver {
+pub(crate) enum VolumeDriver {
     /// The `local` driver, whose volumes are host directories or file systems that the kernel mounts, such as NFS.
     Local,
     Sshfs,
-    Plugin(Plugin),
+    Plugin(PluginClient),
 }
 
 /// A request to find or create a volume.
@@ -32,7 +32,7 @@ pub(crate) struct VolumeRequest {
 }
 
 /// Normalizes a driver name: empty means `local`, and a registry plugin without a tag gets `:latest`.
-pub(crate) fn full_name(driver: &str) -> String {
+pub(crate) fn normalize_driver_name(driver: &str) -> String {
     match driver.rsplit_once('/') {
         None if driver.is_empty() => "local".into(),
         Some((_, last)) if !last.contains(':') => format!("{driver}:latest"),
@@ -40,94 +40,94 @@ pub(crate) fn full_name(driver: &str) -> String {
     }
 }
 
-impl Volumes {
+impl VolumeManager {
     /// Looks up a volume driver by name.
     ///
     /// # Errors
     /// No driver has this name (`plugin "x" not found`).
-    fn driver_named(&self, name: &str) -> Result<Driver> {
+    fn find_driver(&self, name: &str) -> Result<VolumeDriver> {
         if name == "local" {
-            return Ok(Driver::Local);
+            return Ok(VolumeDriver::Local);
         }
         if let Some(plugin) = self.find_plugin(name)? {
-            return Ok(Driver::Plugin(plugin));
+            return Ok(VolumeDriver::Plugin(plugin));
         }
         if sshfs::NAMES.contains(&name) {
-            return Ok(Driver::Sshfs);
+            return Ok(VolumeDriver::Sshfs);
         }
         Err(Error::not_found(format!("error looking up volume plugin {name}: plugin \"{name}\" not found")))
     }
 
-    pub(crate) fn find_plugin(&self, name: &str) -> Result<Option<Plugin>> {
-        match self.installed.managed_plugin(name)? {
+    pub(crate) fn find_plugin(&self, name: &str) -> Result<Option<PluginClient>> {
+        match self.installed.client_for_driver_name(name)? {
             Some(plugin) => Ok(Some(plugin)),
             None => self.search_path.find(name),
         }
     }
 
     /// Returns the driver of an existing volume.
-    pub(crate) fn driver_of(&self, volume: &VolumeInfo) -> Result<Driver> {
+    pub(crate) fn driver_for_volume(&self, volume: &VolumeInfo) -> Result<VolumeDriver> {
         if let Some(refusal) = self.records.damaged_record_error(volume) {
             return Err(refusal);
         }
         // A plugin with the built-in driver's name may have been installed since.
-        if sshfs::NAMES.contains(&volume.driver.as_str()) && self.records.is_mounted_by_us(volume) {
-            return Ok(Driver::Sshfs);
+        if sshfs::NAMES.contains(&volume.driver.as_str()) && self.records.is_mounted_by_engine(volume) {
+            return Ok(VolumeDriver::Sshfs);
         }
-        self.driver_named(&volume.driver)
+        self.find_driver(&volume.driver)
     }
 
     /// Returns the requested volume, creating it if needed, and whether it was created.
     ///
     /// # Errors
     /// The name belongs to another driver's volume, or the driver rejects the options.
-    pub(crate) async fn ensure(
+    pub(crate) async fn find_or_create(
         &self,
         wanted: VolumeRequest,
         owner: Option<&ContainerId>,
     ) -> Result<(VolumeInfo, bool)> {
         let use_for = match owner {
-            _ if !wanted.name.is_empty() => Ownership::Named,
-            Some(id) => Ownership::Container(id),
-            None => Ownership::Anonymous,
+            _ if !wanted.name.is_empty() => VolumeOwnership::Named,
+            Some(id) => VolumeOwnership::Container(id),
+            None => VolumeOwnership::Anonymous,
         };
-        let name = if wanted.name.is_empty() { new_id() } else { wanted.name };
+        let name = if wanted.name.is_empty() { generate_id() } else { wanted.name };
         check_volume_name(&name)?;
         if let Some(volume) = self.records.find(&name) {
             return check_same_driver(volume, &wanted.driver).map(|volume| (volume, false));
         }
         let driver = match wanted.driver.as_str() {
             // A plugin may already have a volume of this name.
-            "" if use_for == Ownership::Named => {
-                self.find_anywhere(&name).await.map_or_else(|_| "local".into(), |v| v.driver)
+            "" if use_for == VolumeOwnership::Named => {
+                self.find_locally_or_in_plugins(&name).await.map_or_else(|_| "local".into(), |v| v.driver)
             }
-            driver => full_name(driver),
+            driver => normalize_driver_name(driver),
         };
         let mut volume = VolumeInfo { name, driver, created: now(), labels: wanted.labels, ..VolumeInfo::default() };
         let _turn;
-        match self.driver_named(&volume.driver)? {
-            Driver::Local => {
-                let system = filesystem::parse_options(&wanted.options)?;
+        match self.find_driver(&volume.driver)? {
+            VolumeDriver::Local => {
+                let system = local_driver_mount::parse_options(&wanted.options)?;
                 volume.mountpoint = match system {
-                    Some(_) => self.records.mount_dirs.of(&volume.name),
+                    Some(_) => self.records.mount_dirs.mount_point(&volume.name),
                     None => self.records.data_dir(&volume.name),
                 }
                 .to_string_lossy()
                 .into_owned();
             }
-            Driver::Sshfs => {
-                sshfs::check(&wanted.options)?;
-                volume.mountpoint = self.records.mount_dirs.of(&volume.name).to_string_lossy().into_owned();
+            VolumeDriver::Sshfs => {
+                sshfs::validate_options(&wanted.options)?;
+                volume.mountpoint = self.records.mount_dirs.mount_point(&volume.name).to_string_lossy().into_owned();
             }
-            Driver::Plugin(plugin) => {
+            VolumeDriver::Plugin(plugin) => {
                 _turn = self.records.mount_dirs.lock_volume(&volume.name).await;
-                volume.mountpoint = create_with(&plugin, &volume.name, &wanted.options).await?;
-                volume.global = volume_driver::is_global(&plugin).await;
+                volume.mountpoint = create_with_plugin(&plugin, &volume.name, &wanted.options).await?;
+                volume.global = volume_driver::has_global_scope(&plugin).await;
             }
         }
-        let (volume, made) = self.records.ensure(volume, &wanted.options, use_for)?;
+        let (volume, made) = self.records.find_or_create(volume, &wanted.options, use_for)?;
         if made {
-            self.events.emit_object("volume", "create", &volume.name, &[("driver", &volume.driver)]);
+            self.events.emit_object_event("volume", "create", &volume.name, &[("driver", &volume.driver)]);
         }
         Ok((volume, made))
     }
@@ -136,11 +136,11 @@ impl Volumes {
     ///
     /// # Errors
     /// The volume does not exist (`get x: no such volume`).
-    pub(crate) async fn find_anywhere(&self, name: &str) -> Result<VolumeInfo> {
+    pub(crate) async fn find_locally_or_in_plugins(&self, name: &str) -> Result<VolumeInfo> {
         let known = self.records.get(name);
         let Err(missing) = known else { return known };
         for plugin in self.volume_plugins().await {
-            if let Ok(Some(found)) = volume_driver::get(&plugin, name).await {
+            if let Ok(Some(found)) = volume_driver::get_volume(&plugin, name).await {
                 return Ok(plugin_volume_info(&plugin, &found));
             }
         }
@@ -148,11 +148,11 @@ impl Volumes {
     }
 
     /// Lists all volumes, including those known only to plugins. Also returns a warning for each unresponsive plugin.
-    pub(crate) async fn list_everywhere(&self) -> (Vec<VolumeInfo>, Vec<String>) {
+    pub(crate) async fn list_local_and_plugin_volumes(&self) -> (Vec<VolumeInfo>, Vec<String>) {
         let mut volumes = self.records.list();
         let mut warnings = Vec::new();
         for plugin in self.volume_plugins().await {
-            match volume_driver::list(&plugin).await {
+            match volume_driver::list_volumes(&plugin).await {
                 Ok(found) => {
                     let unknown = found.iter().filter(|found| self.records.find(&found.name).is_none());
                     volumes.extend(unknown.map(|found| plugin_volume_info(&plugin, found)));
@@ -163,26 +163,26 @@ impl Volumes {
         (volumes, warnings)
     }
 
-    async fn volume_plugins(&self) -> Vec<Plugin> {
+    async fn volume_plugins(&self) -> Vec<PluginClient> {
         let mut out = self.installed.enabled_plugins();
-        for plugin in self.search_path.all() {
+        for plugin in self.search_path.discover_all() {
             // Skip plugins that do not respond.
-            if plugin.implements(volume_driver::SUBSYSTEM).await.unwrap_or(false) {
+            if plugin.implements_subsystem(volume_driver::SUBSYSTEM).await.unwrap_or(false) {
                 out.push(plugin);
             }
         }
         out
     }
 
-    pub(crate) async fn remove(&self, name: &str, force: bool, users: &impl VolumeUsers) -> Result<()> {
-        let volume = match self.find_anywhere(name).await {
+    pub(crate) async fn remove(&self, name: &str, force: bool, users: &impl VolumeUsageLookup) -> Result<()> {
+        let volume = match self.find_locally_or_in_plugins(name).await {
             Ok(volume) => volume,
             // With `force`, a missing volume counts as removed.
             Err(_) if force => return Ok(()),
             Err(error) => return Err(error),
         };
         let _turn = self.records.mount_dirs.lock_volume(name).await;
-        let users = users.volume_users(&volume.name);
+        let users = users.containers_using_volume(&volume.name);
         if !users.is_empty() {
             return Err(Error::conflict(format!("remove {name}: volume is in use - [{}]", users.join(", "))));
         }
@@ -192,16 +192,16 @@ impl Volumes {
     /// Removes an unused volume. A plugin's volume is removed from the plugin before its local metadata is deleted, so
     /// that the engine does not lose track of it if the daemon is killed in between.
     async fn destroy_volume(&self, volume: &VolumeInfo, force: bool) -> Result<()> {
-        if Records::needs_mount(volume) {
-            self.clear_mount(&volume.name).await?;
+        if VolumeRecordStore::needs_mount(volume) {
+            self.unmount_before_removal(&volume.name).await?;
         }
-        let removed = match self.driver_of(volume) {
-            Ok(Driver::Plugin(plugin)) => match volume_driver::remove(&plugin, &volume.name).await {
+        let removed = match self.driver_for_volume(volume) {
+            Ok(VolumeDriver::Plugin(plugin)) => match volume_driver::remove_volume(&plugin, &volume.name).await {
                 // A killed daemon may have removed it from the plugin without updating the record.
-                Err(_) if matches!(volume_driver::get(&plugin, &volume.name).await, Ok(None)) => Ok(()),
+                Err(_) if matches!(volume_driver::get_volume(&plugin, &volume.name).await, Ok(None)) => Ok(()),
                 removed => removed,
             },
-            Ok(Driver::Local | Driver::Sshfs) => Ok(()),
+            Ok(VolumeDriver::Local | VolumeDriver::Sshfs) => Ok(()),
             Err(error) => Err(error),
         };
         match removed {
@@ -213,14 +213,14 @@ impl Volumes {
         if self.records.find(&volume.name).is_some() {
             self.records.delete(&volume.name).await?;
         }
-        self.events.emit_object("volume", "destroy", &volume.name, &[("driver", &volume.driver)]);
+        self.events.emit_object_event("volume", "destroy", &volume.name, &[("driver", &volume.driver)]);
         Ok(())
     }
 
     /// Removes a volume if it is anonymous and no other container uses it.
-    pub(crate) async fn remove_if_anonymous(&self, name: &str, users: &impl VolumeUsers) {
+    pub(crate) async fn remove_if_anonymous(&self, name: &str, users: &impl VolumeUsageLookup) {
         let Some(volume) = self.records.find(name).filter(|volume| volume.anonymous) else { return };
-        if !users.volume_users(name).is_empty() {
+        if !users.containers_using_volume(name).is_empty() {
             return;
         }
         if let Err(error) = self.destroy_volume(&volume, false).await {
@@ -230,7 +230,7 @@ impl Volumes {
 }
 
 fn check_same_driver(volume: VolumeInfo, wanted: &str) -> Result<VolumeInfo> {
-    if wanted.is_empty() || full_name(wanted) == volume.driver {
+    if wanted.is_empty() || normalize_driver_name(wanted) == volume.driver {
         return Ok(volume);
     }
     Err(Error::conflict(format!(
@@ -240,17 +240,17 @@ fn check_same_driver(volume: VolumeInfo, wanted: &str) -> Result<VolumeInfo> {
 }
 
 /// Creates a volume through a plugin, unless the plugin already has it. Returns its mount point, if known.
-async fn create_with(plugin: &Plugin, name: &str, options: &BTreeMap<String, String>) -> Result<String> {
-    if let Some(found) = volume_driver::get(plugin, name).await? {
+async fn create_with_plugin(plugin: &PluginClient, name: &str, options: &BTreeMap<String, String>) -> Result<String> {
+    if let Some(found) = volume_driver::get_volume(plugin, name).await? {
         return Ok(found.mountpoint);
     }
-    let made = volume_driver::create(plugin, name, options).await;
+    let made = volume_driver::create_volume(plugin, name, options).await;
     made.map_err(|error| error.context(format!("create {name}")))?;
-    Ok(volume_driver::get(plugin, name).await?.map(|found| found.mountpoint).unwrap_or_default())
+    Ok(volume_driver::get_volume(plugin, name).await?.map(|found| found.mountpoint).unwrap_or_default())
 }
 
-fn plugin_volume_info(plugin: &Plugin, found: &volume_driver::PluginVolume) -> VolumeInfo {
-    let created = if found.created().is_set() { found.created() } else { Timestamp::NEVER };
+fn plugin_volume_info(plugin: &PluginClient, found: &volume_driver::PluginVolume) -> VolumeInfo {
+    let created = if found.creation_time().is_set() { found.creation_time() } else { Timestamp::NEVER };
     VolumeInfo {
         name: found.name.clone(),
         driver: plugin.name.clone(),
@@ -262,7 +262,7 @@ fn plugin_volume_info(plugin: &Plugin, found: &volume_driver::PluginVolume) -> V
 
 /// Validates a volume name. The error includes a hint for users who meant a host directory.
 pub(crate) fn check_volume_name(name: &str) -> Result<()> {
-    validate::object_name("volume", name).map_err(|_| {
+    name_validation::validate_object_name("volume", name).map_err(|_| {
         Error::invalid(format!(
             "create {name}: \"{name}\" includes invalid characters for a local volume name, only \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use absolute path"
         ))
@@ -282,7 +282,7 @@ mod tests {
             ("vieux/sshfs", "vieux/sshfs:latest"),
             ("a/b:1", "a/b:1"),
         ] {
-            assert_eq!(full_name(name), expect);
+            assert_eq!(normalize_driver_name(name), expect);
         }
     }
 

@@ -36,21 +36,21 @@ impl LockRequest {
 }
 
 /// Granted and waiting requests, oldest first.
-type Queue = watch::Sender<Vec<Arc<LockRequest>>>;
+type LockRequestQueue = watch::Sender<Vec<Arc<LockRequest>>>;
 
 /// The locks on all volumes of this host.
 #[derive(Default)]
-pub(crate) struct Locks {
-    queue: Queue,
+pub(crate) struct VolumeLockTable {
+    queue: LockRequestQueue,
 }
 
 /// A lock on a set of volumes, released on drop.
 pub(crate) struct VolumeLock {
-    queue: Queue,
+    queue: LockRequestQueue,
     request: Arc<LockRequest>,
 }
 
-impl Locks {
+impl VolumeLockTable {
     /// Locks the volumes, waiting until all earlier conflicting requests are released.
     pub(crate) async fn acquire(&self, purpose: LockPurpose, volumes: BTreeSet<String>) -> VolumeLock {
         let lock = VolumeLock { queue: self.queue.clone(), request: Arc::new(LockRequest { purpose, volumes }) };
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
 
-    fn try_acquire(locks: &Locks, purpose: LockPurpose, volumes: &[&str]) -> Option<VolumeLock> {
+    fn try_acquire(locks: &VolumeLockTable, purpose: LockPurpose, volumes: &[&str]) -> Option<VolumeLock> {
         locks.acquire(purpose, volumes.iter().map(|name| (*name).to_owned()).collect()).now_or_never()
     }
 
@@ -95,7 +95,7 @@ mod tests {
         let shared = [(Start, Start), (Start, Dump), (Dump, Start), (Snapshot, Snapshot)];
         for first in [Start, Snapshot, Dump, Replace] {
             for second in [Start, Snapshot, Dump, Replace] {
-                let locks = Locks::default();
+                let locks = VolumeLockTable::default();
                 let _held = try_acquire(&locks, first, &["data", "wal"]).unwrap();
                 assert_eq!(try_acquire(&locks, second, &["wal"]).is_some(), shared.contains(&(first, second)));
                 assert!(try_acquire(&locks, second, &["other"]).is_some());
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn a_start_waits_for_the_last_earlier_backup_and_not_for_later_ones() {
-        let locks = Locks::default();
+        let locks = VolumeLockTable::default();
         let first = try_acquire(&locks, Snapshot, &["data"]).unwrap();
         let second = try_acquire(&locks, Snapshot, &["data"]).unwrap();
         assert!(!second.has_waiters());

@@ -3,24 +3,24 @@
 
 pub(crate) mod archive;
 pub mod backup_frames;
-pub(crate) mod copy;
+pub(crate) mod copy_dir_tree;
 pub(crate) mod disk_usage;
 pub(crate) mod driver;
-mod filesystem;
+mod local_driver_mount;
 pub(crate) mod locks;
 mod mount_dirs;
-mod mounted;
+mod mount_lifecycle;
 mod records;
-mod secrets;
+mod secret_options;
 mod sshfs;
 
-use crate::events::Events;
-use crate::plugin::{InstalledPlugins, SearchPath};
-use crate::shared::Shared;
-use crate::tasks::Tasks;
-pub use archive::MovePass;
+use crate::events::EventBus;
+use crate::plugin::{InstalledPlugins, PluginSearchPath};
+use crate::shared_state::SharedEngineState;
+use crate::task_spawner::AsyncTaskSpawner;
+pub use archive::VolumeMovePass;
 use driver::VolumeRequest;
-use records::Records;
+use records::VolumeRecordStore;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Result, Timestamp};
 use std::collections::BTreeMap;
@@ -31,34 +31,34 @@ use std::sync::Arc;
 const DIRECTORY: &str = "volumes";
 
 /// Looks up the containers that prevent a volume from being removed.
-pub(crate) trait VolumeUsers {
+pub(crate) trait VolumeUsageLookup {
     /// Returns the IDs of the containers that mount the volume `name`, including any for which that cannot be ruled
     /// out.
-    fn volume_users(&self, name: &str) -> Vec<String>;
+    fn containers_using_volume(&self, name: &str) -> Vec<String>;
 }
 
 /// All volumes of this host, with their drivers.
-pub(crate) struct Volumes {
-    records: Records,
+pub(crate) struct VolumeManager {
+    records: VolumeRecordStore,
     installed: Arc<InstalledPlugins>,
-    search_path: SearchPath,
-    events: Arc<Events>,
-    tasks: Arc<Tasks>,
+    search_path: PluginSearchPath,
+    events: Arc<EventBus>,
+    tasks: Arc<AsyncTaskSpawner>,
     pub(crate) copies: archive::VolumeTransfers,
-    pub(crate) locks: locks::Locks,
+    pub(crate) locks: locks::VolumeLockTable,
 }
 
-impl Volumes {
-    pub(crate) fn open(shared: &Shared, installed: Arc<InstalledPlugins>) -> Result<Self> {
+impl VolumeManager {
+    pub(crate) fn open(shared: &SharedEngineState, installed: Arc<InstalledPlugins>) -> Result<Self> {
         let config = &shared.config;
         Ok(Self {
-            records: Records::open(&config.data_root.join(DIRECTORY), config.exec_root.join("volumes"))?,
+            records: VolumeRecordStore::open(&config.data_root.join(DIRECTORY), config.exec_root.join("volumes"))?,
             installed,
-            search_path: SearchPath::new(&config.exec_root),
+            search_path: PluginSearchPath::new(&config.exec_root),
             events: shared.events.clone(),
             tasks: shared.tasks.clone(),
             copies: archive::VolumeTransfers::new(config.data_root.join(DIRECTORY)),
-            locks: locks::Locks::default(),
+            locks: locks::VolumeLockTable::default(),
         })
     }
 
@@ -70,7 +70,7 @@ impl Volumes {
         labels: BTreeMap<String, String>,
     ) -> Result<VolumeInfo> {
         let wanted = VolumeRequest { name: name.to_owned(), driver: driver.to_owned(), options, labels };
-        Ok(self.ensure(wanted, None).await?.0)
+        Ok(self.find_or_create(wanted, None).await?.0)
     }
 
     /// Lists the volumes that were created on this host.
@@ -78,41 +78,41 @@ impl Volumes {
         self.records.list()
     }
 
-    pub(crate) fn find_created(&self, name: &str) -> Option<VolumeInfo> {
+    pub(crate) fn find_on_this_host(&self, name: &str) -> Option<VolumeInfo> {
         self.records.find(name)
     }
 
-    pub(crate) fn edit(
+    pub(crate) fn update_record(
         &self,
         name: &str,
         created: Timestamp,
         edit: impl FnOnce(&mut VolumeInfo),
     ) -> Result<VolumeInfo> {
-        self.records.edit(name, created, edit)
+        self.records.update_record(name, created, edit)
     }
 
     /// Marks a container's anonymous volume to be kept after the container is removed.
-    pub(crate) fn keep(&self, name: &str) -> Result<()> {
-        self.records.keep(name)
+    pub(crate) fn keep_after_container_removal(&self, name: &str) -> Result<()> {
+        self.records.keep_after_container_removal(name)
     }
 
     /// Returns the host path that containers bind-mount for this volume.
-    pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
-        self.records.mount_source(volume)
+    pub(crate) fn bind_mount_source(&self, volume: &VolumeInfo) -> String {
+        self.records.bind_mount_source(volume)
     }
 
     /// Returns the directory that holds a volume's content. If the volume's record is unreadable, returns the default
     /// data directory.
-    pub(crate) fn root_of(&self, name: &str) -> PathBuf {
+    pub(crate) fn content_dir(&self, name: &str) -> PathBuf {
         match self.records.find(name).filter(|volume| self.records.damaged_record_error(volume).is_none()) {
-            Some(volume) => self.mount_source(&volume).into(),
+            Some(volume) => self.bind_mount_source(&volume).into(),
             None => self.records.data_dir(name),
         }
     }
 
     /// Translates a mount's `source` path after the data root has moved from `old_root`. Returns `None` if the path was
     /// not inside the volume `name`.
-    pub(crate) fn moved_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
+    pub(crate) fn rebase_mount_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
         let data = self.records.data_dir(name);
         // A subpath's source is stored with symlinks resolved, so it may not start with the configured root.
         if source.starts_with(&data) || data.canonicalize().is_ok_and(|real| source.starts_with(real)) {
@@ -135,6 +135,6 @@ impl Volumes {
     /// Returns the names of the plugins currently available as drivers, without contacting them.
     pub(crate) fn plugin_names(&self) -> Vec<String> {
         let managed = self.installed.enabled_plugins().into_iter().map(|plugin| plugin.name);
-        managed.chain(self.search_path.names()).collect()
+        managed.chain(self.search_path.plugin_names()).collect()
     }
 }

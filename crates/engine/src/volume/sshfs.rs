@@ -1,7 +1,7 @@
 //! The built-in `sshfs` volume driver, which mounts a remote directory over SSH. It accepts the options of the
 //! `vieux/sshfs` plugin and requires the `sshfs` binary. The password is passed on stdin, never on the command line.
 
-use super::secrets::Options;
+use super::secret_options::DriverOptions;
 use crate::sys::process::kill_on_parent_death;
 use skep_model::{Error, Result};
 use std::path::Path;
@@ -30,7 +30,7 @@ const DEFAULTS: [(&str, &str); 5] = [
 ///
 /// # Errors
 /// `sshcmd` is missing, or `sshfs` would misparse a value.
-pub(crate) fn check(options: &Options) -> Result<()> {
+pub(crate) fn validate_options(options: &DriverOptions) -> Result<()> {
     let place = options.get("sshcmd").filter(|text| !text.is_empty());
     let place = place.ok_or_else(|| Error::invalid("'sshcmd' option required (-o sshcmd=user@host:/path)"))?;
     if place.starts_with('-') || !place.contains(':') {
@@ -43,7 +43,7 @@ pub(crate) fn check(options: &Options) -> Result<()> {
 }
 
 /// Builds the `sshfs` arguments. `directory` holds the `known_hosts` file.
-fn arguments(options: &Options, at: &Path, directory: &Path) -> Vec<String> {
+fn sshfs_arguments(options: &DriverOptions, at: &Path, directory: &Path) -> Vec<String> {
     let mut out = vec![options.get("sshcmd").cloned().unwrap_or_default(), at.to_string_lossy().into_owned()];
     let mut add = |name: &str, value: &str| {
         out.push("-o".into());
@@ -77,13 +77,13 @@ fn arguments(options: &Options, at: &Path, directory: &Path) -> Vec<String> {
 ///
 /// # Errors
 /// `sshfs` is not installed, or it fails, in which case the error includes its output.
-pub(crate) async fn mount(options: &Options, at: &Path, directory: &Path) -> Result<()> {
-    check(options)?;
+pub(crate) async fn mount(options: &DriverOptions, at: &Path, directory: &Path) -> Result<()> {
+    validate_options(options)?;
     // Use a file, because the background process would keep a pipe open.
     let complaints = tempfile::tempfile()?;
     let mut command = Command::new(PROGRAM);
     command
-        .args(arguments(options, at, directory))
+        .args(sshfs_arguments(options, at, directory))
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(complaints.try_clone()?)
@@ -131,14 +131,14 @@ fn read_stderr(mut file: std::fs::File) -> String {
 mod tests {
     use super::*;
 
-    fn options(pairs: &[(&str, &str)]) -> Options {
+    fn options(pairs: &[(&str, &str)]) -> DriverOptions {
         pairs.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
 
     #[test]
     fn the_password_is_never_an_argument_and_own_options_win() {
         let given = options(&[("sshcmd", "u@h:/d"), ("password", "hush"), ("port", "2222"), ("ConnectTimeout", "3")]);
-        let line = arguments(&given, Path::new("/at"), Path::new("/f")).join(" ");
+        let line = sshfs_arguments(&given, Path::new("/at"), Path::new("/f")).join(" ");
         assert!(line.starts_with("u@h:/d /at -o allow_other -o password_stdin "), "{line}");
         assert!(line.contains("-o port=2222") && !line.contains("hush"), "{line}");
         assert!(line.contains("ConnectTimeout=3") && !line.contains("ConnectTimeout=10"), "{line}");
@@ -152,7 +152,7 @@ mod tests {
             (&[("sshcmd", "host")], "must be user@host:/path"),
             (&[("sshcmd", "h:/"), ("port", "1\n2")], "invalid option: \"port\""),
         ] {
-            let error = check(&options(pairs)).unwrap_err();
+            let error = validate_options(&options(pairs)).unwrap_err();
             assert!(error.message.contains(text), "{}", error.message);
         }
     }

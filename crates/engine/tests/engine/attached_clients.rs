@@ -29,7 +29,7 @@ async fn clients_that_left_a_silent_container_keep_nothing_of_it() {
     let id = machine.start(silent).await;
     let before = descriptors(&machine, &id);
     for _ in 0..MANY {
-        drop(machine.engine.attach(&id.0, all()).await.unwrap());
+        drop(machine.engine.attach_to_container(&id.0, all()).await.unwrap());
     }
     until(|| descriptors(&machine, &id) <= before + OWN_MAX).await;
     machine.close().await;
@@ -39,9 +39,9 @@ async fn clients_that_left_a_silent_container_keep_nothing_of_it() {
 async fn a_client_that_does_not_read_holds_up_no_removal() {
     let machine = Machine::new().await;
     let id = machine.start(shell("exec yes")).await;
-    let attached = machine.engine.attach(&id.0, all()).await.unwrap();
+    let attached = machine.engine.attach_to_container(&id.0, all()).await.unwrap();
     // The shim stops logging output until the client reads some.
-    let log = machine.engine.inspect(&id.0).unwrap().log_path.clone();
+    let log = machine.engine.inspect_container(&id.0).unwrap().log_path.clone();
     let seen = Cell::new((0, 0));
     until(|| {
         let length = std::fs::metadata(&log).unwrap().len();
@@ -50,7 +50,7 @@ async fn a_client_that_does_not_read_holds_up_no_removal() {
         looks > SAME_LOOKS
     })
     .await;
-    machine.engine.remove(&id.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
+    machine.engine.remove_container(&id.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
     drop(attached);
     machine.nothing_remains(&id).await;
     machine.close().await;

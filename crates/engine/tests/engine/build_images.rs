@@ -1,7 +1,7 @@
 //! End-to-end build tests on a real data root. Requires root. Builds that run containers are in `build_run.rs`.
 
 use crate::build_lab::{Lab, normal, options};
-use skep_engine::build::{BuildOptions, Style};
+use skep_engine::build::{BuildOptions, OutputStyle};
 use skep_model::ErrorKind;
 
 const WHOLE: &str = "\
@@ -183,7 +183,7 @@ async fn a_hostile_context_leaves_nothing() {
 #[tokio::test]
 async fn quiet_builds_print_the_id_and_failures_everything() {
     let lab = Lab::open().await;
-    let quiet = || BuildOptions { style: Style::Quiet, ..options("a") };
+    let quiet = || BuildOptions { style: OutputStyle::Quiet, ..options("a") };
     let (id, output) = lab.build(&[("Dockerfile", WHOLE), ("file", "")], quiet()).await.unwrap();
     assert_eq!(output, format!("{id}\n"));
     let (_, output) = lab.build(&[("Dockerfile", WHOLE)], quiet()).await.unwrap_err();

@@ -1,7 +1,7 @@
 //! Fixtures of the build tests: an engine on a data root of its own, and contexts as tars.
 
-use skep_engine::build::{BuildInput, BuildOptions, StaticClient, build};
-use skep_engine::netd::NoNetwork;
+use skep_engine::build::{BuildInput, BuildOptions, PreloadedBuildClient, build_image};
+use skep_engine::netd::NoopNetd;
 use skep_engine::progress::Progress;
 use skep_engine::{Engine, EngineConfig};
 use skep_model::Error;
@@ -33,8 +33,8 @@ pub(crate) fn normal(output: &str) -> String {
 }
 
 /// Wraps a tar as the input of `build`.
-pub(crate) fn input(tar: Vec<u8>, given: StaticClient) -> BuildInput {
-    BuildInput::of_tar(Box::new(std::io::Cursor::new(tar)), Arc::new(given))
+pub(crate) fn input(tar: Vec<u8>, given: PreloadedBuildClient) -> BuildInput {
+    BuildInput::from_tar(Box::new(std::io::Cursor::new(tar)), Arc::new(given))
 }
 
 /// Packs files into a build context tar.
@@ -112,9 +112,9 @@ impl Lab {
             dns_search: Vec::new(),
             dns_options: Vec::new(),
             bridge_address: None,
-            defaults: skep_engine::Defaults::default(),
+            defaults: skep_engine::EngineDefaults::default(),
         };
-        Engine::open(config, Arc::new(NoNetwork)).await.unwrap()
+        Engine::open(config, Arc::new(NoopNetd)).await.unwrap()
     }
 
     pub(crate) async fn build(&self, files: &[(&str, &str)], options: BuildOptions) -> Built {
@@ -123,11 +123,11 @@ impl Lab {
     }
 
     pub(crate) async fn build_tar(&self, tar: Vec<u8>, options: BuildOptions) -> Built {
-        self.build_given(tar, options, StaticClient::default()).await
+        self.build_given(tar, options, PreloadedBuildClient::default()).await
     }
 
     /// Runs a build with secrets and SSH agents.
-    pub(crate) async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: StaticClient) -> Built {
+    pub(crate) async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: PreloadedBuildClient) -> Built {
         let (progress, mut seen) = mpsc::channel(16);
         let collect = async {
             let mut output = String::new();
@@ -138,7 +138,7 @@ impl Lab {
             }
             output
         };
-        let (built, output) = tokio::join!(build(&self.engine, input(tar, given), options, progress), collect);
+        let (built, output) = tokio::join!(build_image(&self.engine, input(tar, given), options, progress), collect);
         match built {
             Ok(built) => Ok((built.image, output)),
             Err(error) => Err((error, output)),
@@ -175,7 +175,7 @@ impl Lab {
 
     /// Asserts that no container, mount or temporary file of a build is left.
     pub(crate) fn assert_clean(&self) {
-        assert!(self.engine.list().is_empty(), "a container is left");
+        assert!(self.engine.list_containers().is_empty(), "a container is left");
         let temporary = fs::read_dir(self.dir.path().join("data/image/tmp")).unwrap();
         let left: Vec<_> = temporary.map(|entry| entry.unwrap().path()).collect();
         assert!(left.is_empty(), "{left:?}");
@@ -187,12 +187,12 @@ impl Lab {
 impl Drop for Lab {
     // Runs after failed assertions too, so that no process or cgroup outlives its test.
     fn drop(&mut self) {
-        for container in self.engine.list() {
+        for container in self.engine.list_containers() {
             if let Some(pid) = i32::try_from(container.state.pid).ok().and_then(rustix::process::Pid::from_raw) {
                 let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
         }
-        for root in self.engine.kernel().cgroup_roots() {
+        for root in self.engine.kernel_features().cgroup_mount_points() {
             let _ = fs::remove_dir(root.join(cgroup_parent(self.dir.path())));
         }
     }

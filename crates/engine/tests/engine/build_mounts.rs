@@ -1,7 +1,7 @@
 //! Tests of `RUN --mount`, concurrent stages, cache sources and pruning, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, options};
-use skep_engine::build::{BuildEvent, BuildOptions, PruneOptions, StaticClient, Style, build};
+use skep_engine::build::{BuildEvent, BuildOptions, OutputStyle, PreloadedBuildClient, PruneOptions, build_image};
 use skep_engine::progress::Progress;
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,11 +20,11 @@ async fn a_cache_mount_is_kept_between_builds_and_daemons_and_is_in_no_image() {
     let (id, output) = lab.build(&[("Dockerfile", &dockerfile(2))], options("a")).await.unwrap();
     assert!(output.contains("first 1\n"), "{output}");
     assert!(!lab.exists(&id, "var"), "a mount point is no change");
-    let caches = lab.engine.builds().list().await.unwrap();
+    let caches = lab.engine.image_builder().list_cache_mounts().await.unwrap();
     assert_eq!((caches.len(), caches[0].uses, caches[0].in_use), (1, 2, false));
-    let pruned = lab.engine.build_prune(PruneOptions::default()).await.unwrap();
+    let pruned = lab.engine.prune_build_cache(PruneOptions::default()).await.unwrap();
     assert_eq!(pruned.ids, [caches[0].id.clone()]);
-    assert!(pruned.bytes > 0 && lab.engine.builds().list().await.unwrap().is_empty());
+    assert!(pruned.bytes > 0 && lab.engine.image_builder().list_cache_mounts().await.unwrap().is_empty());
     lab.assert_clean();
 }
 
@@ -32,9 +32,9 @@ async fn a_cache_mount_is_kept_between_builds_and_daemons_and_is_in_no_image() {
 async fn a_secret_is_seen_by_its_step_and_is_in_no_layer_history_or_key() {
     let lab = Lab::with_shell().await;
     let dockerfile = "FROM shell\nRUN --mount=type=secret,id=token,uid=12,mode=0440 read t < /run/secrets/token; echo \"length ${#t}\"\nRUN --mount=type=secret,id=none test ! -e /run/secrets/none\n";
-    let given = |text: &str| StaticClient {
+    let given = |text: &str| PreloadedBuildClient {
         secrets: [("token".to_owned(), text.as_bytes().to_vec())].into(),
-        ..StaticClient::default()
+        ..PreloadedBuildClient::default()
     };
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
     let (id, output) = lab.build_given(tar.clone(), options("a"), given("s3cr3t-one\n")).await.unwrap();
@@ -94,7 +94,8 @@ async fn an_agent_is_reached_through_its_socket() {
     let agent = tokio::net::UnixListener::bind(&path).unwrap();
     let dockerfile = "FROM shell\nRUN --mount=type=ssh test -S \"$SSH_AUTH_SOCK\" && echo \"at $SSH_AUTH_SOCK\"\n";
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
-    let given = StaticClient { agents: [("default".to_owned(), path)].into(), ..StaticClient::default() };
+    let given =
+        PreloadedBuildClient { agents: [("default".to_owned(), path)].into(), ..PreloadedBuildClient::default() };
     let (id, output) = lab.build_given(tar.clone(), options("a"), given).await.unwrap();
     assert!(output.contains("at /run/buildkit/ssh_agent.0\n"), "{output}");
     assert!(!lab.exists(&id, "run"));
@@ -149,7 +150,7 @@ async fn events_name_the_steps_and_say_how_they_ended() {
     let lab = Lab::with_shell().await;
     let dockerfile = "FROM shell AS base\nENV a=b\nRUN echo out; echo err >&2\nFROM base\nRUN exit 1\n";
     let (progress, mut seen) = mpsc::channel(16);
-    let options = BuildOptions { style: Style::Events, network_mode: "none".into(), ..BuildOptions::default() };
+    let options = BuildOptions { style: OutputStyle::Events, network_mode: "none".into(), ..BuildOptions::default() };
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
     let reported = async {
         let mut reported = Vec::new();
@@ -165,8 +166,10 @@ async fn events_name_the_steps_and_say_how_they_ended() {
         }
         reported
     };
-    let (built, reported) =
-        tokio::join!(build(&lab.engine, input(tar, StaticClient::default()), options, progress), reported);
+    let (built, reported) = tokio::join!(
+        build_image(&lab.engine, input(tar, PreloadedBuildClient::default()), options, progress),
+        reported
+    );
     assert!(built.is_err());
     for expect in [
         "1 [base 1/2] FROM shell",
@@ -209,7 +212,7 @@ async fn pruning_all_forgets_steps_and_spares_what_has_a_name() {
         "FROM shell AS one\nRUN echo 1 > /one\nFROM shell\nCOPY --from=one /one /copied\nRUN echo 2 > /two\n";
     let (id, _) = lab.build(&[("Dockerfile", dockerfile)], options("kept")).await.unwrap();
     let before = lab.engine.images().list().len();
-    let pruned = lab.engine.build_prune(PruneOptions { all: true, ..PruneOptions::default() }).await.unwrap();
+    let pruned = lab.engine.prune_build_cache(PruneOptions { all: true, ..PruneOptions::default() }).await.unwrap();
     assert!(!pruned.ids.is_empty() && pruned.bytes > 0, "{pruned:?}");
     assert!(lab.engine.images().list().len() < before);
     assert_eq!(lab.engine.images().resolve("kept").unwrap().id, id);

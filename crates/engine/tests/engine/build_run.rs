@@ -1,7 +1,7 @@
 //! Tests of builds that run containers, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, normal, options};
-use skep_engine::build::{BuildOptions, StaticClient, build};
+use skep_engine::build::{BuildOptions, PreloadedBuildClient, build_image};
 use skep_engine::progress::Progress;
 use skep_model::container::{ContainerConfig, ContainerSpec, HostConfig};
 use std::process::Command;
@@ -66,7 +66,7 @@ async fn a_client_that_leaves_ends_the_build() {
     let files = [("Dockerfile", b"FROM shell\nRUN echo started; while :; do :; done\n".to_vec())];
     let (progress, mut seen) = mpsc::channel(16);
     let options = BuildOptions { network_mode: "none".into(), ..BuildOptions::default() };
-    let building = build(&lab.engine, input(context(&files), StaticClient::default()), options, progress);
+    let building = build_image(&lab.engine, input(context(&files), PreloadedBuildClient::default()), options, progress);
     let leaving = async {
         while let Some(progress) = seen.recv().await {
             if progress == Progress::Stream("started\n".into()) {
@@ -89,8 +89,8 @@ async fn a_build_killed_with_its_daemon_leaves_no_container() {
         ..HostConfig::default()
     };
     let config = ContainerConfig { image: "shell".into(), cmd: Some(vec!["/bin/sh".into()]), ..Default::default() };
-    lab.engine.create(ContainerSpec { config, host, ..Default::default() }).await.unwrap();
-    assert_eq!(lab.engine.list().len(), 1);
+    lab.engine.create_container(ContainerSpec { config, host, ..Default::default() }).await.unwrap();
+    assert_eq!(lab.engine.list_containers().len(), 1);
     lab.restart().await.assert_clean();
 }
 
@@ -118,9 +118,9 @@ async fn the_example_answers_and_ends_at_a_signal() {
         ..Default::default()
     };
     let host = HostConfig { network_mode: "host".into(), ..HostConfig::default() };
-    let (id, _) = lab.engine.create(ContainerSpec { config, host, ..Default::default() }).await.unwrap();
-    let ended = lab.engine.wait(id.as_str(), skep_engine::container::WaitCondition::NextExit).unwrap();
-    lab.engine.start(id.as_str()).await.unwrap();
+    let (id, _) = lab.engine.create_container(ContainerSpec { config, host, ..Default::default() }).await.unwrap();
+    let ended = lab.engine.wait_for_container(id.as_str(), skep_engine::container::WaitCondition::NextExit).unwrap();
+    lab.engine.start_container(id.as_str()).await.unwrap();
     let answer = get(port, "/some/path").await;
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
     for part in
@@ -129,9 +129,9 @@ async fn the_example_answers_and_ends_at_a_signal() {
         assert!(answer.replace("\r\n", "\n").contains(part), "{part} in {answer}");
     }
     assert!(get(port, "/bench").await.ends_with("\r\n\r\n1"));
-    lab.engine.stop(id.as_str(), Some(10), None).await.unwrap();
+    lab.engine.stop_container(id.as_str(), Some(10), None).await.unwrap();
     assert_eq!(ended.await.exit_code, 0);
-    lab.engine.remove(id.as_str(), Default::default()).await.unwrap();
+    lab.engine.remove_container(id.as_str(), Default::default()).await.unwrap();
     lab.assert_clean();
 }
 

@@ -1,7 +1,7 @@
 //! Tests of container `cp`, `diff`, `export`, stats and `commit`.
 
 use crate::machine::{Machine, shell, spec, until};
-use skep_engine::container::{Change, ChangeKind, PutOptions};
+use skep_engine::container::{ExtractOptions, FileChange, FileChangeKind};
 use skep_engine::image::NewImage;
 use skep_model::container::{Mount, MountKind};
 use skep_model::{ErrorKind, Timestamp};
@@ -49,23 +49,27 @@ async fn files_come_and_go_running_or_not() {
     until(|| processes_ready(&machine, name)).await;
     for running in [true, false] {
         if !running {
-            machine.engine.stop(name, Some(0), None).await.unwrap();
+            machine.engine.stop_container(name, Some(0), None).await.unwrap();
         }
-        let (stat, stream) = machine.engine.archive_get(name, "/tmp/f").await.unwrap();
+        let (stat, stream) = machine.engine.copy_from_container(name, "/tmp/f").await.unwrap();
         assert_eq!((stat.name.as_str(), stat.size), ("f", 3));
         assert_eq!(unpack(stream).await, [("f".to_owned(), "in\n".to_owned())].into());
         // A final symlink is reported as such; an intermediate one is followed inside the container.
-        assert_eq!(machine.engine.archive_stat(name, "/tmp/link").await.unwrap().link_target, "/etc");
-        let (_, stream) = machine.engine.archive_get(name, "/tmp/link/passwd").await.unwrap();
+        assert_eq!(machine.engine.stat_container_path(name, "/tmp/link").await.unwrap().link_target, "/etc");
+        let (_, stream) = machine.engine.copy_from_container(name, "/tmp/link/passwd").await.unwrap();
         assert!(unpack(stream).await["passwd"].contains("web:x:33"));
-        let (_, stream) = machine.engine.archive_get(name, "/tmp/up/etc/group").await.unwrap();
+        let (_, stream) = machine.engine.copy_from_container(name, "/tmp/up/etc/group").await.unwrap();
         assert!(unpack(stream).await["group"].contains("www"));
-        let error = machine.engine.archive_stat(name, "/nosuch").await.unwrap_err();
+        let error = machine.engine.stat_container_path(name, "/nosuch").await.unwrap_err();
         assert_eq!(error.kind, ErrorKind::NotFound);
-        let put =
-            machine.engine.archive_put(name, "/tmp", pack(&[("sub/new", "x"), ("f", "in\n")]), PutOptions::default());
+        let put = machine.engine.copy_to_container(
+            name,
+            "/tmp",
+            pack(&[("sub/new", "x"), ("f", "in\n")]),
+            ExtractOptions::default(),
+        );
         put.await.unwrap();
-        let stat = machine.engine.archive_stat(name, "/tmp/sub/new").await.unwrap();
+        let stat = machine.engine.stat_container_path(name, "/tmp/sub/new").await.unwrap();
         assert_eq!((stat.mode & 0o7777, stat.size), (0o640, 1));
         // The tar library rejects this name, so patch it in by hand.
         let mut bytes = pack(&[("xx/escape", "x")]).into_inner();
@@ -73,12 +77,12 @@ async fn files_come_and_go_running_or_not() {
         tar_checksum(&mut bytes[..512]);
         let error = machine
             .engine
-            .archive_put(name, "/tmp", std::io::Cursor::new(bytes), PutOptions::default())
+            .copy_to_container(name, "/tmp", std::io::Cursor::new(bytes), ExtractOptions::default())
             .await
             .unwrap_err();
         assert!(error.message.contains("invalid path in archive"), "{}", error.message);
     }
-    assert!(machine.engine.archive_stat(name, "/escape").await.is_err());
+    assert!(machine.engine.stat_container_path(name, "/escape").await.is_err());
     machine.close().await;
 }
 
@@ -89,7 +93,7 @@ fn tar_checksum(header: &mut [u8]) {
 }
 
 fn processes_ready(machine: &Machine, name: &str) -> bool {
-    let info = machine.engine.inspect(name).unwrap();
+    let info = machine.engine.inspect_container(name).unwrap();
     std::path::Path::new(&info.upper_dir).join("tmp/f").exists()
 }
 
@@ -98,41 +102,41 @@ async fn differences_exports_and_commits() {
     let machine = Machine::new().await;
     let (code, _, _) = machine.run(shell("echo x > /new; rm /data/from-image; echo y >> /etc/group")).await;
     assert_eq!(code, 0);
-    let id = machine.engine.list()[0].id.clone();
-    let changes = machine.engine.changes(&id.0).await.unwrap();
-    let change = |path: &str, kind| Change { path: path.into(), kind };
+    let id = machine.engine.list_containers()[0].id.clone();
+    let changes = machine.engine.diff_container(&id.0).await.unwrap();
+    let change = |path: &str, kind| FileChange { path: path.into(), kind };
     for expected in [
-        change("/data", ChangeKind::Modified),
-        change("/data/from-image", ChangeKind::Deleted),
-        change("/etc/group", ChangeKind::Modified),
-        change("/new", ChangeKind::Added),
+        change("/data", FileChangeKind::Modified),
+        change("/data/from-image", FileChangeKind::Deleted),
+        change("/etc/group", FileChangeKind::Modified),
+        change("/new", FileChangeKind::Added),
     ] {
         assert!(changes.contains(&expected), "{expected:?} in {changes:?}");
     }
     // Mount points do not count as changes.
     let made = |path: &str| changes.iter().any(|change| change.path == path);
     assert!(!["/proc", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"].into_iter().any(made), "{changes:?}");
-    let files = unpack(machine.engine.export(&id.0).await.unwrap()).await;
+    let files = unpack(machine.engine.export_container(&id.0).await.unwrap()).await;
     assert_eq!(files["new"], "x\n");
     assert!(!files.contains_key("data/from-image"));
     let change = NewImage {
         parent: None,
         platform: String::new(),
         layer: None,
-        config: machine.engine.inspect(&id.0).unwrap().config.clone(),
+        config: machine.engine.inspect_container(&id.0).unwrap().config.clone(),
         created: Timestamp(2),
         created_by: String::new(),
         comment: String::new(),
         author: String::new(),
     };
-    machine.engine.commit(&id.0, change, Some("mine:1"), true).await.unwrap();
+    machine.engine.commit_container(&id.0, change, Some("mine:1"), true).await.unwrap();
     let layer = machine.engine.images().layer_dirs("mine:1").unwrap().remove(0);
     assert!(layer.join("new").exists() && !layer.join("etc/hosts").exists());
     let mut wanted = shell("cat /new; ls /data");
     wanted.config.image = "mine:1".into();
     let (_, stdout, _) = machine.run(wanted).await;
     assert_eq!(stdout, "x\n");
-    let (written, all) = machine.engine.size(&id.0).await.unwrap();
+    let (written, all) = machine.engine.container_disk_usage(&id.0).await.unwrap();
     assert!(written > 0 && all > written);
     machine.close().await;
 }
@@ -141,7 +145,7 @@ async fn differences_exports_and_commits() {
 async fn counters_of_a_running_container() {
     let machine = Machine::new().await;
     let id = machine.start(spec(&["sleep", "1000"])).await;
-    let stats = machine.engine.stats(&id.0).await.unwrap();
+    let stats = machine.engine.container_stats(&id.0).await.unwrap();
     assert!(stats.pids >= 1 && stats.memory.limit_bytes > 0 && stats.cpu.machine_ns > 0, "{stats:?}");
     machine.close().await;
 }
@@ -158,10 +162,10 @@ async fn measure() {
         let mut wanted = spec(&["true"]);
         wanted.host.network_mode = "bridge".into();
         wanted.host.auto_remove = true;
-        let (id, _) = machine.engine.create(wanted).await.unwrap();
+        let (id, _) = machine.engine.create_container(wanted).await.unwrap();
         let created = begin.elapsed();
-        let wait = machine.engine.wait(&id.0, skep_engine::container::WaitCondition::Removed).unwrap();
-        machine.engine.start(&id.0).await.unwrap();
+        let wait = machine.engine.wait_for_container(&id.0, skep_engine::container::WaitCondition::Removed).unwrap();
+        machine.engine.start_container(&id.0).await.unwrap();
         let started = begin.elapsed();
         wait.await;
         times.push((begin.elapsed(), created, started));
@@ -192,7 +196,7 @@ async fn measure() {
 async fn images_are_mounted_read_only_whole_or_in_part() {
     let machine = Machine::new().await;
     machine.run(shell("mkdir /opt; echo tool > /opt/t; ln -s /opt /link")).await;
-    let made_in = machine.engine.list()[0].clone();
+    let made_in = machine.engine.list_containers()[0].clone();
     let change = NewImage {
         parent: None,
         platform: String::new(),
@@ -203,7 +207,7 @@ async fn images_are_mounted_read_only_whole_or_in_part() {
         comment: String::new(),
         author: String::new(),
     };
-    machine.engine.commit(&made_in.id.0, change, Some("tools:1"), true).await.unwrap();
+    machine.engine.commit_container(&made_in.id.0, change, Some("tools:1"), true).await.unwrap();
     let mount = |source: &str, target: &str, part: &str| Mount {
         kind: MountKind::Image,
         source: source.into(),
@@ -222,14 +226,14 @@ async fn images_are_mounted_read_only_whole_or_in_part() {
     let (code, stdout, stderr) = machine.run(wanted).await;
     assert_eq!((code, stdout.as_str()), (0, "tool\ntool\ntool\nran\nfrom-image\n"), "{stderr}");
     assert!(stderr.contains("Read-only file system"), "{stderr}");
-    let user = machine.engine.list().iter().find(|info| info.id != made_in.id).unwrap().clone();
+    let user = machine.engine.list_containers().iter().find(|info| info.id != made_in.id).unwrap().clone();
     let error = machine.engine.image_remove("tools:1", false).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
-    assert!(error.message.contains(user.id.short()), "{}", error.message);
+    assert!(error.message.contains(user.id.short_id()), "{}", error.message);
     for (bad, part) in [("nowhere", ""), ("busybox", "no/such")] {
         let mut wanted = shell("true");
         wanted.host.mounts = vec![mount(bad, "/x", part)];
-        let error = machine.engine.create(wanted).await.unwrap_err();
+        let error = machine.engine.create_container(wanted).await.unwrap_err();
         assert!(error.message.contains(if part.is_empty() { bad } else { part }), "{}", error.message);
     }
     machine.close().await;

@@ -23,7 +23,7 @@ async fn exec_runs_inside_with_the_containers_rights() {
     assert!(text.contains("sleep 1000") && text.contains("mount=1"), "{text}");
     assert!(text.lines().any(|line| line.contains(":pids:") && line.ends_with(&id.0)), "{text}");
     assert_eq!(machine.exec(&id, &["id", "-u"]).await.1, "0\n");
-    assert!(machine.engine.inspect(&id.0).unwrap().exec_ids.is_empty());
+    assert!(machine.engine.inspect_container(&id.0).unwrap().exec_ids.is_empty());
     machine.close().await;
 }
 
@@ -60,7 +60,7 @@ async fn exec_failures_and_terminals() {
     for part in ["/dev/pts/0", "20 70", "web", "[in]"] {
         assert!(text.contains(part), "{text}");
     }
-    machine.engine.kill(&id.0, "KILL").await.unwrap();
+    machine.engine.kill_container(&id.0, "KILL").await.unwrap();
     let error = machine.engine.exec_create(&id.0, config(&["true"])).await.unwrap_err();
     assert_eq!(error.message, format!("Container {id} is not running"));
     machine.close().await;
@@ -70,15 +70,15 @@ async fn exec_failures_and_terminals() {
 async fn stop_asks_first_and_kills_after_the_timeout() {
     let machine = Machine::new().await;
     let id = start_trapping(&machine, "trap 'exit 3' TERM").await;
-    machine.engine.stop(&id.0, None, None).await.unwrap();
-    assert_eq!(machine.engine.inspect(&id.0).unwrap().state.exit_code, 3);
-    assert_eq!(machine.engine.stop(&id.0, None, None).await.unwrap_err().kind, ErrorKind::NotModified);
+    machine.engine.stop_container(&id.0, None, None).await.unwrap();
+    assert_eq!(machine.engine.inspect_container(&id.0).unwrap().state.exit_code, 3);
+    assert_eq!(machine.engine.stop_container(&id.0, None, None).await.unwrap_err().kind, ErrorKind::NotModified);
     let deaf = start_trapping(&machine, "trap '' TERM").await;
     let before = Instant::now();
-    machine.engine.stop(&deaf.0, Some(1), None).await.unwrap();
+    machine.engine.stop_container(&deaf.0, Some(1), None).await.unwrap();
     assert!(before.elapsed() >= Duration::from_secs(1));
-    assert_eq!(machine.engine.inspect(&deaf.0).unwrap().state.exit_code, 137);
-    let error = machine.engine.kill(&deaf.0, "").await.unwrap_err();
+    assert_eq!(machine.engine.inspect_container(&deaf.0).unwrap().state.exit_code, 137);
+    let error = machine.engine.kill_container(&deaf.0, "").await.unwrap_err();
     assert_eq!(error.message, format!("Cannot kill container: {}: Container {} is not running", deaf.0, deaf));
     machine.close().await;
 }
@@ -86,7 +86,7 @@ async fn stop_asks_first_and_kills_after_the_timeout() {
 /// Starts a container and waits until its trap is set, because PID 1 ignores unhandled signals.
 async fn start_trapping(machine: &Machine, trap: &str) -> ContainerId {
     let id = machine.start(shell(&format!("{trap}; echo ready; while :; do sleep 0.05; done"))).await;
-    let log = machine.engine.inspect(&id.0).unwrap().log_path.clone();
+    let log = machine.engine.inspect_container(&id.0).unwrap().log_path.clone();
     until(|| std::fs::read_to_string(&log).is_ok_and(|text| text.contains("ready"))).await;
     id
 }
@@ -95,16 +95,16 @@ async fn start_trapping(machine: &Machine, trap: &str) -> ContainerId {
 async fn a_running_container_is_removed_only_by_force() {
     let machine = Machine::new().await;
     let id = machine.start(spec(&["sleep", "1000"])).await;
-    let error = machine.engine.remove(&id.0, RemoveOptions::default()).await.unwrap_err();
+    let error = machine.engine.remove_container(&id.0, RemoveOptions::default()).await.unwrap_err();
     assert_eq!(
         error.message,
         format!(
             "You cannot remove a running container {id}. Stop the container before attempting removal or force remove"
         )
     );
-    machine.engine.remove(&id.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
+    machine.engine.remove_container(&id.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
     machine.nothing_remains(&id).await;
-    assert_eq!(machine.engine.inspect(&id.0).unwrap_err().message, format!("No such container: {id}"));
+    assert_eq!(machine.engine.inspect_container(&id.0).unwrap_err().message, format!("No such container: {id}"));
     machine.close().await;
 }
 
@@ -112,17 +112,17 @@ async fn a_running_container_is_removed_only_by_force() {
 async fn pause_and_unpause() {
     let machine = Machine::new().await;
     let id = machine.start(shell("while :; do echo x; sleep 0.02; done")).await;
-    machine.engine.pause(&id.0).await.unwrap();
-    assert_eq!(machine.engine.inspect(&id.0).unwrap().state.status, ContainerStatus::Paused);
+    machine.engine.pause_container(&id.0).await.unwrap();
+    assert_eq!(machine.engine.inspect_container(&id.0).unwrap().state.status, ContainerStatus::Paused);
     let length = machine.log_of(&id).await.len();
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(machine.log_of(&id).await.len(), length);
-    machine.engine.unpause(&id.0).await.unwrap();
-    let log = machine.engine.inspect(&id.0).unwrap().log_path.clone();
+    machine.engine.unpause_container(&id.0).await.unwrap();
+    let log = machine.engine.inspect_container(&id.0).unwrap().log_path.clone();
     let before = std::fs::metadata(&log).unwrap().len();
     until(|| std::fs::metadata(&log).unwrap().len() > before).await;
-    machine.engine.pause(&id.0).await.unwrap();
-    machine.engine.stop(&id.0, Some(0), None).await.unwrap();
+    machine.engine.pause_container(&id.0).await.unwrap();
+    machine.engine.stop_container(&id.0, Some(0), None).await.unwrap();
     machine.close().await;
 }
 
@@ -133,17 +133,17 @@ async fn policies_restart_and_a_stop_ends_that() {
     wanted.host.restart_policy =
         RestartPolicy { mode: RestartMode::OnFailure, maximum_retry_count: 2, unknown: Default::default() };
     let id = machine.start(wanted).await;
-    until(|| machine.engine.inspect(&id.0).unwrap().state.status == ContainerStatus::Exited).await;
-    assert_eq!(machine.engine.inspect(&id.0).unwrap().restart_count, 2);
+    until(|| machine.engine.inspect_container(&id.0).unwrap().state.status == ContainerStatus::Exited).await;
+    assert_eq!(machine.engine.inspect_container(&id.0).unwrap().restart_count, 2);
     let mut wanted = shell("exit 0");
     wanted.host.restart_policy =
         RestartPolicy { mode: RestartMode::Always, maximum_retry_count: 0, unknown: Default::default() };
     let id = machine.start(wanted).await;
-    until(|| machine.engine.inspect(&id.0).unwrap().restart_count >= 1).await;
-    machine.engine.stop(&id.0, None, None).await.unwrap();
-    let count = machine.engine.inspect(&id.0).unwrap().restart_count;
+    until(|| machine.engine.inspect_container(&id.0).unwrap().restart_count >= 1).await;
+    machine.engine.stop_container(&id.0, None, None).await.unwrap();
+    let count = machine.engine.inspect_container(&id.0).unwrap().restart_count;
     tokio::time::sleep(Duration::from_millis(300)).await;
-    let info = machine.engine.inspect(&id.0).unwrap();
+    let info = machine.engine.inspect_container(&id.0).unwrap();
     assert_eq!((info.restart_count, info.state.status), (count, ContainerStatus::Exited));
     machine.close().await;
 }
@@ -151,11 +151,14 @@ async fn policies_restart_and_a_stop_ends_that() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_are_followed_to_the_end() {
     let machine = Machine::new().await;
-    let (id, _) =
-        machine.engine.create(shell("for i in 1 2 3 4 5; do echo $i; sleep 0.05; done; echo -n end")).await.unwrap();
-    machine.engine.start(&id.0).await.unwrap();
+    let (id, _) = machine
+        .engine
+        .create_container(shell("for i in 1 2 3 4 5; do echo $i; sleep 0.05; done; echo -n end"))
+        .await
+        .unwrap();
+    machine.engine.start_container(&id.0).await.unwrap();
     let options = LogOptions { stdout: true, stderr: true, follow: true, ..Default::default() };
-    let mut lines = machine.engine.logs(&id.0, options).await.unwrap();
+    let mut lines = machine.engine.container_logs(&id.0, options).await.unwrap();
     let mut text = String::new();
     while let Some(line) = tokio::time::timeout(TIMEOUT, lines.recv()).await.unwrap() {
         text.push_str(&String::from_utf8_lossy(&line.data));
@@ -182,14 +185,14 @@ async fn an_engine_that_was_killed_finds_its_containers() {
     std::fs::create_dir_all(garbage.join("diff")).unwrap();
     machine.reopen().await;
     drop(dead);
-    let state = |id: &skep_model::id::ContainerId| machine.engine.inspect(&id.0).unwrap().state.clone();
+    let state = |id: &skep_model::id::ContainerId| machine.engine.inspect_container(&id.0).unwrap().state.clone();
     assert_eq!(state(&living).status, ContainerStatus::Running);
     assert_eq!((state(&ended).status, state(&ended).exit_code), (ContainerStatus::Exited, 8));
     assert_eq!((state(&lost).status, state(&lost).exit_code), (ContainerStatus::Exited, 137));
     assert!(!garbage.exists());
     until(|| processes_with(&lost.0[..16]).is_empty()).await;
     let options = AttachOptions { stdin: true, stdout: true, stream: true, ..Default::default() };
-    let mut attached = machine.engine.attach(&living.0, options).await.unwrap();
+    let mut attached = machine.engine.attach_to_container(&living.0, options).await.unwrap();
     attached.input.as_ref().unwrap().send("word\n".into()).await.unwrap();
     assert_eq!(&attached.output.recv().await.unwrap().data[..], b"got word\n");
     assert_eq!(machine.exit_of(&living).await, 6);
@@ -201,12 +204,12 @@ async fn an_engine_that_was_killed_finds_its_containers() {
 async fn a_container_that_is_just_being_started_is_removed_by_force() {
     let machine = Machine::new().await;
     for _ in 0..10 {
-        let (id, _) = machine.engine.create(spec(&["sleep", "1000"])).await.unwrap();
+        let (id, _) = machine.engine.create_container(spec(&["sleep", "1000"])).await.unwrap();
         let engine = machine.engine.clone();
         let name = id.0.clone();
-        let starting = tokio::spawn(async move { engine.start(&name).await });
+        let starting = tokio::spawn(async move { engine.start_container(&name).await });
         until(|| machine.run_dir(&id).exists()).await;
-        machine.engine.remove(&id.0, RemoveOptions { force: true, volumes: true }).await.unwrap();
+        machine.engine.remove_container(&id.0, RemoveOptions { force: true, volumes: true }).await.unwrap();
         // The start may succeed or fail, depending on the race.
         let _ = starting.await.unwrap();
         machine.nothing_remains(&id).await;
@@ -221,7 +224,7 @@ async fn a_container_whose_shim_is_killed_ends_with_all_its_processes() {
     // Without its own PID namespace, the second process does not die with the first.
     wanted.host.pid_mode = "host".into();
     let id = machine.start(wanted).await;
-    machine.engine.pause(&id.0).await.unwrap();
+    machine.engine.pause_container(&id.0).await.unwrap();
     kill_shim_of(&machine, &id);
     assert_eq!(machine.exit_of(&id).await, 137);
     machine.close().await;
@@ -237,16 +240,16 @@ async fn a_start_whose_engine_was_killed_before_recording_it_is_whole() {
     let mut wanted = spec(&["sleep", "1000"]);
     wanted.host.network_mode = "bridge".into();
     wanted.host.port_bindings = [("80/tcp".parse().unwrap(), vec![PortBinding::default()])].into();
-    let (id, _) = machine.engine.create(wanted).await.unwrap();
+    let (id, _) = machine.engine.create_container(wanted).await.unwrap();
     let record = machine.config.data_root.join("containers").join(&id.0).join("container.json");
     let before_the_start = std::fs::read(&record).unwrap();
-    machine.engine.start(&id.0).await.unwrap();
-    let started = machine.engine.inspect(&id.0).unwrap();
+    machine.engine.start_container(&id.0).await.unwrap();
+    let started = machine.engine.inspect_container(&id.0).unwrap();
     let attached = machine.network.last_connect.lock().unwrap().clone().unwrap();
     machine.engine.shutdown().await;
     std::fs::write(&record, before_the_start).unwrap();
     machine.reopen().await;
-    let found = machine.engine.inspect(&id.0).unwrap();
+    let found = machine.engine.inspect_container(&id.0).unwrap();
     assert_eq!(found.state, started.state);
     assert_eq!((&found.endpoints, &found.ports), (&started.endpoints, &started.ports));
     assert_eq!(found.sandbox_key, started.sandbox_key);
@@ -257,7 +260,7 @@ async fn a_start_whose_engine_was_killed_before_recording_it_is_whole() {
     machine.engine.network_disconnect("bridge", &id.0, false).await.unwrap();
     machine.engine.shutdown().await;
     machine.reopen().await;
-    assert!(machine.engine.inspect(&id.0).unwrap().endpoints.is_empty());
+    assert!(machine.engine.inspect_container(&id.0).unwrap().endpoints.is_empty());
     machine.close().await;
 }
 
@@ -273,7 +276,7 @@ async fn health_becomes_known() {
     });
     let (_, mut events) = machine.engine.events().subscribe(None);
     let id = machine.start(wanted).await;
-    let status = || machine.engine.inspect(&id.0).unwrap().state.health.clone().unwrap();
+    let status = || machine.engine.inspect_container(&id.0).unwrap().state.health.clone().unwrap();
     until(|| status().status == HealthStatus::Healthy).await;
     assert_eq!(machine.exec(&id, &["touch", "/sick"]).await.0, 0);
     until(|| status().status == HealthStatus::Unhealthy).await;
@@ -313,9 +316,9 @@ async fn a_crash_leaves_no_volume_of_a_container_that_never_was() {
         wanted.config.volumes = ["/data".to_owned()].into();
         wanted
     };
-    let (kept, _) = machine.engine.create(with_volume()).await.unwrap();
-    machine.engine.remove(&kept.0, RemoveOptions::default()).await.unwrap();
-    let (lost, _) = machine.engine.create(with_volume()).await.unwrap();
+    let (kept, _) = machine.engine.create_container(with_volume()).await.unwrap();
+    machine.engine.remove_container(&kept.0, RemoveOptions::default()).await.unwrap();
+    let (lost, _) = machine.engine.create_container(with_volume()).await.unwrap();
     assert_eq!(machine.engine.volume_list().len(), 2);
     // Simulates a crash between creating the volume and writing the record.
     std::fs::remove_dir_all(machine.config.data_root.join("containers").join(&lost.0)).unwrap();
@@ -338,7 +341,7 @@ async fn injected_files_are_there_and_never_on_disk() {
         variable: None,
     }];
     let id = machine.start(wanted).await;
-    let log = machine.engine.inspect(&id.0).unwrap().log_path.clone();
+    let log = machine.engine.inspect_container(&id.0).unwrap().log_path.clone();
     until(|| std::fs::read_to_string(&log).unwrap().contains("hush-hush")).await;
     assert!(std::fs::read_to_string(&log).unwrap().contains("400 33 34"));
     let on_disk = |dir: &std::path::Path| {
@@ -360,9 +363,9 @@ async fn injected_files_are_there_and_never_on_disk() {
     let memory = mounts();
     assert!(memory.len() == 1 && (memory[0].contains("noswap") || memory[0].contains(" ramfs ")), "{memory:?}");
 
-    machine.engine.stop(&id.0, Some(0), None).await.unwrap();
+    machine.engine.stop_container(&id.0, Some(0), None).await.unwrap();
     assert_eq!(mounts(), Vec::<String>::new());
-    let error = machine.engine.start(&id.0).await.unwrap_err();
+    let error = machine.engine.start_container(&id.0).await.unwrap_err();
     assert!(error.message.contains("are gone with it"), "{error}");
     machine.close().await;
 }
@@ -386,8 +389,8 @@ async fn the_network_is_attached_before_and_detached_after() {
     assert!(calls.iter().any(|call| call == "attach 1") && calls.last().unwrap().starts_with("detach"), "{calls:?}");
     *machine.network.refuse.lock().unwrap() =
         Some(Error::conflict("Bind for 0.0.0.0:1 failed: port is already allocated"));
-    let (id, _) = machine.engine.create(wanted).await.unwrap();
-    let error = machine.engine.start(&id.0).await.unwrap_err();
+    let (id, _) = machine.engine.create_container(wanted).await.unwrap();
+    let error = machine.engine.start_container(&id.0).await.unwrap_err();
     assert!(
         error.message.starts_with("driver failed programming external connectivity on endpoint"),
         "{}",
@@ -431,9 +434,9 @@ async fn user_networks_resolve_names_and_connect_live() {
     let error = machine.engine.network_remove("mine").await.unwrap_err();
     assert!(error.message.contains("has active endpoints"), "{}", error.message);
     machine.engine.network_connect("bridge", "web", Default::default()).await.unwrap();
-    assert_eq!(machine.engine.inspect("web").unwrap().endpoints.len(), 2);
+    assert_eq!(machine.engine.inspect_container("web").unwrap().endpoints.len(), 2);
     machine.engine.network_disconnect("bridge", "web", false).await.unwrap();
-    machine.engine.remove("web", RemoveOptions { force: true, volumes: false }).await.unwrap();
+    machine.engine.remove_container("web", RemoveOptions { force: true, volumes: false }).await.unwrap();
     machine.engine.network_remove("mine").await.unwrap();
     assert_eq!(machine.engine.network_inspect("mine").unwrap_err().message, "network mine not found");
     machine.close().await;
@@ -445,18 +448,19 @@ async fn names_and_limits_change_live() {
     let mut wanted = spec(&["sleep", "1000"]);
     wanted.host.resources = Resources { memory_bytes: 64 << 20, ..Default::default() };
     let id = machine.start(wanted).await;
-    machine.engine.rename(&id.0, "other").await.unwrap();
-    assert_eq!(machine.engine.inspect("other").unwrap().id, id);
+    machine.engine.rename_container(&id.0, "other").await.unwrap();
+    assert_eq!(machine.engine.inspect_container("other").unwrap().id, id);
     let resources = Resources { memory_bytes: 128 << 20, cpu_shares: 512, ..Default::default() };
-    machine.engine.update("other", resources, None).await.unwrap();
-    let (_, rows) = machine.engine.top("other", "").await.unwrap();
+    machine.engine.update_container("other", resources, None).await.unwrap();
+    let (_, rows) = machine.engine.list_container_processes("other", "").await.unwrap();
     assert!(rows.iter().any(|row| row.last().unwrap() == "sleep 1000"), "{rows:?}");
-    if !machine.engine.kernel().cgroup_v2 {
-        let dir = machine.engine.kernel().cgroup_dir("memory", &format!("{}/{id}", machine.config.cgroup_parent));
+    if !machine.engine.kernel_features().cgroup_v2 {
+        let dir =
+            machine.engine.kernel_features().cgroup_dir("memory", &format!("{}/{id}", machine.config.cgroup_parent));
         assert_eq!(std::fs::read_to_string(dir.join("memory.limit_in_bytes")).unwrap().trim(), (128 << 20).to_string());
     }
-    let wait = machine.engine.wait("other", WaitCondition::NextExit).unwrap();
-    machine.engine.kill("other", "KILL").await.unwrap();
+    let wait = machine.engine.wait_for_container("other", WaitCondition::NextExit).unwrap();
+    machine.engine.kill_container("other", "KILL").await.unwrap();
     assert_eq!(tokio::time::timeout(TIMEOUT, wait).await.unwrap().exit_code, 137);
     machine.close().await;
 }

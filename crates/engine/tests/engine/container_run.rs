@@ -10,7 +10,7 @@ async fn output_log_and_exit_code_are_kept() {
     let machine = Machine::new().await;
     let (code, stdout, stderr) = machine.run(shell("echo out; echo err >&2; exit 7")).await;
     assert_eq!((code, stdout.as_str(), stderr.as_str()), (7, "out\n", "err\n"));
-    let info = machine.engine.list()[0].clone();
+    let info = machine.engine.list_containers()[0].clone();
     assert_eq!((info.state.status, info.state.exit_code, info.state.pid), (ContainerStatus::Exited, 7, 0));
     assert!(info.state.finished_at >= info.state.started_at);
     let mut lines: Vec<String> = machine.log_of(&info.id).await.lines().map(str::to_owned).collect();
@@ -24,8 +24,8 @@ async fn a_container_can_be_started_again() {
     let machine = Machine::new().await;
     let (code, _, _) = machine.run(shell("echo x >> /file; exit $(wc -l < /file)")).await;
     assert_eq!(code, 1);
-    let id = machine.engine.list()[0].id.clone();
-    machine.engine.start(&id.0).await.unwrap();
+    let id = machine.engine.list_containers()[0].id.clone();
+    machine.engine.start_container(&id.0).await.unwrap();
     assert_eq!(machine.exit_of(&id).await, 2);
     machine.close().await;
 }
@@ -44,10 +44,10 @@ async fn stdin_reaches_the_process_and_its_end_too() {
     let mut spec = spec(&["cat"]);
     spec.config.open_stdin = true;
     spec.config.stdin_once = true;
-    let (id, _) = machine.engine.create(spec).await.unwrap();
+    let (id, _) = machine.engine.create_container(spec).await.unwrap();
     let options = AttachOptions { stdin: true, stdout: true, stream: true, ..Default::default() };
-    let mut attached = machine.engine.attach(&id.0, options).await.unwrap();
-    machine.engine.start(&id.0).await.unwrap();
+    let mut attached = machine.engine.attach_to_container(&id.0, options).await.unwrap();
+    machine.engine.start_container(&id.0).await.unwrap();
     let input = attached.input.take().unwrap();
     input.send("hello".into()).await.unwrap();
     drop(input);
@@ -67,16 +67,16 @@ async fn a_terminal_is_one_and_has_a_size() {
     spec.config.tty = true;
     spec.config.open_stdin = true;
     spec.host.console_size = (33, 111);
-    let (id, _) = machine.engine.create(spec).await.unwrap();
+    let (id, _) = machine.engine.create_container(spec).await.unwrap();
     let options = AttachOptions { stdin: true, stdout: true, stream: true, ..Default::default() };
-    let mut attached = machine.engine.attach(&id.0, options).await.unwrap();
-    machine.engine.start(&id.0).await.unwrap();
+    let mut attached = machine.engine.attach_to_container(&id.0, options).await.unwrap();
+    machine.engine.start_container(&id.0).await.unwrap();
     let mut text = String::new();
     while !text.contains("33 111") {
         text.push_str(&String::from_utf8_lossy(&attached.output.recv().await.unwrap().data));
     }
     assert!(text.contains("/dev/pts/0"), "{text}");
-    machine.engine.resize(&id.0, 40, 90).await.unwrap();
+    machine.engine.resize_container_tty(&id.0, 40, 90).await.unwrap();
     attached.input.as_ref().unwrap().send("word\n".into()).await.unwrap();
     while let Some(chunk) = attached.output.recv().await {
         text.push_str(&String::from_utf8_lossy(&chunk.data));
@@ -89,10 +89,10 @@ async fn a_terminal_is_one_and_has_a_size() {
 async fn what_cannot_be_executed_is_reported_in_docker_words() {
     let machine = Machine::new().await;
     let check = async |cmd: &[&str], exit_code: i32, text: &str| {
-        let (id, _) = machine.engine.create(spec(cmd)).await.unwrap();
-        let error = machine.engine.start(&id.0).await.unwrap_err();
+        let (id, _) = machine.engine.create_container(spec(cmd)).await.unwrap();
+        let error = machine.engine.start_container(&id.0).await.unwrap_err();
         assert_eq!(error.message, text);
-        let state = machine.engine.inspect(&id.0).unwrap().state.clone();
+        let state = machine.engine.inspect_container(&id.0).unwrap().state.clone();
         assert_eq!((state.status, state.exit_code), (ContainerStatus::Created, exit_code));
         assert!(!machine.run_dir(&id).exists());
     };
@@ -112,8 +112,8 @@ async fn names_images_and_nonsense_are_refused_without_a_trace() {
     let machine = Machine::new().await;
     let mut named = spec(&["true"]);
     named.name = "web2".into();
-    let (id, _) = machine.engine.create(named.clone()).await.unwrap();
-    let error = machine.engine.create(named).await.unwrap_err();
+    let (id, _) = machine.engine.create_container(named.clone()).await.unwrap();
+    let error = machine.engine.create_container(named).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
     assert_eq!(
         error.message,
@@ -123,11 +123,11 @@ async fn names_images_and_nonsense_are_refused_without_a_trace() {
     );
     let mut missing = spec(&["true"]);
     missing.config.image = "nosuch:1".into();
-    assert_eq!(machine.engine.create(missing).await.unwrap_err().kind, ErrorKind::NotFound);
+    assert_eq!(machine.engine.create_container(missing).await.unwrap_err().kind, ErrorKind::NotFound);
     let mut bad = spec(&["true"]);
     bad.host.resources = Resources { memory_bytes: 1, ..Default::default() };
-    assert_eq!(machine.engine.create(bad).await.unwrap_err().kind, ErrorKind::InvalidArgument);
-    assert_eq!(machine.engine.list().len(), 1);
+    assert_eq!(machine.engine.create_container(bad).await.unwrap_err().kind, ErrorKind::InvalidArgument);
+    assert_eq!(machine.engine.list_containers().len(), 1);
     let overlays = std::fs::read_dir(machine.config.data_root.join("overlay")).unwrap().count();
     assert_eq!(overlays, 1);
     machine.close().await;
@@ -154,7 +154,7 @@ async fn limits_are_in_force() {
     eater.config.cmd = Some(vec!["tail".into(), "/dev/zero".into()]);
     eater.host.resources = Resources { memory_bytes: 32 << 20, memory_swap_bytes: 32 << 20, ..Default::default() };
     let (code, _, _) = machine.run(eater).await;
-    let info = machine.engine.list()[0].clone();
+    let info = machine.engine.list_containers()[0].clone();
     assert_eq!((code, info.state.oom_killed), (137, true));
     let mut forks = shell("for i in 1 2 3 4 5 6 7 8 9 10; do sleep 5 & done; wait");
     forks.host.resources = Resources { pids_limit: 4, ..Default::default() };
@@ -227,17 +227,17 @@ async fn an_init_reaps_and_forwards() {
     let machine = Machine::new().await;
     let mut wanted = shell("ps -o pid,comm; trap 'exit 9' TERM; echo ready; while :; do sleep 0.1; done");
     wanted.host.init = Some(true);
-    let (id, _) = machine.engine.create(wanted).await.unwrap();
+    let (id, _) = machine.engine.create_container(wanted).await.unwrap();
     let options = AttachOptions { stdout: true, stream: true, ..Default::default() };
-    let mut attached = machine.engine.attach(&id.0, options).await.unwrap();
-    machine.engine.start(&id.0).await.unwrap();
+    let mut attached = machine.engine.attach_to_container(&id.0, options).await.unwrap();
+    machine.engine.start_container(&id.0).await.unwrap();
     let mut text = String::new();
     while !text.contains("ready") {
         text.push_str(&String::from_utf8_lossy(&attached.output.recv().await.unwrap().data));
     }
     assert!(text.contains("1 docker-init"), "{text}");
-    machine.engine.stop(&id.0, Some(20), None).await.unwrap();
-    assert_eq!(machine.engine.inspect(&id.0).unwrap().state.exit_code, 9);
+    machine.engine.stop_container(&id.0, Some(20), None).await.unwrap();
+    assert_eq!(machine.engine.inspect_container(&id.0).unwrap().state.exit_code, 9);
     machine.close().await;
 }
 
@@ -247,13 +247,13 @@ async fn a_container_removes_itself() {
     let mut wanted = spec(&["true"]);
     wanted.host.auto_remove = true;
     wanted.config.volumes = ["/anonymous".to_owned()].into();
-    let (id, _) = machine.engine.create(wanted).await.unwrap();
+    let (id, _) = machine.engine.create_container(wanted).await.unwrap();
     assert_eq!(machine.engine.volume_list().len(), 1);
-    let wait = machine.engine.wait(&id.0, WaitCondition::Removed).unwrap();
-    machine.engine.start(&id.0).await.unwrap();
+    let wait = machine.engine.wait_for_container(&id.0, WaitCondition::Removed).unwrap();
+    machine.engine.start_container(&id.0).await.unwrap();
     let result = tokio::time::timeout(TIMEOUT, wait).await.unwrap();
     assert_eq!(result.exit_code, 0);
-    assert!(machine.engine.list().is_empty() && machine.engine.volume_list().is_empty());
+    assert!(machine.engine.list_containers().is_empty() && machine.engine.volume_list().is_empty());
     machine.nothing_remains(&id).await;
     machine.close().await;
 }
@@ -264,12 +264,12 @@ async fn a_container_that_is_refused_leaves_no_directory_on_the_host() {
     let directory = machine.config.data_root.join("wanted");
     let mut wanted = spec(&["true"]);
     wanted.name = "taken".into();
-    machine.engine.create(wanted.clone()).await.unwrap();
+    machine.engine.create_container(wanted.clone()).await.unwrap();
     wanted.host.binds = vec![format!("{}:/x", directory.display())];
-    assert_eq!(machine.engine.create(wanted.clone()).await.unwrap_err().kind, ErrorKind::Conflict);
+    assert_eq!(machine.engine.create_container(wanted.clone()).await.unwrap_err().kind, ErrorKind::Conflict);
     assert!(!directory.exists());
     wanted.name = "free".into();
-    machine.engine.create(wanted).await.unwrap();
+    machine.engine.create_container(wanted).await.unwrap();
     assert!(directory.is_dir());
     machine.close().await;
 }

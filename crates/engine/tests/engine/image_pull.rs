@@ -164,7 +164,7 @@ async fn the_platform_is_chosen_from_a_list() {
     let (progress, _lines) = listen();
     let error = store.pull(&name, Some("linux/s390x"), None, progress).await.unwrap_err();
     assert_eq!(error.message, "no matching manifest for linux/s390x in the manifest list entries");
-    let platforms = store.remote_digest(&name, None).await.unwrap().platforms;
+    let platforms = store.fetch_remote_descriptor(&name, None).await.unwrap().platforms;
     assert_eq!(platforms, [("arm64".into(), "linux".into()), ("amd64".into(), "linux".into())]);
 }
 

@@ -140,7 +140,7 @@ async fn all_pages_of_tags_are_read() {
     .await;
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).await;
-    let tags = async |name: &str| store.remote_tags(&format!("{}/{name}", fake.address), None).await;
+    let tags = async |name: &str| store.list_remote_tags(&format!("{}/{name}", fake.address), None).await;
     assert_eq!(tags("a").await.unwrap(), ["1", "2", "3"]);
     assert!(tags("empty").await.unwrap().is_empty());
     assert!(tags("none").await.unwrap_err().message.contains("not found"));

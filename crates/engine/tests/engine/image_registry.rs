@@ -1,8 +1,8 @@
 //! Push and pull against a real registry: Debian's `docker-registry` on loopback.
 
 use crate::store_support::{import, listen, open, tar_of};
-use skep_engine::image::{NewImage, Removed};
-use skep_engine::rootfs::Rootfs;
+use skep_engine::image::{NewImage, UntaggedOrDeleted};
+use skep_engine::rootfs::OverlayDirs;
 use skep_model::container::ContainerConfig;
 use skep_model::{ErrorKind, Timestamp};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -78,10 +78,10 @@ async fn pushed_images_come_back_the_same() {
     let name = registry.name("team/app:1");
     // One imported layer and one committed here, which has no stored tar.
     let base = import(&store, tar_of(&[("etc/keep", "1"), ("etc/gone", "2")]), "base").await;
-    let rootfs = Rootfs::create(dir.path(), "c").unwrap();
+    let rootfs = OverlayDirs::create(dir.path(), "c").unwrap();
     let lower = store.layer_dirs(&base).unwrap();
-    rootfs.with_mounted(&lower, |root| Ok(std::fs::remove_file(root.join("etc/gone"))?)).unwrap();
-    let layer = store.commit_dir(Some(&base), &rootfs.upper).await.unwrap();
+    rootfs.with_mounted_rootfs(&lower, |root| Ok(std::fs::remove_file(root.join("etc/gone"))?)).unwrap();
+    let layer = store.commit_upper_dir(Some(&base), &rootfs.upper).await.unwrap();
     let image = NewImage {
         parent: Some(base.clone()),
         platform: String::new(),
@@ -111,7 +111,7 @@ async fn pushed_images_come_back_the_same() {
     assert!(lines.contains(&format!("{top}: Layer already exists")), "{lines:?}");
     assert_eq!(lines.last().unwrap(), &format!("pushed 1 {digest}"));
 
-    let remote = store.remote_digest(&name, None).await.unwrap();
+    let remote = store.fetch_remote_descriptor(&name, None).await.unwrap();
     assert_eq!((remote.digest.as_str(), remote.platforms.len()), (digest.as_str(), 1));
 
     // Pull into another, empty store.
@@ -127,8 +127,8 @@ async fn pushed_images_come_back_the_same() {
     }
     assert_eq!(digest_line(&lines), digest);
     assert_eq!(lines.last().unwrap(), &format!("Status: Downloaded newer image for {name}"));
-    let rootfs = Rootfs::create(elsewhere.path(), "c").unwrap();
-    let names = rootfs.with_mounted(&other.layer_dirs(&name).unwrap(), |root| {
+    let rootfs = OverlayDirs::create(elsewhere.path(), "c").unwrap();
+    let names = rootfs.with_mounted_rootfs(&other.layer_dirs(&name).unwrap(), |root| {
         Ok((root.join("etc/keep").exists(), root.join("etc/gone").exists()))
     });
     assert_eq!(names.unwrap(), (true, false));
@@ -140,7 +140,7 @@ async fn pushed_images_come_back_the_same() {
 
     // Pull by digest after removing the local image.
     let removed = other.remove(&name, false, &|_| Vec::new()).unwrap();
-    assert_eq!(removed.iter().filter(|line| matches!(line, Removed::Untagged(_))).count(), 2);
+    assert_eq!(removed.iter().filter(|line| matches!(line, UntaggedOrDeleted::Untagged(_))).count(), 2);
     assert_eq!(other.list().len(), 0);
     let by_digest = format!("{}@{digest}", registry.name("team/app"));
     let (progress, _lines) = listen();
@@ -159,7 +159,7 @@ async fn what_is_not_there_is_said_in_dockers_words() {
     let error = store.pull(&name, None, None, progress).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::NotFound);
     assert_eq!(error.message, format!("manifest for {name} not found: manifest unknown: manifest unknown"));
-    assert_eq!(store.remote_digest(&name, None).await.unwrap_err(), error);
+    assert_eq!(store.fetch_remote_descriptor(&name, None).await.unwrap_err(), error);
     let (progress, _lines) = listen();
     let error = store.push(&name, None, progress).await.unwrap_err();
     assert_eq!(error.message, format!("An image does not exist locally with the tag: {}", registry.name("nothere")));

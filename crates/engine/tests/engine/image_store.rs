@@ -2,7 +2,7 @@
 
 use crate::store_support::{config, import, tar_of};
 use skep_engine::image::{ImageStore, NewImage};
-use skep_engine::rootfs::Rootfs;
+use skep_engine::rootfs::OverlayDirs;
 use skep_model::Timestamp;
 use skep_model::container::ContainerConfig;
 
@@ -24,16 +24,16 @@ async fn a_container_change_becomes_an_image_that_shows_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&config(dir.path())).await.unwrap();
     let base = import(&store, tar_of(&[("etc/keep", "1"), ("etc/gone", "2")]), "base:1").await;
-    let rootfs = Rootfs::create(dir.path(), "c").unwrap();
+    let rootfs = OverlayDirs::create(dir.path(), "c").unwrap();
     rootfs
-        .with_mounted(&store.layer_dirs("base:1").unwrap(), |root| {
+        .with_mounted_rootfs(&store.layer_dirs("base:1").unwrap(), |root| {
             std::fs::remove_file(root.join("etc/gone")).unwrap();
             std::fs::write(root.join("etc/new"), "new").unwrap();
             Ok(())
         })
         .unwrap();
 
-    let layer = store.commit_dir(Some(&base), &rootfs.upper).await.unwrap();
+    let layer = store.commit_upper_dir(Some(&base), &rootfs.upper).await.unwrap();
     assert_eq!(layer.size, 3);
     let id = store.commit_image(NewImage { layer: Some(layer.clone()), ..new_image(&base) }).await.unwrap();
     store.tag(&id, "child").unwrap();
@@ -44,8 +44,8 @@ async fn a_container_change_becomes_an_image_that_shows_it() {
     assert_eq!((image.id.as_str(), image.parent.as_str()), (id.as_str(), base.as_str()));
     assert_eq!((image.author.as_str(), image.comment.as_str(), image.size), ("me", "a comment", 5));
     assert_eq!(image.diff_ids.last(), Some(&layer.diff_id));
-    let second = Rootfs::create(dir.path(), "d").unwrap();
-    let names = second.with_mounted(&store.layer_dirs("child").unwrap(), |root| {
+    let second = OverlayDirs::create(dir.path(), "d").unwrap();
+    let names = second.with_mounted_rootfs(&store.layer_dirs("child").unwrap(), |root| {
         let names = std::fs::read_dir(root.join("etc")).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap());
         let mut names: Vec<String> = names.collect();
         names.sort();
@@ -53,7 +53,7 @@ async fn a_container_change_becomes_an_image_that_shows_it() {
     });
     assert_eq!(names.unwrap(), ["keep", "new"]);
     // Committing the same change again gives the same layer.
-    assert_eq!(store.commit_dir(Some(&base), &rootfs.upper).await.unwrap(), layer);
+    assert_eq!(store.commit_upper_dir(Some(&base), &rootfs.upper).await.unwrap(), layer);
 }
 
 #[tokio::test]
@@ -116,10 +116,10 @@ async fn saved_images_load_elsewhere_in_both_formats() {
     let dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&config(dir.path())).await.unwrap();
     let base = import(&store, tar_of(&[("etc/gone", "2")]), "base:1").await;
-    let rootfs = Rootfs::create(dir.path(), "c").unwrap();
+    let rootfs = OverlayDirs::create(dir.path(), "c").unwrap();
     let lower = store.layer_dirs("base:1").unwrap();
-    rootfs.with_mounted(&lower, |root| Ok(std::fs::remove_file(root.join("etc/gone"))?)).unwrap();
-    let layer = store.commit_dir(Some(&base), &rootfs.upper).await.unwrap();
+    rootfs.with_mounted_rootfs(&lower, |root| Ok(std::fs::remove_file(root.join("etc/gone"))?)).unwrap();
+    let layer = store.commit_upper_dir(Some(&base), &rootfs.upper).await.unwrap();
     let id = store.commit_image(NewImage { layer: Some(layer), ..new_image(&base) }).await.unwrap();
     store.tag(&id, "localhost:5000/child:2").unwrap();
     store.tag(&id, "localhost:5000/child:3").unwrap();
@@ -146,8 +146,9 @@ async fn saved_images_load_elsewhere_in_both_formats() {
         }
         let line = skep_engine::progress::Progress::Stream("Loaded image: base:1\n".into());
         assert!(reported.contains(&line), "{reported:?}");
-        let rootfs = Rootfs::create(dir.path(), "c").unwrap();
-        let exists = rootfs.with_mounted(&store.layer_dirs(&id).unwrap(), |root| Ok(root.join("etc/gone").exists()));
+        let rootfs = OverlayDirs::create(dir.path(), "c").unwrap();
+        let exists =
+            rootfs.with_mounted_rootfs(&store.layer_dirs(&id).unwrap(), |root| Ok(root.join("etc/gone").exists()));
         assert!(!exists.unwrap());
     }
 }

@@ -5,7 +5,7 @@ use skep_engine::container::{AttachOptions, RemoveOptions, WaitCondition};
 use skep_engine::{Engine, EngineConfig, Netd};
 use skep_model::container::{ContainerConfig, ContainerSpec, HostConfig};
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::netstate::{ConnectRequest, DesiredNetwork, EndpointNames, LocalNetState};
+use skep_model::network_state::{ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState};
 use skep_model::{Result, Timestamp};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -20,7 +20,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct RecordingNetd {
     pub(crate) calls: Mutex<Vec<String>>,
     pub(crate) last_sync: Mutex<Option<LocalNetState>>,
-    pub(crate) last_connect: Mutex<Option<ConnectRequest>>,
+    pub(crate) last_connect: Mutex<Option<ConnectEndpointsRequest>>,
     /// The error that the next connect fails with.
     pub(crate) refuse: Mutex<Option<skep_model::Error>>,
 }
@@ -33,13 +33,13 @@ impl RecordingNetd {
 
 #[async_trait]
 impl Netd for RecordingNetd {
-    async fn sync(&self, state: LocalNetState) -> Result<()> {
+    async fn replace_local_state(&self, state: LocalNetState) -> Result<()> {
         self.note(format!("sync {} networks {} endpoints", state.networks.len(), state.endpoints.len()));
         *self.last_sync.lock().unwrap() = Some(state);
         Ok(())
     }
 
-    async fn put_network(&self, network: DesiredNetwork) -> Result<()> {
+    async fn upsert_network(&self, network: DesiredNetwork) -> Result<()> {
         self.note(format!("put {}", network.name));
         Ok(())
     }
@@ -49,7 +49,7 @@ impl Netd for RecordingNetd {
         Ok(())
     }
 
-    async fn connect(&self, request: ConnectRequest) -> Result<()> {
+    async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()> {
         self.note(format!("attach {}", request.endpoints.len()));
         for endpoint in &request.endpoints {
             assert!(endpoint.netns.exists(), "no namespace at {}", endpoint.netns.display());
@@ -61,12 +61,12 @@ impl Netd for RecordingNetd {
         }
     }
 
-    async fn disconnect(&self, container: &ContainerId) -> Result<()> {
+    async fn disconnect_container(&self, container: &ContainerId) -> Result<()> {
         self.note(format!("detach {}", &container.0[..12]));
         Ok(())
     }
 
-    async fn rename(&self, names: EndpointNames) -> Result<()> {
+    async fn set_endpoint_dns_names(&self, names: DnsNamesByEndpoint) -> Result<()> {
         self.note(format!("rename {:?}", names.values().map(|names| &names[0]).collect::<Vec<_>>()));
         Ok(())
     }
@@ -132,17 +132,17 @@ impl Machine {
 
     /// Creates and starts a container.
     pub(crate) async fn start(&self, spec: ContainerSpec) -> ContainerId {
-        let (id, _) = Box::pin(self.engine.create(spec)).await.unwrap();
-        self.engine.start(&id.0).await.unwrap();
+        let (id, _) = Box::pin(self.engine.create_container(spec)).await.unwrap();
+        self.engine.start_container(&id.0).await.unwrap();
         id
     }
 
     /// Runs a container to completion and returns its exit code, stdout and stderr.
     pub(crate) async fn run(&self, spec: ContainerSpec) -> (i32, String, String) {
-        let (id, _) = Box::pin(self.engine.create(spec)).await.unwrap();
+        let (id, _) = Box::pin(self.engine.create_container(spec)).await.unwrap();
         let (stdout, stderr) = self.output_of(&id).await;
-        let wait = self.engine.wait(&id.0, WaitCondition::NextExit).unwrap();
-        self.engine.start(&id.0).await.unwrap();
+        let wait = self.engine.wait_for_container(&id.0, WaitCondition::NextExit).unwrap();
+        self.engine.start_container(&id.0).await.unwrap();
         let result = tokio::time::timeout(TIMEOUT, wait).await.expect("the container does not end");
         (result.exit_code, stdout.await.unwrap(), stderr.await.unwrap())
     }
@@ -155,7 +155,7 @@ impl Machine {
         let mut handles = Vec::new();
         for stdout in [true, false] {
             let options = AttachOptions { stdout, stderr: !stdout, stream: true, ..AttachOptions::default() };
-            let mut attached = self.engine.attach(&id.0, options).await.unwrap();
+            let mut attached = self.engine.attach_to_container(&id.0, options).await.unwrap();
             handles.push(tokio::spawn(async move {
                 let mut text = Vec::new();
                 while let Some(chunk) = attached.output.recv().await {
@@ -169,13 +169,13 @@ impl Machine {
     }
 
     pub(crate) async fn exit_of(&self, id: &ContainerId) -> i32 {
-        let wait = self.engine.wait(&id.0, WaitCondition::NotRunning).unwrap();
+        let wait = self.engine.wait_for_container(&id.0, WaitCondition::NotRunning).unwrap();
         tokio::time::timeout(TIMEOUT, wait).await.expect("the container does not end").exit_code
     }
 
     pub(crate) async fn log_of(&self, id: &ContainerId) -> String {
         let options = skep_engine::container::LogOptions { stdout: true, stderr: true, ..Default::default() };
-        let mut lines = self.engine.logs(&id.0, options).await.unwrap();
+        let mut lines = self.engine.container_logs(&id.0, options).await.unwrap();
         let mut text = Vec::new();
         while let Some(line) = lines.recv().await {
             text.extend_from_slice(&line.data);
@@ -204,10 +204,10 @@ impl Machine {
 
     /// Removes every container and checks that nothing of them is left on the machine.
     pub(crate) async fn close(mut self) {
-        let ids: Vec<ContainerId> = self.engine.list().iter().map(|info| info.id.clone()).collect();
+        let ids: Vec<ContainerId> = self.engine.list_containers().iter().map(|info| info.id.clone()).collect();
         for id in &ids {
             let options = RemoveOptions { force: true, volumes: true };
-            self.engine.remove(&id.0, options).await.unwrap();
+            self.engine.remove_container(&id.0, options).await.unwrap();
         }
         for id in &ids {
             self.nothing_remains(id).await;
@@ -221,7 +221,11 @@ impl Machine {
     /// it executes the monitor.
     pub(crate) fn shim_of(&self, id: &ContainerId) -> i32 {
         let started = std::fs::read(self.run_dir(id).join("started.json")).unwrap();
-        serde_json::from_slice::<skep_model::shim::Started>(&started).unwrap().shim_pid.try_into().unwrap()
+        serde_json::from_slice::<skep_model::shim_protocol::ProcessStartRecord>(&started)
+            .unwrap()
+            .shim_pid
+            .try_into()
+            .unwrap()
     }
 
     pub(crate) async fn nothing_remains(&self, id: &ContainerId) {
@@ -234,7 +238,7 @@ impl Machine {
         until(|| processes_with(&short).is_empty()).await;
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
         assert!(!mounts.contains(&short), "mounts");
-        for root in self.engine.kernel().cgroup_roots() {
+        for root in self.engine.kernel_features().cgroup_mount_points() {
             assert!(!root.join(self.config.cgroup_parent.trim_matches('/')).join(&id.0).exists(), "control group");
         }
     }
@@ -243,7 +247,7 @@ impl Machine {
 impl Drop for Machine {
     // Runs after failed assertions too, so that no process outlives its test.
     fn drop(&mut self) {
-        for info in self.engine.list() {
+        for info in self.engine.list_containers() {
             if info.state.pid != 0 {
                 let _ = nix::sys::signal::kill(
                     nix::unistd::Pid::from_raw(i32::try_from(info.state.pid).unwrap()),
@@ -251,7 +255,7 @@ impl Drop for Machine {
                 );
             }
         }
-        for root in self.engine.kernel().cgroup_roots() {
+        for root in self.engine.kernel_features().cgroup_mount_points() {
             let _ = std::fs::remove_dir(root.join(self.config.cgroup_parent.trim_matches('/')));
         }
     }
@@ -278,7 +282,7 @@ pub(crate) fn config(root: &Path) -> EngineConfig {
         dns_search: Vec::new(),
         dns_options: Vec::new(),
         bridge_address: None,
-        defaults: skep_engine::Defaults::default(),
+        defaults: skep_engine::EngineDefaults::default(),
     }
 }
 

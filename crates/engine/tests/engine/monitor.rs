@@ -40,12 +40,12 @@ async fn a_client_keeps_its_streams_whether_or_not_the_monitor_can_be_executed()
         let mut spec = shell("cat; exit 7");
         spec.config.open_stdin = true;
         spec.config.stdin_once = true;
-        let (id, _) = machine.engine.create(spec).await.unwrap();
+        let (id, _) = machine.engine.create_container(spec).await.unwrap();
         let options = AttachOptions { stdin: true, stdout: true, stream: true, ..Default::default() };
-        let mut attached = machine.engine.attach(&id.0, options).await.unwrap();
+        let mut attached = machine.engine.attach_to_container(&id.0, options).await.unwrap();
         let input = attached.input.take().unwrap();
         input.send("before\n".into()).await.unwrap();
-        machine.engine.start(&id.0).await.unwrap();
+        machine.engine.start_container(&id.0).await.unwrap();
         // Output is read only after the shim has executed the monitor.
         let mut text = attached.output.recv().await.unwrap().data.to_vec();
         let complaint = fs::read_to_string(machine.run_dir(&id).join("shim.err")).unwrap();
@@ -57,7 +57,7 @@ async fn a_client_keeps_its_streams_whether_or_not_the_monitor_can_be_executed()
         }
         assert_eq!(text, b"before\nafter\n");
         assert_eq!((machine.exit_of(&id).await, machine.log_of(&id).await), (7, "before\nafter\n".into()));
-        machine.engine.remove(&id.0, Default::default()).await.unwrap();
+        machine.engine.remove_container(&id.0, Default::default()).await.unwrap();
     }
     machine.close().await;
 }

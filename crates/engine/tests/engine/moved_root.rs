@@ -41,10 +41,10 @@ async fn containers_and_volumes_work_in_a_moved_data_root() {
     assert_eq!(machine.exit_of(&id).await, 0);
 
     let old = relocate(&mut machine, &mut Command::new("mv")).await;
-    machine.engine.start(&id.0).await.unwrap();
+    machine.engine.start_container(&id.0).await.unwrap();
     assert_eq!(machine.exit_of(&id).await, 0);
     assert_eq!(machine.log_of(&id).await, "sacontent\nssaacontent\n");
-    let shown = format!("{:?} {:?}", machine.engine.list(), machine.engine.volume_list());
+    let shown = format!("{:?} {:?}", machine.engine.list_containers(), machine.engine.volume_list());
     let stored = fs::read_to_string(machine.config.data_root.join("volumes/named/volume.json")).unwrap();
     for text in [shown, stored] {
         assert!(!text.contains(old.to_str().unwrap()), "{text}");
@@ -62,12 +62,12 @@ async fn a_copied_data_root_reaches_the_original_only_through_the_users_own_bind
     spec.host.restart_policy.mode = RestartMode::Always;
     let id = Box::pin(machine.start(spec)).await;
     until(|| fs::read(original.join("f")).is_ok_and(|text| text == b"x")).await;
-    machine.engine.stop(&id.0, Some(0), None).await.unwrap();
+    machine.engine.stop_container(&id.0, Some(0), None).await.unwrap();
 
     relocate(&mut machine, Command::new("cp").arg("-a")).await;
     let copy = machine.config.data_root.join("volumes/named/_data/f");
     until(|| fs::read(&copy).unwrap() == b"xx").await;
-    until(|| machine.engine.inspect(&id.0).unwrap().state.status == ContainerStatus::Running).await;
+    until(|| machine.engine.inspect_container(&id.0).unwrap().state.status == ContainerStatus::Running).await;
     assert_eq!(machine.exec(&id, &["cat", "/bound/f"]).await, (0, "x".into()));
     machine.close().await;
 }

@@ -1,7 +1,7 @@
 //! Tests of damaged records: the engine starts, keeps existing data, and loses only that file's content.
 
 use crate::machine::{Machine, shell, spec, until};
-use skep_engine::container::{PutOptions, RemoveOptions};
+use skep_engine::container::{ExtractOptions, RemoveOptions};
 use skep_model::ErrorKind;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::id::ContainerId;
@@ -53,7 +53,7 @@ async fn precious(machine: &Machine) -> Arc<ContainerInfo> {
     wanted.host.binds = vec!["store:/data".into()];
     wanted.config.volumes.insert("/anon".into());
     let id = machine.start(wanted).await;
-    let info = machine.engine.inspect(&id.0).unwrap();
+    let info = machine.engine.inspect_container(&id.0).unwrap();
     until(|| Path::new(&info.upper_dir).join("own").exists()).await;
     info
 }
@@ -81,18 +81,19 @@ async fn a_running_container_outlives_its_record() {
         damage(&record);
         machine.reopen().await;
         is_whole(&machine, &before);
-        let found = machine.engine.list().into_iter().find(|info| info.id == before.id).unwrap();
+        let found = machine.engine.list_containers().into_iter().find(|info| info.id == before.id).unwrap();
         assert!(found.unreadable.as_ref().unwrap().reason.contains("container.json cannot be read"), "{found:?}");
         assert_eq!((found.state.status, found.state.pid), (ContainerStatus::Running, before.state.pid));
         let wanted = machine.network.last_sync.lock().unwrap().clone().unwrap();
-        let addresses =
-            |all: &[skep_model::netstate::DesiredEndpoint]| all.iter().map(|e| e.addresses.clone()).collect::<Vec<_>>();
+        let addresses = |all: &[skep_model::network_state::DesiredEndpoint]| {
+            all.iter().map(|e| e.addresses.clone()).collect::<Vec<_>>()
+        };
         assert_eq!(addresses(&wanted.endpoints), addresses(&endpoints), "its network");
         for refused in [
-            machine.engine.stop(&before.id.0, Some(0), None).await,
-            machine.engine.rename(&before.id.0, "other").await,
-            machine.engine.remove(&before.id.0, RemoveOptions::default()).await,
-            machine.engine.remove(&before.id.0, RemoveOptions { volumes: true, force: false }).await,
+            machine.engine.stop_container(&before.id.0, Some(0), None).await,
+            machine.engine.rename_container(&before.id.0, "other").await,
+            machine.engine.remove_container(&before.id.0, RemoveOptions::default()).await,
+            machine.engine.remove_container(&before.id.0, RemoveOptions { volumes: true, force: false }).await,
         ] {
             let error = refused.unwrap_err();
             assert!(error.message.contains("remove the container with `rm --force`"), "{error}");
@@ -125,12 +126,12 @@ async fn force_removes_what_cannot_be_read_and_leaves_nothing() {
     fs::write(record_of(&machine, &before.id), "").unwrap();
     fs::remove_file(record_of(&machine, &lost)).unwrap();
     machine.reopen().await;
-    let found = machine.engine.inspect(&lost.0).unwrap();
+    let found = machine.engine.inspect_container(&lost.0).unwrap();
     assert_eq!(found.state.status, ContainerStatus::Dead);
     assert!(found.unreadable.as_ref().unwrap().reason.contains("it is missing"));
-    machine.engine.remove(&lost.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
-    machine.engine.remove(&before.id.0, RemoveOptions { force: true, volumes: true }).await.unwrap();
-    assert_eq!(machine.engine.inspect(&before.id.0).unwrap_err().kind, ErrorKind::NotFound);
+    machine.engine.remove_container(&lost.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
+    machine.engine.remove_container(&before.id.0, RemoveOptions { force: true, volumes: true }).await.unwrap();
+    assert_eq!(machine.engine.inspect_container(&before.id.0).unwrap_err().kind, ErrorKind::NotFound);
     machine.nothing_remains(&before.id).await;
     let volumes: Vec<String> = machine.engine.volume_list().into_iter().map(|volume| volume.name).collect();
     assert_eq!(volumes, ["store"], "a named volume stays");
@@ -146,12 +147,12 @@ async fn precious_stopped(machine: &Machine) -> ContainerId {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_was_never_made_whole_is_removed() {
     let mut machine = Machine::new().await;
-    let (id, _) = machine.engine.create(spec(&["true"])).await.unwrap();
+    let (id, _) = machine.engine.create_container(spec(&["true"])).await.unwrap();
     machine.engine.shutdown().await;
     forget_acknowledged(&record_of(&machine, &id));
     fs::remove_file(record_of(&machine, &id)).unwrap();
     machine.reopen().await;
-    assert!(machine.engine.list().is_empty());
+    assert!(machine.engine.list_containers().is_empty());
     machine.nothing_remains(&id).await;
     machine.close().await;
 }
@@ -159,10 +160,10 @@ async fn what_was_never_made_whole_is_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn control_groups_of_other_daemons_stay() {
     let mut machine = Machine::new().await;
-    let (id, _) = machine.engine.create(spec(&["true"])).await.unwrap();
+    let (id, _) = machine.engine.create_container(spec(&["true"])).await.unwrap();
     let parent = machine.config.cgroup_parent.trim_matches('/').to_owned();
     let groups = |id: &str| -> Vec<PathBuf> {
-        machine.engine.kernel().cgroup_roots().iter().map(|root| root.join(&parent).join(id)).collect()
+        machine.engine.kernel_features().cgroup_mount_points().iter().map(|root| root.join(&parent).join(id)).collect()
     };
     let own = groups(&id.0);
     let foreign = groups(&"ab".repeat(32));
@@ -221,13 +222,13 @@ async fn a_full_disk_can_be_emptied() {
     until(|| nix::sys::statvfs::statvfs(&disk).unwrap().blocks_available() == 0).await;
     machine.engine.shutdown().await;
     machine.reopen().await;
-    assert!(machine.engine.inspect(&id.0).unwrap().state.status.is_running());
+    assert!(machine.engine.inspect_container(&id.0).unwrap().state.status.is_running());
     // The disk is completely full.
     let before = fs::read(disk.join("image/repositories.json")).unwrap().len();
     machine.engine.image_remove("busybox", false).await.unwrap_err();
     machine.engine.images().tag("busybox", "a-name-that-needs-room").unwrap_err();
     assert_eq!(fs::read(disk.join("image/repositories.json")).unwrap().len(), before);
-    machine.engine.remove(&id.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
+    machine.engine.remove_container(&id.0, RemoveOptions { force: true, volumes: false }).await.unwrap();
     assert_eq!(machine.engine.volume_list().len(), 1, "its volume stays, as nobody asked for more");
     fill(&disk);
     machine.engine.image_remove("busybox", false).await.unwrap();
@@ -247,20 +248,21 @@ fn fill(disk: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_to_a_stopped_container_make_its_start_wait() {
     let machine = Machine::new().await;
-    let (id, _) = machine.engine.create(shell("cat /late")).await.unwrap();
+    let (id, _) = machine.engine.create_container(shell("cat /late")).await.unwrap();
     let (stdout, _) = machine.output_of(&id).await;
     let (reader, mut writer) = tokio::io::duplex(64);
     let reader = tokio::io::BufReader::new(reader);
     let engine = machine.engine.clone();
     let name = id.0.clone();
-    let copy = tokio::spawn(async move { engine.archive_put(&name, "/", reader, PutOptions::default()).await });
+    let copy =
+        tokio::spawn(async move { engine.copy_to_container(&name, "/", reader, ExtractOptions::default()).await });
     let mut header = tar::Header::new_gnu();
     header.set_path("late").unwrap();
     header.set_size(5);
     header.set_mode(0o644);
     header.set_cksum();
     tokio::io::AsyncWriteExt::write_all(&mut writer, header.as_bytes()).await.unwrap();
-    let mut start = Box::pin(machine.engine.start(&id.0));
+    let mut start = Box::pin(machine.engine.start_container(&id.0));
     assert!(futures_util::poll!(&mut start).is_pending());
     let mut content = b"late\n".to_vec();
     content.resize(512 + 1024, 0);

@@ -23,7 +23,7 @@ pub(crate) fn config(data_root: &Path) -> EngineConfig {
         dns_search: Vec::new(),
         dns_options: Vec::new(),
         bridge_address: None,
-        defaults: skep_engine::Defaults::default(),
+        defaults: skep_engine::EngineDefaults::default(),
     }
 }
 

@@ -39,10 +39,10 @@ async fn a_file_system_is_mounted_while_it_is_in_use() {
     machine.reopen().await;
     assert_eq!(mounted_below(&places), 1);
     assert_eq!(machine.exec(&id, &["ls", "/fast"]).await, (0, "one\n".to_owned()));
-    machine.engine.stop(&id.0, None, None).await.unwrap();
+    machine.engine.stop_container(&id.0, None, None).await.unwrap();
     // The previous engine still exists in this process and may be the one that unmounts.
     until(|| mounted_below(&places) == 0).await;
-    machine.engine.remove(&id.0, RemoveOptions::default()).await.unwrap();
+    machine.engine.remove_container(&id.0, RemoveOptions::default()).await.unwrap();
     machine.close().await;
 }
 
@@ -71,8 +71,8 @@ async fn a_volume_that_cannot_be_mounted_says_why_and_leaves_nothing() {
     machine.engine.volume_create("odd", "local", wanted, BTreeMap::new()).await.unwrap();
     let mut spec = shell("true");
     spec.host.binds = vec!["odd:/odd".into()];
-    let (id, _) = machine.engine.create(spec).await.unwrap();
-    let error = machine.engine.start(&id.0).await.unwrap_err();
+    let (id, _) = machine.engine.create_container(spec).await.unwrap();
+    let error = machine.engine.start_container(&id.0).await.unwrap_err();
     assert!(error.message.contains("no file system \"nosuchfs\"") && !error.message.contains("hush"), "{error}");
     assert_eq!(std::fs::read_dir(places).unwrap().count(), 0);
     machine.close().await;
@@ -177,21 +177,21 @@ async fn a_plugin_is_asked_once_for_all_users_and_notified_when_the_last_is_gone
     assert_eq!(machine.exec(&first, &["touch", "/books/one"]).await.0, 0);
     assert!(directory.join("books/one").exists());
     machine.reopen().await;
-    machine.engine.stop(&first.0, None, None).await.unwrap();
+    machine.engine.stop_container(&first.0, None, None).await.unwrap();
     assert!(shelf.calls().is_empty());
     let error = machine.engine.volume_remove("books", false).await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Conflict);
-    machine.engine.stop(&second.0, None, None).await.unwrap();
+    machine.engine.stop_container(&second.0, None, None).await.unwrap();
     until(|| shelf.calls.lock().unwrap().len() == 1).await;
     assert_eq!(shelf.calls(), ["Unmount books"]);
 
     // A volume known only to the plugin works like any other.
     shelf.answer("/VolumeDriver.Create", &json!({"Name": "found"}));
-    let (all, warnings) = machine.engine.volume_list_everywhere().await;
+    let (all, warnings) = machine.engine.list_local_and_plugin_volumes().await;
     assert_eq!((all.len(), warnings.len()), (2, 0));
     assert_eq!(machine.engine.volume_inspect("found").await.unwrap().driver, "shelf");
     for id in [&first, &second] {
-        machine.engine.remove(&id.0, RemoveOptions::default()).await.unwrap();
+        machine.engine.remove_container(&id.0, RemoveOptions::default()).await.unwrap();
     }
     shelf.calls();
     machine.engine.volume_remove("books", false).await.unwrap();

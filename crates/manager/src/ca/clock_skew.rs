@@ -2,14 +2,14 @@
 //! reject each other, and neither can tell by itself which clock is wrong.
 
 use crate::node_name::node_name_by_id;
-use crate::raft::Replicator;
+use crate::raft::RaftNode;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use skep_identity::{Identity, connect_with};
+use skep_identity::{Identity, connect_with_tls_config};
 use skep_model::{Error, Timestamp};
 use skep_os::now;
 use skep_proto::ca::GetRootCaCertificateRequest;
@@ -34,7 +34,7 @@ pub(crate) struct ClockReading {
 
 impl ClockReading {
     fn is_skewed(&self) -> bool {
-        self.theirs.since(self.ours).max(self.ours.since(self.theirs)) > SKEW_MAX
+        self.theirs.duration_since(self.ours).max(self.ours.duration_since(self.theirs)) > SKEW_MAX
     }
 }
 
@@ -67,10 +67,10 @@ pub(crate) fn find_skewed_clock(others: usize, mut clocks: Vec<ClockReading>) ->
 }
 
 /// Queries all other managers concurrently and compares their clocks with this one.
-pub(crate) async fn compare_clocks(replicator: &Replicator, identity: &Identity) -> ClockSkewVerdict {
+pub(crate) async fn compare_clocks(replicator: &RaftNode, identity: &Identity) -> ClockSkewVerdict {
     let store = replicator.store().snapshot();
     let members = replicator.members();
-    let others = members.all().filter(|(id, _)| **id != replicator.raft_id());
+    let others = members.voters_and_learners().filter(|(id, _)| **id != replicator.raft_id());
     let asked = others.map(|(_, member)| {
         let manager = node_name_by_id(&store, &member.node_id);
         let root_pem = identity.root_pem();
@@ -91,7 +91,7 @@ pub(crate) async fn query_manager_time(address: &str, root_pem: &str) -> Result<
     let failed = |reason: String| Error::unavailable(format!("cannot ask {address} for the time: {reason}"));
     let response = async {
         let config = tls_client_config(root_pem).map_err(|e| e.to_string())?;
-        let channel = connect_with(address, config).await.map_err(|e| e.to_string())?;
+        let channel = connect_with_tls_config(address, config).await.map_err(|e| e.to_string())?;
         let response = CaClient::new(channel).get_root_ca_certificate(GetRootCaCertificateRequest::default()).await;
         response.map_err(|status| status.message().to_owned())
     };
@@ -185,7 +185,7 @@ mod tests {
     fn the_clock_that_most_others_contradict_is_wrong() {
         const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
         let clock = |minutes: u64| {
-            let theirs = NOW.plus(Duration::from_secs(60 * minutes));
+            let theirs = NOW.saturating_add(Duration::from_secs(60 * minutes));
             ClockReading { manager: format!("m{minutes}"), theirs, ours: NOW }
         };
         let check = |others: usize, minutes: &[u64], expect: ClockSkewVerdict| {

@@ -2,32 +2,32 @@
 //! that present their current certificate.
 
 mod clock_skew;
-pub(crate) mod external;
-pub(crate) mod own_certificate;
+pub(crate) mod external_ca;
 pub(crate) mod root_certificate;
-pub(crate) mod rotation;
+pub(crate) mod root_rotation;
+pub(crate) mod self_renewal;
 
-use crate::admission::RejectionLog;
-use crate::caller::Caller;
-use crate::grpc_status::status_of;
-use crate::ids::RandomIds;
-use crate::raft::{Replicator, edit};
-use external::ExternalSigner;
-use root_certificate::of_root;
+use crate::admission_control::RejectionLog;
+use crate::grpc_caller::GrpcCaller;
+use crate::grpc_status::error_to_grpc_status;
+use crate::raft::{RaftNode, commit_with_conflict_retry};
+use crate::random_ids::RandomIds;
+use external_ca::ExternalCaClient;
+use root_certificate::external_cas_for_root;
 use skep_cluster::Store;
-use skep_cluster::command::{Object, Write};
-use skep_cluster::edit::join_node;
-use skep_cluster::ids::IdSource;
+use skep_cluster::edit::add_joining_node;
+use skep_cluster::id_source::IdSource;
+use skep_cluster::store_command::{Object, Write};
 use skep_identity::{
-    CertStore, CertificateAuthority, CertificateRequest, Identity, JoinToken, NodeSubject, Peer, StoredIdentity,
-    chain_validity, public_key_digest,
+    CertStore, CertificateAuthority, CertificateRequest, Identity, JoinToken, NodeCertificateSubject, PeerIdentity,
+    StoredIdentity, leaf_certificate_validity, public_key_digest,
 };
 use skep_model::Error;
-use skep_model::cluster::{Cluster, Meta};
+use skep_model::cluster::{Cluster, ObjectMeta};
+use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
-use skep_model::level::Level;
 use skep_model::node::{Availability, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_os::now;
 use skep_proto::ca::ca_server::Ca;
 use skep_proto::ca::node_ca_server::NodeCa;
@@ -42,17 +42,17 @@ use tonic::{Code, Request, Response, Status};
 /// Implements the gRPC services `Ca` and `NodeCa`.
 #[derive(Clone)]
 pub(crate) struct CaService {
-    replicator: Replicator,
+    replicator: RaftNode,
     refusals: Arc<RejectionLog>,
-    external: ExternalSigner,
+    external: ExternalCaClient,
 }
 
 impl CaService {
-    pub(crate) fn new(replicator: Replicator, refusals: Arc<RejectionLog>, external: ExternalSigner) -> Self {
+    pub(crate) fn new(replicator: RaftNode, refusals: Arc<RejectionLog>, external: ExternalCaClient) -> Self {
         Self { replicator, refusals, external }
     }
 
-    fn cluster(&self) -> Result<Arc<Cluster>, Status> {
+    fn cluster_object(&self) -> Result<Arc<Cluster>, Status> {
         let store = self.replicator.store().snapshot();
         store.cluster().cloned().ok_or_else(|| Status::unavailable("this manager has no cluster state yet"))
     }
@@ -68,44 +68,49 @@ impl CaService {
         certificates: &CertStore,
     ) -> Result<(), Error> {
         let failed = |status: Status| Error::unavailable(status.message());
-        let cluster = self.cluster().map_err(failed)?;
-        let key = CertificateRequest::create()?;
+        let cluster = self.cluster_object().map_err(failed)?;
+        let key = CertificateRequest::generate()?;
         let issued = if self.replicator.is_leader() {
             let request = IssueNodeCertificateRequest { csr_pem: key.pem().to_owned(), ..Default::default() };
             let node_id = identity.node_id();
             let cluster_id = identity.cluster_id();
-            let peer = Peer { node_id, role: identity.role(), cluster_id };
-            let caller = Caller { peer: Some(peer), address: (Ipv4Addr::LOCALHOST, 0).into() };
-            self.renew(&cluster, &request, &caller).await.map_err(failed)?
+            let peer = PeerIdentity { node_id, role: identity.role(), cluster_id };
+            let caller = GrpcCaller { peer: Some(peer), address: (Ipv4Addr::LOCALHOST, 0).into() };
+            self.renew_node_certificate(&cluster, &request, &caller).await.map_err(failed)?
         } else {
             issue_certificate(&cluster, &self.external, key.pem(), &identity.node_id(), identity.role()).await?
         };
         let parts = StoredIdentity {
-            root_pem: cluster.root_ca.trust_pem(),
+            root_pem: cluster.root_ca.trusted_roots_pem(),
             chain_pem: issued.chain_pem,
             key_pem: key.key_pem().to_owned().into(),
         };
         certificates.save(&parts)?;
-        Ok(identity.replace(&parts)?)
+        Ok(identity.replace_credentials(&parts)?)
     }
 
     /// Issues a certificate to a node that presents a join token. The node gets a new id and the token's role.
-    async fn join(
+    async fn issue_to_joining_node(
         &self,
         cluster: &Cluster,
         request: &IssueNodeCertificateRequest,
         address: String,
     ) -> Result<IssuedCertificate, Status> {
-        let role = role_of_token(cluster, &request.token)?;
+        let role = role_granted_by_token(cluster, &request.token)?;
         let availability = parse_availability(&request.availability)?;
-        let [level, oldest] = [&request.level, &request.oldest_peer].map(|text| Level::parse(text).unwrap_or_default());
-        if let Some(reason) = skep_cluster::levels::incompatibility(&self.replicator.store().snapshot(), level, oldest)
-        {
+        let [level, oldest] =
+            [&request.level, &request.oldest_peer].map(|text| FeatureLevel::parse(text).unwrap_or_default());
+        if let Some(reason) = skep_cluster::feature_levels::level_incompatibility_reason(
+            &self.replicator.store().snapshot(),
+            level,
+            oldest,
+        ) {
             return Err(Status::invalid_argument(reason));
         }
-        let node_id = NodeId(RandomIds.swarm_id());
-        let issued =
-            issue_certificate(cluster, &self.external, &request.csr_pem, &node_id, role).await.map_err(status_of)?;
+        let node_id = NodeId(RandomIds.next_object_id());
+        let issued = issue_certificate(cluster, &self.external, &request.csr_pem, &node_id, role)
+            .await
+            .map_err(error_to_grpc_status)?;
         let node = Node {
             id: node_id,
             spec: NodeSpec { role, availability, ..NodeSpec::default() },
@@ -116,20 +121,20 @@ impl CaService {
         };
         // Commit the node before its certificate leaves this manager.
         let decide = |store: &Store, now, _: &mut dyn IdSource| {
-            check_key_unused(store, &node.certificate.key_digest)?;
-            let meta = Meta { created_at: now, updated_at: now, ..Meta::default() };
-            Ok(((), join_node(store, Node { meta, ..node.clone() })?))
+            reject_reused_public_key(store, &node.certificate.key_digest)?;
+            let meta = ObjectMeta { created_at: now, updated_at: now, ..ObjectMeta::default() };
+            Ok(((), add_joining_node(store, Node { meta, ..node.clone() })?))
         };
-        edit(&self.replicator, decide).await.map_err(status_of)?;
+        commit_with_conflict_retry(&self.replicator, decide).await.map_err(error_to_grpc_status)?;
         Ok(issued)
     }
 
     /// Renews a member's certificate, with the same id and the node's current role.
-    async fn renew(
+    async fn renew_node_certificate(
         &self,
         cluster: &Cluster,
         request: &IssueNodeCertificateRequest,
-        caller: &Caller,
+        caller: &GrpcCaller,
     ) -> Result<IssuedCertificate, Status> {
         let Some(peer) = &caller.peer else {
             return Err(Status::invalid_argument("A valid join token is necessary to join this cluster"));
@@ -138,10 +143,11 @@ impl CaService {
             let node = store.node(peer.node_id.as_str()).filter(|_| peer.cluster_id == cluster.id).cloned();
             node.ok_or_else(|| Error::forbidden("the node is not a member of this cluster"))
         };
-        let node = member(&self.replicator.store().snapshot()).map_err(status_of)?;
+        let node = member(&self.replicator.store().snapshot()).map_err(error_to_grpc_status)?;
         let role = node.role;
-        let issued =
-            issue_certificate(cluster, &self.external, &request.csr_pem, &node.id, role).await.map_err(status_of)?;
+        let issued = issue_certificate(cluster, &self.external, &request.csr_pem, &node.id, role)
+            .await
+            .map_err(error_to_grpc_status)?;
         let decide = |store: &Store, _, _: &mut dyn IdSource| {
             let node = member(store)?;
             if node.role != role {
@@ -150,7 +156,7 @@ impl CaService {
             let renewed = Node { certificate: issued.certificate.clone(), ..Node::clone(&node) };
             Ok(((), vec![Write::put(Object::Node(Arc::new(renewed)))]))
         };
-        edit(&self.replicator, decide).await.map_err(status_of)?;
+        commit_with_conflict_retry(&self.replicator, decide).await.map_err(error_to_grpc_status)?;
         Ok(issued)
     }
 }
@@ -167,7 +173,7 @@ impl Ca for CaService {
         &self,
         _request: Request<GetRootCaCertificateRequest>,
     ) -> Result<Response<GetRootCaCertificateResponse>, Status> {
-        let certificate_pem = self.cluster()?.root_ca.trust_pem();
+        let certificate_pem = self.cluster_object()?.root_ca.trusted_roots_pem();
         Ok(Response::new(GetRootCaCertificateResponse { certificate_pem }))
     }
 }
@@ -178,25 +184,25 @@ impl NodeCa for CaService {
         &self,
         request: Request<IssueNodeCertificateRequest>,
     ) -> Result<Response<IssueNodeCertificateResponse>, Status> {
-        let caller = request.extensions().get::<Caller>().cloned();
+        let caller = request.extensions().get::<GrpcCaller>().cloned();
         let caller = caller.ok_or_else(|| Status::internal("the caller is not known"))?;
         let request = request.into_inner();
-        let cluster = self.cluster()?;
+        let cluster = self.cluster_object()?;
         let issued = if request.token.is_empty() {
-            self.renew(&cluster, &request, &caller).await
+            self.renew_node_certificate(&cluster, &request, &caller).await
         } else {
-            self.join(&cluster, &request, caller.address.ip().to_string()).await
+            self.issue_to_joining_node(&cluster, &request, caller.address.ip().to_string()).await
         };
         let issued = issued.inspect_err(|status| {
             if !matches!(status.code(), Code::Unavailable | Code::Internal) {
-                self.refusals.note(caller.address.ip(), format_args!("no certificate: {}", status.message()));
+                self.refusals.log_rejection(caller.address.ip(), format_args!("no certificate: {}", status.message()));
             }
         })?;
         tracing::info!(node = %issued.node_id, "issued a node certificate");
         Ok(Response::new(IssueNodeCertificateResponse {
             node_id: issued.node_id.0,
             certificate_chain_pem: issued.chain_pem,
-            root_ca_pem: cluster.root_ca.trust_pem(),
+            root_ca_pem: cluster.root_ca.trusted_roots_pem(),
         }))
     }
 }
@@ -205,47 +211,47 @@ impl NodeCa for CaService {
 /// configured for that root, and otherwise signs locally.
 pub(crate) async fn issue_certificate(
     cluster: &Cluster,
-    external: &ExternalSigner,
+    external: &ExternalCaClient,
     csr_pem: &str,
     node_id: &NodeId,
     role: Role,
 ) -> Result<IssuedCertificate, Error> {
-    let subject = NodeSubject { node_id: node_id.clone(), role, cluster_id: cluster.id.clone() };
+    let subject = NodeCertificateSubject { node_id: node_id.clone(), role, cluster_id: cluster.id.clone() };
     let root_ca = &cluster.root_ca;
-    let externals = of_root(&cluster.spec.external_cas, root_ca.signing_digest(), &root_ca.digest);
+    let externals = external_cas_for_root(&cluster.spec.external_cas, root_ca.signing_cert_digest(), &root_ca.digest);
     let leaf_pem = if !externals.is_empty() {
-        external.sign(&externals, root_ca.signing_pem(), csr_pem, &subject).await?
+        external.sign_csr(&externals, root_ca.signing_cert_pem(), csr_pem, &subject).await?
     } else if root_ca.signing_key_pem().is_empty() {
         return Err(Error::unavailable("the key of the swarm's root is with an external CA, and none is known"));
     } else {
-        let authority = CertificateAuthority::from_pem(root_ca.signing_pem(), root_ca.signing_key_pem())?;
-        authority.sign(csr_pem, &subject, now(), cluster.spec.node_cert_expiry)?
+        let authority = CertificateAuthority::from_pem(root_ca.signing_cert_pem(), root_ca.signing_key_pem())?;
+        authority.sign_csr(csr_pem, &subject, now(), cluster.spec.node_cert_expiry)?
     };
-    let certificate = certificate_facts(&leaf_pem, root_ca.signing_digest())?;
+    let certificate = extract_certificate_metadata(&leaf_pem, root_ca.signing_cert_digest())?;
     let cross_signed_pem = root_ca.rotation.as_ref().map_or("", |rotation| &rotation.cross_signed_pem);
     Ok(IssuedCertificate { node_id: node_id.clone(), chain_pem: leaf_pem + cross_signed_pem, certificate })
 }
 
 /// Extracts the metadata of a node's certificate that the managers keep in the store.
-fn certificate_facts(chain_pem: &str, issuer: &str) -> Result<NodeCertificate, Error> {
+fn extract_certificate_metadata(chain_pem: &str, issuer: &str) -> Result<NodeCertificate, Error> {
     Ok(NodeCertificate {
         issuer: issuer.to_owned(),
         key_digest: public_key_digest(chain_pem)?,
-        not_after: chain_validity(chain_pem)?.not_after,
+        not_after: leaf_certificate_validity(chain_pem)?.not_after,
         renewal_due: false,
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     })
 }
 
 /// Rejects a certificate request whose key already belongs to a node, to prevent replay attacks.
-fn check_key_unused(store: &Store, key_digest: &str) -> Result<(), Error> {
-    let known = store.node_by_key(key_digest).is_some();
+fn reject_reused_public_key(store: &Store, key_digest: &str) -> Result<(), Error> {
+    let known = store.node_by_public_key_digest(key_digest).is_some();
     if known { Err(Error::forbidden("this certificate request was used before")) } else { Ok(()) }
 }
 
 /// Returns the role that a join token grants. Both tokens are always compared, so that timing reveals nothing.
-fn role_of_token(cluster: &Cluster, token: &str) -> Result<Role, Status> {
-    let token: JoinToken = token.parse().map_err(|e| status_of(Error::from(e)))?;
+fn role_granted_by_token(cluster: &Cluster, token: &str) -> Result<Role, Status> {
+    let token: JoinToken = token.parse().map_err(|e| error_to_grpc_status(Error::from(e)))?;
     let worker = token.matches(&cluster.root_ca.worker_token);
     let manager = token.matches(&cluster.root_ca.manager_token);
     match (worker, manager) {
@@ -270,14 +276,14 @@ mod tests {
 
     #[test]
     fn a_token_gives_the_role_it_was_made_for() {
-        let authority = CertificateAuthority::create(skep_model::Timestamp(1_800_000_000_000_000_000)).unwrap();
-        let token = || JoinToken::create(authority.digest().unwrap()).unwrap().to_text();
+        let authority = CertificateAuthority::generate(skep_model::Timestamp(1_800_000_000_000_000_000)).unwrap();
+        let token = || JoinToken::generate(authority.root_ca_digest().unwrap()).unwrap().to_secret_string();
         let mut cluster = Cluster::default();
         cluster.root_ca.worker_token = token();
         cluster.root_ca.manager_token = token();
-        assert_eq!(role_of_token(&cluster, &cluster.root_ca.worker_token).unwrap(), Role::Worker);
-        assert_eq!(role_of_token(&cluster, &cluster.root_ca.manager_token).unwrap(), Role::Manager);
-        assert!(role_of_token(&cluster, &token()).is_err());
-        assert!(role_of_token(&cluster, "garbage").is_err());
+        assert_eq!(role_granted_by_token(&cluster, &cluster.root_ca.worker_token).unwrap(), Role::Worker);
+        assert_eq!(role_granted_by_token(&cluster, &cluster.root_ca.manager_token).unwrap(), Role::Manager);
+        assert!(role_granted_by_token(&cluster, &token()).is_err());
+        assert!(role_granted_by_token(&cluster, "garbage").is_err());
     }
 }

@@ -1,32 +1,37 @@
 //! A root certificate for the swarm, either generated or supplied by the user.
 
-use skep_identity::{CertificateAuthority, JoinToken, RootDigest, check_root};
+use skep_identity::{CertificateAuthority, JoinToken, RootCaDigest, validate_user_root_ca};
 use skep_model::cluster::ExternalCa;
 use skep_model::{Error, Result, Timestamp};
 
-pub(crate) enum Root {
+pub(crate) enum RootCaCertificate {
     Here(Box<CertificateAuthority>),
     /// A root certificate whose key is held by external CAs.
     Outside(String),
 }
 
-impl Root {
-    pub(crate) fn fresh(now: Timestamp) -> Result<Self> {
-        Ok(Self::Here(Box::new(CertificateAuthority::create(now)?)))
+impl RootCaCertificate {
+    pub(crate) fn generate(now: Timestamp) -> Result<Self> {
+        Ok(Self::Here(Box::new(CertificateAuthority::generate(now)?)))
     }
 
     /// Loads a user-supplied root CA certificate. `signed_outside` says whether an external CA signs for it.
     ///
     /// # Errors
     /// The certificate is not a usable root CA, or has neither a private key nor an external CA.
-    pub(crate) fn given(cert_pem: &str, key_pem: &str, signed_outside: bool, now: Timestamp) -> Result<Self> {
+    pub(crate) fn from_user_supplied_pem(
+        cert_pem: &str,
+        key_pem: &str,
+        signed_outside: bool,
+        now: Timestamp,
+    ) -> Result<Self> {
         if !key_pem.is_empty() {
-            return Ok(Self::Here(Box::new(CertificateAuthority::adopt(cert_pem, key_pem, now)?)));
+            return Ok(Self::Here(Box::new(CertificateAuthority::from_user_supplied_pem(cert_pem, key_pem, now)?)));
         }
         if !signed_outside {
             return Err(Error::invalid("a signing CA key must be given together with the signing CA certificate"));
         }
-        check_root(cert_pem, now)?;
+        validate_user_root_ca(cert_pem, now)?;
         Ok(Self::Outside(cert_pem.to_owned()))
     }
 
@@ -46,7 +51,7 @@ impl Root {
     }
 
     pub(crate) fn digest(&self) -> Result<String> {
-        Ok(RootDigest::of_pem(self.cert_pem())?.as_str().to_owned())
+        Ok(RootCaDigest::from_pem(self.cert_pem())?.as_str().to_owned())
     }
 }
 
@@ -57,16 +62,20 @@ pub(crate) fn key_without_certificate_error() -> Error {
 
 /// Creates a new join token for this root.
 pub(crate) fn new_join_token(root_pem: &str) -> Result<String> {
-    let digest = RootDigest::of_pem(root_pem)?;
-    Ok(JoinToken::create(digest)?.to_text())
+    let digest = RootCaDigest::from_pem(root_pem)?;
+    Ok(JoinToken::generate(digest)?.to_secret_string())
 }
 
 /// Selects the external CAs that sign for the root CA certificate with this `digest`. `present_digest` identifies the
 /// swarm's current root, which applies to external CAs that name no root.
-pub(crate) fn of_root<'a>(externals: &'a [ExternalCa], digest: &str, present_digest: &str) -> Vec<&'a ExternalCa> {
+pub(crate) fn external_cas_for_root<'a>(
+    externals: &'a [ExternalCa],
+    digest: &str,
+    present_digest: &str,
+) -> Vec<&'a ExternalCa> {
     let signs_for = |external: &&ExternalCa| match external.ca_cert.trim().is_empty() {
         true => digest == present_digest,
-        false => RootDigest::of_pem(&external.ca_cert).is_ok_and(|signed| signed.as_str() == digest),
+        false => RootCaDigest::from_pem(&external.ca_cert).is_ok_and(|signed| signed.as_str() == digest),
     };
     externals.iter().filter(signs_for).collect()
 }

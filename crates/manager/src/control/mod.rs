@@ -4,23 +4,23 @@
 //! `name` arguments take a full id, an exact name or a unique id prefix. Errors use Docker's wording (`service x not
 //! found`, `rpc error: code = ... desc = ...`).
 
-mod changes;
-mod names;
-mod orchestrate;
-mod raft_view;
-mod swarm;
+mod maintenance;
+mod name_resolution;
+mod object_changes;
+mod raft_status;
+mod service_operations;
+mod swarm_settings;
 mod task_lookup;
-mod upkeep;
 mod volume_records;
 
-use crate::autolock::LockStatus;
-use crate::ca::external::ExternalSigner;
-use crate::dispatch::Inventories;
-use crate::raft::{Member, Replicator, edit};
-use names::{resolve, resolve_exact};
-use skep_cluster::command::Write;
-use skep_cluster::edit as decide;
-use skep_cluster::ids::IdSource;
+use crate::autolock::AutolockStatus;
+use crate::ca::external_ca::ExternalCaClient;
+use crate::dispatcher::InventoryService;
+use crate::raft::{RaftMember, RaftNode, commit_with_conflict_retry};
+use name_resolution::{resolve_exact_match, resolve_name_or_id};
+use skep_cluster::edit;
+use skep_cluster::id_source::IdSource;
+use skep_cluster::store_command::Write;
 use skep_cluster::{Store, plan};
 use skep_model::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use skep_model::network::NetworkSpec;
@@ -32,123 +32,124 @@ use skep_model::{Result, Timestamp};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-pub use changes::{Changed, ObjectChanges};
-pub use orchestrate::{Move, Moves, TaskReason, Why};
-pub use skep_cluster::command::Kind as ObjectKind;
-pub use skep_cluster::labels::{
-    BackupPlan, backup as backup_plan, follow_period, without_effect as labels_without_effect,
+pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
+pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
+pub use skep_cluster::service_label_parsing::{
+    BackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,
+    parse_tag_poll_interval,
 };
-pub use skep_cluster::{https::routes, volumes};
-pub use swarm::{JoinTokens, RotateFlags};
+pub use skep_cluster::store_command::ObjectKind;
+pub use skep_cluster::{https_routing_table::service_https_routes, volumes};
+pub use swarm_settings::{CredentialsToRotate, JoinTokens};
 
 /// Handle to the manager on this node. Cheap to clone.
 #[derive(Clone)]
-pub struct Control {
-    replicator: Replicator,
+pub struct ControlApi {
+    replicator: RaftNode,
     node_id: NodeId,
     /// This manager's node id and address.
-    own: Member,
-    locks: watch::Receiver<LockStatus>,
-    inventories: Inventories,
-    external: ExternalSigner,
+    own: RaftMember,
+    locks: watch::Receiver<AutolockStatus>,
+    inventories: InventoryService,
+    external: ExternalCaClient,
 }
 
-impl Control {
+impl ControlApi {
     pub(crate) fn new(
-        replicator: Replicator,
-        own: Member,
-        locks: watch::Receiver<LockStatus>,
-        inventories: Inventories,
-        external: ExternalSigner,
+        replicator: RaftNode,
+        own: RaftMember,
+        locks: watch::Receiver<AutolockStatus>,
+        inventories: InventoryService,
+        external: ExternalCaClient,
     ) -> Self {
         Self { replicator, node_id: own.node_id.clone(), own, locks, inventories, external }
     }
 
     /// Subscribes to the store version, which changes with every applied command.
-    pub fn version(&self) -> watch::Receiver<u64> {
-        self.replicator.store().version()
+    pub fn watch_store_version(&self) -> watch::Receiver<u64> {
+        self.replicator.store().watch_applied_index()
     }
 
     /// Lists services, except removed ones whose tasks are still stopping.
     pub fn services(&self) -> Vec<Arc<Service>> {
-        self.store().services().filter(|service| !service.pending_delete).cloned().collect()
+        self.store_snapshot().services().filter(|service| !service.pending_delete).cloned().collect()
     }
 
     pub fn service(&self, name: &str) -> Result<Arc<Service>> {
-        find_service(&self.store(), name).cloned()
+        find_service(&self.store_snapshot(), name).cloned()
     }
 
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId> {
-        self.edit(|store, now, ids| decide::create_service(store, spec.clone(), now, ids)).await
+        self.commit_user_request(|store, now, ids| edit::create_service(store, spec.clone(), now, ids)).await
     }
 
     /// Updates a service. With `rollback`, restores the previous spec instead of applying `spec`.
     pub async fn update_service(&self, name: &str, version: u64, spec: ServiceSpec, rollback: bool) -> Result<()> {
-        self.edit(|store, now, _| {
+        self.commit_user_request(|store, now, _| {
             let id = find_service(store, name)?.id.clone();
-            Ok(((), decide::update_service(store, &id, version, spec.clone(), rollback, now)?))
+            Ok(((), edit::update_service(store, &id, version, spec.clone(), rollback, now)?))
         })
         .await
     }
 
     pub async fn remove_service(&self, name: &str) -> Result<()> {
-        self.edit(|store, now, _| {
+        self.commit_user_request(|store, now, _| {
             let id = find_service(store, name)?.id.clone();
-            Ok(((), decide::remove_service(store, &id, now)?))
+            Ok(((), edit::remove_service(store, &id, now)?))
         })
         .await
     }
 
     pub fn tasks(&self) -> Vec<Arc<Task>> {
-        self.store().tasks().cloned().collect()
+        self.store_snapshot().tasks().cloned().collect()
     }
 
     /// Finds a task by id, id prefix or replica name. A replica name such as `web.1` selects that replica's running
     /// task, or else its newest task that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
-        task_lookup::find_task(&self.store(), name, task_lookup::rank_current).cloned()
+        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::rank_preferring_active).cloned()
     }
 
-    /// Finds a task like [`Control::task`]. For a replica name such as `web.1`, prefers a task that has been started
+    /// Finds a task like [`ControlApi::task`]. For a replica name such as `web.1`, prefers a task that has been started
     /// over one that has not.
-    pub fn started_task(&self, name: &str) -> Result<Arc<Task>> {
-        task_lookup::find_task(&self.store(), name, task_lookup::rank_started).cloned()
+    pub fn find_task_preferring_started(&self, name: &str) -> Result<Arc<Task>> {
+        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::rank_preferring_started).cloned()
     }
 
     /// Whether a task matches its service's current spec, including tasks that an update did not need to replace.
-    pub fn is_up_to_date(&self, task: &Task) -> bool {
-        let store = self.store();
-        store.service(task.service_id.as_str()).is_some_and(|service| plan::is_current(&store, service, task))
+    pub fn is_task_up_to_date(&self, task: &Task) -> bool {
+        let store = self.store_snapshot();
+        store.service(task.service_id.as_str()).is_some_and(|service| plan::is_task_up_to_date(&store, service, task))
     }
 
     pub fn nodes(&self) -> Vec<Arc<Node>> {
-        let seen = self.raft_view();
-        self.store().nodes().map(|node| seen.with_live_status(node)).collect()
+        let seen = self.live_raft_status();
+        self.store_snapshot().nodes().map(|node| seen.update_manager_status(node)).collect()
     }
 
     /// Finds a node. The name `self` means this node.
     pub fn node(&self, name: &str) -> Result<Arc<Node>> {
-        let store = self.store();
-        self.find_node(&store, name).map(|node| self.raft_view().with_live_status(node))
+        let store = self.store_snapshot();
+        self.find_node(&store, name).map(|node| self.live_raft_status().update_manager_status(node))
     }
 
     pub async fn update_node(&self, name: &str, version: u64, spec: NodeSpec) -> Result<()> {
         if spec.role == Role::Worker {
             crate::raft::manager_status::refresh_manager_status(&self.replicator).await;
         }
-        self.edit(|store, _, _| {
+        self.commit_user_request(|store, _, _| {
             let id = self.find_node(store, name)?.id.clone();
-            Ok(((), decide::update_node(store, &id, version, spec.clone())?))
+            Ok(((), edit::update_node(store, &id, version, spec.clone())?))
         })
         .await
     }
 
     pub async fn remove_node(&self, name: &str, force: bool) -> Result<()> {
         crate::raft::manager_status::refresh_manager_status(&self.replicator).await;
-        self.edit(|store, now, _| {
+        self.commit_user_request(|store, now, _| {
             let id = self.find_node(store, name)?.id.clone();
-            let mut writes = decide::remove_node(store, &id, force)?;
-            writes.extend(decide::lock_out(store, &id, now));
+            let mut writes = edit::remove_node(store, &id, force)?;
+            writes.extend(edit::blocklist_removed_node(store, &id, now));
             Ok(((), writes))
         })
         .await
@@ -156,64 +157,64 @@ impl Control {
 
     /// Lists networks, except removed ones whose tasks are still stopping.
     pub fn networks(&self) -> Vec<Arc<ClusterNetwork>> {
-        visible_networks(&self.store()).cloned().collect()
+        visible_networks(&self.store_snapshot()).cloned().collect()
     }
 
     pub fn network(&self, name: &str) -> Result<Arc<ClusterNetwork>> {
-        find_network(&self.store(), name).cloned()
+        find_network(&self.store_snapshot(), name).cloned()
     }
 
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId> {
-        self.edit(|store, now, ids| decide::create_network(store, spec.clone(), now, ids)).await
+        self.commit_user_request(|store, now, ids| edit::create_network(store, spec.clone(), now, ids)).await
     }
 
     pub async fn remove_network(&self, name: &str) -> Result<()> {
-        self.edit(|store, _, _| {
+        self.commit_user_request(|store, _, _| {
             let id = find_network(store, name)?.id.clone();
-            Ok(((), decide::remove_network(store, &id)?))
+            Ok(((), edit::remove_network(store, &id)?))
         })
         .await
     }
 
     /// Lists secrets without their data, which is only ever sent to tasks.
     pub fn secrets(&self) -> Vec<Arc<Secret>> {
-        let store = self.store();
-        visible_secrets(&store).map(|secret| Arc::new(without_data(secret))).collect()
+        let store = self.store_snapshot();
+        visible_secrets(&store).map(|secret| Arc::new(redact_secret_data(secret))).collect()
     }
 
     /// Finds a secret and returns it without its data.
     pub fn secret(&self, name: &str) -> Result<Arc<Secret>> {
-        find_secret(&self.store(), name).map(|secret| Arc::new(without_data(secret)))
+        find_secret(&self.store_snapshot(), name).map(|secret| Arc::new(redact_secret_data(secret)))
     }
 
     pub async fn create_secret(&self, spec: SecretSpec) -> Result<SecretId> {
-        self.edit(|store, _, ids| decide::create_secret(store, spec.clone(), ids)).await
+        self.commit_user_request(|store, _, ids| edit::create_secret(store, spec.clone(), ids)).await
     }
 
     pub async fn remove_secret(&self, name: &str) -> Result<()> {
-        self.edit(|store, _, _| {
+        self.commit_user_request(|store, _, _| {
             let id = find_secret(store, name)?.id.clone();
-            Ok(((), decide::remove_secret(store, &id)?))
+            Ok(((), edit::remove_secret(store, &id)?))
         })
         .await
     }
 
     pub fn configs(&self) -> Vec<Arc<Config>> {
-        visible_configs(&self.store()).cloned().collect()
+        visible_configs(&self.store_snapshot()).cloned().collect()
     }
 
     pub fn config(&self, name: &str) -> Result<Arc<Config>> {
-        find_config(&self.store(), name).cloned()
+        find_config(&self.store_snapshot(), name).cloned()
     }
 
     pub async fn create_config(&self, spec: ConfigSpec) -> Result<ConfigId> {
-        self.edit(|store, _, ids| decide::create_config(store, spec.clone(), ids)).await
+        self.commit_user_request(|store, _, ids| edit::create_config(store, spec.clone(), ids)).await
     }
 
     pub async fn remove_config(&self, name: &str) -> Result<()> {
-        self.edit(|store, _, _| {
+        self.commit_user_request(|store, _, _| {
             let id = find_config(store, name)?.id.clone();
-            Ok(((), decide::remove_config(store, &id)?))
+            Ok(((), edit::remove_config(store, &id)?))
         })
         .await
     }
@@ -223,13 +224,13 @@ impl Control {
         &self.node_id
     }
 
-    fn store(&self) -> Arc<Store> {
+    fn store_snapshot(&self) -> Arc<Store> {
         self.replicator.store().snapshot()
     }
 
     /// Calls `decide` to turn a user's request into writes, and commits them. If the request is rejected, this
     /// manager's store may merely be lagging, so it commits an empty command to catch up and retries once.
-    async fn edit<T>(
+    async fn commit_user_request<T>(
         &self,
         mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
     ) -> Result<T> {
@@ -238,7 +239,7 @@ impl Control {
             let mut refused = false;
             let noting =
                 |store: &Store, now, ids: &mut dyn IdSource| decide(store, now, ids).inspect_err(|_| refused = true);
-            let refusal = match edit(&self.replicator, noting).await {
+            let refusal = match commit_with_conflict_retry(&self.replicator, noting).await {
                 Err(refusal) if refused && !is_current => refusal,
                 outcome => return outcome,
             };
@@ -257,27 +258,27 @@ impl Control {
             return Ok(node);
         }
         let named = |node: &Arc<Node>, name: &str| node.description.hostname == name;
-        resolve("node", name, store.nodes(), |node| node.id.as_str(), named)
+        resolve_name_or_id("node", name, store.nodes(), |node| node.id.as_str(), named)
     }
 }
 
 fn find_service<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Service>> {
     let by_id = store.service(name).filter(|service| !service.pending_delete);
-    if let Some(resolve_exact) = resolve_exact("service", name, by_id.or_else(|| store.service_by_name(name))) {
+    if let Some(resolve_exact) = resolve_exact_match("service", name, by_id.or_else(|| store.service_by_name(name))) {
         return resolve_exact;
     }
     let named = |service: &Arc<Service>, name: &str| service.spec.name == name;
     let services = store.services().filter(|service| !service.pending_delete);
-    resolve("service", name, services, |service| service.id.as_str(), named)
+    resolve_name_or_id("service", name, services, |service| service.id.as_str(), named)
 }
 
 fn find_network<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<ClusterNetwork>> {
     let by_id = store.network(name).filter(|network| !network.pending_delete);
-    if let Some(resolve_exact) = resolve_exact("network", name, by_id.or_else(|| store.network_by_name(name))) {
+    if let Some(resolve_exact) = resolve_exact_match("network", name, by_id.or_else(|| store.network_by_name(name))) {
         return resolve_exact;
     }
     let named = |network: &Arc<ClusterNetwork>, name: &str| network.spec.name == name;
-    resolve("network", name, visible_networks(store), |network| network.id.as_str(), named)
+    resolve_name_or_id("network", name, visible_networks(store), |network| network.id.as_str(), named)
 }
 
 fn visible_networks(store: &Store) -> impl Iterator<Item = &Arc<ClusterNetwork>> {
@@ -296,23 +297,25 @@ fn visible_configs(store: &Store) -> impl Iterator<Item = &Arc<Config>> {
 
 fn find_secret<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Secret>> {
     let found = store.secret(name).or_else(|| store.secret_by_name(name));
-    if let Some(resolve_exact) = resolve_exact("secret", name, found.filter(|secret| secret.former_of.is_none())) {
+    if let Some(resolve_exact) = resolve_exact_match("secret", name, found.filter(|secret| secret.former_of.is_none()))
+    {
         return resolve_exact;
     }
     let named = |secret: &Arc<Secret>, name: &str| secret.spec.name == name;
-    resolve("secret", name, visible_secrets(store), |secret| secret.id.as_str(), named)
+    resolve_name_or_id("secret", name, visible_secrets(store), |secret| secret.id.as_str(), named)
 }
 
 fn find_config<'a>(store: &'a Store, name: &str) -> Result<&'a Arc<Config>> {
     let found = store.config(name).or_else(|| store.config_by_name(name));
-    if let Some(resolve_exact) = resolve_exact("config", name, found.filter(|config| config.former_of.is_none())) {
+    if let Some(resolve_exact) = resolve_exact_match("config", name, found.filter(|config| config.former_of.is_none()))
+    {
         return resolve_exact;
     }
     let named = |config: &Arc<Config>, name: &str| config.spec.name == name;
-    resolve("config", name, visible_configs(store), |config| config.id.as_str(), named)
+    resolve_name_or_id("config", name, visible_configs(store), |config| config.id.as_str(), named)
 }
 
-fn without_data(secret: &Secret) -> Secret {
+fn redact_secret_data(secret: &Secret) -> Secret {
     let mut bare = secret.clone();
     bare.spec.data = Vec::new();
     bare
@@ -321,7 +324,7 @@ fn without_data(secret: &Secret) -> Secret {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_cluster::command::{Command, Object};
+    use skep_cluster::store_command::{Command, Object};
 
     #[test]
     fn content_kept_for_rollbacks_is_hidden_from_lookups() {

@@ -1,6 +1,6 @@
 //! Resolves slot and container names to tasks, and opens tunnels to their nodes.
 
-use super::{Control, resolve};
+use super::{ControlApi, resolve_name_or_id};
 use skep_cluster::Store;
 use skep_model::id::NodeId;
 use skep_model::task::{Task, TaskState};
@@ -11,7 +11,7 @@ use tokio::io::DuplexStream;
 /// Minimum length of an id prefix, so that a mistyped name does not match an unrelated task.
 const PREFIX_MIN: usize = 4;
 
-impl Control {
+impl ControlApi {
     /// Finds the task for a container name. Accepts a task or container id or id prefix, the container's full name, or
     /// a slot name (`web.1`, or `agent.<host>` for a global service). A slot means its running task, or else the newest
     /// one that has a container.
@@ -19,16 +19,16 @@ impl Control {
     /// # Errors
     /// `NotFound` if no task matches, `InvalidArgument` if several do.
     pub fn task_of_container(&self, name: &str) -> Result<Arc<Task>> {
-        find_task_by_container(&self.store(), name)
+        find_task_by_container(&self.store_snapshot(), name)
     }
 
     /// Opens a tunnel to a node, over which it serves the HTTP API for its task containers.
     ///
     /// # Errors
     /// `Unavailable`, with the reason, if the node is unreachable.
-    pub async fn reach(&self, node: &NodeId) -> Result<DuplexStream> {
-        self.inventories.tunnels().reach(node).await.map_err(|error| {
-            let store = self.store();
+    pub async fn open_tunnel_to_node(&self, node: &NodeId) -> Result<DuplexStream> {
+        self.inventories.tunnels().open_to_node(node).await.map_err(|error| {
+            let store = self.store_snapshot();
             let known = store.node(node.as_str());
             let hostname = known.map_or(node.as_str(), |node| node.description.hostname.as_str());
             error.context(format!("node {hostname} cannot be reached"))
@@ -41,10 +41,10 @@ fn find_task_by_container(store: &Store, name: &str) -> Result<Arc<Task>> {
     if let Some(task) = store.task(name) {
         return Ok(Arc::clone(task));
     }
-    if let Some(task) = best_task_in_slot(store, name, rank_started) {
+    if let Some(task) = best_task_in_slot(store, name, rank_preferring_started) {
         return Ok(Arc::clone(task));
     }
-    let begun = |task: &&Arc<Task>| task.id.as_str().starts_with(name) || container_id(task).starts_with(name);
+    let begun = |task: &&Arc<Task>| task.id.as_str().starts_with(name) || task_container_id(task).starts_with(name);
     let mut found = store.tasks().filter(|_| name.len() >= PREFIX_MIN).filter(begun);
     match (found.next(), found.next()) {
         (Some(task), None) => Ok(Arc::clone(task)),
@@ -55,7 +55,7 @@ fn find_task_by_container(store: &Store, name: &str) -> Result<Arc<Task>> {
 
 /// Finds a task by id or id prefix, or the highest-ranked task of a slot by slot name.
 pub(super) fn find_task<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> TaskRank) -> Result<&'a Arc<Task>> {
-    let by_id = || resolve("task", name, store.tasks(), |task| task.id.as_str(), |_, _| false);
+    let by_id = || resolve_name_or_id("task", name, store.tasks(), |task| task.id.as_str(), |_, _| false);
     best_task_in_slot(store, name, rank).map_or_else(by_id, Ok)
 }
 
@@ -69,31 +69,31 @@ fn task_has_name(store: &Store, task: &Task, name: &str) -> bool {
         return !rest.is_empty();
     }
     let host = store.node(task.node_id.as_str()).map(|node| node.description.hostname.as_str());
-    task.public_slot() == 0 && host.is_some_and(|host| rest.strip_prefix('.') == Some(host))
+    task.api_slot_number() == 0 && host.is_some_and(|host| rest.strip_prefix('.') == Some(host))
 }
 
 /// Sort key for choosing among a slot's tasks; the greatest wins.
 pub(super) type TaskRank = (bool, bool, u64);
 
 /// Ranks running tasks first, then those meant to run, then the newest.
-pub(super) fn rank_current(task: &Task) -> TaskRank {
-    (task.status.state == TaskState::Running, task.is_wanted(), task.created_index)
+pub(super) fn rank_preferring_active(task: &Task) -> TaskRank {
+    (task.status.state == TaskState::Running, task.is_active(), task.created_index)
 }
 
 /// Returns a sort key that ranks running tasks highest, followed by tasks that ran earlier. A task that has run
 /// outranks a newer one that has not started, because it has output and files to read.
-pub(super) fn rank_started(task: &Task) -> TaskRank {
+pub(super) fn rank_preferring_started(task: &Task) -> TaskRank {
     (task.status.state == TaskState::Running, task.status.container.is_some(), task.created_index)
 }
 
-fn container_id(task: &Task) -> &str {
+fn task_container_id(task: &Task) -> &str {
     task.status.container.as_ref().map_or("", |container| container.container_id.as_str())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_cluster::command::{Command, Object, Write};
+    use skep_cluster::store_command::{Command, Object, Write};
     use skep_model::node::Node;
     use skep_model::task::{TaskContainerStatus, TaskStatus};
 
@@ -159,10 +159,19 @@ mod tests {
             store.apply(index, &Command { id: index.to_string(), writes, ..Command::default() }).unwrap();
         }
         let found = |name, rank| find_task(&store, name, rank).map(|task| task.id.as_str());
-        assert_eq!((found("web.1", rank_current), found("web.1", rank_started)), (Ok("next"), Ok("second")));
+        assert_eq!(
+            (found("web.1", rank_preferring_active), found("web.1", rank_preferring_started)),
+            (Ok("next"), Ok("second"))
+        );
         assert_eq!(find_task_by_container(&store, "web.1").map(|task| task.id.0.clone()), Ok("second".into()));
-        assert_eq!((found("web.2", rank_current), found("nex", rank_current)), (Ok("over"), Ok("next")));
-        assert_eq!(found("web.3", rank_current).map_err(|error| error.message), Err("task web.3 not found".into()));
+        assert_eq!(
+            (found("web.2", rank_preferring_active), found("nex", rank_preferring_active)),
+            (Ok("over"), Ok("next"))
+        );
+        assert_eq!(
+            found("web.3", rank_preferring_active).map_err(|error| error.message),
+            Err("task web.3 not found".into())
+        );
     }
 
     #[test]

@@ -1,26 +1,26 @@
 //! The manager's lifecycle: starts its components in order, reports the first loop that dies, and stops them in reverse
 //! order.
 
-mod restore;
+mod restore_backup;
 
-use crate::admission::RejectionLog;
+use crate::admission_control::RejectionLog;
 use crate::ca::CaService;
-use crate::ca::external::ExternalSigner;
-use crate::ca::{own_certificate, rotation};
-use crate::config::{ManagerConfig, SwarmInit};
-use crate::control::Control;
-use crate::dispatch::{self, Inventories, Tunnels};
-use crate::ids::RandomIds;
-use crate::listener::{self, Services};
-use crate::new_swarm::NewSwarm;
+use crate::ca::external_ca::ExternalCaClient;
+use crate::ca::{root_rotation, self_renewal};
+use crate::config::{ManagerConfig, SwarmInitOptions};
+use crate::control::ControlApi;
+use crate::dispatcher::{self, InventoryService, NodeTunnels};
+use crate::grpc_server::{self, GrpcServices};
+use crate::new_swarm::NewSwarmCredentials;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
-use crate::raft::{self, ANY_MEMBER, DumpSummary, Member, Replicator, edit, retirement};
-use crate::{autolock, event_log, leader, member_reconciler};
+use crate::raft::{self, ANY_MEMBER, DumpSummary, RaftMember, RaftNode, commit_with_conflict_retry, member_retirement};
+use crate::random_ids::RandomIds;
+use crate::{autolock, event_log, leader_loop, member_reconciler};
 use futures_util::future::BoxFuture;
-use skep_cluster::edit::{bootstrap, demote_others};
-use skep_cluster::ids::IdSource;
+use skep_cluster::edit::{bootstrap_swarm, demote_other_managers};
+use skep_cluster::id_source::IdSource;
 use skep_identity::Identity;
-use skep_identity::net::TcpListener;
+use skep_identity::tcp_types::TcpListener;
 use skep_model::node::Role;
 use skep_model::{Error, Result};
 use skep_os::{AtomicFile, now};
@@ -37,14 +37,14 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running manager.
 pub struct Manager {
-    pub(crate) replicator: Replicator,
+    pub(crate) replicator: RaftNode,
     identity: Identity,
-    inventories: Inventories,
+    inventories: InventoryService,
     address: SocketAddr,
     advertise_addr: String,
     stop: CancellationToken,
     failure: watch::Receiver<Option<Error>>,
-    locks: watch::Receiver<autolock::LockStatus>,
+    locks: watch::Receiver<autolock::AutolockStatus>,
     supervisor: tokio::task::JoinHandle<()>,
 }
 
@@ -54,25 +54,24 @@ impl Manager {
     ///
     /// # Errors
     /// This node already has an identity, or the directory or port cannot be used.
-    pub fn bootstrap(config: ManagerConfig, mut init: SwarmInit) -> BoxFuture<'static, Result<Self>> {
+    pub fn bootstrap_swarm(config: ManagerConfig, mut init: SwarmInitOptions) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let certificates = config.certificates();
+            let certificates = config.cert_store();
             if certificates.load()?.is_some() {
                 return Err(Error::unavailable(
                     "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.",
                 ));
             }
             remove_dir(&config.raft_dir())?;
-            let founded = NewSwarm::create(&mut init).await?;
+            let founded = NewSwarmCredentials::create(&mut init).await?;
             let identity = Identity::new(&founded.stored)?;
-            let (listener, address, advertise_addr) = listen(&config).await?;
-            let replicator =
-                Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
+            let replicator = RaftNode::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
             replicator.initialize(identity.node_id(), advertise_addr.clone()).await?;
-            replicator.elect_if_alone().await?;
-            let facts = founded.to_bootstrap(init, &advertise_addr)?;
+            replicator.elect_self_if_only_voter().await?;
+            let facts = founded.to_init_params(init, &advertise_addr)?;
             let lock_version = facts.cluster.unlock_key_version;
-            let writes = bootstrap(facts, now(), &mut RandomIds);
+            let writes = bootstrap_swarm(facts, now(), &mut RandomIds);
             let never = CancellationToken::new();
             tokio::select! {
                 proposed = replicator.propose(writes, false) => {
@@ -81,12 +80,12 @@ impl Manager {
                 // This returns only if Raft fails.
                 failed = replicator.run_leadership_tracking(&never) => failed?,
             }
-            mark_joined(&config)?;
+            write_raft_joined_marker(&config)?;
             // Saved last, since having an identity implies having a swarm.
             certificates.save(&founded.stored)?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
             // If autolock was requested, the keys must be locked before this returns.
-            match autolock::wait_for_lock_version(&manager.locks, lock_version).await {
+            match autolock::wait_until_autolock_applied(&manager.locks, lock_version).await {
                 Ok(()) => Ok(manager),
                 Err(error) => {
                     manager.shutdown().await;
@@ -100,23 +99,22 @@ impl Manager {
     ///
     /// # Errors
     /// There is no manager state, its files are corrupt, or the port cannot be used.
-    pub fn open(config: ManagerConfig, identity: Identity) -> BoxFuture<'static, Result<Self>> {
+    pub fn open_existing(config: ManagerConfig, identity: Identity) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            if !Self::exists(&config) {
+            if !Self::has_resumable_state(&config) {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-            let (listener, address, advertise_addr) = listen(&config).await?;
-            let replicator =
-                Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
-            replicator.elect_if_alone().await?;
+            let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
+            let replicator = RaftNode::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            replicator.elect_self_if_only_voter().await?;
             Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr))
         })
     }
 
     /// Whether the state directory holds Raft state from which this manager can restart. If it does not, the node must
     /// join Raft as a new member.
-    pub fn exists(config: &ManagerConfig) -> bool {
-        config.raft_dir().join(JOINED_FILE).exists() && !retirement::is_retired(&config.raft_dir())
+    pub fn has_resumable_state(config: &ManagerConfig) -> bool {
+        config.raft_dir().join(JOINED_FILE).exists() && !member_retirement::is_member_retired(&config.raft_dir())
     }
 
     /// Restarts the manager in `state_dir` as the swarm's only manager, after quorum was lost permanently. It keeps all
@@ -129,17 +127,19 @@ impl Manager {
             if !config.raft_dir().join(JOINED_FILE).exists() {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-            retirement::forget(&config.raft_dir())
+            member_retirement::delete_retired_member_files(&config.raft_dir())
                 .map_err(|e| Error::internal(format!("cannot continue from the previous state: {e}")))?;
-            let (listener, address, advertise_addr) = listen(&config).await?;
-            let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
-            Replicator::reset_to_single_member(&config.raft_dir(), &config.vault, own).await?;
-            let replicator =
-                Replicator::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
-            replicator.elect_if_alone().await?;
+            let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
+            let own = RaftMember { node_id: identity.node_id(), address: advertise_addr.clone() };
+            RaftNode::reset_to_single_member(&config.raft_dir(), &config.vault, own).await?;
+            let replicator = RaftNode::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            replicator.elect_self_if_only_voter().await?;
             let manager = Self::start(&config, replicator, identity, listener, address, advertise_addr);
             let node_id = manager.identity.node_id();
-            let demoted = edit(&manager.replicator, |store, _, _| Ok(((), demote_others(store, &node_id)))).await;
+            let demoted = commit_with_conflict_retry(&manager.replicator, |store, _, _| {
+                Ok(((), demote_other_managers(store, &node_id)))
+            })
+            .await;
             match demoted {
                 Ok(()) => Ok(manager),
                 Err(error) => {
@@ -154,7 +154,7 @@ impl Manager {
     ///
     /// # Errors
     /// The files cannot be removed.
-    pub fn forget(config: &ManagerConfig) -> Result<()> {
+    pub fn delete_raft_state(config: &ManagerConfig) -> Result<()> {
         remove_dir(&config.raft_dir())
     }
 
@@ -163,15 +163,15 @@ impl Manager {
     ///
     /// # Errors
     /// The certificate is a worker's, no manager responds, or the join is rejected.
-    pub async fn join_through(config: ManagerConfig, identity: Identity, managers: &[String]) -> Result<Self> {
-        Self::join_until(&CancellationToken::new(), config, identity, managers).await
+    pub async fn join_raft(config: ManagerConfig, identity: Identity, managers: &[String]) -> Result<Self> {
+        Self::join_raft_cancellable(&CancellationToken::new(), config, identity, managers).await
     }
 
-    /// Like [`Manager::join_through`], but gives up when `stop` is cancelled.
+    /// Like [`Manager::join_raft`], but gives up when `stop` is cancelled.
     ///
     /// # Errors
-    /// As for `join_through`, or `stop` was cancelled.
-    pub fn join_until<'a>(
+    /// As for `join_raft`, or `stop` was cancelled.
+    pub fn join_raft_cancellable<'a>(
         stop: &'a CancellationToken,
         config: ManagerConfig,
         identity: Identity,
@@ -182,24 +182,24 @@ impl Manager {
                 return Err(Error::forbidden("this node's certificate is not a manager's"));
             }
             let previous = tokio::select! {
-                previous = set_aside_retired_member(&config, &identity, managers) => previous?,
+                previous = archive_retired_raft_state(&config, &identity, managers) => previous?,
                 () = stop.cancelled() => return Err(Error::unavailable("joining was cancelled")),
             };
-            let (listener, address, advertise_addr) = listen(&config).await?;
-            let new_raft_id = (RandomIds.next() as u64).max(FIRST_RAFT_ID + 1);
-            let replicator = Replicator::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
+            let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
+            let new_raft_id = (RandomIds.next_u128() as u64).max(FIRST_RAFT_ID + 1);
+            let replicator = RaftNode::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
             // The `joined` marker was lost or never written, but a voter does not need to join again.
-            if replicator.voters().await?.contains(&replicator.raft_id()) {
-                replicator.elect_if_alone().await?;
-                mark_joined(&config)?;
+            if replicator.voter_ids().await?.contains(&replicator.raft_id()) {
+                replicator.elect_self_if_only_voter().await?;
+                write_raft_joined_marker(&config)?;
                 return Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr));
             }
-            let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
+            let own = RaftMember { node_id: identity.node_id(), address: advertise_addr.clone() };
             let manager = Self::start(&config, replicator.clone(), identity, listener, address, advertise_addr);
             let joining = async {
                 let mut joined = Err(Error::invalid("the address of a manager to join through is needed"));
                 for remote in managers {
-                    joined = replicator.join(ANY_MEMBER, remote, own.clone(), previous).await;
+                    joined = replicator.request_to_join_raft(ANY_MEMBER, remote, own.clone(), previous).await;
                     if joined.is_ok() {
                         break;
                     }
@@ -211,9 +211,9 @@ impl Manager {
                 () = stop.cancelled() => Err(Error::unavailable("joining was cancelled")),
             };
             let settled = || {
-                retirement::forget(&config.raft_dir())
+                member_retirement::delete_retired_member_files(&config.raft_dir())
                     .map_err(|e| Error::internal(format!("cannot remove the previous state: {e}")))?;
-                mark_joined(&config)
+                write_raft_joined_marker(&config)
             };
             match joined.and_then(|()| settled()) {
                 Ok(()) => Ok(manager),
@@ -227,31 +227,36 @@ impl Manager {
 
     pub(crate) fn start(
         config: &ManagerConfig,
-        replicator: Replicator,
+        replicator: RaftNode,
         identity: Identity,
         listener: TcpListener,
         address: SocketAddr,
         advertise_addr: String,
     ) -> Self {
         let stop = CancellationToken::new();
-        let tunnels = Tunnels::new(replicator.clone(), identity.clone(), stop.clone());
-        let inventories = Inventories::new(replicator.clone(), identity.clone(), tunnels.clone(), stop.clone());
+        let tunnels = NodeTunnels::new(replicator.clone(), identity.clone(), stop.clone());
+        let inventories = InventoryService::new(replicator.clone(), identity.clone(), tunnels.clone(), stop.clone());
         let refusals = Arc::new(RejectionLog::default());
-        let (dispatcher, dispatcher_loop) =
-            dispatch::new(replicator.clone(), tunnels, advertise_addr.clone(), refusals.clone(), stop.clone());
-        let services = Services {
+        let (dispatcher, dispatcher_loop) = dispatcher::new_dispatcher(
+            replicator.clone(),
+            tunnels,
+            advertise_addr.clone(),
+            refusals.clone(),
+            stop.clone(),
+        );
+        let services = GrpcServices {
             dispatcher,
             inventories: inventories.clone(),
-            ca: CaService::new(replicator.clone(), refusals.clone(), ExternalSigner::new(identity.clone())),
-            raft: replicator.service(),
+            ca: CaService::new(replicator.clone(), refusals.clone(), ExternalCaClient::new(identity.clone())),
+            raft: replicator.grpc_service(),
             replicator: replicator.clone(),
             refusals,
         };
         let ca = services.ca.clone();
-        let (settled, locks) = watch::channel(autolock::LockStatus::default());
+        let (settled, locks) = watch::channel(autolock::AutolockStatus::default());
         let mut loops = JoinSet::new();
-        let certificates = config.certificates();
-        loops.spawn(autolock::run(
+        let certificates = config.cert_store();
+        loops.spawn(autolock::run_autolock_loop(
             replicator.clone(),
             config.vault.clone(),
             certificates.clone(),
@@ -260,31 +265,37 @@ impl Manager {
         ));
         loops.spawn(run_until_stopped(
             stop.clone(),
-            own_certificate::run(replicator.clone(), ca, identity.clone(), certificates, stop.clone()),
+            self_renewal::run_self_renewal_loop(replicator.clone(), ca, identity.clone(), certificates, stop.clone()),
         ));
-        loops.spawn(run_until_stopped(stop.clone(), rotation::run(replicator.clone(), stop.clone())));
-        let own = Member { node_id: identity.node_id(), address: advertise_addr.clone() };
+        loops.spawn(run_until_stopped(
+            stop.clone(),
+            root_rotation::run_root_rotation_loop(replicator.clone(), stop.clone()),
+        ));
+        let own = RaftMember { node_id: identity.node_id(), address: advertise_addr.clone() };
         loops.spawn(dispatcher_loop.run());
-        loops.spawn(run_until_stopped(stop.clone(), leader::run(replicator.clone(), stop.clone())));
-        loops.spawn(run_until_stopped(stop.clone(), event_log::run(replicator.clone(), stop.clone())));
+        loops.spawn(run_until_stopped(stop.clone(), leader_loop::run_leader_loop(replicator.clone(), stop.clone())));
+        loops.spawn(run_until_stopped(stop.clone(), event_log::run_event_logger(replicator.clone(), stop.clone())));
         let compared = replicator.clone();
         let compare_stop = stop.clone();
         let compare_own = own.clone();
         loops.spawn(run_until_stopped(stop.clone(), async move {
             compared.run_store_comparison(compare_own, &compare_stop).await
         }));
-        loops.spawn(run_until_stopped(stop.clone(), member_reconciler::run(replicator.clone(), own, stop.clone())));
+        loops.spawn(run_until_stopped(
+            stop.clone(),
+            member_reconciler::run_member_reconciler(replicator.clone(), own, stop.clone()),
+        ));
         let tended = replicator.clone();
         let tend_stop = stop.clone();
         loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_leadership_tracking(&tend_stop).await }));
         let tended = replicator.clone();
         let tend_stop = stop.clone();
         loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_log_compaction(&tend_stop).await }));
-        loops.spawn(listener::run(listener, identity.clone(), services, stop.clone()));
+        loops.spawn(grpc_server::serve_grpc(listener, identity.clone(), services, stop.clone()));
         let (failed, failure) = watch::channel(None);
         let raft = replicator.clone();
-        let raft_failed = async move { raft.failed().await };
-        let supervisor = tokio::spawn(supervise(loops, raft_failed, stop.clone(), failed));
+        let raft_failed = async move { raft.wait_for_failure().await };
+        let supervisor = tokio::spawn(supervise_loops(loops, raft_failed, stop.clone(), failed));
         tracing::info!(node = %identity.node_id(), %address, "manager started");
         Self { replicator, identity, address, advertise_addr, stop, failure, locks, inventories, supervisor }
     }
@@ -293,18 +304,18 @@ impl Manager {
     ///
     /// # Errors
     /// There is no manager state, it is in use or locked, or `out` cannot be written.
-    pub fn dump<'a>(
+    pub fn dump_raft_state<'a>(
         config: &'a ManagerConfig,
         out: &'a mut (dyn std::io::Write + Send),
     ) -> BoxFuture<'a, Result<DumpSummary>> {
-        Box::pin(async move { raft::dump(&config.raft_dir(), &config.vault, out).await })
+        Box::pin(async move { raft::dump_raft_dir(&config.raft_dir(), &config.vault, out).await })
     }
 
     /// Returns the handle for the API.
-    pub fn control(&self) -> Control {
-        let own = Member { node_id: self.identity.node_id(), address: self.advertise_addr.clone() };
-        let external = ExternalSigner::new(self.identity.clone());
-        Control::new(self.replicator.clone(), own, self.locks.clone(), self.inventories.clone(), external)
+    pub fn control_api(&self) -> ControlApi {
+        let own = RaftMember { node_id: self.identity.node_id(), address: self.advertise_addr.clone() };
+        let external = ExternalCaClient::new(self.identity.clone());
+        ControlApi::new(self.replicator.clone(), own, self.locks.clone(), self.inventories.clone(), external)
     }
 
     pub fn identity(&self) -> &Identity {
@@ -312,7 +323,7 @@ impl Manager {
     }
 
     #[cfg(test)]
-    pub(crate) fn replicator(&self) -> &Replicator {
+    pub(crate) fn replicator(&self) -> &RaftNode {
         &self.replicator
     }
 
@@ -327,7 +338,7 @@ impl Manager {
     }
 
     /// Resolves when a component of the manager has died. The manager should then be shut down.
-    pub async fn failed(&self) -> Error {
+    pub async fn wait_for_failure(&self) -> Error {
         let mut failure = self.failure.clone();
         // Ends the borrow before the next await, so that a task may wait here.
         let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
@@ -343,7 +354,7 @@ impl Manager {
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             if self.replicator.is_leader()
-                && let Some(transfer_target) = self.replicator.transfer_target()
+                && let Some(transfer_target) = self.replicator.pick_leadership_successor()
                 && let Err(error) = self.replicator.transfer_leadership(transfer_target).await
             {
                 tracing::info!(%error, "cannot transfer the leadership; the other managers will elect a leader");
@@ -360,22 +371,22 @@ impl Manager {
 /// If this node's Raft state has been marked as unusable (lost or diverged), moves its files aside and returns the old
 /// Raft id. Fails and leaves the files in place if none of the other `managers` is reachable, because the files may be
 /// all that is left of the swarm.
-async fn set_aside_retired_member(
+async fn archive_retired_raft_state(
     config: &ManagerConfig,
     identity: &Identity,
     managers: &[String],
 ) -> Result<Option<u64>> {
     let dir = config.raft_dir();
-    if !retirement::is_retired(&dir) {
+    if !member_retirement::is_member_retired(&dir) {
         return Ok(None);
     }
     let mut failure = "no other manager is known".to_owned();
     for address in managers {
-        match identity.connect(address).await {
+        match identity.connect_to_manager(address).await {
             Ok(_) => {
                 let failed =
                     |e| Error::internal(format!("cannot set the previous state in {} aside: {e}", dir.display()));
-                return retirement::move_retired_files(&dir).map_err(failed);
+                return member_retirement::archive_retired_member_files(&dir).map_err(failed);
             }
             Err(error) => failure = format!("{address}: {error}"),
         }
@@ -404,7 +415,7 @@ fn run_until_stopped(
 
 /// Waits for the first of the manager's background loops to exit. Unless `stop` was cancelled, this is reported as a
 /// failure and the other loops are stopped.
-async fn supervise(
+async fn supervise_loops(
     mut loops: JoinSet<Result<()>>,
     raft_failed: impl Future<Output = Error>,
     stop: CancellationToken,
@@ -430,7 +441,7 @@ async fn supervise(
     while loops.join_next().await.is_some() {}
 }
 
-pub(crate) async fn listen(config: &ManagerConfig) -> Result<(TcpListener, SocketAddr, String)> {
+pub(crate) async fn bind_cluster_port(config: &ManagerConfig) -> Result<(TcpListener, SocketAddr, String)> {
     let failed = |e: std::io::Error| Error::internal(format!("cannot listen on {}: {e}", config.listen_addr));
     let listener = TcpListener::bind(config.listen_addr).await.map_err(failed)?;
     let address = listener.local_addr().map_err(failed)?;
@@ -460,7 +471,7 @@ fn resolve_advertise_addr(configured: &str, address: SocketAddr) -> Result<Strin
 }
 
 /// Writes the marker file that says this node is a Raft member.
-pub(crate) fn mark_joined(config: &ManagerConfig) -> Result<()> {
+pub(crate) fn write_raft_joined_marker(config: &ManagerConfig) -> Result<()> {
     let path = config.raft_dir().join(JOINED_FILE);
     AtomicFile::new(&path).write(b"").map_err(|e| Error::internal(format!("cannot write {}: {e}", path.display())))
 }
@@ -512,7 +523,7 @@ mod tests {
                 Ok(())
             });
             loops.spawn(death);
-            supervise(loops, std::future::pending(), stop, failed).await;
+            supervise_loops(loops, std::future::pending(), stop, failed).await;
             let reason: Option<Error> = failure.borrow().clone();
             assert!(reason.unwrap().message.starts_with(expect), "{expect}");
         }
@@ -520,7 +531,7 @@ mod tests {
 
     fn config(dir: &Path) -> ManagerConfig {
         let listen_addr = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-        let vault = ManagerConfig::vault_of(dir);
+        let vault = ManagerConfig::vault_for_state_dir(dir);
         ManagerConfig { state_dir: dir.to_owned(), listen_addr, advertise_addr: String::new(), vault }
     }
 
@@ -528,17 +539,17 @@ mod tests {
     async fn a_new_manager_gets_a_snapshot_when_the_log_is_gone() {
         use openraft::async_runtime::WatchReceiver;
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let first = Manager::bootstrap(config(dirs[0].path()), SwarmInit::default()).await.unwrap();
+        let first = Manager::bootstrap_swarm(config(dirs[0].path()), SwarmInitOptions::default()).await.unwrap();
         let big = vec![b'x'; 900_000];
         for number in 0..4 {
             let spec =
                 skep_model::secret::ConfigSpec { name: format!("c{number}"), data: big.clone(), ..Default::default() };
-            first.control().create_config(spec).await.unwrap();
+            first.control_api().create_config(spec).await.unwrap();
         }
-        let raft = first.replicator.raft();
+        let raft = first.replicator.openraft_handle();
         raft.trigger().snapshot().await.unwrap();
         let snapshotted = raft.wait(Some(Duration::from_secs(20)));
-        let index = first.replicator.store().snapshot().index();
+        let index = first.replicator.store().snapshot().applied_index();
         snapshotted.metrics(|m| m.snapshot.is_some_and(|id| id.index >= index), "snapshot").await.unwrap();
         let upto = raft.metrics().borrow_watched().snapshot.unwrap().index;
         raft.trigger().purge_log(upto).await.unwrap();
@@ -547,12 +558,14 @@ mod tests {
 
         let identity = crate::partition_tests::admitted(&first, "second").await;
         let through = [first.advertise_addr().to_owned()];
-        let second = Manager::join_through(config(dirs[1].path()), identity, &through).await.unwrap();
+        let second = Manager::join_raft(config(dirs[1].path()), identity, &through).await.unwrap();
         let ours = first.replicator.store();
         let theirs = second.replicator.store();
-        tokio::time::timeout(Duration::from_secs(20), theirs.wait_applied(ours.snapshot().index())).await.unwrap();
-        assert_eq!(second.control().configs().len(), 4);
-        assert_eq!(second.control().configs()[0].spec.data, big);
+        tokio::time::timeout(Duration::from_secs(20), theirs.wait_until_applied(ours.snapshot().applied_index()))
+            .await
+            .unwrap();
+        assert_eq!(second.control_api().configs().len(), 4);
+        assert_eq!(second.control_api().configs()[0].spec.data, big);
         second.shutdown().await;
         first.shutdown().await;
     }

@@ -20,10 +20,10 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Handle to the latency measurements that scale the timeouts. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct AdaptiveTimeouts(Arc<Mutex<Latencies>>);
+pub(crate) struct AdaptiveTimeouts(Arc<Mutex<LatencyMeasurements>>);
 
 #[derive(Default)]
-struct Latencies {
+struct LatencyMeasurements {
     /// The leader's term, the time of its last heartbeat, and the smoothed gap between its heartbeats. The gap reflects
     /// the network latency, because a leader sends a heartbeat only after the previous one was answered.
     heartbeats: Option<(u64, Instant, Option<SmoothedLatency>)>,
@@ -40,7 +40,7 @@ struct SmoothedLatency {
 }
 
 impl SmoothedLatency {
-    fn with(known: Option<Self>, value: Duration, at: Instant) -> Self {
+    fn with_sample(known: Option<Self>, value: Duration, at: Instant) -> Self {
         let value = value.as_secs_f64();
         match known.filter(|known| at.duration_since(known.at) < AGE_MAX) {
             None => Self { mean: value, deviation: 0.0, at },
@@ -60,50 +60,50 @@ impl SmoothedLatency {
 
 impl AdaptiveTimeouts {
     /// Records a heartbeat from the leader of `term`.
-    pub(super) fn heartbeat(&self, term: u64) {
-        self.lock().heartbeat(term, Instant::now());
+    pub(super) fn record_heartbeat(&self, term: u64) {
+        self.lock().record_heartbeat(term, Instant::now());
     }
 
     /// Records the duration of a call to a member, excluding the time to connect.
-    pub(super) fn record_response(&self, member: u64, took: Duration) {
+    pub(super) fn record_round_trip(&self, member: u64, took: Duration) {
         let mut measured = self.lock();
         let known = measured.round_trips.get(&member).copied();
-        measured.round_trips.insert(member, SmoothedLatency::with(known, took, Instant::now()));
+        measured.round_trips.insert(member, SmoothedLatency::with_sample(known, took, Instant::now()));
     }
 
     /// Drops the measurements of former members.
-    pub(super) fn retain(&self, is_member: impl Fn(u64) -> bool) {
+    pub(super) fn retain_members(&self, is_member: impl Fn(u64) -> bool) {
         self.lock().round_trips.retain(|id, _| is_member(*id));
     }
 
     /// Scales a time limit made for one data centre to the latency between these managers.
     pub(crate) fn scale_timeout(&self, limit: Duration) -> Duration {
-        scale_by_latency(limit, self.lock().exchange_time(Instant::now()))
+        scale_timeout_by_latency(limit, self.lock().estimated_latency(Instant::now()))
     }
 
     /// Scales a timeout to the latency between this manager and one member.
-    pub(super) fn scale_timeout_for(&self, member: u64, limit: Duration) -> Duration {
+    pub(super) fn scale_timeout_for_member(&self, member: u64, limit: Duration) -> Duration {
         let usual = self.lock().round_trips.get(&member).and_then(|known| known.upper_estimate(Instant::now()));
-        scale_by_latency(limit, usual.unwrap_or_default())
+        scale_timeout_by_latency(limit, usual.unwrap_or_default())
     }
 
     /// Returns the typical time for a quorum to respond.
-    pub(super) fn round_trip(&self) -> Duration {
-        self.lock().round_trip(Instant::now())
+    pub(super) fn quorum_round_trip_time(&self) -> Duration {
+        self.lock().quorum_round_trip_time(Instant::now())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Latencies> {
+    fn lock(&self) -> MutexGuard<'_, LatencyMeasurements> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Latencies {
-    fn heartbeat(&mut self, term: u64, now: Instant) {
+impl LatencyMeasurements {
+    fn record_heartbeat(&mut self, term: u64, now: Instant) {
         let gaps = match self.heartbeats {
             Some((known, last, gaps)) if known == term => {
                 let usual = gaps.map_or(Duration::ZERO, |gaps| Duration::from_secs_f64(gaps.mean * OUTLIER));
                 let gap_max = usual.clamp(EXCHANGE_MAX * 2, EXCHANGE_MAX * STRETCH_MAX);
-                Some(SmoothedLatency::with(gaps, now.duration_since(last).min(gap_max), now))
+                Some(SmoothedLatency::with_sample(gaps, now.duration_since(last).min(gap_max), now))
             }
             // The gap between two leaders is not latency. Keep the previous estimate, which may also fit the new
             // leader.
@@ -113,12 +113,12 @@ impl Latencies {
         self.heartbeats = Some((term, now, gaps));
     }
 
-    fn exchange_time(&self, now: Instant) -> Duration {
+    fn estimated_latency(&self, now: Instant) -> Duration {
         let gaps = self.heartbeats.and_then(|(_, _, gaps)| gaps?.upper_estimate(now));
-        gaps.unwrap_or_default().max(self.round_trip(now))
+        gaps.unwrap_or_default().max(self.quorum_round_trip_time(now))
     }
 
-    fn round_trip(&self, now: Instant) -> Duration {
+    fn quorum_round_trip_time(&self, now: Instant) -> Duration {
         let mut known: Vec<Duration> =
             self.round_trips.values().filter_map(|known| known.upper_estimate(now)).collect();
         known.sort();
@@ -128,7 +128,7 @@ impl Latencies {
     }
 }
 
-fn scale_by_latency(limit: Duration, exchange: Duration) -> Duration {
+fn scale_timeout_by_latency(limit: Duration, exchange: Duration) -> Duration {
     let stretch = exchange.as_secs_f64() / EXCHANGE_MAX.as_secs_f64();
     limit.mul_f64(stretch.clamp(1.0, f64::from(STRETCH_MAX)))
 }
@@ -141,14 +141,14 @@ mod tests {
 
     /// The limit after heartbeats with these gaps in milliseconds.
     fn limit_after(gaps: &[u64]) -> Duration {
-        let mut measured = Latencies::default();
+        let mut measured = LatencyMeasurements::default();
         let mut now = Instant::now();
-        measured.heartbeat(1, now);
+        measured.record_heartbeat(1, now);
         for gap in gaps {
             now += Duration::from_millis(*gap);
-            measured.heartbeat(1, now);
+            measured.record_heartbeat(1, now);
         }
-        scale_by_latency(LIMIT, measured.exchange_time(now))
+        scale_timeout_by_latency(LIMIT, measured.estimated_latency(now))
     }
 
     #[test]
@@ -170,10 +170,10 @@ mod tests {
             let now = Instant::now();
             let round_trips = (1..).zip(round_trips_ms);
             let round_trips =
-                round_trips.map(|(id, ms)| (id, SmoothedLatency::with(None, Duration::from_millis(*ms), now)));
-            let measured = Latencies { round_trips: round_trips.collect(), heartbeats: None };
-            assert_eq!(measured.round_trip(now), Duration::from_millis(expect), "{round_trips_ms:?}");
-            assert_eq!(measured.round_trip(now + AGE_MAX), Duration::ZERO);
+                round_trips.map(|(id, ms)| (id, SmoothedLatency::with_sample(None, Duration::from_millis(*ms), now)));
+            let measured = LatencyMeasurements { round_trips: round_trips.collect(), heartbeats: None };
+            assert_eq!(measured.quorum_round_trip_time(now), Duration::from_millis(expect), "{round_trips_ms:?}");
+            assert_eq!(measured.quorum_round_trip_time(now + AGE_MAX), Duration::ZERO);
         };
         check(&[], 0);
         check(&[250], 250);
@@ -184,11 +184,11 @@ mod tests {
 
     #[test]
     fn the_time_without_a_leader_is_no_distance() {
-        let mut measured = Latencies::default();
+        let mut measured = LatencyMeasurements::default();
         let now = Instant::now();
         for (term, at) in [(1, 0), (1, 60), (2, 3000), (2, 3060)] {
-            measured.heartbeat(term, now + Duration::from_millis(at));
+            measured.record_heartbeat(term, now + Duration::from_millis(at));
         }
-        assert_eq!(measured.exchange_time(now + Duration::from_secs(3)), Duration::from_millis(60));
+        assert_eq!(measured.estimated_latency(now + Duration::from_secs(3)), Duration::from_millis(60));
     }
 }

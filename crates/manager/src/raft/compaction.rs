@@ -1,13 +1,13 @@
 //! Raft log compaction: takes a snapshot at the interval in the swarm's settings, and keeps the newest entries before
 //! it for lagging followers.
 
-use super::Replicator;
-use super::types::TypeConfig;
-use crate::blocking::blocking;
-use crate::store_handle::Changes;
+use super::RaftNode;
+use super::type_config::TypeConfig;
+use crate::blocking_work::run_blocking;
+use crate::store_handle::StoreChanges;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
-use skep_cluster::command::Kind;
+use skep_cluster::store_command::ObjectKind;
 use skep_model::Error;
 use std::time::Duration;
 use tokio::sync::broadcast;
@@ -26,49 +26,52 @@ struct CompactionPolicy {
     snapshots_kept: usize,
 }
 
-impl Replicator {
+impl RaftNode {
     /// Takes snapshots and purges the log until `stop` is cancelled or Raft fails.
     pub(crate) async fn run_log_compaction(&self, stop: &CancellationToken) -> Result<(), Error> {
-        let mut version = self.store.version();
-        let mut changes = self.store.changes();
+        let mut version = self.store.watch_applied_index();
+        let mut changes = self.store.subscribe_to_changes();
         loop {
-            let policy = self.policy();
-            let goal = next_snapshot_index(policy.interval, index_of(&self.raft.metrics().borrow_watched().snapshot));
+            let policy = self.compaction_policy();
+            let goal =
+                next_snapshot_index(policy.interval, log_id_to_index(&self.raft.metrics().borrow_watched().snapshot));
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = wait_for_settings_change(&mut changes) => continue,
                 // This cannot fail, because `self.store` holds the sender.
                 _ = version.wait_for(|applied| *applied >= goal) => {}
             }
-            self.snapshot(policy, goal).instrument(tracing::debug_span!("snapshot", due_at = goal)).await?;
+            self.snapshot_and_purge_log(policy, goal)
+                .instrument(tracing::debug_span!("snapshot", due_at = goal))
+                .await?;
         }
     }
 
-    async fn snapshot(&self, policy: CompactionPolicy, goal: u64) -> Result<(), Error> {
+    async fn snapshot_and_purge_log(&self, policy: CompactionPolicy, goal: u64) -> Result<(), Error> {
         let stopped = |e: &dyn std::fmt::Display| Error::internal(format!("Raft has stopped: {e}"));
         self.raft.trigger().snapshot().await.map_err(|e| stopped(&e))?;
         let waiting = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
-        let is_new = |m: &RaftMetrics<TypeConfig>| index_of(&m.snapshot) >= goal;
+        let is_new = |m: &RaftMetrics<TypeConfig>| log_id_to_index(&m.snapshot) >= goal;
         let Ok(seen) = waiting.metrics(is_new, "a snapshot").await else {
             tracing::warn!(index = goal, "the snapshot timed out");
             return Ok(());
         };
-        let index = index_of(&seen.snapshot);
+        let index = log_id_to_index(&seen.snapshot);
         tracing::debug!(index, "snapshot taken");
         let file = self.snapshot_file.clone();
-        let kept = blocking(move || file.keep_copies(index, policy.snapshots_kept)).await;
+        let kept = run_blocking(move || file.rotate_old_snapshots(index, policy.snapshots_kept)).await;
         if let Err(error) = kept.map_err(std::io::Error::other).and_then(|kept| kept) {
             tracing::warn!(%error, "cannot keep a copy of the snapshot");
         }
         let upto = index.saturating_sub(policy.entries_kept);
-        if upto > index_of(&seen.purged) {
+        if upto > log_id_to_index(&seen.purged) {
             tracing::debug!(up_to = upto, "purging the log");
             self.raft.trigger().purge_log(upto).await.map_err(|e| stopped(&e))?;
         }
         Ok(())
     }
 
-    fn policy(&self) -> CompactionPolicy {
+    fn compaction_policy(&self) -> CompactionPolicy {
         let store = self.store.snapshot();
         let spec = store.cluster().map(|cluster| cluster.spec.clone()).unwrap_or_default();
         CompactionPolicy {
@@ -79,10 +82,10 @@ impl Replicator {
     }
 }
 
-async fn wait_for_settings_change(changes: &mut broadcast::Receiver<Changes>) {
+async fn wait_for_settings_change(changes: &mut broadcast::Receiver<StoreChanges>) {
     loop {
         match changes.recv().await {
-            Ok(Changes::Keys(_, keys, _)) if !keys.iter().any(|key| key.kind == Kind::Cluster) => {}
+            Ok(StoreChanges::Keys(_, keys, _)) if !keys.iter().any(|key| key.kind == ObjectKind::Cluster) => {}
             Ok(_) | Err(RecvError::Lagged(_)) => return,
             Err(RecvError::Closed) => std::future::pending().await,
         }
@@ -94,6 +97,6 @@ fn next_snapshot_index(interval: u64, last: u64) -> u64 {
     if interval == 0 { u64::MAX } else { last.saturating_add(interval) }
 }
 
-fn index_of(log_id: &Option<super::types::LogId>) -> u64 {
+fn log_id_to_index(log_id: &Option<super::type_config::LogId>) -> u64 {
     log_id.as_ref().map_or(0, |id| id.index)
 }

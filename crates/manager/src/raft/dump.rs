@@ -2,16 +2,16 @@
 //! keys and tokens are omitted. Every record is decrypted, which also verifies its integrity.
 
 use super::RecordCipher;
-use super::log::LogStore;
+use super::log_store::LogStore;
 use super::snapshot::SnapshotFile;
-use super::types::Entry;
+use super::type_config::Entry;
 use openraft::EntryPayload;
 use openraft::RaftLogReader;
 use serde_json::{Value, json};
 use skep_cluster::Store;
-use skep_cluster::command::{Object, Write as Change};
-use skep_identity::Vault;
-use skep_model::service::PullAuth;
+use skep_cluster::store_command::{Object, Write as Change};
+use skep_identity::DataKeyVault;
+use skep_model::service::PullCredentials;
 use skep_model::{Error, Result};
 use std::io::Write;
 use std::path::Path;
@@ -30,12 +30,16 @@ pub struct DumpSummary {
 ///
 /// # Errors
 /// There is no manager state, it is in use or locked, or `out` cannot be written.
-pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)) -> Result<DumpSummary> {
+pub(crate) async fn dump_raft_dir(
+    dir: &Path,
+    vault: &DataKeyVault,
+    out: &mut (dyn Write + Send),
+) -> Result<DumpSummary> {
     let failed = |e: std::io::Error| Error::internal(format!("cannot read the Raft files in {}: {e}", dir.display()));
     if !dir.join("log").exists() || vault.data_key()?.is_none() {
         return Err(Error::not_found(format!("there is no manager state in {}", dir.display())));
     }
-    let seal = RecordCipher::of(vault)?;
+    let seal = RecordCipher::from_vault(vault)?;
     let mut summary = DumpSummary::default();
     let mut line = |value: Value| writeln!(out, "{value}").map_err(Error::from);
     match SnapshotFile::new(dir, seal.clone()).read() {
@@ -47,7 +51,7 @@ pub(crate) async fn dump(dir: &Path, vault: &Vault, out: &mut (dyn Write + Send)
                 Ok(store) => {
                     for object in store.objects() {
                         summary.objects += 1;
-                        line(json!({"type": "object", "object": without_secrets(object)}))?;
+                        line(json!({"type": "object", "object": object_to_redacted_json(object)}))?;
                     }
                 }
                 Err(error) => {
@@ -86,7 +90,7 @@ fn entry_to_json(entry: &Entry) -> Value {
         EntryPayload::Membership(membership) => line["membership"] = json!(membership),
         EntryPayload::Normal(proposal) => {
             let command = &proposal.0;
-            let writes: Vec<Value> = command.writes.iter().map(change_to_json).collect();
+            let writes: Vec<Value> = command.writes.iter().map(store_write_to_json).collect();
             line["command"] = json!({
                 "id": command.id, "at": command.at.to_rfc3339(), "independent": command.independent, "writes": writes
             });
@@ -95,15 +99,17 @@ fn entry_to_json(entry: &Entry) -> Value {
     line
 }
 
-fn change_to_json(write: &Change) -> Value {
+fn store_write_to_json(write: &Change) -> Value {
     match write {
-        Change::Put { object, expected } => json!({"put": without_secrets(object.clone()), "expected": expected}),
+        Change::Put { object, expected } => {
+            json!({"put": object_to_redacted_json(object.clone()), "expected": expected})
+        }
         Change::Remove { key, expected } => json!({"remove": key, "expected": expected}),
     }
 }
 
 /// Converts an object to JSON, replacing secret and config data by its size and removing keys and tokens.
-fn without_secrets(mut object: Object) -> Value {
+fn object_to_redacted_json(mut object: Object) -> Value {
     // A newer version may have added secrets.
     object.forget_unknown();
     let mut data_bytes = None;
@@ -112,7 +118,7 @@ fn without_secrets(mut object: Object) -> Value {
             let cluster = Arc::make_mut(cluster);
             cluster.unlock_key = Default::default();
             cluster.overlay_keys.clear();
-            cluster.root_ca = std::mem::take(&mut cluster.root_ca).without_keys();
+            cluster.root_ca = std::mem::take(&mut cluster.root_ca).without_private_keys();
             cluster.root_ca.worker_token.clear();
             cluster.root_ca.manager_token.clear();
         }
@@ -121,10 +127,12 @@ fn without_secrets(mut object: Object) -> Value {
         Object::Service(service) => {
             let service = Arc::make_mut(service);
             for spec in [&mut service.spec].into_iter().chain(service.previous_spec.as_deref_mut()) {
-                spec.task.container.pull_auth = PullAuth::default();
+                spec.task.container.pull_auth = PullCredentials::default();
             }
         }
-        Object::Task(task) => Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullAuth::default(),
+        Object::Task(task) => {
+            Arc::make_mut(&mut Arc::make_mut(task).spec).container.pull_auth = PullCredentials::default()
+        }
         Object::Node(_) | Object::Network(_) | Object::Volume(_) | Object::Unknown(_) => {}
     }
     let mut value = serde_json::to_value(&object).unwrap_or_else(|e| json!({"unprintable": e.to_string()}));
@@ -144,7 +152,7 @@ mod tests {
         let service = json!({"service": {"spec": {"task": task}, "previous_spec": {"task": task}}});
         for object in [service, json!({"task": {"spec": task}}), json!({"vault": {"id": "shop", "key": "hunter2"}})] {
             let object = skep_proto::codec::decode(&skep_proto::codec::encode(&object)).unwrap();
-            let shown = without_secrets(object).to_string();
+            let shown = object_to_redacted_json(object).to_string();
             assert!(shown.contains("shop") && !shown.contains("hunter2"), "{shown}");
         }
     }

@@ -4,9 +4,9 @@
 //! rules here end that lease earlier, according to the latency measured by [`AdaptiveTimeouts`].
 
 use super::adaptive_timeouts::AdaptiveTimeouts;
-use super::network::Network;
-use super::types::{Member, TypeConfig, Vote};
-use super::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, Replicator};
+use super::rpc_client::RaftTransport;
+use super::type_config::{RaftMember, TypeConfig, Vote};
+use super::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, RaftNode};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::async_runtime::WatchReceiver;
@@ -31,7 +31,7 @@ struct ElectionTimer {
 }
 
 impl ElectionTimer {
-    fn begin() -> Self {
+    fn start() -> Self {
         Self { heard: None, voted: Instant::now(), jitter: rand::random() }
     }
 
@@ -40,7 +40,7 @@ impl ElectionTimer {
     fn expires_at(&self, timeouts: &AdaptiveTimeouts) -> Instant {
         let span = ELECTION_TIMEOUT_MAX.saturating_sub(ELECTION_TIMEOUT_MIN);
         let timeout = timeouts.scale_timeout(ELECTION_TIMEOUT_MIN + span.mul_f64(self.jitter));
-        let after_vote = self.voted + 2 * timeouts.round_trip() + timeout;
+        let after_vote = self.voted + 2 * timeouts.quorum_round_trip_time() + timeout;
         self.heard.map_or(after_vote, |heard| after_vote.max(heard + leader_lease(timeouts) + timeout))
     }
 }
@@ -69,14 +69,14 @@ impl PreVoteRound {
     /// finish, because on a busy host all responses are late and must still count.
     fn send_pre_votes<'a>(
         &mut self,
-        network: &Network,
-        others: impl Iterator<Item = (&'a u64, &'a Member)>,
+        network: &RaftTransport,
+        others: impl Iterator<Item = (&'a u64, &'a RaftMember)>,
         request: &VoteRequest<TypeConfig>,
     ) {
         for (id, member) in others {
             if self.pending.insert(*id) {
                 let id = *id;
-                let mut client = network.member(id, member);
+                let mut client = network.member_client(id, member);
                 let request = request.clone();
                 self.asked.push(Box::pin(async move {
                     let response = client.pre_vote(request, RPCOption::new(ELECTION_TIMEOUT_MIN)).await;
@@ -96,21 +96,24 @@ impl PreVoteRound {
     }
 
     /// Whether `own` has a quorum in each of the voter sets of a joint configuration.
-    fn is_won(&self, own: u64, voters: &[BTreeSet<u64>]) -> bool {
+    fn has_quorum(&self, own: u64, voters: &[BTreeSet<u64>]) -> bool {
         let grants = |id: &&u64| **id == own || self.granted.contains(*id);
         voters.iter().all(|voters| voters.iter().filter(grants).count() > voters.len() / 2)
     }
 }
 
-impl Replicator {
+impl RaftNode {
     /// Whether an election is ruled out, because this manager is the leader or the leader's lease has not ended.
     fn has_leader(&self) -> bool {
-        self.is_leader() || self.contact.last().is_some_and(|at| at.elapsed() < leader_lease(self.network.timeouts()))
+        self.is_leader() || self.contact.get().is_some_and(|at| at.elapsed() < leader_lease(self.network.timeouts()))
     }
 
     /// Responds to a pre-vote request with how this manager would vote.
-    pub(super) async fn pre_vote(&self, candidate: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>, Error> {
-        let (vote, last_log_id, _) = self.log_end().await?;
+    pub(super) async fn handle_pre_vote(
+        &self,
+        candidate: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, Error> {
+        let (vote, last_log_id, _) = self.vote_and_last_log_id().await?;
         let grants = !self.has_leader() && candidate.last_log_id >= last_log_id && candidate.vote >= vote;
         tracing::debug!(candidate = %candidate.vote, granted = grants, "responding to a pre-vote request");
         Ok(VoteResponse::new(vote, last_log_id, grants))
@@ -118,11 +121,11 @@ impl Replicator {
 
     /// Marks a vote request as a leadership transfer if the leader's lease has expired by this manager's adaptive
     /// timeout. The mark makes openraft skip its own lease check, which uses a longer, fixed timeout.
-    pub(super) fn with_own_lease(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
+    pub(super) fn apply_adaptive_leader_lease(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
         VoteRequest { leadership_transfer: candidate.leadership_transfer || !self.has_leader(), ..candidate }
     }
 
-    async fn log_end(&self) -> Result<(Vote, Option<super::types::LogId>, u64), Error> {
+    async fn vote_and_last_log_id(&self) -> Result<(Vote, Option<super::type_config::LogId>, u64), Error> {
         let end = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().cloned()));
         let (vote, last_log_id) = end.await.map_err(|_| raft_stopped_error())?;
         Ok((vote, last_log_id, vote.leader_id.term))
@@ -132,7 +135,7 @@ impl Replicator {
     #[tracing::instrument(name = "election", level = "debug", skip_all, fields(member = self.raft_id()))]
     pub(super) async fn run_elections(&self) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
-        let mut timer = ElectionTimer::begin();
+        let mut timer = ElectionTimer::start();
         let mut pre_votes = PreVoteRound::default();
         loop {
             let (vote, state, members) = {
@@ -142,10 +145,10 @@ impl Replicator {
             let voters = members.membership().get_joint_config();
             let may_stand =
                 state != ServerState::Leader && voters.iter().any(|voters| voters.contains(&self.raft_id()));
-            let heard = self.contact.last();
+            let heard = self.contact.get();
             if pre_votes.vote.replace(vote) != Some(vote) {
                 tracing::debug!(%vote, ?state, "vote changed");
-                timer = ElectionTimer::begin();
+                timer = ElectionTimer::start();
                 pre_votes.granted.clear();
             }
             if std::mem::replace(&mut pre_votes.heard, heard) != heard {
@@ -154,7 +157,7 @@ impl Replicator {
             timer.heard = heard;
             let mut ends = timer.expires_at(self.network.timeouts());
             if may_stand && ends <= Instant::now() {
-                let (_, last_log_id, term) = self.log_end().await?;
+                let (_, last_log_id, term) = self.vote_and_last_log_id().await?;
                 let term = pre_votes.term.max(term) + 1;
                 tracing::debug!(
                     term,
@@ -165,9 +168,9 @@ impl Replicator {
                 let is_other_voter =
                     |id: &u64| *id != self.raft_id() && voters.iter().any(|voters| voters.contains(id));
                 pre_votes.send_pre_votes(&self.network, members.nodes().filter(|(id, _)| is_other_voter(id)), &request);
-                timer = ElectionTimer { heard, ..ElectionTimer::begin() };
+                timer = ElectionTimer { heard, ..ElectionTimer::start() };
                 ends = timer.expires_at(self.network.timeouts());
-                if pre_votes.is_won(self.raft_id(), voters) {
+                if pre_votes.has_quorum(self.raft_id(), voters) {
                     self.start_election(&mut pre_votes).await?;
                 }
             }
@@ -176,7 +179,7 @@ impl Replicator {
                 () = tokio::time::sleep_until(ends), if may_stand => {}
                 Some(response) = pre_votes.asked.next(), if may_stand => {
                     pre_votes.record_response(response);
-                    if pre_votes.is_won(self.raft_id(), voters) {
+                    if pre_votes.has_quorum(self.raft_id(), voters) {
                         self.start_election(&mut pre_votes).await?;
                     }
                 }
@@ -214,7 +217,7 @@ mod tests {
         assert_eq!(after(Some(1000), 1500, 0.0, &near), 1600);
 
         let far = AdaptiveTimeouts::default();
-        far.record_response(2, Duration::from_millis(260));
+        far.record_round_trip(2, Duration::from_millis(260));
         assert_eq!(after(Some(1000), 0, 0.0, &far), 1900);
         assert_eq!(after(None, 0, 0.0, &far), 720, "two questions take twice the way");
     }
@@ -222,9 +225,9 @@ mod tests {
     #[test]
     fn each_set_of_voters_must_agree() {
         let pre_votes = PreVoteRound { granted: [2, 3].into(), ..PreVoteRound::default() };
-        assert!(pre_votes.is_won(1, &[[1, 2, 3, 4, 5].into()]));
-        assert!(pre_votes.is_won(1, &[[1].into()]));
-        assert!(!pre_votes.is_won(1, &[[1, 2, 3].into(), [1, 4, 5].into()]), "the members are being changed");
-        assert!(!pre_votes.is_won(1, &[[1, 4].into()]));
+        assert!(pre_votes.has_quorum(1, &[[1, 2, 3, 4, 5].into()]));
+        assert!(pre_votes.has_quorum(1, &[[1].into()]));
+        assert!(!pre_votes.has_quorum(1, &[[1, 2, 3].into(), [1, 4, 5].into()]), "the members are being changed");
+        assert!(!pre_votes.has_quorum(1, &[[1, 4].into()]));
     }
 }

@@ -1,14 +1,14 @@
 //! Implements `--force-new-cluster`: one manager continues alone with its state after quorum was lost permanently.
 //! Operates on the files of a stopped manager.
 
-use super::epoch::Epoch;
-use super::member_id::own_raft_id;
-use super::retirement;
-use super::seal::RecordCipher;
-use super::seed::first_index_of_new_epoch;
+use super::cluster_epoch::ClusterEpoch;
+use super::init_from_store::first_index_of_new_epoch;
+use super::member_id::load_or_init_raft_id;
+use super::member_retirement;
+use super::record_encryption::RecordCipher;
 use super::snapshot::SnapshotFile;
 use super::state_machine::StateMachine;
-use super::types::{LogId, Member, Membership, Vote};
+use super::type_config::{LogId, Membership, RaftMember, Vote};
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, RaftSnapshotBuilder};
 use skep_os::now;
@@ -20,12 +20,12 @@ use std::path::Path;
 ///
 /// All log entries are applied, not only those known to be committed, since the lost leader may have acknowledged the
 /// last ones.
-pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: Member) -> io::Result<()> {
-    let raft_id = own_raft_id(dir, 0)?;
+pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: RaftMember) -> io::Result<()> {
+    let raft_id = load_or_init_raft_id(dir, 0)?;
     // A new epoch, so that messages from the old swarm are rejected from now on.
-    Epoch::open(dir)?.set(rand::random::<u64>().max(super::epoch::FIRST + 1))?;
-    let mut log = retirement::open_log(dir, seal.clone())?;
-    let mut closed = log.closed();
+    ClusterEpoch::open(dir)?.set(rand::random::<u64>().max(super::cluster_epoch::FIRST + 1))?;
+    let mut log = member_retirement::open_or_replace_corrupt_log(dir, seal.clone())?;
+    let mut closed = log.watch_for_close();
     let (mut machine, _) = StateMachine::open(SnapshotFile::new(dir, seal))?;
     let (applied, _) = machine.applied_state().await?;
     let mut rest = Vec::new();
@@ -41,7 +41,7 @@ pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: 
     let membership = openraft::Membership::new(voters, BTreeMap::from([(raft_id, own)])).map_err(io::Error::other)?;
     let first = LogId::new(last.leader_id, first_index_of_new_epoch(last.index, now()));
     let mut snapshot = machine.get_snapshot_builder().await;
-    snapshot.begin_anew(first, Membership::new(Some(first), membership));
+    snapshot.reset_for_new_cluster(first, Membership::new(Some(first), membership));
     snapshot.build_snapshot().await?;
     log.purge(first).await?;
     if log.read_vote().await?.is_none() {

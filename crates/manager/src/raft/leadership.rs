@@ -1,8 +1,8 @@
 //! Tracks the current leader: the one that Raft reports, unless it has been silent for too long. All of the manager
 //! uses this view, except the code that proposes writes.
 
-use super::Replicator;
-use super::types::Member;
+use super::RaftNode;
+use super::type_config::RaftMember;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 use skep_model::Error;
@@ -25,10 +25,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader, as this manager sees it.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Leadership {
+pub(crate) enum LeadershipState {
     /// This manager is the leader, a quorum responds to it, and it has applied all earlier committed entries.
     Us,
-    Other(Member),
+    Other(RaftMember),
     NoLeader {
         since: Instant,
     },
@@ -36,76 +36,76 @@ pub(crate) enum Leadership {
 
 /// When the leader was last heard from.
 #[derive(Clone, Default)]
-pub(crate) struct LeaderContact(Arc<Mutex<Option<Instant>>>);
+pub(crate) struct LastLeaderContact(Arc<Mutex<Option<Instant>>>);
 
-impl LeaderContact {
-    pub(crate) fn note(&self) {
+impl LastLeaderContact {
+    pub(crate) fn record_now(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    pub(super) fn last(&self) -> Option<Instant> {
+    pub(super) fn get(&self) -> Option<Instant> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// When Raft first reported this manager as the leader.
 #[derive(Clone, Default)]
-pub(crate) struct ElectedAt(Arc<Mutex<Option<Instant>>>);
+pub(crate) struct LeaderSince(Arc<Mutex<Option<Instant>>>);
 
-impl ElectedAt {
+impl LeaderSince {
     /// Returns the time of the election, recording the current time if none is set.
-    fn since(&self) -> Instant {
+    fn get_or_set_now(&self) -> Instant {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now)
     }
 
-    fn forget(&self) {
+    fn clear(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Whether this manager became leader less than `age` ago.
-    pub(crate) fn is_within(&self, age: Duration) -> bool {
+    pub(crate) fn was_elected_within(&self, age: Duration) -> bool {
         let won_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         won_at.is_some_and(|at| at.elapsed() < age)
     }
 }
 
 /// The leader that openraft reports, disregarding a leader that has been silent for too long.
-enum LeaderClaim {
+enum RaftReportedLeader {
     /// This manager is the leader. `alone` means that it is the only member.
     Us {
         alone: bool,
     },
-    Other(Member),
+    Other(RaftMember),
     NoLeader {
         since: Instant,
     },
 }
 
-impl Replicator {
+impl RaftNode {
     /// Subscribes to leadership changes.
-    pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub(crate) fn watch_leadership(&self) -> watch::Receiver<LeadershipState> {
         self.leadership.subscribe()
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        *self.leadership.borrow() == Leadership::Us
+        *self.leadership.borrow() == LeadershipState::Us
     }
 
     /// Waits until this manager gains or loses leadership, compared with `was_leader`, and returns whether it is now
     /// the leader. Fails if Raft has stopped.
-    pub(crate) async fn leadership_change(&self, was_leader: bool) -> Result<bool, Error> {
-        let mut leadership = self.leadership();
-        let changed = leadership.wait_for(|now| (*now == Leadership::Us) != was_leader).await;
+    pub(crate) async fn wait_for_leadership_change(&self, was_leader: bool) -> Result<bool, Error> {
+        let mut leadership = self.watch_leadership();
+        let changed = leadership.wait_for(|now| (*now == LeadershipState::Us) != was_leader).await;
         changed.map(|_| !was_leader).map_err(|_| Error::internal("Raft has stopped"))
     }
 
-    /// Keeps [`Self::leadership`] up to date until `stop` is cancelled or Raft fails.
+    /// Keeps [`Self::watch_leadership`] up to date until `stop` is cancelled or Raft fails.
     ///
     /// Pauses Raft's ticks while this manager is the only member and the leader: it needs no heartbeats or elections,
     /// and an idle node should sleep.
     pub(crate) async fn run_leadership_tracking(&self, stop: &CancellationToken) -> Result<(), Error> {
         // Boxed, because the future that creates a swarm contains these too.
-        let follow = Box::pin(self.follow_leadership(stop));
+        let follow = Box::pin(self.publish_leadership_changes(stop));
         let stand = Box::pin(self.run_elections());
         tokio::select! {
             followed = follow => followed,
@@ -113,32 +113,32 @@ impl Replicator {
         }
     }
 
-    async fn follow_leadership(&self, stop: &CancellationToken) -> Result<(), Error> {
+    async fn publish_leadership_changes(&self, stop: &CancellationToken) -> Result<(), Error> {
         let mut metrics = self.raft.server_metrics();
         let troubles = LogLimiter::default();
         loop {
             metrics.borrow_and_update();
-            let claim = self.claim();
-            let alone = matches!(claim, LeaderClaim::Us { alone: true });
+            let claim = self.leader_reported_by_raft();
+            let alone = matches!(claim, RaftReportedLeader::Us { alone: true });
             self.raft.runtime_config().tick(!alone);
             let settled = match claim {
-                LeaderClaim::Us { .. } if self.is_leader() => alone,
-                LeaderClaim::Us { .. } => {
-                    let applied = self.catch_up().await;
+                RaftReportedLeader::Us { .. } if self.is_leader() => alone,
+                RaftReportedLeader::Us { .. } => {
+                    let applied = self.wait_until_commits_applied().await;
                     if let Err(error) = &applied
-                        && troubles.failed(error, std::time::Instant::now()).is_some()
+                        && troubles.record_failure(error, std::time::Instant::now()).is_some()
                     {
                         tracing::info!(%error, "the new leader has not applied all committed entries yet");
                     }
-                    self.publish(applied.map_or_else(|_| no_leader(), |()| Leadership::Us));
+                    self.publish_leadership(applied.map_or_else(|_| leaderless_state(), |()| LeadershipState::Us));
                     alone && self.is_leader()
                 }
-                LeaderClaim::Other(member) => {
-                    self.publish(Leadership::Other(member));
+                RaftReportedLeader::Other(member) => {
+                    self.publish_leadership(LeadershipState::Other(member));
                     false
                 }
-                LeaderClaim::NoLeader { since } => {
-                    self.publish(Leadership::NoLeader { since });
+                RaftReportedLeader::NoLeader { since } => {
+                    self.publish_leadership(LeadershipState::NoLeader { since });
                     false
                 }
             };
@@ -150,47 +150,47 @@ impl Replicator {
         }
     }
 
-    fn claim(&self) -> LeaderClaim {
+    fn leader_reported_by_raft(&self) -> RaftReportedLeader {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
-            self.won.forget();
+            self.won.clear();
             let membership = metrics.membership_config.membership();
             let leader = metrics.current_leader.filter(|leader| *leader != self.raft_id());
             let leader = leader.and_then(|leader| membership.get_node(&leader));
             return match leader {
-                Some(leader) if self.heard_leader_recently() => LeaderClaim::Other(leader.clone()),
-                Some(_) | None => LeaderClaim::NoLeader { since: Instant::now() },
+                Some(leader) if self.heard_leader_recently() => RaftReportedLeader::Other(leader.clone()),
+                Some(_) | None => RaftReportedLeader::NoLeader { since: Instant::now() },
             };
         }
         let membership = metrics.membership_config.membership();
         if membership.nodes().all(|(id, _)| *id == self.raft_id()) {
             // Reset the timer, so that the first member to join has time to respond.
-            self.won.forget();
-            return LeaderClaim::Us { alone: true };
+            self.won.clear();
+            return RaftReportedLeader::Us { alone: true };
         }
-        let won_since = self.won.since().elapsed();
+        let won_since = self.won.get_or_set_now().elapsed();
         let acked = metrics.last_quorum_acked.map_or(Duration::MAX, |at| at.elapsed());
         let silence = acked.min(won_since);
         let silence_max = self.network.timeouts().scale_timeout(SILENCE_MAX);
         if silence < silence_max {
-            return LeaderClaim::Us { alone: false };
+            return RaftReportedLeader::Us { alone: false };
         }
         // Backdate by the detection time, so that a leader without quorum rejects writes soon.
         let now = Instant::now();
-        LeaderClaim::NoLeader { since: now.checked_sub(silence_max).unwrap_or(now) }
+        RaftReportedLeader::NoLeader { since: now.checked_sub(silence_max).unwrap_or(now) }
     }
 
     /// Whether a leader was heard from recently enough to be presumed alive.
     pub(super) fn heard_leader_recently(&self) -> bool {
-        self.contact.last().is_some_and(|at| at.elapsed() < self.network.timeouts().scale_timeout(SILENCE_MAX))
+        self.contact.get().is_some_and(|at| at.elapsed() < self.network.timeouts().scale_timeout(SILENCE_MAX))
     }
 
-    fn publish(&self, leadership: Leadership) {
+    fn publish_leadership(&self, leadership: LeadershipState) {
         self.leadership.send_if_modified(|present| {
             // Keep the original `since` while there is still no leader.
             let is_same = match (&*present, &leadership) {
-                (Leadership::NoLeader { .. }, Leadership::NoLeader { .. }) => true,
+                (LeadershipState::NoLeader { .. }, LeadershipState::NoLeader { .. }) => true,
                 (present, new) => present == new,
             };
             if !is_same {
@@ -202,7 +202,7 @@ impl Replicator {
     }
 
     /// Waits until everything committed before now is applied here. Fails when not the leader.
-    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_until_commits_applied(&self) -> Result<(), Error> {
         let read = self.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
         match tokio::time::timeout(self.network.timeouts().scale_timeout(CATCH_UP_TIMEOUT), read).await {
             Ok(read) => read.map(|_| ()).map_err(|e| Error::unavailable(e.to_string())),
@@ -216,17 +216,17 @@ impl Replicator {
     pub(crate) fn reachable_members(&self) -> Option<BTreeSet<u64>> {
         let leadership = self.leadership.borrow().clone();
         match leadership {
-            Leadership::Us => Some(self.reachable()),
-            Leadership::NoLeader { .. } => {
-                let mut responded = self.network.responded_recently();
+            LeadershipState::Us => Some(self.members_reachable_from_leader()),
+            LeadershipState::NoLeader { .. } => {
+                let mut responded = self.network.recently_responsive_members();
                 responded.insert(self.raft_id());
                 Some(responded)
             }
-            Leadership::Other(_) => None,
+            LeadershipState::Other(_) => None,
         }
     }
 }
 
-pub(super) fn no_leader() -> Leadership {
-    Leadership::NoLeader { since: Instant::now() }
+pub(super) fn leaderless_state() -> LeadershipState {
+    LeadershipState::NoLeader { since: Instant::now() }
 }

@@ -1,10 +1,10 @@
 //! Copies Raft's view of its members into the `ManagerStatus` of their nodes in the store.
 
-use super::{Member, Members, Replicator, edit};
+use super::{RaftMember, RaftMembers, RaftNode, commit_with_conflict_retry};
 use skep_cluster::Store;
-use skep_cluster::command::{Object, Write};
+use skep_cluster::store_command::{Object, Write};
 use skep_model::node::{ManagerStatus, Node, Role};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_recurring::LogLimiter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Brings the managers' Raft status in the store up to date, for a decision that depends on it. On the leader, this
 /// writes the status. On a follower, it waits until the leader has written the current voters.
-pub(crate) async fn refresh_manager_status(replicator: &Replicator) {
+pub(crate) async fn refresh_manager_status(replicator: &RaftNode) {
     if replicator.is_leader() {
         return record_manager_status(replicator, &replicator.members(), &LogLimiter::default()).await;
     }
-    let mut version = replicator.store().version();
+    let mut version = replicator.store().watch_applied_index();
     let recorded = async {
         loop {
             version.borrow_and_update();
-            if votes_are_recorded(&replicator.store().snapshot(), &replicator.members()) {
+            if are_voters_recorded_in_store(&replicator.store().snapshot(), &replicator.members()) {
                 return;
             }
             if version.changed().await.is_err() {
@@ -35,8 +35,8 @@ pub(crate) async fn refresh_manager_status(replicator: &Replicator) {
     let _ = tokio::time::timeout(RECORD_TIMEOUT, recorded).await;
 }
 
-fn votes_are_recorded(store: &Store, members: &Members) -> bool {
-    let votes = |member: &Member| {
+fn are_voters_recorded_in_store(store: &Store, members: &RaftMembers) -> bool {
+    let votes = |member: &RaftMember| {
         let node = store.node(member.node_id.as_str());
         node.is_none_or(|node| node.manager_status.as_ref().is_some_and(|status| !status.learner))
     };
@@ -44,27 +44,29 @@ fn votes_are_recorded(store: &Store, members: &Members) -> bool {
 }
 
 /// Writes the members' status to their node objects. Runs on the leader.
-pub(crate) async fn record_manager_status(replicator: &Replicator, members: &Members, troubles: &LogLimiter) {
-    let reachable = replicator.reachable();
-    let recorded = edit(replicator, |store, _, _| Ok(((), status_corrections(store, members, &reachable))));
+pub(crate) async fn record_manager_status(replicator: &RaftNode, members: &RaftMembers, troubles: &LogLimiter) {
+    let reachable = replicator.members_reachable_from_leader();
+    let recorded = commit_with_conflict_retry(replicator, |store, _, _| {
+        Ok(((), manager_status_updates(store, members, &reachable)))
+    });
     if let Err(error) = recorded.await
-        && troubles.failed(&error, std::time::Instant::now()).is_some()
+        && troubles.record_failure(&error, std::time::Instant::now()).is_some()
     {
         tracing::warn!(%error, "cannot record the managers' states");
     }
 }
 
 /// Returns the writes that correct outdated manager statuses.
-fn status_corrections(store: &Store, members: &Members, reachable: &BTreeSet<u64>) -> Vec<Write> {
+fn manager_status_updates(store: &Store, members: &RaftMembers, reachable: &BTreeSet<u64>) -> Vec<Write> {
     let status_of = |node: &Node| {
-        let (id, member) = members.all().find(|(_, member)| member.node_id == node.id)?;
+        let (id, member) = members.voters_and_learners().find(|(_, member)| member.node_id == node.id)?;
         Some(ManagerStatus {
             raft_id: *id,
             address: member.address.clone(),
             leader: members.leader == Some(*id),
             reachable: reachable.contains(id),
             learner: members.learners.contains_key(id),
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     };
     let mut writes = Vec::new();
@@ -88,8 +90,8 @@ mod tests {
 
     #[test]
     fn a_new_voter_is_waited_for_until_the_leader_has_recorded_it() {
-        let member = |id: u64| (id, Member { node_id: format!("n{id}").as_str().into(), ..Member::default() });
-        let members = Members { voters: [member(1), member(2)].into(), ..Members::default() };
+        let member = |id: u64| (id, RaftMember { node_id: format!("n{id}").as_str().into(), ..RaftMember::default() });
+        let members = RaftMembers { voters: [member(1), member(2)].into(), ..RaftMembers::default() };
         let recorded = |learner: &[bool]| {
             let mut store = Store::default();
             let writes = (1..=2_usize).map(|number| {
@@ -101,7 +103,7 @@ mod tests {
             });
             let writes = writes.collect();
             store.apply(1, &Command { id: "1".into(), writes, ..Command::default() }).unwrap();
-            votes_are_recorded(&store, &members)
+            are_voters_recorded_in_store(&store, &members)
         };
         assert!(!recorded(&[false]), "n2 has no status yet");
         assert!(!recorded(&[false, true]), "n2 was let in and did not vote yet");

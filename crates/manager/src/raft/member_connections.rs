@@ -2,7 +2,7 @@
 //! and handshake would time out before its votes arrived.
 
 use super::adaptive_timeouts::AdaptiveTimeouts;
-use super::types::Member;
+use super::type_config::RaftMember;
 use skep_identity::IdentityError;
 use skep_proto::raft::raft_client::RaftClient;
 use std::collections::BTreeMap;
@@ -35,9 +35,9 @@ struct MemberConnection {
 }
 
 impl MemberConnection {
-    fn is_silent(&self, timeouts: &AdaptiveTimeouts, member: u64) -> bool {
+    fn is_unresponsive(&self, timeouts: &AdaptiveTimeouts, member: u64) -> bool {
         let limit = if self.has_responded { SILENCE_MAX } else { FIRST_SILENCE_MAX };
-        self.waits_since.is_some_and(|since| since.elapsed() > timeouts.scale_timeout_for(member, limit))
+        self.waits_since.is_some_and(|since| since.elapsed() > timeouts.scale_timeout_for_member(member, limit))
     }
 }
 
@@ -55,7 +55,7 @@ impl MemberConnections {
     /// Returns a client for a call to `member` at `address`, and the extra time that the call may take for connecting.
     /// The caller must report the response with `record_response`, or the connection is considered unresponsive and
     /// replaced.
-    pub(super) fn call(
+    pub(super) fn client_for_call(
         &self,
         (member, lane): (u64, TrafficClass),
         address: &str,
@@ -63,7 +63,7 @@ impl MemberConnections {
     ) -> Result<(RaftClient<Channel>, Duration), IdentityError> {
         let mut links = self.lock();
         let kept = links.get_mut(&(member, lane)).filter(|link| link.address == address);
-        let kept = kept.filter(|link| !link.is_silent(&self.timeouts, member));
+        let kept = kept.filter(|link| !link.is_unresponsive(&self.timeouts, member));
         if let Some(link) = kept {
             link.waits_since.get_or_insert_with(Instant::now);
             let connects = if link.has_responded { Duration::ZERO } else { FIRST_SILENCE_MAX };
@@ -87,12 +87,12 @@ impl MemberConnections {
         link.waits_since = None;
         // Measure latency only on established control connections; connecting and bulk data would distort it.
         if std::mem::replace(&mut link.has_responded, true) && lane == TrafficClass::Control {
-            self.timeouts.record_response(member, took);
+            self.timeouts.record_round_trip(member, took);
         }
     }
 
     /// Closes the connections to nodes that are no longer members.
-    pub(super) fn retain<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a Member)>) {
+    pub(super) fn retain_members<'a>(&self, members: impl Iterator<Item = (&'a u64, &'a RaftMember)>) {
         let members: std::collections::BTreeSet<u64> = members.map(|(id, _)| *id).collect();
         self.lock().retain(|(id, _), _| members.contains(id));
     }

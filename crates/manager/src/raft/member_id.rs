@@ -16,7 +16,7 @@ pub(crate) const JOINED_FILE: &str = "joined";
 pub(super) const MEMBER_ID_FILE: &str = "member-id";
 
 /// Returns the member id stored in `dir`, storing `new_id` if there is none.
-pub(super) fn own_raft_id(dir: &Path, new_id: u64) -> io::Result<u64> {
+pub(super) fn load_or_init_raft_id(dir: &Path, new_id: u64) -> io::Result<u64> {
     let path = dir.join(MEMBER_ID_FILE);
     match fs::read_to_string(&path) {
         Ok(text) => text.trim().parse().map_err(|_| corrupt_file_error(&path)),

@@ -1,53 +1,53 @@
 //! Raft replication. This module opens the log, runs openraft, and is the only one that proposes entries.
 
 mod adaptive_timeouts;
-mod addresses;
-mod chunked;
+mod async_runtime;
+mod chunked_transfer;
+mod cluster_epoch;
 mod compaction;
-mod divergence;
+mod diagnostics;
 mod dump;
-mod edit;
 mod election;
-mod epoch;
 mod force_new_cluster;
+mod init_from_store;
 mod leadership;
-mod log;
+mod log_store;
 pub(crate) mod manager_status;
+mod member_addresses;
 mod member_connections;
 pub(crate) mod member_id;
-mod members;
-mod network;
-pub(crate) mod retirement;
-mod runtime;
-mod seal;
-mod seed;
-mod service;
+pub(crate) mod member_retirement;
+mod membership;
+mod optimistic_write;
+mod record_encryption;
+mod rpc_client;
+mod rpc_server;
 mod snapshot;
-mod state;
 mod state_machine;
+mod store_divergence;
 #[cfg(test)]
 mod tests;
-mod types;
+mod type_config;
 
-use crate::ids::RandomIds;
+use crate::random_ids::RandomIds;
 use crate::store_handle::StoreHandle;
-use epoch::Epoch;
+use cluster_epoch::ClusterEpoch;
 use futures_util::future::BoxFuture;
-use leadership::{ElectedAt, LeaderContact, no_leader};
-use network::{Network, raft_client, response_from};
+use leadership::{LastLeaderContact, LeaderSince, leaderless_state};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, RaftLogReader, SnapshotPolicy};
-use seal::RecordCipher;
-use service::Proposed;
-use skep_cluster::command::{Command, Write};
-use skep_cluster::ids::IdSource;
-use skep_cluster::store::{Applied, Rejection};
-use skep_identity::{Identity, Vault};
+use record_encryption::RecordCipher;
+use rpc_client::{RaftTransport, raft_client, verify_response_sender};
+use rpc_server::ProposalResponse;
+use skep_cluster::id_source::IdSource;
+use skep_cluster::store::{ApplyOutcome, CommandRejection};
+use skep_cluster::store_command::{Command, Write};
+use skep_identity::{DataKeyVault, Identity};
 use skep_model::Error;
 use skep_model::id::NodeId;
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_os::now;
 use snapshot::SnapshotFile;
 use state_machine::{RaftHandle, StateMachine};
@@ -58,17 +58,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tracing::Instrument;
-use types::{Outcome, Proposal};
+use type_config::{EntryOutcome, Proposal};
 
+pub use diagnostics::RaftState;
 pub use dump::DumpSummary;
-pub(crate) use dump::dump;
-pub(crate) use edit::edit;
-pub(crate) use leadership::Leadership;
-pub(crate) use members::MembershipError;
-pub(crate) use network::{ANY_MEMBER, RAFT_MESSAGE_BYTES_MAX};
-pub(crate) use service::RaftService;
-pub use state::RaftState;
-pub(crate) use types::{Member, Members};
+pub(crate) use dump::dump_raft_dir;
+pub(crate) use leadership::LeadershipState;
+pub(crate) use membership::MembershipError;
+pub(crate) use optimistic_write::commit_with_conflict_retry;
+pub(crate) use rpc_client::{ANY_MEMBER, RAFT_MESSAGE_BYTES_MAX};
+pub(crate) use rpc_server::RaftService;
+pub(crate) use type_config::{RaftMember, RaftMembers};
 
 /// Interval between Raft heartbeats for managers in one data centre. Together with the election timeouts below, it
 /// yields a new leader within a second.
@@ -106,7 +106,7 @@ pub(crate) const NO_LEADER: &str = "rpc error: code = Unknown desc = The swarm d
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProposeError {
     #[error(transparent)]
-    Rejected(#[from] Rejection),
+    Rejected(#[from] CommandRejection),
     #[error("{NO_LEADER}")]
     NoLeader,
     #[error("the command of {0} bytes is too large")]
@@ -119,7 +119,7 @@ impl From<ProposeError> for Error {
     fn from(error: ProposeError) -> Self {
         let text = error.to_string();
         match error {
-            ProposeError::Rejected(Rejection::NotFound(_)) => Self::not_found(text),
+            ProposeError::Rejected(CommandRejection::NotFound(_)) => Self::not_found(text),
             ProposeError::Rejected(_) => Self::invalid(format!("rpc error: code = Unknown desc = {text}")),
             ProposeError::NoLeader => Self::unavailable(text),
             ProposeError::TooLarge(_) => Self::invalid(text),
@@ -130,72 +130,78 @@ impl From<ProposeError> for Error {
 
 /// Handle to the replicated log and store; cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Replicator {
+pub(crate) struct RaftNode {
     raft: RaftHandle,
     dir: PathBuf,
     store: StoreHandle,
-    network: Network,
-    contact: LeaderContact,
-    won: ElectedAt,
-    leadership: watch::Sender<Leadership>,
+    network: RaftTransport,
+    contact: LastLeaderContact,
+    won: LeaderSince,
+    leadership: watch::Sender<LeadershipState>,
     /// Held during a membership change, since Raft allows only one at a time.
     changing: Arc<Mutex<()>>,
     snapshot_file: SnapshotFile,
     log_closed: watch::Receiver<()>,
 }
 
-impl Replicator {
+impl RaftNode {
     /// Opens or creates the Raft directory `dir` and starts Raft. A new directory gets the member id `new_raft_id`.
-    pub(crate) async fn open(dir: &Path, vault: &Vault, new_raft_id: u64, identity: Identity) -> Result<Self, Error> {
+    pub(crate) async fn open(
+        dir: &Path,
+        vault: &DataKeyVault,
+        new_raft_id: u64,
+        identity: Identity,
+    ) -> Result<Self, Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot open the Raft log in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
-        let seal = RecordCipher::of(vault)?;
-        let mut log = retirement::open_log(dir, seal.clone()).map_err(failed)?;
+        let seal = RecordCipher::from_vault(vault)?;
+        let mut log = member_retirement::open_or_replace_corrupt_log(dir, seal.clone()).map_err(failed)?;
         // Fail early on a wrong data key, which would otherwise look like corruption.
         log.read_vote().await.map_err(failed)?;
-        let log_closed = log.closed();
-        let raft_id = member_id::own_raft_id(dir, new_raft_id).map_err(failed)?;
+        let log_closed = log.watch_for_close();
+        let raft_id = member_id::load_or_init_raft_id(dir, new_raft_id).map_err(failed)?;
         let snapshot_file = SnapshotFile::new(dir, seal);
         let machine = StateMachine::open(snapshot_file.clone());
-        let (mut machine, store) = machine.map_err(|error| retirement::unreadable_snapshot_error(dir, &error))?;
+        let (mut machine, store) =
+            machine.map_err(|error| member_retirement::unreadable_snapshot_error(dir, &error))?;
         let (_, membership) = machine.applied_state().await.map_err(failed)?;
-        retirement::check_log_intact(dir, &log, raft_id, &membership).await?;
-        let network = Network::new(identity, Epoch::open(dir).map_err(failed)?, raft_id);
-        let config = Arc::new(config().validate().map_err(|e| Error::internal(e.to_string()))?);
+        member_retirement::verify_log_intact(dir, &log, raft_id, &membership).await?;
+        let network = RaftTransport::new(identity, ClusterEpoch::open(dir).map_err(failed)?, raft_id);
+        let config = Arc::new(openraft_config().validate().map_err(|e| Error::internal(e.to_string()))?);
         let raft = RaftHandle::new(raft_id, config, network.clone(), log, machine).await;
         let raft = raft.map_err(|e| Error::internal(format!("cannot start Raft: {e}")))?;
-        let leadership = watch::Sender::new(no_leader());
+        let leadership = watch::Sender::new(leaderless_state());
         let changing = Arc::new(Mutex::new(()));
-        let contact = LeaderContact::default();
-        let won = ElectedAt::default();
+        let contact = LastLeaderContact::default();
+        let won = LeaderSince::default();
         let dir = dir.to_owned();
         Ok(Self { raft, dir, store, network, contact, won, leadership, changing, snapshot_file, log_closed })
     }
 
     /// Makes the stopped manager in `dir` the only member of its swarm.
-    pub(crate) async fn reset_to_single_member(dir: &Path, vault: &Vault, own: Member) -> Result<(), Error> {
+    pub(crate) async fn reset_to_single_member(dir: &Path, vault: &DataKeyVault, own: RaftMember) -> Result<(), Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot force a new cluster: {e}"));
-        force_new_cluster::reset_to_single_member(dir, RecordCipher::of(vault)?, own).await.map_err(failed)
+        force_new_cluster::reset_to_single_member(dir, RecordCipher::from_vault(vault)?, own).await.map_err(failed)
     }
 
     /// Initialises Raft with this manager as the only member.
     pub(crate) async fn initialize(&self, node_id: NodeId, address: String) -> Result<(), Error> {
-        let recorded = self.network.epoch().set(epoch::FIRST);
+        let recorded = self.network.cluster_epoch().set(cluster_epoch::FIRST);
         recorded.map_err(|e| Error::internal(format!("cannot record the epoch: {e}")))?;
-        let members = BTreeMap::from([(self.raft_id(), Member { node_id, address })]);
+        let members = BTreeMap::from([(self.raft_id(), RaftMember { node_id, address })]);
         self.raft.initialize(members).await.map_err(|e| Error::internal(format!("cannot start Raft: {e}")))
     }
 
     /// Returns the voters according to this manager's own log.
-    pub(crate) async fn voters(&self) -> Result<Vec<u64>, Error> {
+    pub(crate) async fn voter_ids(&self) -> Result<Vec<u64>, Error> {
         // Read the state directly, since the metrics lag right after startup.
         let voters = self.raft.with_raft_state(|state| state.membership_state.effective().voter_ids().collect()).await;
         voters.map_err(|e| Error::internal(format!("Raft has stopped: {e}")))
     }
 
     /// Starts an election immediately if this manager is the only voter.
-    pub(crate) async fn elect_if_alone(&self) -> Result<(), Error> {
-        if self.voters().await? == [self.raft_id()] && !self.raft.is_leader() {
+    pub(crate) async fn elect_self_if_only_voter(&self) -> Result<(), Error> {
+        if self.voter_ids().await? == [self.raft_id()] && !self.raft.is_leader() {
             let result = self.raft.trigger().elect(false).await;
             result.map_err(|e| Error::internal(format!("cannot start an election: {e}")))?;
         }
@@ -216,11 +222,11 @@ impl Replicator {
     }
 
     /// Returns the error of the last failed call to a member.
-    pub(crate) fn failure_of(&self, member: u64) -> Option<String> {
-        self.network.failure_of(member)
+    pub(crate) fn last_rpc_error(&self, member: u64) -> Option<String> {
+        self.network.last_rpc_error(member)
     }
 
-    pub(crate) fn network(&self) -> &Network {
+    pub(crate) fn network(&self) -> &RaftTransport {
         &self.network
     }
 
@@ -228,20 +234,20 @@ impl Replicator {
         &self.store
     }
 
-    pub(crate) fn service(&self) -> RaftService {
+    pub(crate) fn grpc_service(&self) -> RaftService {
         RaftService::new(self.clone())
     }
 
     /// The leader, if there is one.
-    pub(crate) fn leader(&self) -> Option<Member> {
+    pub(crate) fn leader(&self) -> Option<RaftMember> {
         match &*self.leadership.borrow() {
-            Leadership::Us => {
+            LeadershipState::Us => {
                 let metrics = self.raft.server_metrics();
                 let metrics = metrics.borrow_watched();
                 metrics.membership_config.membership().get_node(&self.raft_id()).cloned()
             }
-            Leadership::Other(leader) => Some(leader.clone()),
-            Leadership::NoLeader { .. } => None,
+            LeadershipState::Other(leader) => Some(leader.clone()),
+            LeadershipState::NoLeader { .. } => None,
         }
     }
 
@@ -250,38 +256,44 @@ impl Replicator {
         &self,
         writes: Vec<Write>,
         independent: bool,
-    ) -> BoxFuture<'_, Result<Applied, ProposeError>> {
+    ) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
         Box::pin(async move {
-            let command = Command { id: RandomIds.swarm_id(), at: now(), writes, independent, unknown: Unknown::NONE };
+            let command = Command {
+                id: RandomIds.next_object_id(),
+                at: now(),
+                writes,
+                independent,
+                unknown: UnknownFields::NONE,
+            };
             let bytes = skep_proto::codec::encode(&command).len();
             if bytes > COMMAND_BYTES_MAX {
                 return Err(ProposeError::TooLarge(bytes));
             }
             let command = Arc::new(command);
-            let timeout = PROPOSE_TIMEOUT + chunked::transfer_time_allowance(bytes);
+            let timeout = PROPOSE_TIMEOUT + chunked_transfer::transfer_time_allowance(bytes);
             let span = tracing::debug_span!("proposal", command = %command.id, writes = command.writes.len(), bytes);
             let proposing = self.propose_with_retry(&command).instrument(span.clone());
             let proposed = tokio::time::timeout(timeout, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
             match proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))? {
-                Outcome::Applied(applied) => Ok(applied),
-                Outcome::Rejected(rejection) => Err(rejection.into()),
-                Outcome::Nothing => Ok(Applied::default()),
+                EntryOutcome::Applied(applied) => Ok(applied),
+                EntryOutcome::Rejected(rejection) => Err(rejection.into()),
+                EntryOutcome::Nothing => Ok(ApplyOutcome::default()),
             }
         })
     }
 
     /// Proposes a command, and retries with whichever manager is the leader until one responds. Retrying is safe,
     /// because a command with the same id is applied only once.
-    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<Outcome, ProposeError> {
-        let mut leadership = self.leadership();
+    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<EntryOutcome, ProposeError> {
+        let mut leadership = self.watch_leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());
         loop {
             let leader = leadership.borrow_and_update().clone();
             let outcome = async {
                 match &leader {
-                    Leadership::Us => self.propose_here(command).await,
-                    Leadership::Other(leader) => Ok(self.forward(leader, command).await),
-                    Leadership::NoLeader { since } => {
+                    LeadershipState::Us => self.propose_locally(command).await,
+                    LeadershipState::Other(leader) => Ok(self.forward_to_leader(leader, command).await),
+                    LeadershipState::NoLeader { since } => {
                         tokio::time::sleep_until(*since + self.network.timeouts().scale_timeout(NO_LEADER_TIMEOUT))
                             .await;
                         Err(ProposeError::NoLeader)
@@ -307,7 +319,7 @@ impl Replicator {
     }
 
     /// Proposes a command to the local Raft. Returns `None` if Raft does not accept it at present.
-    async fn propose_here(&self, command: &Arc<Command>) -> Result<Option<Outcome>, ProposeError> {
+    async fn propose_locally(&self, command: &Arc<Command>) -> Result<Option<EntryOutcome>, ProposeError> {
         match self.raft.client_write(Proposal(command.clone())).await {
             Ok(written) => {
                 tracing::debug!(index = written.log_id.index, outcome = %written.data, "committed");
@@ -322,20 +334,20 @@ impl Replicator {
     }
 
     /// Forwards a command to the leader. Returns `None` if the leader rejects it or does not respond.
-    async fn forward(&self, leader: &Member, command: &Arc<Command>) -> Option<Outcome> {
+    async fn forward_to_leader(&self, leader: &RaftMember, command: &Arc<Command>) -> Option<EntryOutcome> {
         let client = raft_client(self.network.leader_channel(&leader.address).ok()?);
         #[cfg(skep_simulated)]
         let command = &crate::Sabotage::rename(command);
-        let target = self.raft_id_of(leader);
-        let message = self.network.message(target, command.as_ref());
-        let response = chunked::propose(client, message).await;
-        let response = response.and_then(|response| response_from(target, response));
+        let target = self.raft_id_of_member(leader);
+        let message = self.network.encode_message(target, command.as_ref());
+        let response = chunked_transfer::forward_proposal(client, message).await;
+        let response = response.and_then(|response| verify_response_sender(target, response));
         let response =
             response.inspect_err(|status| tracing::debug!(leader = %leader.node_id, %status, "forwarding failed"));
         if response.is_err() {
             self.network.drop_leader_channel();
         }
-        let proposed: Proposed = skep_proto::codec::decode(&response.ok()?.body)
+        let proposed: ProposalResponse = skep_proto::codec::decode(&response.ok()?.body)
             .inspect_err(|error| tracing::debug!(%error, "the leader's response is malformed"))
             .ok()?;
         tracing::debug!(
@@ -344,44 +356,44 @@ impl Replicator {
             leader = %leader.node_id,
             "committed by the leader"
         );
-        self.store.wait_applied(proposed.index).await;
+        self.store.wait_until_applied(proposed.index).await;
         Some(proposed.outcome)
     }
 
     /// Returns the index of the newest snapshot and of the last purged entry.
     #[cfg(test)]
-    pub(crate) fn log_bounds(&self) -> (u64, u64) {
+    pub(crate) fn snapshot_and_purged_indices(&self) -> (u64, u64) {
         use openraft::async_runtime::WatchReceiver;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let index = |log_id: &Option<types::LogId>| log_id.as_ref().map_or(0, |id| id.index);
+        let index = |log_id: &Option<type_config::LogId>| log_id.as_ref().map_or(0, |id| id.index);
         (index(&metrics.snapshot), index(&metrics.purged))
     }
 
     /// Simulates a network partition between this manager and all others.
     #[cfg(test)]
-    pub(crate) fn cut(&self, cut: bool) {
-        self.network.cut(cut);
+    pub(crate) fn simulate_partition(&self, cut: bool) {
+        self.network.simulate_partition(cut);
     }
 
     /// Simulates a one-way partition from this manager to `other`.
     #[cfg(test)]
-    pub(crate) fn cut_to(&self, other: &Self) {
-        self.network.cut_to(other.raft_id());
+    pub(crate) fn simulate_one_way_partition(&self, other: &Self) {
+        self.network.simulate_one_way_partition(other.raft_id());
     }
 
     #[cfg(test)]
-    pub(crate) fn set_round_trip(&self, time: Duration) {
-        self.network.set_round_trip(time);
+    pub(crate) fn simulate_network_latency(&self, time: Duration) {
+        self.network.simulate_network_latency(time);
     }
 
     #[cfg(test)]
-    pub(crate) fn raft(&self) -> &RaftHandle {
+    pub(crate) fn openraft_handle(&self) -> &RaftHandle {
         &self.raft
     }
 
     /// Resolves with the reason when Raft has stopped by itself.
-    pub(crate) async fn failed(&self) -> Error {
+    pub(crate) async fn wait_for_failure(&self) -> Error {
         let mut metrics = self.raft.metrics();
         loop {
             if let Err(fatal) = &metrics.borrow_and_update().running_state {
@@ -405,7 +417,7 @@ impl Replicator {
     }
 }
 
-fn config() -> Config {
+fn openraft_config() -> Config {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: "swarm".into(),

@@ -1,7 +1,7 @@
 //! The newest Raft snapshot, stored as one encrypted file.
 
-use super::seal::RecordCipher;
-use super::types::SnapshotMeta;
+use super::record_encryption::RecordCipher;
+use super::type_config::SnapshotMeta;
 use skep_os::AtomicFile;
 use std::collections::BTreeSet;
 use std::fs;
@@ -35,14 +35,14 @@ impl SnapshotFile {
         plain.extend_from_slice(&meta);
         plain.extend_from_slice(store);
         let mut file = MAGIC.to_vec();
-        file.extend_from_slice(&self.seal.seal(MAGIC, &plain)?);
+        file.extend_from_slice(&self.seal.encrypt(MAGIC, &plain)?);
         AtomicFile::new(&self.path).write(&file)
     }
 
     /// Keeps a copy of the snapshot at `index`, and deletes all but the newest `kept` older copies.
-    pub(crate) fn keep_copies(&self, index: u64, kept: usize) -> io::Result<()> {
+    pub(crate) fn rotate_old_snapshots(&self, index: u64, kept: usize) -> io::Result<()> {
         let name = |index: u64| self.path.with_file_name(format!("{COPY_PREFIX}{index}"));
-        let mut copies = self.copies()?;
+        let mut copies = self.old_snapshot_indices()?;
         if kept > 0 && copies.insert(index) {
             fs::hard_link(&self.path, name(index))?;
         }
@@ -54,7 +54,7 @@ impl SnapshotFile {
         Ok(())
     }
 
-    fn copies(&self) -> io::Result<BTreeSet<u64>> {
+    fn old_snapshot_indices(&self) -> io::Result<BTreeSet<u64>> {
         let Some(dir) = self.path.parent() else { return Ok(BTreeSet::new()) };
         let names = fs::read_dir(dir)?.filter_map(Result::ok).filter_map(|entry| entry.file_name().into_string().ok());
         Ok(names.filter_map(|name| name.strip_prefix(COPY_PREFIX)?.parse().ok()).collect())
@@ -67,13 +67,15 @@ impl SnapshotFile {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(e),
         };
-        self.parse(&file).map(Some).map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", self.path.display())))
+        self.decrypt_and_parse(&file)
+            .map(Some)
+            .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", self.path.display())))
     }
 
-    fn parse(&self, file: &[u8]) -> io::Result<(SnapshotMeta, Vec<u8>)> {
+    fn decrypt_and_parse(&self, file: &[u8]) -> io::Result<(SnapshotMeta, Vec<u8>)> {
         let malformed = || io::Error::new(io::ErrorKind::InvalidData, "not a snapshot of this version");
         let sealed = file.strip_prefix(MAGIC).ok_or_else(malformed)?;
-        let plain = self.seal.open(MAGIC, sealed)?;
+        let plain = self.seal.decrypt(MAGIC, sealed)?;
         let (length, rest) = plain.split_first_chunk::<4>().ok_or_else(malformed)?;
         let (meta, store) = rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or_else(malformed)?;
         let meta = skep_proto::codec::decode(meta).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
@@ -88,12 +90,12 @@ mod tests {
     #[test]
     fn as_many_old_snapshots_stay_as_are_wanted() {
         let dir = tempfile::tempdir().unwrap();
-        let seal = RecordCipher::of(&skep_identity::Vault::new(dir.path().join("data.key"))).unwrap();
+        let seal = RecordCipher::from_vault(&skep_identity::DataKeyVault::new(dir.path().join("data.key"))).unwrap();
         let file = SnapshotFile::new(dir.path(), seal);
         let check = |index: u64, kept: usize, expect: &[u64]| {
             file.write(&SnapshotMeta::default(), b"store").unwrap();
-            file.keep_copies(index, kept).unwrap();
-            assert_eq!(file.copies().unwrap().into_iter().collect::<Vec<_>>(), expect, "{index} {kept}");
+            file.rotate_old_snapshots(index, kept).unwrap();
+            assert_eq!(file.old_snapshot_indices().unwrap().into_iter().collect::<Vec<_>>(), expect, "{index} {kept}");
         };
         check(10, 0, &[]);
         check(20, 2, &[20]);

@@ -1,8 +1,8 @@
 //! The Raft state machine: committed commands become changes of the store.
 
 use super::snapshot::SnapshotFile;
-use super::types::{LogId, Membership, Outcome, Snapshot, SnapshotMeta, TypeConfig};
-use crate::blocking::blocking;
+use super::type_config::{EntryOutcome, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
+use crate::blocking_work::run_blocking;
 use crate::store_handle::StoreHandle;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -55,19 +55,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 continue;
             }
             let outcome = match entry.payload {
-                EntryPayload::Normal(proposal) => match self.store.apply(index, &proposal.0) {
-                    Ok(applied) => Outcome::Applied(applied),
-                    Err(rejection) => Outcome::Rejected(rejection),
+                EntryPayload::Normal(proposal) => match self.store.apply_command(index, &proposal.0) {
+                    Ok(applied) => EntryOutcome::Applied(applied),
+                    Err(rejection) => EntryOutcome::Rejected(rejection),
                 },
                 EntryPayload::Membership(membership) => {
                     tracing::debug!(index, voters = ?membership.get_joint_config(), "membership applied");
                     self.membership = Membership::new(Some(entry.log_id), membership);
-                    self.store.advance(index);
-                    Outcome::Nothing
+                    self.store.advance_applied_index(index);
+                    EntryOutcome::Nothing
                 }
                 EntryPayload::Blank => {
-                    self.store.advance(index);
-                    Outcome::Nothing
+                    self.store.advance_applied_index(index);
+                    EntryOutcome::Nothing
                 }
             };
             self.last_applied = Some(entry.log_id);
@@ -84,15 +84,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Vec<u8>) -> io::Result<()> {
-        let (store, snapshot) = run_blocking(move || Ok((decode_store(&snapshot)?, snapshot))).await?;
+        let (store, snapshot) = run_blocking_io(move || Ok((decode_store(&snapshot)?, snapshot))).await?;
         #[cfg(skep_simulated)]
         let store =
             if crate::Sabotage::IgnoreSnapshot.is_planted() { Store::clone(&self.store.snapshot()) } else { store };
         let file = self.file.clone();
         let kept = meta.clone();
-        run_blocking(move || file.write(&kept, &snapshot)).await?;
+        run_blocking_io(move || file.write(&kept, &snapshot)).await?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
-        self.store.replace(store, index);
+        self.store.replace_with_snapshot(store, index);
         tracing::debug!(index, "installed the leader's snapshot");
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -101,7 +101,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let file = self.file.clone();
-        let read = run_blocking(move || file.read()).await?;
+        let read = run_blocking_io(move || file.read()).await?;
         Ok(read.map(|(meta, snapshot)| Snapshot { meta, snapshot }))
     }
 }
@@ -115,9 +115,9 @@ pub(crate) struct SnapshotWriter {
 
 impl SnapshotWriter {
     /// Moves the snapshot to the later log id `at` and replaces its membership, for `--force-new-cluster`.
-    pub(super) fn begin_anew(&mut self, at: LogId, membership: Membership) {
+    pub(super) fn reset_for_new_cluster(&mut self, at: LogId, membership: Membership) {
         self.meta = SnapshotMeta { last_log_id: Some(at), last_membership: membership };
-        Arc::make_mut(&mut self.store).skip_to(at.index);
+        Arc::make_mut(&mut self.store).advance_applied_index(at.index);
     }
 }
 
@@ -128,7 +128,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotWriter {
         let meta = self.meta.clone();
         let store = self.store.clone();
         let file = self.file.clone();
-        run_blocking(move || {
+        run_blocking_io(move || {
             let snapshot = store.to_bytes();
             file.write(&meta, &snapshot)?;
             Ok(Snapshot { meta, snapshot })
@@ -141,6 +141,6 @@ fn decode_store(bytes: &[u8]) -> io::Result<Store> {
     Store::from_bytes(bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    blocking(work).await.map_err(io::Error::other)?
+async fn run_blocking_io<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    run_blocking(work).await.map_err(io::Error::other)?
 }

@@ -1,10 +1,10 @@
 //! Tests the log and state machine with openraft's own suite, and against being killed.
 
-use super::log::LogStore;
-use super::seal::RecordCipher;
+use super::log_store::LogStore;
+use super::record_encryption::RecordCipher;
 use super::snapshot::SnapshotFile;
 use super::state_machine::StateMachine;
-use super::types::{Entry, LogId, Proposal, TypeConfig, Vote};
+use super::type_config::{Entry, LogId, Proposal, TypeConfig, Vote};
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError};
@@ -24,7 +24,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 fn seal(dir: &Path) -> RecordCipher {
-    RecordCipher::of(&skep_identity::Vault::new(dir.join("data.key"))).unwrap()
+    RecordCipher::from_vault(&skep_identity::DataKeyVault::new(dir.join("data.key"))).unwrap()
 }
 
 fn open(dir: &Path) -> (LogStore, StateMachine) {
@@ -93,12 +93,12 @@ async fn a_log_that_has_lost_something_knows_it() {
             log.purge(log_id(50, 50)).await.unwrap();
             log.blocking_append([entry(200, 151, 10)]).await.unwrap();
             assert!(log.is_intact().await.unwrap());
-            log.closed()
+            log.watch_for_close()
         };
         let _ = closed.changed().await;
         let file = std::fs::OpenOptions::new().write(true).open(dir.path().join("log/db")).unwrap();
         file.set_len(file.metadata().unwrap().len() * tenths / 10).unwrap();
-        let log = super::retirement::open_log(dir.path(), seal(dir.path())).unwrap();
+        let log = super::member_retirement::open_or_replace_corrupt_log(dir.path(), seal(dir.path())).unwrap();
         let mut entries = Vec::new();
         log.for_each_entry_from(51, |entry| entries.push(entry.log_id)).await.unwrap();
         let is_there = entries.len() == 101 && entries.last() == Some(&log_id(200, 151));

@@ -1,8 +1,8 @@
 //! Adapts the state from a backup to the manager that restores it.
 
 use skep_cluster::Store;
-use skep_cluster::command::{Key, Kind, Object, Write};
-use skep_cluster::edit::lock_out;
+use skep_cluster::edit::blocklist_removed_node;
+use skep_cluster::store_command::{Object, ObjectKey, ObjectKind, Write};
 use skep_model::Timestamp;
 use skep_model::cluster::Cluster;
 use skep_model::node::{Node, Role};
@@ -16,13 +16,13 @@ pub(crate) fn replace_managers(store: &Store, own: &Node, now: Timestamp) -> Vec
     let mut removed: Option<Cluster> = None;
     let mut writes = Vec::new();
     for node in previous_managers {
-        for write in lock_out(store, &node.id, now) {
+        for write in blocklist_removed_node(store, &node.id, now) {
             if let Write::Put { object: Object::Cluster(cluster), .. } = write {
                 let all = removed.get_or_insert_with(|| cluster.as_ref().clone());
                 all.removed_nodes.extend(cluster.removed_nodes.clone());
             }
         }
-        let key = Key::new(Kind::Node, node.id.as_str());
+        let key = ObjectKey::new(ObjectKind::Node, node.id.as_str());
         writes.push(Write::Remove { key, expected: node.meta.version });
     }
     writes.extend(removed.map(|cluster| Write::put(Object::Cluster(cluster.into()))));

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 use skep_identity::{CertStore, CertificateRequest, Identity, JoinToken, StoredIdentity};
-use skep_manager::{Control, Manager, ManagerConfig, SwarmInit};
+use skep_manager::{ControlApi, Manager, ManagerConfig, SwarmInitOptions};
 use skep_model::node::{NodeDescription, Platform};
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::{Task, TaskContainerStatus, TaskState, TaskStatus};
@@ -34,7 +34,7 @@ pub fn config(dir: &Path) -> ManagerConfig {
         state_dir: dir.to_owned(),
         listen_addr: "127.0.0.1:0".parse().unwrap(),
         advertise_addr: String::new(),
-        vault: ManagerConfig::vault_of(dir),
+        vault: ManagerConfig::vault_for_state_dir(dir),
     }
 }
 
@@ -48,13 +48,13 @@ pub fn settled_config(dir: &Path) -> ManagerConfig {
 }
 
 pub async fn bootstrap(dir: &Path) -> Manager {
-    Manager::bootstrap(config(dir), SwarmInit::default()).await.unwrap()
+    Manager::bootstrap_swarm(config(dir), SwarmInitOptions::default()).await.unwrap()
 }
 
 /// Opens the manager again from its files.
 pub async fn reopen(dir: &Path) -> Manager {
     let stored = skep_identity::CertStore::new(config(dir).certificates_dir()).load().unwrap().unwrap();
-    Manager::open(config(dir), Identity::new(&stored).unwrap()).await.unwrap()
+    Manager::open_existing(config(dir), Identity::new(&stored).unwrap()).await.unwrap()
 }
 
 /// A replicated service without networks that restarts its tasks at once.
@@ -67,8 +67,8 @@ pub fn service(name: &str, replicas: u64) -> ServiceSpec {
 }
 
 /// Waits until `check` holds, rechecking at each store change and periodically.
-pub async fn wait_for(control: &Control, what: &str, check: impl Fn(&Control) -> bool) {
-    let mut version = control.version();
+pub async fn wait_for(control: &ControlApi, what: &str, check: impl Fn(&ControlApi) -> bool) {
+    let mut version = control.watch_store_version();
     let waiting = async {
         loop {
             version.borrow_and_update();
@@ -87,12 +87,12 @@ pub async fn wait_for(control: &Control, what: &str, check: impl Fn(&Control) ->
 }
 
 /// Returns the slot, desired state, observed state and error of every task.
-pub fn states(control: &Control) -> Vec<(u64, TaskState, TaskState, String)> {
+pub fn states(control: &ControlApi) -> Vec<(u64, TaskState, TaskState, String)> {
     let tasks = control.tasks();
     tasks.iter().map(|t| (t.slot, t.desired_state, t.status.state, t.status.err.clone())).collect()
 }
 
-pub fn running(control: &Control) -> usize {
+pub fn running(control: &ControlApi) -> usize {
     let runs = |task: &&std::sync::Arc<Task>| {
         task.status.state == TaskState::Running && task.desired_state == TaskState::Running
     };
@@ -103,14 +103,14 @@ pub fn running(control: &Control) -> usize {
 pub async fn join(address: &str, token: &str) -> Result<Identity, Status> {
     let token: JoinToken = token.parse().unwrap();
     let channel = skep_identity::connect_for_join(address, &token).await.unwrap();
-    issue(channel, &token.to_text()).await
+    issue(channel, &token.to_secret_string()).await
 }
 
 /// Joins with a token and keeps the certificate in `store`.
 pub async fn join_and_keep(address: &str, token: &str, store: &CertStore) -> Identity {
     let token: JoinToken = token.parse().unwrap();
     let channel = skep_identity::connect_for_join(address, &token).await.unwrap();
-    let stored = ask(channel, &token.to_text()).await.unwrap();
+    let stored = ask(channel, &token.to_secret_string()).await.unwrap();
     store.save(&stored).unwrap();
     Identity::new(&stored).unwrap()
 }
@@ -121,7 +121,7 @@ pub async fn issue(channel: Channel, token: &str) -> Result<Identity, Status> {
 }
 
 async fn ask(channel: Channel, token: &str) -> Result<StoredIdentity, Status> {
-    let request = CertificateRequest::create().unwrap();
+    let request = CertificateRequest::generate().unwrap();
     let message = IssueNodeCertificateRequest {
         csr_pem: request.pem().to_owned(),
         token: token.to_owned(),
@@ -149,7 +149,7 @@ pub struct Agent {
 
 impl Agent {
     pub async fn start(identity: &Identity, address: &str, hostname: &str) -> Self {
-        let mut client = DispatcherClient::new(identity.connect(address).await.unwrap());
+        let mut client = DispatcherClient::new(identity.connect_to_manager(address).await.unwrap());
         let description = NodeDescription {
             hostname: hostname.into(),
             platform: Platform { architecture: "x86_64".into(), os: "linux".into(), unknown: Default::default() },

@@ -6,8 +6,8 @@ use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
-use skep_identity::{CertificateAuthority, CertificateRequest, Issuer, NodeSubject};
-use skep_manager::{Manager, RotateFlags, SwarmInit};
+use skep_identity::{CertificateAuthority, CertificateIssuer, CertificateRequest, NodeCertificateSubject};
+use skep_manager::{CredentialsToRotate, Manager, SwarmInitOptions};
 use skep_model::cluster::{ClusterSpec, ExternalCa, SecretBytes};
 use skep_model::node::Role;
 use skep_os::now;
@@ -28,7 +28,7 @@ struct Cfssl {
 
 impl Cfssl {
     async fn start() -> Self {
-        let authority = Arc::new(CertificateAuthority::create(now()).unwrap());
+        let authority = Arc::new(CertificateAuthority::generate(now()).unwrap());
         let root_pem = authority.cert_pem().to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://localhost:{}/api/v1/cfssl/sign", listener.local_addr().unwrap().port());
@@ -50,9 +50,9 @@ impl Cfssl {
 }
 
 fn acceptor(authority: &CertificateAuthority) -> TlsAcceptor {
-    let request = CertificateRequest::create().unwrap();
-    let subject = NodeSubject { node_id: "localhost".into(), role: Role::Worker, cluster_id: "none".into() };
-    let chain_pem = authority.sign(request.pem(), &subject, now(), VALIDITY).unwrap();
+    let request = CertificateRequest::generate().unwrap();
+    let subject = NodeCertificateSubject { node_id: "localhost".into(), role: Role::Worker, cluster_id: "none".into() };
+    let chain_pem = authority.sign_csr(request.pem(), &subject, now(), VALIDITY).unwrap();
     let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect::<Result<Vec<_>, _>>().unwrap();
     let key = PrivateKeyDer::from_pem_slice(request.key_pem().as_bytes()).unwrap();
     // It accepts any client, since the managers' certificates may be from a root that it does not know.
@@ -104,19 +104,20 @@ fn leaf(authority: &CertificateAuthority, csr_pem: &str, body: &Value) -> String
     let subject = &body["subject"];
     let name = &subject["names"][0];
     let role = if name["OU"] == "swarm-manager" { Role::Manager } else { Role::Worker };
-    let subject = NodeSubject {
+    let subject = NodeCertificateSubject {
         node_id: subject["CN"].as_str().unwrap().into(),
         role,
         cluster_id: name["O"].as_str().unwrap().into(),
     };
-    authority.sign(csr_pem, &subject, now(), VALIDITY).unwrap()
+    authority.sign_csr(csr_pem, &subject, now(), VALIDITY).unwrap()
 }
 
 async fn update(manager: &Manager, change: impl FnOnce(&mut ClusterSpec)) -> Result<(), String> {
-    let cluster = manager.control().cluster().unwrap();
+    let cluster = manager.control_api().redacted_cluster().unwrap();
     let mut spec = cluster.spec.clone();
     change(&mut spec);
-    let updated = manager.control().update_cluster(cluster.meta.version, spec, RotateFlags::default()).await;
+    let updated =
+        manager.control_api().update_cluster(cluster.meta.version, spec, CredentialsToRotate::default()).await;
     updated.map_err(|error| error.to_string())
 }
 
@@ -126,28 +127,29 @@ async fn a_swarm_founded_on_an_external_ca_signs_nothing_itself() {
     let cfssl = Cfssl::start().await;
     let nameless = ExternalCa { ca_cert: String::new(), ..cfssl.as_external() };
     for (externals, expect) in [(vec![nameless], "add cacert=FILE"), (vec![cfssl.as_external()], "")] {
-        let mut init = SwarmInit::default();
+        let mut init = SwarmInitOptions::default();
         init.spec.external_cas = externals;
-        let founded = Manager::bootstrap(config(dir.path()), init).await;
+        let founded = Manager::bootstrap_swarm(config(dir.path()), init).await;
         if !expect.is_empty() {
             assert!(founded.err().unwrap().to_string().contains(expect));
             continue;
         }
         let manager = founded.unwrap();
-        let cluster = manager.control().cluster().unwrap();
+        let cluster = manager.control_api().redacted_cluster().unwrap();
         assert_eq!(cluster.root_ca.cert_pem, cfssl.root_pem);
-        let token = manager.control().tokens().unwrap().worker;
+        let token = manager.control_api().join_tokens().unwrap().worker;
         let worker = join(manager.advertise_addr(), &token).await.unwrap();
-        assert_eq!(worker.issuer().unwrap(), Issuer::of_root(&cfssl.root_pem).unwrap());
-        worker.connect(manager.advertise_addr()).await.unwrap();
+        assert_eq!(worker.issuer().unwrap(), CertificateIssuer::from_root_pem(&cfssl.root_pem).unwrap());
+        worker.connect_to_manager(manager.advertise_addr()).await.unwrap();
 
         let refused = update(&manager, |spec| spec.external_cas.clear()).await.unwrap_err();
         assert!(refused.contains("at least one valid, reachable external CA"), "{refused}");
-        let backup = manager.control().backup(Some("passphrase".into())).await.unwrap();
+        let backup = manager.control_api().create_swarm_backup(Some("passphrase".into())).await.unwrap();
         let elsewhere = tempfile::tempdir().unwrap();
-        let init = SwarmInit::default();
-        let restored = Manager::restore(config(elsewhere.path()), init, backup, "passphrase".into()).await.unwrap();
-        assert_eq!(restored.identity().issuer().unwrap(), Issuer::of_root(&cfssl.root_pem).unwrap());
+        let init = SwarmInitOptions::default();
+        let restored =
+            Manager::restore_from_backup(config(elsewhere.path()), init, backup, "passphrase".into()).await.unwrap();
+        assert_eq!(restored.identity().issuer().unwrap(), CertificateIssuer::from_root_pem(&cfssl.root_pem).unwrap());
         restored.shutdown().await;
         cfssl.serving.abort();
         let refused = join(manager.advertise_addr(), &token).await.unwrap_err();
@@ -159,16 +161,16 @@ async fn a_swarm_founded_on_an_external_ca_signs_nothing_itself() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_swarm_founded_on_a_root_of_the_users_own_signs_with_it() {
     let dir = tempfile::tempdir().unwrap();
-    let own = CertificateAuthority::create(now()).unwrap();
-    let mut init = SwarmInit::default();
+    let own = CertificateAuthority::generate(now()).unwrap();
+    let mut init = SwarmInitOptions::default();
     init.spec.signing_ca_cert = own.cert_pem().to_owned();
-    let refused = Manager::bootstrap(config(dir.path()), init.clone()).await.err().unwrap();
+    let refused = Manager::bootstrap_swarm(config(dir.path()), init.clone()).await.err().unwrap();
     assert!(refused.to_string().contains("must be given together"), "{refused}");
     init.spec.signing_ca_key = SecretBytes(own.key_pem().as_bytes().to_vec());
-    let manager = Manager::bootstrap(config(dir.path()), init).await.unwrap();
-    let token = manager.control().tokens().unwrap().worker;
+    let manager = Manager::bootstrap_swarm(config(dir.path()), init).await.unwrap();
+    let token = manager.control_api().join_tokens().unwrap().worker;
     let worker = join(manager.advertise_addr(), &token).await.unwrap();
-    assert_eq!(worker.issuer().unwrap(), Issuer::of_root(own.cert_pem()).unwrap());
+    assert_eq!(worker.issuer().unwrap(), CertificateIssuer::from_root_pem(own.cert_pem()).unwrap());
     manager.shutdown().await;
 }
 
@@ -176,7 +178,7 @@ async fn a_swarm_founded_on_a_root_of_the_users_own_signs_with_it() {
 async fn a_swarm_moves_to_the_root_of_an_external_ca() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let token = manager.control().tokens().unwrap().worker;
+    let token = manager.control_api().join_tokens().unwrap().worker;
     let cfssl = Cfssl::start().await;
     let away = Cfssl::start().await;
     let wants = |cfssl: &Cfssl| {
@@ -191,15 +193,15 @@ async fn a_swarm_moves_to_the_root_of_an_external_ca() {
     away.serving.abort();
     let refused = update(&manager, unreachable).await.unwrap_err();
     assert!(refused.contains("at least one valid, reachable external CA"), "{refused}");
-    assert!(manager.control().cluster().unwrap().root_ca.rotation.is_none(), "nothing has begun");
+    assert!(manager.control_api().redacted_cluster().unwrap().root_ca.rotation.is_none(), "nothing has begun");
 
     update(&manager, wants(&cfssl)).await.unwrap();
-    let rotation = manager.control().cluster().unwrap().root_ca.rotation.clone().unwrap();
+    let rotation = manager.control_api().redacted_cluster().unwrap().root_ca.rotation.clone().unwrap();
     assert_eq!(rotation.cert_pem, cfssl.root_pem);
     // The manager still has a certificate of the old root; the token names that one.
     let worker = join(manager.advertise_addr(), &token).await.unwrap();
-    assert_eq!(worker.issuer().unwrap(), Issuer::of_root(&cfssl.root_pem).unwrap());
-    worker.connect(manager.advertise_addr()).await.unwrap();
+    assert_eq!(worker.issuer().unwrap(), CertificateIssuer::from_root_pem(&cfssl.root_pem).unwrap());
+    worker.connect_to_manager(manager.advertise_addr()).await.unwrap();
     manager.shutdown().await;
 }
 
@@ -208,9 +210,9 @@ async fn a_swarm_leaves_its_external_ca_with_that_cas_word() {
     let dir = tempfile::tempdir().unwrap();
     let cfssl = Cfssl::start().await;
     let other = Cfssl::start().await;
-    let mut init = SwarmInit::default();
+    let mut init = SwarmInitOptions::default();
     init.spec.external_cas = vec![cfssl.as_external()];
-    let manager = Manager::bootstrap(config(dir.path()), init).await.unwrap();
+    let manager = Manager::bootstrap_swarm(config(dir.path()), init).await.unwrap();
     // Neither key is here.
     let cert = other.root_pem.clone();
     let external = other.as_external();
@@ -221,11 +223,11 @@ async fn a_swarm_leaves_its_external_ca_with_that_cas_word() {
     update(&manager, |spec| spec.ca_force_rotate += 1).await.unwrap();
     // From here on the external CA is not needed.
     cfssl.serving.abort();
-    let cluster = manager.control().cluster().unwrap();
+    let cluster = manager.control_api().redacted_cluster().unwrap();
     let rotation = cluster.root_ca.rotation.clone().unwrap();
-    let worker = join(manager.advertise_addr(), &manager.control().tokens().unwrap().worker).await.unwrap();
-    assert_eq!(worker.issuer().unwrap(), Issuer::of_root(&rotation.cert_pem).unwrap());
+    let worker = join(manager.advertise_addr(), &manager.control_api().join_tokens().unwrap().worker).await.unwrap();
+    assert_eq!(worker.issuer().unwrap(), CertificateIssuer::from_root_pem(&rotation.cert_pem).unwrap());
     // The manager still has a certificate of the old root, and knows no other by itself.
-    worker.connect(manager.advertise_addr()).await.unwrap();
+    worker.connect_to_manager(manager.advertise_addr()).await.unwrap();
     manager.shutdown().await;
 }

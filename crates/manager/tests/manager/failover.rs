@@ -30,11 +30,11 @@ async fn victim() {
     let listen_addr = std::env::var(LISTEN_VARIABLE).unwrap().parse().unwrap();
     let stored = CertStore::new(config(&dir).certificates_dir()).load().unwrap().unwrap();
     let config = ManagerConfig { listen_addr, ..config(&dir) };
-    let manager = Manager::open(config, Identity::new(&stored).unwrap()).await.unwrap();
-    let control = manager.control();
+    let manager = Manager::open_existing(config, Identity::new(&stored).unwrap()).await.unwrap();
+    let control = manager.control_api();
     let mut led = false;
     for number in 0.. {
-        let leads = control.leader().as_ref() == Some(control.node_id());
+        let leads = control.leader_id().as_ref() == Some(control.node_id());
         if leads != led {
             println!("{}", if leads { "leads" } else { "follows" });
             led = leads;
@@ -152,15 +152,15 @@ async fn what_was_acknowledged_survives_the_loss_of_leaders() {
 
 /// Creates a swarm of three managers and shuts it down again.
 async fn found(dirs: &[tempfile::TempDir]) -> Vec<SocketAddr> {
-    let first = Manager::bootstrap(settled_config(dirs[0].path()), Default::default()).await.unwrap();
+    let first = Manager::bootstrap_swarm(settled_config(dirs[0].path()), Default::default()).await.unwrap();
     let mut managers = vec![first];
     for dir in &dirs[1..] {
         let config = settled_config(dir.path());
         let store = CertStore::new(config.certificates_dir());
-        let token = managers[0].control().tokens().unwrap().manager;
+        let token = managers[0].control_api().join_tokens().unwrap().manager;
         let identity = join_and_keep(managers[0].advertise_addr(), &token, &store).await;
         let through = [managers[0].advertise_addr().to_owned()];
-        managers.push(Manager::join_through(config, identity, &through).await.unwrap());
+        managers.push(Manager::join_raft(config, identity, &through).await.unwrap());
     }
     let addresses = managers.iter().map(Manager::local_addr).collect();
     for manager in managers {
@@ -175,16 +175,16 @@ async fn check(dirs: &[tempfile::TempDir], addresses: &[SocketAddr], acknowledge
     for (dir, listen_addr) in dirs.iter().zip(addresses) {
         let stored = CertStore::new(config(dir.path()).certificates_dir()).load().unwrap().unwrap();
         let config = ManagerConfig { listen_addr: *listen_addr, ..config(dir.path()) };
-        managers.push(Manager::open(config, Identity::new(&stored).unwrap()).await.unwrap());
+        managers.push(Manager::open_existing(config, Identity::new(&stored).unwrap()).await.unwrap());
     }
     for manager in &managers {
-        wait_for(&manager.control(), "all acknowledged configs are there", |control| {
+        wait_for(&manager.control_api(), "all acknowledged configs are there", |control| {
             let there: BTreeSet<String> = control.configs().iter().map(|config| config.spec.name.clone()).collect();
             acknowledged.is_subset(&there)
         })
         .await;
     }
-    let digests = || managers.iter().map(|manager| manager.control().digest()).collect::<BTreeSet<_>>();
+    let digests = || managers.iter().map(|manager| manager.control_api().store_digest()).collect::<BTreeSet<_>>();
     let begin = Instant::now();
     while digests().len() > 1 {
         assert!(begin.elapsed() < DEADLINE, "the stores differ: {:?}", digests());

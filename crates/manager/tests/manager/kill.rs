@@ -17,7 +17,7 @@ async fn victim() {
     let Some(dir) = std::env::var_os(DIR_VARIABLE).map(PathBuf::from) else { return };
     let has_identity = config(&dir).certificates_dir().join("swarm-node.crt").exists();
     let manager = if has_identity { reopen(&dir).await } else { bootstrap(&dir).await };
-    let control = manager.control();
+    let control = manager.control_api();
     for number in control.configs().len().. {
         let name = format!("config-{}-{number}", std::process::id());
         let spec = ConfigSpec { name: name.clone(), data: vec![b'x'; 100 + number % 7 * 3000], ..Default::default() };
@@ -60,7 +60,7 @@ async fn what_was_acknowledged_survives_kill_9() {
         assert!(count > 0, "round {round}: nothing was acknowledged");
     }
     let manager = reopen(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     wait_for(&control, "all acknowledged configs are there", |control| {
         let there: BTreeSet<String> = control.configs().iter().map(|config| config.spec.name.clone()).collect();
         acknowledged.is_subset(&there)

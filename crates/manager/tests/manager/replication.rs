@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use skep_identity::Identity;
-use skep_manager::{Control, Manager, ManagerConfig, SwarmInit};
+use skep_manager::{ControlApi, Manager, ManagerConfig, SwarmInitOptions};
 use skep_model::ErrorKind;
 use skep_model::id::NodeId;
 use skep_model::node::{NodeSpec, NodeState, Role};
@@ -25,33 +25,33 @@ async fn join_manager(dir: &Path, first: &Manager) -> Manager {
 }
 
 async fn join_manager_at(config: ManagerConfig, first: &Manager) -> Manager {
-    let token = first.control().tokens().unwrap().manager;
+    let token = first.control_api().join_tokens().unwrap().manager;
     let identity = join(first.advertise_addr(), &token).await.unwrap();
     // An unreachable manager is skipped.
     let managers = ["127.0.0.1:1".to_owned(), first.advertise_addr().to_owned()];
-    Manager::join_through(config, identity, &managers).await.unwrap()
+    Manager::join_raft(config, identity, &managers).await.unwrap()
 }
 
 async fn three(dirs: &[TempDir]) -> [Manager; 3] {
-    let first = Manager::bootstrap(settled_config(dirs[0].path()), SwarmInit::default()).await.unwrap();
+    let first = Manager::bootstrap_swarm(settled_config(dirs[0].path()), SwarmInitOptions::default()).await.unwrap();
     let second = join_manager(dirs[1].path(), &first).await;
     let third = join_manager(dirs[2].path(), &first).await;
     for manager in [&first, &second, &third] {
-        wait_for(&manager.control(), "all three are managers", |control| reachable(control) == 3).await;
+        wait_for(&manager.control_api(), "all three are managers", |control| reachable(control) == 3).await;
     }
     [first, second, third]
 }
 
-fn leads(control: &Control, node: &NodeId) -> bool {
+fn leads(control: &ControlApi, node: &NodeId) -> bool {
     let nodes = control.nodes();
     nodes.iter().any(|n| n.id == *node && n.manager_status.as_ref().is_some_and(|status| status.leader))
 }
 
-fn reachable(control: &Control) -> usize {
+fn reachable(control: &ControlApi) -> usize {
     control.nodes().iter().filter(|node| node.manager_status.as_ref().is_some_and(|s| s.reachable)).count()
 }
 
-fn managers(control: &Control) -> usize {
+fn managers(control: &ControlApi) -> usize {
     control.nodes().iter().filter(|node| node.manager_status.is_some()).count()
 }
 
@@ -61,7 +61,7 @@ fn again(dir: &Path, manager: &Manager) -> ManagerConfig {
 }
 
 /// Sets a node's role like a client does: read, modify, and retry on a version conflict.
-async fn set_role(control: &Control, node: &NodeId, role: Role) -> skep_model::Result<()> {
+async fn set_role(control: &ControlApi, node: &NodeId, role: Role) -> skep_model::Result<()> {
     loop {
         let present = control.node(node.as_str())?;
         let spec = NodeSpec { role, ..present.spec.clone() };
@@ -76,7 +76,7 @@ async fn set_role(control: &Control, node: &NodeId, role: Role) -> skep_model::R
 async fn renewed(identity: &Identity, address: &str, role: Role) -> Identity {
     let begin = Instant::now();
     loop {
-        match issue(identity.connect(address).await.unwrap(), "").await {
+        match issue(identity.connect_to_manager(address).await.unwrap(), "").await {
             Ok(fresh) if fresh.role() == role => return fresh,
             Ok(_) => {}
             // The role changed while the certificate was made.
@@ -101,42 +101,43 @@ async fn the_swarm_outlives_its_leader() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
     let first_identity = first.identity().clone();
-    first.control().create_service(service("before", 1)).await.unwrap();
-    let first_id = first.control().node_id().clone();
-    assert!(leads(&third.control(), &first_id));
+    first.control_api().create_service(service("before", 1)).await.unwrap();
+    let first_id = first.control_api().node_id().clone();
+    assert!(leads(&third.control_api(), &first_id));
 
     // A follower takes writes too, and sees them at once.
-    second.control().create_service(service("by-follower", 2)).await.unwrap();
-    second.control().service("by-follower").unwrap();
-    wait_for(&third.control(), "it is everywhere", |control| control.service("by-follower").is_ok()).await;
-    let error = second.control().create_service(service("by-follower", 2)).await.unwrap_err();
+    second.control_api().create_service(service("by-follower", 2)).await.unwrap();
+    second.control_api().service("by-follower").unwrap();
+    wait_for(&third.control_api(), "it is everywhere", |control| control.service("by-follower").is_ok()).await;
+    let error = second.control_api().create_service(service("by-follower", 2)).await.unwrap_err();
     assert!(error.message.contains("already exists"), "{error}");
 
     first.shutdown().await;
     let started = Instant::now();
-    third.control().create_service(service("after", 1)).await.unwrap();
+    third.control_api().create_service(service("after", 1)).await.unwrap();
     eprintln!("the first write without the old leader took {:?}", started.elapsed());
-    wait_for(&second.control(), "somebody else leads", |control| {
-        control.leader().is_some_and(|leader| leader != first_id && leads(control, &leader))
+    wait_for(&second.control_api(), "somebody else leads", |control| {
+        control.leader_id().is_some_and(|leader| leader != first_id && leads(control, &leader))
     })
     .await;
-    wait_for(&second.control(), "the old leader is known to be away", |control| {
+    wait_for(&second.control_api(), "the old leader is known to be away", |control| {
         let node = control.node(first_id.as_str()).unwrap();
         node.manager_status.as_ref().is_some_and(|status| !status.leader && !status.reachable)
     })
     .await;
 
     // The old leader comes back at another port and catches up.
-    let first = Manager::open(config(dirs[0].path()), first_identity).await.unwrap();
-    wait_for(&first.control(), "it has caught up", |control| control.service("after").is_ok()).await;
+    let first = Manager::open_existing(config(dirs[0].path()), first_identity).await.unwrap();
+    wait_for(&first.control_api(), "it has caught up", |control| control.service("after").is_ok()).await;
     let address = first.advertise_addr().to_owned();
-    wait_for(&second.control(), "it is reachable where it is now", |control| {
+    wait_for(&second.control_api(), "it is reachable where it is now", |control| {
         let node = control.node(first_id.as_str()).unwrap();
         node.manager_status.as_ref().is_some_and(|status| status.reachable && status.address == address)
     })
     .await;
     eventually("all stores are the same", || {
-        first.control().digest() == second.control().digest() && second.control().digest() == third.control().digest()
+        first.control_api().store_digest() == second.control_api().store_digest()
+            && second.control_api().store_digest() == third.control_api().store_digest()
     })
     .await;
     for manager in [first, second, third] {
@@ -150,7 +151,7 @@ async fn managers_join_at_the_same_time() {
     let first = bootstrap(dirs[0].path()).await;
     let joining = dirs[1..].iter().map(|dir| join_manager(dir.path(), &first));
     let others = futures_util::future::join_all(joining).await;
-    wait_for(&first.control(), "all are managers", |control| reachable(control) == 4).await;
+    wait_for(&first.control_api(), "all are managers", |control| reachable(control) == 4).await;
     for manager in others {
         manager.shutdown().await;
     }
@@ -161,22 +162,21 @@ async fn managers_join_at_the_same_time() {
 async fn a_worker_is_promoted_and_a_leader_demoted() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
-    let control = second.control();
+    let control = second.control_api();
     let address = second.advertise_addr().to_owned();
-    let worker = join(&address, &control.tokens().unwrap().worker).await.unwrap();
+    let worker = join(&address, &control.join_tokens().unwrap().worker).await.unwrap();
     set_role(&control, &worker.node_id(), Role::Manager).await.unwrap();
     let worker = renewed(&worker, &address, Role::Manager).await;
     let fourth_dir = tempfile::tempdir().unwrap();
-    let fourth =
-        Manager::join_through(config(fourth_dir.path()), worker, std::slice::from_ref(&address)).await.unwrap();
+    let fourth = Manager::join_raft(config(fourth_dir.path()), worker, std::slice::from_ref(&address)).await.unwrap();
     for manager in [&first, &fourth] {
-        wait_for(&manager.control(), "there are four managers", |control| reachable(control) == 4).await;
+        wait_for(&manager.control_api(), "there are four managers", |control| reachable(control) == 4).await;
     }
 
     // The leader is demoted: another one leads first.
-    let first_id = first.control().node_id().clone();
+    let first_id = first.control_api().node_id().clone();
     assert!(leads(&control, &first_id));
-    set_role(&fourth.control(), &first_id, Role::Worker).await.unwrap();
+    set_role(&fourth.control_api(), &first_id, Role::Worker).await.unwrap();
     wait_for(&control, "the old leader is a worker", |control| {
         let node = control.node(first_id.as_str()).unwrap();
         node.role == Role::Worker && node.manager_status.is_none() && managers(control) == 3
@@ -188,7 +188,7 @@ async fn a_worker_is_promoted_and_a_leader_demoted() {
 
     // With its old certificate it does not get in again.
     let again = tempfile::tempdir().unwrap();
-    let error = Manager::join_through(config(again.path()), first.identity().clone(), &[address]).await;
+    let error = Manager::join_raft(config(again.path()), first.identity().clone(), &[address]).await;
     let error = error.err().expect("a demoted node was admitted").message;
     // Rejected by the leader or by access control, depending on which manager was asked.
     let refused = ["is not to be a manager", "is not a manager any more"].iter().any(|text| error.contains(text));
@@ -202,22 +202,22 @@ async fn a_worker_is_promoted_and_a_leader_demoted() {
 async fn a_lost_manager_is_removed_by_force() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
-    let control = first.control();
-    let third_id = third.control().node_id().clone();
+    let control = first.control_api();
+    let third_id = third.control_api().node_id().clone();
     let error = control.remove_node(third_id.as_str(), true).await.unwrap_err();
     assert!(error.message.contains("It must be demoted to worker before removal"), "{error}");
     third.shutdown().await;
     wait_for(&control, "it is unreachable", |control| reachable(control) == 2).await;
     assert_ne!(control.node(third_id.as_str()).unwrap().status.state, NodeState::Ready);
     control.remove_node(third_id.as_str(), true).await.unwrap();
-    wait_for(&second.control(), "two managers are left", |control| {
+    wait_for(&second.control_api(), "two managers are left", |control| {
         control.nodes().len() == 2 && reachable(control) == 2
     })
     .await;
     // Without one of the two there is no quorum.
-    let second_id = second.control().node_id().clone();
+    let second_id = second.control_api().node_id().clone();
     second.shutdown().await;
-    eventually("writes are refused", || control.check_leader().is_err()).await;
+    eventually("writes are refused", || control.require_swarm_has_leader().is_err()).await;
     let error = set_role(&control, &second_id, Role::Worker).await.unwrap_err();
     assert_eq!((error.kind, error.message.as_str()), (ErrorKind::Unavailable, NO_LEADER));
     first.shutdown().await;
@@ -227,11 +227,11 @@ async fn a_lost_manager_is_removed_by_force() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_manager_demotes_the_first_at_once() {
     let dirs = dirs(2);
-    let first = Manager::bootstrap(settled_config(dirs[0].path()), SwarmInit::default()).await.unwrap();
+    let first = Manager::bootstrap_swarm(settled_config(dirs[0].path()), SwarmInitOptions::default()).await.unwrap();
     let second = join_manager(dirs[1].path(), &first).await;
-    set_role(&second.control(), first.control().node_id(), Role::Worker).await.unwrap();
-    wait_for(&second.control(), "it leads alone", |control| {
-        managers(control) == 1 && control.leader().as_ref() == Some(control.node_id())
+    set_role(&second.control_api(), first.control_api().node_id(), Role::Worker).await.unwrap();
+    wait_for(&second.control_api(), "it leads alone", |control| {
+        managers(control) == 1 && control.leader_id().as_ref() == Some(control.node_id())
     })
     .await;
     first.shutdown().await;
@@ -243,14 +243,15 @@ async fn a_manager_that_retires_leaves_a_smaller_swarm_behind() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
     // The leader, then one of the two that are left.
-    first.control().retire().await.unwrap();
+    first.control_api().leave_raft().await.unwrap();
     first.shutdown().await;
-    wait_for(&second.control(), "two are left", |control| managers(control) == 2 && reachable(control) == 2).await;
-    third.control().retire().await.unwrap();
+    wait_for(&second.control_api(), "two are left", |control| managers(control) == 2 && reachable(control) == 2).await;
+    third.control_api().leave_raft().await.unwrap();
     third.shutdown().await;
-    wait_for(&second.control(), "one is left", |control| managers(control) == 1 && control.leader().is_some()).await;
-    second.control().create_service(service("after", 1)).await.unwrap();
-    let error = second.control().retire().await.unwrap_err();
+    wait_for(&second.control_api(), "one is left", |control| managers(control) == 1 && control.leader_id().is_some())
+        .await;
+    second.control_api().create_service(service("after", 1)).await.unwrap();
+    let error = second.control_api().leave_raft().await.unwrap_err();
     assert_eq!(error.kind, ErrorKind::Unavailable);
     second.shutdown().await;
 }
@@ -259,14 +260,14 @@ async fn a_manager_that_retires_leaves_a_smaller_swarm_behind() {
 async fn without_a_quorum_reads_are_served_and_writes_refused_at_once() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
-    let control = first.control();
+    let control = first.control_api();
     control.create_service(service("web", 1)).await.unwrap();
     let identity = second.identity().clone();
     let second_config = again(dirs[1].path(), &second);
     second.shutdown().await;
     third.shutdown().await;
-    eventually("nobody leads", || control.check_leader().is_err()).await;
-    assert_eq!(control.check_leader().unwrap_err().message, NO_LEADER);
+    eventually("nobody leads", || control.require_swarm_has_leader().is_err()).await;
+    assert_eq!(control.require_swarm_has_leader().unwrap_err().message, NO_LEADER);
     // The first refusals wait for a leader, later ones come at once.
     let _ = control.create_service(service("more", 1)).await.unwrap_err();
     let started = Instant::now();
@@ -274,15 +275,15 @@ async fn without_a_quorum_reads_are_served_and_writes_refused_at_once() {
     assert_eq!((error.kind, error.message.as_str()), (ErrorKind::Unavailable, NO_LEADER));
     assert!(started.elapsed() < Duration::from_millis(500), "{:?}", started.elapsed());
     assert!(control.service("web").is_ok());
-    assert_eq!(control.leader(), None);
+    assert_eq!(control.leader_id(), None);
     eventually("only this manager is reachable", || reachable(&control) == 1).await;
     assert!(!leads(&control, control.node_id()));
 
     // One of them comes back: together they are two of three.
-    let second = Manager::open(second_config, identity).await.unwrap();
-    eventually("somebody leads", || control.check_leader().is_ok()).await;
+    let second = Manager::open_existing(second_config, identity).await.unwrap();
+    eventually("somebody leads", || control.require_swarm_has_leader().is_ok()).await;
     control.create_service(service("more", 1)).await.unwrap();
-    wait_for(&second.control(), "both have it", |control| control.service("more").is_ok()).await;
+    wait_for(&second.control_api(), "both have it", |control| control.service("more").is_ok()).await;
     second.shutdown().await;
     first.shutdown().await;
 }
@@ -291,18 +292,18 @@ async fn without_a_quorum_reads_are_served_and_writes_refused_at_once() {
 async fn one_manager_goes_on_alone_by_force() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
-    second.control().create_service(service("web", 1)).await.unwrap();
+    second.control_api().create_service(service("web", 1)).await.unwrap();
     let lost = [first.identity().clone(), second.identity().clone()];
     let addresses = [&first, &second, &third].map(Manager::local_addr);
     let at = |number: usize| ManagerConfig { listen_addr: addresses[number], ..config(dirs[number].path()) };
     let identity = third.identity().clone();
-    let before = *third.control().version().borrow();
+    let before = *third.control_api().watch_store_version().borrow();
     first.shutdown().await;
     second.shutdown().await;
     third.shutdown().await;
     let third = Manager::force_new_cluster(at(2), identity.clone()).await.unwrap();
-    let control = third.control();
-    let now = *control.version().borrow();
+    let control = third.control_api();
+    let now = *control.watch_store_version().borrow();
     assert!(now > before + 1_000_000, "nodes heard of later entries than this manager has: {now}");
     assert!(control.service("web").is_ok());
     control.create_service(service("after", 1)).await.unwrap();
@@ -311,23 +312,23 @@ async fn one_manager_goes_on_alone_by_force() {
     assert_eq!(managers(&control), 1);
 
     // The others return and form a quorum of the old swarm, but this one ignores them.
-    let old_first = Manager::open(at(0), lost[0].clone()).await.unwrap();
-    let old_second = Manager::open(at(1), lost[1].clone()).await.unwrap();
-    eventually("the old swarm has a leader", || old_first.control().check_leader().is_ok()).await;
-    let _ = old_first.control().create_service(service("elsewhere", 1)).await;
+    let old_first = Manager::open_existing(at(0), lost[0].clone()).await.unwrap();
+    let old_second = Manager::open_existing(at(1), lost[1].clone()).await.unwrap();
+    eventually("the old swarm has a leader", || old_first.control_api().require_swarm_has_leader().is_ok()).await;
+    let _ = old_first.control_api().create_service(service("elsewhere", 1)).await;
     control.create_service(service("still-here", 1)).await.unwrap();
-    assert_eq!(control.leader().as_ref(), Some(control.node_id()));
+    assert_eq!(control.leader_id().as_ref(), Some(control.node_id()));
     assert!(control.service("elsewhere").is_err());
     old_first.shutdown().await;
     old_second.shutdown().await;
 
     // It survives a restart, and takes new managers.
     third.shutdown().await;
-    let third = Manager::open(at(2), identity).await.unwrap();
+    let third = Manager::open_existing(at(2), identity).await.unwrap();
     let fresh = tempfile::tempdir().unwrap();
-    eventually("it leads again", || third.control().check_leader().is_ok()).await;
+    eventually("it leads again", || third.control_api().require_swarm_has_leader().is_ok()).await;
     let fourth = join_manager(fresh.path(), &third).await;
-    wait_for(&fourth.control(), "everything is there", |control| control.service("still-here").is_ok()).await;
+    wait_for(&fourth.control_api(), "everything is there", |control| control.service("still-here").is_ok()).await;
     fourth.shutdown().await;
     third.shutdown().await;
 }
@@ -336,9 +337,9 @@ async fn one_manager_goes_on_alone_by_force() {
 async fn a_follower_names_the_leader_to_agents_who_find_the_next_one_there() {
     let dirs = dirs(3);
     let [first, second, third] = three(&dirs).await;
-    let control = second.control();
-    let worker = join(second.advertise_addr(), &control.tokens().unwrap().worker).await.unwrap();
-    let mut client = DispatcherClient::new(worker.connect(second.advertise_addr()).await.unwrap());
+    let control = second.control_api();
+    let worker = join(second.advertise_addr(), &control.join_tokens().unwrap().worker).await.unwrap();
+    let mut client = DispatcherClient::new(worker.connect_to_manager(second.advertise_addr()).await.unwrap());
     let refused = client.session(SessionRequest::default()).await.unwrap_err();
     let leader = refused.metadata().get(LEADER_METADATA).unwrap().to_str().unwrap().to_owned();
     assert_eq!(leader, first.advertise_addr());
@@ -360,7 +361,8 @@ async fn a_follower_names_the_leader_to_agents_who_find_the_next_one_there() {
     let task = control.tasks()[0].id.clone();
     first.shutdown().await;
     while let Ok(Some(_)) = agent.session.message().await {}
-    let is_leader = |manager: &Manager| manager.control().leader().as_ref() == Some(manager.control().node_id());
+    let is_leader =
+        |manager: &Manager| manager.control_api().leader_id().as_ref() == Some(manager.control_api().node_id());
     eventually("one of the two leads", || is_leader(&second) || is_leader(&third)).await;
     let next = if is_leader(&second) { &second } else { &third };
     let agent = Agent::start(&worker, next.advertise_addr(), "host1").await;

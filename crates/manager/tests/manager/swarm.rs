@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 async fn a_service_is_created_repaired_scaled_and_removed() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     let mut agent = Agent::start(manager.identity(), manager.advertise_addr(), "host1").await;
     assert!(agent.tasks.is_empty());
     assert_eq!(control.node("host1").unwrap().status.state, NodeState::Ready);
@@ -65,7 +65,7 @@ async fn everything_is_there_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
     let mut agent = Agent::start(manager.identity(), manager.advertise_addr(), "host1").await;
-    let control = manager.control();
+    let control = manager.control_api();
     control.create_service(service("web", 2)).await.unwrap();
     let data = b"a secret that must not be shown".to_vec();
     control.create_secret(SecretSpec { name: "key".into(), data: data.clone(), ..Default::default() }).await.unwrap();
@@ -73,25 +73,25 @@ async fn everything_is_there_after_a_restart() {
     agent.until(|tasks| tasks.len() == 2).await;
     agent.obey().await;
     wait_for(&control, "2 run", |control| running(control) == 2).await;
-    let cluster = control.cluster().unwrap();
+    let cluster = control.redacted_cluster().unwrap();
     let tasks = control.tasks();
     assert!(cluster.root_ca.key_pem.is_empty());
     drop(agent);
-    let tokens = control.tokens().unwrap();
+    let tokens = control.join_tokens().unwrap();
     drop(control);
     manager.shutdown().await;
 
     let started = Instant::now();
     let manager = reopen(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     wait_for(&control, "the state is back", |control| control.tasks().len() == 2).await;
     eprintln!("state was back {:?} after the restart", started.elapsed());
-    assert_eq!(control.cluster().unwrap().id, cluster.id);
-    assert_eq!(control.tokens().unwrap().worker, tokens.worker);
+    assert_eq!(control.redacted_cluster().unwrap().id, cluster.id);
+    assert_eq!(control.join_tokens().unwrap().worker, tokens.worker);
     let ids =
         |tasks: &[std::sync::Arc<skep_model::task::Task>]| tasks.iter().map(|task| task.id.clone()).collect::<Vec<_>>();
     assert_eq!(ids(&control.tasks()), ids(&tasks));
-    wait_for(&control, "it leads", |control| control.leader().as_ref() == Some(control.node_id())).await;
+    wait_for(&control, "it leads", |control| control.leader_id().as_ref() == Some(control.node_id())).await;
     wait_for(&control, "nobody has heard of the node", |control| {
         control.node("host1").unwrap().status.state == NodeState::Unknown
     })
@@ -99,30 +99,30 @@ async fn everything_is_there_after_a_restart() {
     let agent = Agent::start(manager.identity(), manager.advertise_addr(), "host1").await;
     assert_eq!(agent.tasks.len(), 2);
     assert_eq!(control.node("host1").unwrap().status.state, NodeState::Ready);
-    assert!(skep_manager::Manager::bootstrap(config(dir.path()), Default::default()).await.is_err());
+    assert!(skep_manager::Manager::bootstrap_swarm(config(dir.path()), Default::default()).await.is_err());
     manager.shutdown().await;
 
-    let mut init = skep_manager::SwarmInit::default();
+    let mut init = skep_manager::SwarmInitOptions::default();
     init.spec.heartbeat_period = Duration::from_millis(1);
     let elsewhere = dir.path().join("elsewhere");
-    assert!(skep_manager::Manager::bootstrap(config(&elsewhere), init).await.is_err());
+    assert!(skep_manager::Manager::bootstrap_swarm(config(&elsewhere), init).await.is_err());
     assert!(!elsewhere.exists(), "a swarm that could not be changed later is not made");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_nodes_go_down_and_closed_ones_are_disconnected() {
     let dir = tempfile::tempdir().unwrap();
-    let mut init = skep_manager::SwarmInit::default();
+    let mut init = skep_manager::SwarmInitOptions::default();
     init.spec.heartbeat_period = Duration::from_secs(1);
-    let manager = skep_manager::Manager::bootstrap(config(dir.path()), init).await.unwrap();
-    let control = manager.control();
+    let manager = skep_manager::Manager::bootstrap_swarm(config(dir.path()), init).await.unwrap();
+    let control = manager.control_api();
     let address = manager.advertise_addr().to_owned();
-    let token = control.tokens().unwrap().worker;
+    let token = control.join_tokens().unwrap().worker;
     let silent = join(&address, &token).await.unwrap();
     let mut silent_agent = Agent::start(&silent, &address, "silent").await;
     assert_eq!(silent_agent.first.heartbeat_period_ms, 1000);
     silent_agent.heartbeat().await.unwrap();
-    let state = |control: &skep_manager::Control, host: &str| control.node(host).unwrap().status.state;
+    let state = |control: &skep_manager::ControlApi, host: &str| control.node(host).unwrap().status.state;
     wait_for(&control, "the silent one is down", |control| state(control, "silent") == NodeState::Down).await;
     assert!(silent_agent.heartbeat().await.is_err());
     while let Ok(Some(_)) = silent_agent.session.message().await {}
@@ -142,15 +142,15 @@ async fn silent_nodes_go_down_and_closed_ones_are_disconnected() {
 async fn nodes_join_by_token_and_renew_by_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     let address = manager.advertise_addr().to_owned();
-    let tokens = control.tokens().unwrap();
+    let tokens = control.join_tokens().unwrap();
     let worker = join(&address, &tokens.worker).await.unwrap();
-    assert_eq!((worker.role(), worker.cluster_id()), (Role::Worker, control.cluster().unwrap().id.clone()));
+    assert_eq!((worker.role(), worker.cluster_id()), (Role::Worker, control.redacted_cluster().unwrap().id.clone()));
     assert_eq!(control.node(worker.node_id().as_str()).unwrap().spec.role, Role::Worker);
     assert_eq!(join(&address, &tokens.manager).await.unwrap().role(), Role::Manager);
 
-    let renewed = issue(worker.connect(&address).await.unwrap(), "").await.unwrap();
+    let renewed = issue(worker.connect_to_manager(&address).await.unwrap(), "").await.unwrap();
     assert_eq!((renewed.node_id(), renewed.role()), (worker.node_id(), Role::Worker));
 
     // A token of the right swarm with another secret; none at all; one that was rotated away.
@@ -158,16 +158,16 @@ async fn nodes_join_by_token_and_renew_by_certificate() {
     stale.truncate(stale.len() - 25);
     stale.push_str(&"0".repeat(25));
     assert_eq!(join(&address, &stale).await.unwrap_err().code(), tonic::Code::InvalidArgument);
-    let version = control.cluster().unwrap().meta.version;
-    let spec = control.cluster().unwrap().spec.clone();
-    let rotate = skep_manager::RotateFlags { worker_token: true, ..Default::default() };
+    let version = control.redacted_cluster().unwrap().meta.version;
+    let spec = control.redacted_cluster().unwrap().spec.clone();
+    let rotate = skep_manager::CredentialsToRotate { worker_token: true, ..Default::default() };
     control.update_cluster(version, spec, rotate).await.unwrap();
     assert_eq!(join(&address, &tokens.worker).await.unwrap_err().code(), tonic::Code::InvalidArgument);
-    join(&address, &control.tokens().unwrap().worker).await.unwrap();
+    join(&address, &control.join_tokens().unwrap().worker).await.unwrap();
 
     // A removed node is not let in any more.
     control.remove_node(worker.node_id().as_str(), true).await.unwrap();
-    let renewed = async { issue(worker.connect(&address).await.ok()?, "").await.ok() };
+    let renewed = async { issue(worker.connect_to_manager(&address).await.ok()?, "").await.ok() };
     assert!(renewed.await.is_none());
     manager.shutdown().await;
 }
@@ -178,19 +178,19 @@ async fn calls_are_refused_to_those_whom_they_do_not_concern() {
     use skep_proto::raft::{RaftMessage, raft_client::RaftClient};
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     let address = manager.advertise_addr().to_owned();
-    let token = control.tokens().unwrap().worker;
+    let token = control.join_tokens().unwrap().worker;
     let nobody = skep_identity::connect_for_join(&address, &token.parse().unwrap()).await.unwrap();
     let beat = DispatcherClient::new(nobody).heartbeat(HeartbeatRequest::default()).await;
     assert_eq!(beat.unwrap_err().code(), tonic::Code::Unauthenticated);
 
     let worker = join(&address, &token).await.unwrap();
-    let vote = RaftClient::new(worker.connect(&address).await.unwrap()).vote(RaftMessage::default()).await;
+    let vote = RaftClient::new(worker.connect_to_manager(&address).await.unwrap()).vote(RaftMessage::default()).await;
     assert_eq!(vote.unwrap_err().code(), tonic::Code::PermissionDenied);
 
     // Garbage from a manager causes an error, not a crash.
-    let channel = manager.identity().connect(&address).await.unwrap();
+    let channel = manager.identity().connect_to_manager(&address).await.unwrap();
     let vote = RaftClient::new(channel)
         .vote(RaftMessage { body: b"\xff\x00garbage".to_vec(), epoch: 1, ..Default::default() })
         .await;
@@ -211,10 +211,10 @@ async fn calls_are_refused_to_those_whom_they_do_not_concern() {
 async fn who_stops_a_task_hears_when_no_node_balances_to_it_any_more() {
     let dir = tempfile::tempdir().unwrap();
     let manager = bootstrap(dir.path()).await;
-    let control = manager.control();
+    let control = manager.control_api();
     let address = manager.advertise_addr().to_owned();
     let mut own = Agent::start(manager.identity(), &address, "own").await;
-    let identity = join(&address, &control.tokens().unwrap().worker).await.unwrap();
+    let identity = join(&address, &control.join_tokens().unwrap().worker).await.unwrap();
     let mut other = Agent::start(&identity, &address, "other").await;
     let mut spec = service("web", 1);
     spec.task.placement.constraints = vec!["node.hostname == own".into()];

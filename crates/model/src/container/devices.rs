@@ -1,13 +1,13 @@
 //! Host devices that a container may use, and block IO limits.
 
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The quantity that a block IO limit counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "snake_case")]
-pub enum RateKind {
+pub enum BlockIoRateKind {
     #[default]
     ReadBytes,
     WriteBytes,
@@ -17,12 +17,12 @@ pub enum RateKind {
 
 /// A per-second IO limit on one block device.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct DeviceRate {
-    pub kind: RateKind,
+pub struct DeviceIoRateLimit {
+    pub kind: BlockIoRateKind,
     /// Path of the block device.
     pub path: String,
     pub rate: u64,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
@@ -31,7 +31,7 @@ pub struct DeviceMapping {
     pub path_in_container: String,
     /// Device permissions: any combination of `r`, `w` and `m`.
     pub cgroup_permissions: String,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A request for devices that are defined by a vendor's specification rather than by path.
@@ -45,5 +45,5 @@ pub struct DeviceRequest {
     /// Alternative sets of required capabilities, such as `gpu`.
     pub capabilities: Vec<Vec<String>>,
     pub options: BTreeMap<String, String>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }

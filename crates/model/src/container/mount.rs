@@ -1,6 +1,6 @@
 //! Mount specifications of containers and services, and the resulting mount points.
 
-use crate::stored::{Stored, Unknown};
+use crate::stored::{Stored, UnknownFields};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ pub enum MountKind {
 impl MountKind {
     /// Whether the mount source is a path on the host.
     #[must_use]
-    pub fn has_path(self) -> bool {
+    pub fn has_host_path(self) -> bool {
         matches!(self, Self::Bind | Self::Volume)
     }
 }
@@ -49,7 +49,7 @@ pub struct Mount {
     pub tmpfs_options: Vec<String>,
     #[stored(sparse)]
     pub reach: BindRecursion,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// How a bind mount treats submounts of its source.
@@ -75,7 +75,7 @@ pub struct OverlayMountPoint {
     pub lower: Vec<PathBuf>,
     /// The upper directory and an empty work directory. `None` makes the overlay read-only.
     pub writable: Option<(PathBuf, PathBuf)>,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }
 
 /// A container's actual mount, as shown by `inspect`.
@@ -95,15 +95,15 @@ pub struct MountPoint {
     pub reach: BindRecursion,
     /// For an image mount, the image that its source resolved to when the container was created.
     #[stored(sparse)]
-    pub image: Option<ImagePart>,
-    pub unknown: Unknown,
+    pub image: Option<ImageMountSource>,
+    pub unknown: UnknownFields,
 }
 
 /// The image, or subpath of an image, that a container mounts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct ImagePart {
+pub struct ImageMountSource {
     pub id: String,
     /// Symlink-free path relative to the image's root; empty for the whole image.
     pub path: PathBuf,
-    pub unknown: Unknown,
+    pub unknown: UnknownFields,
 }

@@ -6,7 +6,7 @@
 //! | the input | is read as | is written back as |
 //! |---|---|---|
 //! | lacks a field | the struct's default for it | the default |
-//! | has an unknown field | an entry in [`Unknown`] | the original |
+//! | has an unknown field | an entry in [`UnknownFields`] | the original |
 //! | has an unknown variant | the default; see [`Stored::unknown_variant`] | the original, until the field is set |
 //!
 //! In JSON an unknown variant is an error: the engine does not touch a record that it cannot read.
@@ -18,17 +18,17 @@
 //! serde's `flatten` is not used because it does not preserve variants, and makes MessagePack buffer each struct to
 //! learn its length.
 
-pub mod derived;
-mod raw;
-mod reader;
-mod unknown;
+pub mod derive_support;
+mod msgpack_reader;
+mod raw_msgpack;
+mod unknown_fields;
 
-pub use raw::{Raw, known_items};
-pub use reader::{ReadError, from_bytes};
+pub use msgpack_reader::{MsgpackReadError, decode_msgpack};
+pub use raw_msgpack::{RawMsgpack, deserialize_known_items};
 pub use skep_derive::Stored;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-pub use unknown::Unknown;
+pub use unknown_fields::UnknownFields;
 
 /// A type that can be a field of a `#[derive(Stored)]` struct, which preserves data written by newer versions of skep.
 pub trait Stored {

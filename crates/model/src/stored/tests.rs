@@ -1,6 +1,6 @@
 use super::Stored;
 use crate::container::{ContainerInfo, MountKind};
-use crate::netstate::ClusterNetState;
+use crate::network_state::ClusterNetState;
 use crate::service::{RestartConfig, ServiceSpec, TaskSpec};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 /// Round-trips a value through MessagePack.
 fn sent<T: DeserializeOwned>(value: &impl Serialize) -> T {
-    super::from_bytes(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
+    super::decode_msgpack(&rmp_serde::to_vec_named(value).unwrap()).unwrap()
 }
 
 #[test]

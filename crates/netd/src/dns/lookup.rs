@@ -1,7 +1,7 @@
 //! Looks up a name for one namespace: a pure function of the desired state.
 
-use crate::desired::DesiredState;
-use skep_model::netstate::{Backend, DesiredEndpoint, DesiredNetwork, DesiredService, NetworkKind};
+use crate::desired_state::DesiredState;
+use skep_model::network_state::{DesiredEndpoint, DesiredNetwork, DesiredService, NetworkKind, ServiceBackend};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
@@ -25,8 +25,8 @@ pub enum LookupResult {
 }
 
 /// Looks up a name, which must be in lower case and without the trailing dot.
-pub fn lookup(desired: &DesiredState, namespace: &Path, name: &str) -> LookupResult {
-    let networks = networks_of(desired, namespace);
+pub fn lookup_name(desired: &DesiredState, namespace: &Path, name: &str) -> LookupResult {
+    let networks = dns_enabled_networks(desired, namespace);
     let linked = desired.local.resolvers.get(namespace).and_then(|resolver| resolver.links.get(name));
     let name = linked.map_or(name, String::as_str);
     if let Some(address) = parse_reverse_name(name) {
@@ -34,7 +34,7 @@ pub fn lookup(desired: &DesiredState, namespace: &Path, name: &str) -> LookupRes
             .unwrap_or_else(|| unknown_name_result(desired, namespace, &networks, name));
     }
     let exact = networks.iter().find_map(|network| lookup_on_network(desired, network, name));
-    let found = exact.or_else(|| lookup_qualified(desired, &networks, name));
+    let found = exact.or_else(|| lookup_network_qualified_name(desired, &networks, name));
     found.map_or_else(|| unknown_name_result(desired, namespace, &networks, name), LookupResult::Addresses)
 }
 
@@ -48,7 +48,7 @@ fn unknown_name_result(
     let has_servers = desired.local.resolvers.get(namespace).is_some_and(|resolver| !resolver.upstream.is_empty());
     if !has_servers && !networks.is_empty() && networks.iter().all(|network| network.internal) {
         LookupResult::Unreachable
-    } else if desired.managers_are_silent && may_be_of_swarm(networks, name) {
+    } else if desired.managers_are_silent && may_be_swarm_name(networks, name) {
         LookupResult::Unsure
     } else {
         LookupResult::Foreign
@@ -56,14 +56,14 @@ fn unknown_name_result(
 }
 
 /// Whether `name` could be that of a service or container on one of the overlays in `networks`.
-fn may_be_of_swarm(networks: &[&DesiredNetwork], name: &str) -> bool {
+fn may_be_swarm_name(networks: &[&DesiredNetwork], name: &str) -> bool {
     let name = name.strip_prefix(TASKS_PREFIX).unwrap_or(name);
     let mut overlays = networks.iter().filter(|network| matches!(network.kind, NetworkKind::Overlay { .. }));
     overlays.any(|network| !name.contains('.') || name.ends_with(&format!(".{}", network.name.to_ascii_lowercase())))
 }
 
 /// Returns the namespace's networks that have DNS, swarm networks first.
-fn networks_of<'a>(desired: &'a DesiredState, namespace: &Path) -> Vec<&'a DesiredNetwork> {
+fn dns_enabled_networks<'a>(desired: &'a DesiredState, namespace: &Path) -> Vec<&'a DesiredNetwork> {
     let attachments = desired.local.endpoints.iter().filter(|endpoint| endpoint.netns == namespace);
     let mut networks: Vec<_> = attachments
         .filter_map(|attachment| desired.network(&attachment.network))
@@ -74,7 +74,11 @@ fn networks_of<'a>(desired: &'a DesiredState, namespace: &Path) -> Vec<&'a Desir
 }
 
 /// Looks up a name of the form `NAME.NETWORK`, where both parts may contain dots.
-fn lookup_qualified(desired: &DesiredState, networks: &[&DesiredNetwork], name: &str) -> Option<Vec<IpAddr>> {
+fn lookup_network_qualified_name(
+    desired: &DesiredState,
+    networks: &[&DesiredNetwork],
+    name: &str,
+) -> Option<Vec<IpAddr>> {
     name.match_indices('.').find_map(|(dot, _)| {
         let host = &name[..dot];
         let network_name = &name[dot + 1..];
@@ -89,11 +93,11 @@ fn lookup_on_network(desired: &DesiredState, network: &DesiredNetwork, name: &st
     if name.is_empty() {
         return None;
     }
-    service_addresses(desired, network, name).or_else(|| endpoint_addresses(desired, network, name))
+    lookup_service_addresses(desired, network, name).or_else(|| lookup_endpoint_addresses(desired, network, name))
 }
 
-fn service_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
-    let services = || services_on(desired, network);
+fn lookup_service_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
+    let services = || services_on_network(desired, network);
     let is_called = |service: &DesiredService, name: &str| {
         service.name.eq_ignore_ascii_case(name) || service.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
     };
@@ -114,27 +118,30 @@ fn service_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &st
     {
         return Some(services().filter(|other| is_called(other, service)).flat_map(running_task_addresses).collect());
     }
-    let has_name = |backend: &&Backend| {
+    let has_name = |backend: &&ServiceBackend| {
         let mut own = std::iter::once(&backend.name).chain(&backend.aliases);
         own.any(|own| own.eq_ignore_ascii_case(name))
     };
-    let tasks: Vec<&Backend> = services().flat_map(|service| &service.backends).filter(has_name).collect();
+    let tasks: Vec<&ServiceBackend> = services().flat_map(|service| &service.backends).filter(has_name).collect();
     // A task and the one that it replaces may have the same host name.
     let any_running = tasks.iter().any(|task| task.weight > 0);
     let meant = tasks.iter().filter(|task| task.weight > 0 || !any_running);
     (!tasks.is_empty()).then(|| meant.map(|task| task.address).collect())
 }
 
-fn services_on<'a>(desired: &'a DesiredState, network: &'a DesiredNetwork) -> impl Iterator<Item = &'a DesiredService> {
+fn services_on_network<'a>(
+    desired: &'a DesiredState,
+    network: &'a DesiredNetwork,
+) -> impl Iterator<Item = &'a DesiredService> {
     desired.cluster.services.iter().filter(move |service| service.network == network.id)
 }
 
 /// The addresses of the tasks that take new connections.
 fn running_task_addresses(service: &DesiredService) -> impl Iterator<Item = IpAddr> {
-    service.backends.iter().filter(|backend: &&Backend| backend.weight > 0).map(|backend| backend.address)
+    service.backends.iter().filter(|backend: &&ServiceBackend| backend.weight > 0).map(|backend| backend.address)
 }
 
-fn endpoint_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
+fn lookup_endpoint_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {
     let is_called = |endpoint: &&DesiredEndpoint| {
         endpoint.network == network.id && endpoint.dns_names.iter().any(|other| other.eq_ignore_ascii_case(name))
     };
@@ -150,12 +157,12 @@ fn reverse_lookup(desired: &DesiredState, networks: &[&DesiredNetwork], address:
         });
         let of_endpoint = || endpoint.and_then(|endpoint| endpoint.dns_names.first().cloned());
         let of_service = || {
-            services_on(desired, network)
+            services_on_network(desired, network)
                 .find(|service| service.vips().any(|vip| vip == address))
                 .map(|service| service.name.clone())
         };
         let of_backend = || {
-            let mut backends = services_on(desired, network).flat_map(|service| &service.backends);
+            let mut backends = services_on_network(desired, network).flat_map(|service| &service.backends);
             let backend = backends.find(|backend| backend.address == address && !backend.name.is_empty())?;
             Some(backend.name.clone())
         };
@@ -186,10 +193,10 @@ fn parse_reverse_name(name: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dns::testing;
+    use crate::dns::test_fixture;
 
     fn world() -> DesiredState {
-        let (local, cluster) = testing::world();
+        let (local, cluster) = test_fixture::sample_network_state();
         DesiredState { local, cluster, ..DesiredState::default() }
     }
 
@@ -198,7 +205,7 @@ mod tests {
     }
 
     fn check_in(world: &DesiredState, namespace: &str, name: &str, expect: &str) {
-        let text = match lookup(world, Path::new(namespace), name) {
+        let text = match lookup_name(world, Path::new(namespace), name) {
             LookupResult::Addresses(list) => list.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
             LookupResult::Name(name) => name,
             other => format!("{other:?}"),

@@ -1,7 +1,7 @@
 //! DNS message handling: turns a query's bytes into a response, or a decision to forward it. Handles arbitrary input.
 
-use super::lookup::{LookupResult, lookup};
-use crate::desired::DesiredState;
+use super::lookup::{LookupResult, lookup_name};
+use crate::desired_state::DesiredState;
 use rand::seq::SliceRandom;
 use simple_dns::rdata::{A, AAAA, OPT, PTR, RData};
 use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, ResourceRecord, TYPE};
@@ -24,7 +24,7 @@ const RECORD_LENGTH_MIN: usize = 16;
 
 /// The transport of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Transport {
+pub enum DnsTransport {
     Udp,
     Tcp,
 }
@@ -43,13 +43,13 @@ pub enum QueryOutcome {
 }
 
 /// Handles a query from a container's namespace.
-pub fn answer(desired: &DesiredState, namespace: &Path, query: &[u8], transport: Transport) -> QueryOutcome {
+pub fn handle_query(desired: &DesiredState, namespace: &Path, query: &[u8], transport: DnsTransport) -> QueryOutcome {
     let is_query = query.get(2).is_some_and(|flags| flags & 0x80 == 0);
     if query.len() < HEADER_LENGTH || !is_query {
         return QueryOutcome::Ignore;
     }
     let Ok(packet) = Packet::parse(query) else {
-        return handle_unparsed(query);
+        return handle_unparsable_query(query);
     };
     let [question] = packet.questions.as_slice() else {
         return build_reply(&packet, RCODE::FormatError, Vec::new(), transport);
@@ -61,7 +61,7 @@ pub fn answer(desired: &DesiredState, namespace: &Path, query: &[u8], transport:
         return QueryOutcome::Forward { may_be_ours: false };
     }
     let name = question.qname.to_string().to_ascii_lowercase();
-    match lookup(desired, namespace, name.trim_end_matches('.')) {
+    match lookup_name(desired, namespace, name.trim_end_matches('.')) {
         LookupResult::Addresses(mut addresses) => {
             addresses.shuffle(&mut rand::rng());
             let records = addresses.into_iter().filter_map(|address| address_record(question, address));
@@ -80,7 +80,7 @@ pub fn answer(desired: &DesiredState, namespace: &Path, query: &[u8], transport:
 
 /// Handles a DNS packet that cannot be parsed. If it starts like a query, it is forwarded, because the upstream server
 /// may understand its record type. Otherwise it is ignored.
-fn handle_unparsed(query: &[u8]) -> QueryOutcome {
+fn handle_unparsable_query(query: &[u8]) -> QueryOutcome {
     let operation = query[2] & 0x78;
     let questions = &query[4..6];
     let begins_with_name = query.get(HEADER_LENGTH).is_some_and(|length| *length <= LABEL_LENGTH_MAX);
@@ -94,7 +94,7 @@ pub fn is_nxdomain(reply: &[u8]) -> bool {
 }
 
 /// Builds a SERVFAIL response, or returns no bytes if the input is not a query.
-pub fn server_failure(query: &[u8]) -> Vec<u8> {
+pub fn build_servfail_response(query: &[u8]) -> Vec<u8> {
     let Some(header) = query.get(..HEADER_LENGTH) else { return Vec::new() };
     // The question may be unparseable, so fall back to a header-only response.
     let mut failure = header.to_vec();
@@ -102,7 +102,7 @@ pub fn server_failure(query: &[u8]) -> Vec<u8> {
     failure[3] = 0x80 | 2;
     failure[4..].fill(0);
     match Packet::parse(query) {
-        Ok(packet) => match build_reply(&packet, RCODE::ServerFailure, Vec::new(), Transport::Udp) {
+        Ok(packet) => match build_reply(&packet, RCODE::ServerFailure, Vec::new(), DnsTransport::Udp) {
             QueryOutcome::Reply(bytes) => bytes,
             _ => failure,
         },
@@ -132,12 +132,12 @@ fn build_reply(
     query: &Packet<'_>,
     code: RCODE,
     mut records: Vec<ResourceRecord<'_>>,
-    transport: Transport,
+    transport: DnsTransport,
 ) -> QueryOutcome {
     let limit = match (transport, query.opt()) {
-        (Transport::Tcp, _) => usize::from(u16::MAX),
-        (Transport::Udp, None) => UDP_LENGTH_DEFAULT,
-        (Transport::Udp, Some(extension)) => {
+        (DnsTransport::Tcp, _) => usize::from(u16::MAX),
+        (DnsTransport::Udp, None) => UDP_LENGTH_DEFAULT,
+        (DnsTransport::Udp, Some(extension)) => {
             usize::from(extension.udp_packet_size).clamp(UDP_LENGTH_DEFAULT, UDP_LENGTH_MAX)
         }
     };
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
     use skep_model::id::{ContainerId, EndpointId, NetworkId};
-    use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, NetworkKind};
+    use skep_model::network_state::{DesiredEndpoint, DesiredNetwork, NetworkKind};
 
     fn world(count: u8) -> DesiredState {
         let mut desired = DesiredState::default();
@@ -231,12 +231,12 @@ mod tests {
         packet.build_bytes_vec().unwrap()
     }
 
-    fn ask(desired: &DesiredState, query: &[u8], transport: Transport) -> QueryOutcome {
-        answer(desired, Path::new("/one"), query, transport)
+    fn ask(desired: &DesiredState, query: &[u8], transport: DnsTransport) -> QueryOutcome {
+        handle_query(desired, Path::new("/one"), query, transport)
     }
 
     fn check(count: u8, name: &str, kind: TYPE, expect: (RCODE, usize, bool)) {
-        let QueryOutcome::Reply(bytes) = ask(&world(count), &query(name, kind), Transport::Udp) else {
+        let QueryOutcome::Reply(bytes) = ask(&world(count), &query(name, kind), DnsTransport::Udp) else {
             panic!("no reply")
         };
         let packet = Packet::parse(&bytes).unwrap();
@@ -251,7 +251,7 @@ mod tests {
         check(1, "one", TYPE::AAAA, (RCODE::NoError, 0, false));
         check(1, "one", TYPE::MX, (RCODE::NoError, 0, false));
         check(1, "1.0.0.10.in-addr.arpa", TYPE::PTR, (RCODE::NoError, 1, false));
-        let foreign = ask(&world(1), &query("example.com", TYPE::A), Transport::Udp);
+        let foreign = ask(&world(1), &query("example.com", TYPE::A), DnsTransport::Udp);
         assert_eq!(foreign, QueryOutcome::Forward { may_be_ours: false });
     }
 
@@ -260,7 +260,7 @@ mod tests {
         check(30, "one", TYPE::A, (RCODE::NoError, 30, false));
         check(31, "one", TYPE::A, (RCODE::NoError, 30, true));
         check(100, "one", TYPE::A, (RCODE::NoError, 30, true));
-        let QueryOutcome::Reply(bytes) = ask(&world(100), &query("one", TYPE::A), Transport::Tcp) else {
+        let QueryOutcome::Reply(bytes) = ask(&world(100), &query("one", TYPE::A), DnsTransport::Tcp) else {
             panic!("no reply")
         };
         assert_eq!(Packet::parse(&bytes).unwrap().answers.len(), 100);
@@ -271,7 +271,7 @@ mod tests {
         let query = query("x", TYPE::A);
         let query = Packet::parse(&query).unwrap();
         for (code, expect) in [(RCODE::NameError, true), (RCODE::NoError, false), (RCODE::ServerFailure, false)] {
-            let QueryOutcome::Reply(bytes) = build_reply(&query, code, Vec::new(), Transport::Udp) else {
+            let QueryOutcome::Reply(bytes) = build_reply(&query, code, Vec::new(), DnsTransport::Udp) else {
                 panic!("no reply")
             };
             assert_eq!(is_nxdomain(&bytes), expect);
@@ -280,18 +280,18 @@ mod tests {
 
     #[test]
     fn a_failure_repeats_the_question() {
-        let bytes = server_failure(&query("example.com", TYPE::A));
+        let bytes = build_servfail_response(&query("example.com", TYPE::A));
         let packet = Packet::parse(&bytes).unwrap();
         assert_eq!((packet.id(), packet.rcode(), packet.questions.len()), (7, RCODE::ServerFailure, 1));
-        assert!(server_failure(b"short").is_empty());
+        assert!(build_servfail_response(b"short").is_empty());
     }
 
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..600)) {
             let world = world(3);
-            ask(&world, &bytes, Transport::Udp);
-            server_failure(&bytes);
+            ask(&world, &bytes, DnsTransport::Udp);
+            build_servfail_response(&bytes);
         }
 
         #[test]
@@ -300,8 +300,8 @@ mod tests {
             let position = position % bytes.len();
             bytes[position] = value;
             bytes.truncate(bytes.len() - cut.min(bytes.len()));
-            ask(&world(3), &bytes, Transport::Tcp);
-            server_failure(&bytes);
+            ask(&world(3), &bytes, DnsTransport::Tcp);
+            build_servfail_response(&bytes);
         }
     }
 }

@@ -1,20 +1,20 @@
 //! The embedded resolver: one for each container namespace, on sockets that live in
 //! that namespace.
 
-mod dedup;
-pub mod forward;
+pub mod forwarder;
 pub mod lookup;
 pub mod message;
-mod serve;
+mod query_dedup;
+mod server;
 #[cfg(test)]
-mod testing;
+mod test_fixture;
 
-use crate::desired::DesiredState;
-use crate::kernel::netns::Namespace;
-use crate::rules::resolver::ADDRESS;
-use crate::sockets;
-use skep_model::netstate::NetdCounters;
+use crate::desired_state::DesiredState;
+use crate::kernel::netns::NetworkNamespace;
+use crate::rules::dns_redirect::ADDRESS;
+use crate::socket_helpers;
 use skep_model::network::Protocol;
+use skep_model::network_state::NetdCounters;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -30,7 +30,7 @@ const TCP_BACKLOG: i32 = 16;
 const PORT_ATTEMPTS_MAX: usize = 16;
 
 /// The running DNS resolvers, one per container namespace.
-pub struct Resolvers {
+pub struct DnsResolvers {
     runtime: Handle,
     desired: Arc<RwLock<DesiredState>>,
     open: BTreeMap<PathBuf, ResolverTask>,
@@ -54,7 +54,7 @@ impl Drop for ResolverTask {
     }
 }
 
-impl Resolvers {
+impl DnsResolvers {
     pub fn new(runtime: Handle, desired: Arc<RwLock<DesiredState>>) -> Self {
         Self { runtime, desired, open: BTreeMap::new(), counters: Arc::default() }
     }
@@ -69,7 +69,7 @@ impl Resolvers {
         }
     }
 
-    pub fn is_open(&self, namespace: &Path) -> bool {
+    pub fn is_running_in_namespace(&self, namespace: &Path) -> bool {
         self.open.contains_key(namespace)
     }
 
@@ -77,46 +77,46 @@ impl Resolvers {
     ///
     /// # Errors
     /// `NotFound` if the namespace is gone, otherwise the system call's error.
-    pub fn open(&mut self, path: &Path, preferred: Option<u16>) -> io::Result<u16> {
-        let namespace = Namespace::open(path)?.ok_or(io::ErrorKind::NotFound)?;
-        let (udp, tcp) = namespace.run(|| {
+    pub fn start_in_namespace(&mut self, path: &Path, preferred: Option<u16>) -> io::Result<u16> {
+        let namespace = NetworkNamespace::open(path)?.ok_or(io::ErrorKind::NotFound)?;
+        let (udp, tcp) = namespace.run_inside(|| {
             // A socket bound while loopback is down would respond from another address.
-            crate::kernel::namespace_handle::loopback_up()?;
-            listen(preferred)
+            crate::kernel::namespace_handle::bring_loopback_up()?;
+            bind_preferred_or_free_port(preferred)
         })?;
         let port = udp.local_addr()?.port();
-        let view = serve::ResolverContext::new(self.desired.clone(), path.to_owned(), self.counters.clone());
-        let task = self.runtime.spawn(serve::serve(view, udp, tcp));
+        let view = server::ResolverContext::new(self.desired.clone(), path.to_owned(), self.counters.clone());
+        let task = self.runtime.spawn(server::serve_dns(view, udp, tcp));
         self.open.insert(path.to_owned(), ResolverTask(task));
         Ok(port)
     }
 
     /// Stops the resolvers of all namespaces not in `paths`.
-    pub fn retain(&mut self, paths: &BTreeSet<PathBuf>) {
+    pub fn retain_namespaces(&mut self, paths: &BTreeSet<PathBuf>) {
         self.open.retain(|path, _| paths.contains(path));
     }
 }
 
-fn listen(preferred: Option<u16>) -> io::Result<(UdpSocket, TcpListener)> {
+fn bind_preferred_or_free_port(preferred: Option<u16>) -> io::Result<(UdpSocket, TcpListener)> {
     if let Some(port) = preferred
-        && let Ok(sockets) = listen_on(port)
+        && let Ok(sockets) = bind_udp_and_tcp(port)
     {
         return Ok(sockets);
     }
-    let mut outcome = listen_on(0);
+    let mut outcome = bind_udp_and_tcp(0);
     for _ in 1..PORT_ATTEMPTS_MAX {
         if outcome.is_ok() {
             break;
         }
-        outcome = listen_on(0);
+        outcome = bind_udp_and_tcp(0);
     }
     outcome
 }
 
-fn listen_on(port: u16) -> io::Result<(UdpSocket, TcpListener)> {
+fn bind_udp_and_tcp(port: u16) -> io::Result<(UdpSocket, TcpListener)> {
     let address = |port| SocketAddr::new(ADDRESS.into(), port);
-    let udp = UdpSocket::from(sockets::bind_exclusive(Protocol::Udp, address(port), None)?);
+    let udp = UdpSocket::from(socket_helpers::bind_exclusive(Protocol::Udp, address(port), None)?);
     let port = udp.local_addr()?.port();
-    let tcp = TcpListener::from(sockets::bind_exclusive(Protocol::Tcp, address(port), Some(TCP_BACKLOG))?);
+    let tcp = TcpListener::from(socket_helpers::bind_exclusive(Protocol::Tcp, address(port), Some(TCP_BACKLOG))?);
     Ok((udp, tcp))
 }

@@ -1,4 +1,4 @@
 //! The IPVS table as plain values, and its netlink messages. Pure.
 
-pub mod message;
+pub mod netlink_messages;
 pub mod table;

@@ -1,7 +1,7 @@
 //! A background thread for kernel operations that take milliseconds and whose result no caller waits for.
 
 use super::namespace_handle::ConntrackSocket;
-use crate::kernel::conntrack::{StaleFlows, flush_udp};
+use crate::kernel::conntrack::{StaleFlowFilter, delete_stale_udp_flows};
 use crate::kernel::namespace_handle::NamespaceHandle;
 use std::collections::BTreeSet;
 use std::io;
@@ -16,18 +16,18 @@ const JOBS_MAX: usize = 64;
 /// limits CPU use, because the kernel scans its whole table for each deletion, which takes milliseconds.
 const PAUSE_FACTOR: u32 = 4;
 
-enum Job {
+enum BackgroundJob {
     /// Closes a namespace's netlink sockets. This is slow after a ruleset change: closing blocks until no CPU uses the
     /// old rules, and blocks other ruleset changes meanwhile.
     Close(NamespaceHandle),
     /// Deletes conntrack entries. This is slow because the kernel scans the entries of all namespaces to find those of
     /// one.
-    Forget { flows: ConntrackSocket, stale: BTreeSet<StaleFlows> },
+    Forget { flows: ConntrackSocket, stale: BTreeSet<StaleFlowFilter> },
 }
 
 /// Handle to the background thread, which runs jobs soon after they are queued and batches similar ones.
 pub struct BackgroundJobs {
-    jobs: SyncSender<Job>,
+    jobs: SyncSender<BackgroundJob>,
 }
 
 impl BackgroundJobs {
@@ -37,20 +37,23 @@ impl BackgroundJobs {
     /// The thread cannot be spawned.
     pub fn start() -> io::Result<Self> {
         let (jobs, queue) = sync_channel(JOBS_MAX);
-        std::thread::Builder::new().name("later".into()).stack_size(256 * 1024).spawn(move || run(&queue))?;
+        std::thread::Builder::new()
+            .name("later".into())
+            .stack_size(256 * 1024)
+            .spawn(move || run_job_thread(&queue))?;
         Ok(Self { jobs })
     }
 
-    pub fn close(&self, netns: NamespaceHandle) {
-        self.add(Job::Close(netns));
+    pub fn queue_namespace_close(&self, netns: NamespaceHandle) {
+        self.enqueue(BackgroundJob::Close(netns));
     }
 
     /// Queues the deletion of these UDP conntrack entries.
-    pub fn forget(&self, flows: ConntrackSocket, stale: BTreeSet<StaleFlows>) {
-        self.add(Job::Forget { flows, stale });
+    pub fn queue_conntrack_deletion(&self, flows: ConntrackSocket, stale: BTreeSet<StaleFlowFilter>) {
+        self.enqueue(BackgroundJob::Forget { flows, stale });
     }
 
-    fn add(&self, job: Job) {
+    fn enqueue(&self, job: BackgroundJob) {
         // Sending cannot fail: the thread exits only when this sender is dropped.
         let _ = self.jobs.send(job);
     }
@@ -58,10 +61,10 @@ impl BackgroundJobs {
 
 /// Conntrack entries waiting to be deleted, grouped by network namespace.
 #[derive(Default)]
-struct PendingFlowDeletions(Vec<(ConntrackSocket, BTreeSet<StaleFlows>)>);
+struct PendingFlowDeletions(Vec<(ConntrackSocket, BTreeSet<StaleFlowFilter>)>);
 
 impl PendingFlowDeletions {
-    fn add(&mut self, flows: ConntrackSocket, stale: BTreeSet<StaleFlows>) {
+    fn add(&mut self, flows: ConntrackSocket, stale: BTreeSet<StaleFlowFilter>) {
         match self.0.iter_mut().find(|(known, _)| Arc::ptr_eq(known, &flows)) {
             Some((_, known)) => known.extend(stale),
             None => self.0.push((flows, stale)),
@@ -71,14 +74,14 @@ impl PendingFlowDeletions {
     fn flush(&mut self) {
         for (flows, stale) in self.0.drain(..) {
             let mut socket = flows.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Err(error) = flush_udp(&mut socket, &stale) {
+            if let Err(error) = delete_stale_udp_flows(&mut socket, &stale) {
                 tracing::warn!(%error, "cannot delete stale conntrack entries");
             }
         }
     }
 }
 
-fn run(queue: &Receiver<Job>) {
+fn run_job_thread(queue: &Receiver<BackgroundJob>) {
     let mut forgotten = PendingFlowDeletions::default();
     let mut rested_at = Instant::now();
     loop {
@@ -89,8 +92,8 @@ fn run(queue: &Receiver<Job>) {
             queue.recv_timeout(rest)
         };
         match job {
-            Ok(Job::Close(netns)) => drop(netns),
-            Ok(Job::Forget { flows, stale }) => forgotten.add(flows, stale),
+            Ok(BackgroundJob::Close(netns)) => drop(netns),
+            Ok(BackgroundJob::Forget { flows, stale }) => forgotten.add(flows, stale),
             Err(reason) => {
                 let begin = Instant::now();
                 forgotten.flush();

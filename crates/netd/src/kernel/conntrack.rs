@@ -1,12 +1,12 @@
 //! Reads conntrack flows and deletes stale UDP ones. Otherwise the kernel would keep sending a client's datagrams to
 //! the old destination for as long as they arrive.
 
-use crate::kernel::netlink::{Request, Response, Socket};
-use crate::kernel::rtnl::parse_ip;
-use crate::mesh::is_hop_address;
-use crate::nft::expression::{Family, PROTOCOL_UDP};
-use crate::nlattr::{Attrs, attributes, be32};
-use crate::sockets::any;
+use crate::kernel::netlink::{NetlinkRequest, NetlinkResponse, NetlinkSocket};
+use crate::kernel::rtnetlink_codec::parse_ip;
+use crate::nft::expression::{IpFamily, PROTOCOL_UDP};
+use crate::nlattr::{NetlinkAttrWriter, decode_u32_be, parse_attribute_map};
+use crate::routing_mesh::is_mesh_address;
+use crate::socket_helpers::wildcard_address;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use std::collections::BTreeSet;
 use std::io;
@@ -29,7 +29,7 @@ const DELETIONS_PER_SEND: usize = 64;
 
 /// Selects flows by an address and optionally a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum StaleFlows {
+pub enum StaleFlowFilter {
     /// Flows that were translated to this destination.
     TranslatedTo(IpAddr, Option<u16>),
     /// Flows to this destination that were not NATed. The address `0.0.0.0` or `::` matches any destination address.
@@ -40,9 +40,9 @@ pub enum StaleFlows {
 ///
 /// # Errors
 /// A netlink request failed; a flow that ended by itself meanwhile is no error.
-pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<StaleFlows>) -> io::Result<usize> {
-    let flows = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
-    let deletions: Vec<_> = flows.iter().filter_map(|flow| delete_request(flow, stale)).collect();
+pub fn delete_stale_udp_flows(socket: &mut NetlinkSocket, stale: &BTreeSet<StaleFlowFilter>) -> io::Result<usize> {
+    let flows = socket.dump(&NetlinkRequest::new(SUBSYSTEM | GET, 0, &[0; HEADER], &NetlinkAttrWriter::new()))?;
+    let deletions: Vec<_> = flows.iter().filter_map(|flow| delete_request_if_stale(flow, stale)).collect();
     let mut deleted = 0;
     for batch in deletions.chunks(DELETIONS_PER_SEND) {
         for outcome in socket.send_all(batch)? {
@@ -58,7 +58,7 @@ pub fn flush_udp(socket: &mut Socket, stale: &BTreeSet<StaleFlows>) -> io::Resul
 
 /// A conntrack flow. Its original destination and reply source differ if it was NATed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Flow {
+pub struct ConntrackFlow {
     pub protocol: u8,
     status: u32,
     /// The original destination.
@@ -71,8 +71,8 @@ pub struct Flow {
 ///
 /// # Errors
 /// A system call failed.
-pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
-    let responses = socket.dump(&Request::new(SUBSYSTEM | GET, 0, &[0; HEADER], &Attrs::new()))?;
+pub fn list_dnat_flows(socket: &mut NetlinkSocket) -> io::Result<Vec<ConntrackFlow>> {
+    let responses = socket.dump(&NetlinkRequest::new(SUBSYSTEM | GET, 0, &[0; HEADER], &NetlinkAttrWriter::new()))?;
     Ok(responses.iter().filter_map(parse_flow).filter(|flow| flow.original_destination != flow.reply_source).collect())
 }
 
@@ -81,25 +81,25 @@ pub fn flows(socket: &mut Socket) -> io::Result<Vec<Flow>> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn to_published_ports() -> io::Result<Vec<Flow>> {
-    let mut flows = flows(&mut Socket::open(NETLINK_NETFILTER)?)?;
-    flows.retain(|flow| !is_hop_address(flow.original_destination.ip()));
+pub fn list_flows_to_published_ports() -> io::Result<Vec<ConntrackFlow>> {
+    let mut flows = list_dnat_flows(&mut NetlinkSocket::open(NETLINK_NETFILTER)?)?;
+    flows.retain(|flow| !is_mesh_address(flow.original_destination.ip()));
     Ok(flows)
 }
 
-fn parse_flow(response: &Response) -> Option<Flow> {
-    let found = attributes(&response.body, HEADER);
-    let status = be32(found.get(&STATUS)?)?;
-    let original = attributes(found.get(&TUPLE_ORIGINAL)?, 0);
-    let reply = attributes(found.get(&TUPLE_REPLY)?, 0);
-    let protocol = *attributes(original.get(&2)?, 0).get(&1)?.first()?;
+fn parse_flow(response: &NetlinkResponse) -> Option<ConntrackFlow> {
+    let found = parse_attribute_map(&response.body, HEADER);
+    let status = decode_u32_be(found.get(&STATUS)?)?;
+    let original = parse_attribute_map(found.get(&TUPLE_ORIGINAL)?, 0);
+    let reply = parse_attribute_map(found.get(&TUPLE_REPLY)?, 0);
+    let protocol = *parse_attribute_map(original.get(&2)?, 0).get(&1)?.first()?;
     let socket = |tuple: &std::collections::BTreeMap<u16, &[u8]>, v4: u16, v6: u16, port: u16| {
-        let addresses = attributes(tuple.get(&1)?, 0);
+        let addresses = parse_attribute_map(tuple.get(&1)?, 0);
         let address = parse_ip(addresses.get(&v4).or_else(|| addresses.get(&v6))?)?;
-        let ports = attributes(tuple.get(&2)?, 0);
+        let ports = parse_attribute_map(tuple.get(&2)?, 0);
         Some(SocketAddr::new(address, u16::from_be_bytes(ports.get(&port)?.get(..2)?.try_into().ok()?)))
     };
-    Some(Flow {
+    Some(ConntrackFlow {
         protocol,
         status,
         original_destination: socket(&original, 2, 4, 3)?,
@@ -107,52 +107,56 @@ fn parse_flow(response: &Response) -> Option<Flow> {
     })
 }
 
-impl Flow {
+impl ConntrackFlow {
     /// Whether conntrack has seen a packet in the reply direction.
-    pub fn is_answered(&self) -> bool {
+    pub fn has_seen_reply(&self) -> bool {
         self.status & STATUS_SEEN_REPLY != 0
     }
 
-    fn is_one_of(&self, stale: &BTreeSet<StaleFlows>) -> bool {
+    fn matches_any_filter(&self, stale: &BTreeSet<StaleFlowFilter>) -> bool {
         let original_destination = self.original_destination;
         let reply_source = self.reply_source;
         if self.status & STATUS_DNAT != 0 {
             return [None, Some(reply_source.port())]
                 .iter()
-                .any(|port| stale.contains(&StaleFlows::TranslatedTo(reply_source.ip(), *port)));
+                .any(|port| stale.contains(&StaleFlowFilter::TranslatedTo(reply_source.ip(), *port)));
         }
         // Flows balanced by IPVS also have a different reply source.
         let is_led = self.status & STATUS_SNAT != 0 || original_destination != reply_source;
         let names = [
             (original_destination.ip(), None),
             (original_destination.ip(), Some(original_destination.port())),
-            (any(Family::of(original_destination.ip())), Some(original_destination.port())),
+            (wildcard_address(IpFamily::from_address(original_destination.ip())), Some(original_destination.port())),
         ];
-        !is_led && names.iter().any(|(address, port)| stale.contains(&StaleFlows::UntranslatedTo(*address, *port)))
+        !is_led && names.iter().any(|(address, port)| stale.contains(&StaleFlowFilter::UntranslatedTo(*address, *port)))
     }
 }
 
-fn delete_request(response: &Response, stale: &BTreeSet<StaleFlows>) -> Option<Request> {
-    parse_flow(response).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.is_one_of(stale))?;
+fn delete_request_if_stale(response: &NetlinkResponse, stale: &BTreeSet<StaleFlowFilter>) -> Option<NetlinkRequest> {
+    parse_flow(response).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.matches_any_filter(stale))?;
     let family = *response.body.first()?;
-    let found = attributes(&response.body, HEADER);
-    let mut a = Attrs::new();
-    a.bytes(TUPLE_ORIGINAL | NESTED, found.get(&TUPLE_ORIGINAL)?);
+    let found = parse_attribute_map(&response.body, HEADER);
+    let mut a = NetlinkAttrWriter::new();
+    a.put_bytes(TUPLE_ORIGINAL | NESTED, found.get(&TUPLE_ORIGINAL)?);
     if let Some(zone) = found.get(&ZONE) {
-        a.bytes(ZONE, zone);
+        a.put_bytes(ZONE, zone);
     }
-    Some(Request::new(SUBSYSTEM | DELETE, 0, &[family, 0, 0, 0], &a))
+    Some(NetlinkRequest::new(SUBSYSTEM | DELETE, 0, &[family, 0, 0, 0], &a))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn check(status: u32, reply_source: &str, stale: StaleFlows, expect: bool) {
+    fn check(status: u32, reply_source: &str, stale: StaleFlowFilter, expect: bool) {
         let original_destination = "10.0.1.100:53".parse().unwrap();
-        let flow =
-            Flow { protocol: PROTOCOL_UDP, status, original_destination, reply_source: reply_source.parse().unwrap() };
-        assert_eq!(flow.is_one_of(&[stale].into()), expect, "{flow:?} {stale:?}");
+        let flow = ConntrackFlow {
+            protocol: PROTOCOL_UDP,
+            status,
+            original_destination,
+            reply_source: reply_source.parse().unwrap(),
+        };
+        assert_eq!(flow.matches_any_filter(&[stale].into()), expect, "{flow:?} {stale:?}");
     }
 
     #[test]
@@ -160,13 +164,13 @@ mod tests {
         let (vip, backend, all): (IpAddr, IpAddr, IpAddr) =
             ("10.0.1.100".parse().unwrap(), "10.0.1.7".parse().unwrap(), "0.0.0.0".parse().unwrap());
         for (port, expect) in [(None, true), (Some(53), true), (Some(54), false)] {
-            check(STATUS_DNAT, "10.0.1.7:53", StaleFlows::TranslatedTo(backend, port), expect);
-            check(0, "10.0.1.100:53", StaleFlows::UntranslatedTo(vip, port), expect);
+            check(STATUS_DNAT, "10.0.1.7:53", StaleFlowFilter::TranslatedTo(backend, port), expect);
+            check(0, "10.0.1.100:53", StaleFlowFilter::UntranslatedTo(vip, port), expect);
         }
-        check(0, "10.0.1.100:53", StaleFlows::UntranslatedTo(all, Some(53)), true);
+        check(0, "10.0.1.100:53", StaleFlowFilter::UntranslatedTo(all, Some(53)), true);
         // A flow that was already translated is kept.
-        check(STATUS_DNAT, "10.0.1.7:53", StaleFlows::UntranslatedTo(vip, None), false);
-        check(0, "10.0.1.7:53", StaleFlows::UntranslatedTo(vip, None), false);
-        check(STATUS_SNAT, "10.0.1.100:53", StaleFlows::UntranslatedTo(all, Some(53)), false);
+        check(STATUS_DNAT, "10.0.1.7:53", StaleFlowFilter::UntranslatedTo(vip, None), false);
+        check(0, "10.0.1.7:53", StaleFlowFilter::UntranslatedTo(vip, None), false);
+        check(STATUS_SNAT, "10.0.1.100:53", StaleFlowFilter::UntranslatedTo(all, Some(53)), false);
     }
 }

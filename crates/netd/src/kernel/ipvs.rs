@@ -1,11 +1,13 @@
 //! IPVS of one namespace over generic netlink: reads its table and applies changes.
 
-use crate::ipvs::message;
-use crate::ipvs::table::{Balanced, Change, Destination, ObservedIpvs, Service, Timeouts};
+use crate::ipvs::netlink_messages;
+use crate::ipvs::table::{
+    ConnectionTimeouts, IpvsChange, IpvsDestination, IpvsServiceConfig, IpvsServiceId, ObservedIpvs,
+};
 use crate::kernel::namespace_handle::NamespaceHandle;
-use crate::kernel::netlink::{Request, Socket};
+use crate::kernel::netlink::{NetlinkRequest, NetlinkSocket};
 use crate::kernel::sysctl;
-use crate::nlattr::{Attrs, attributes};
+use crate::nlattr::{NetlinkAttrWriter, parse_attribute_map};
 use netlink_sys::protocols::NETLINK_GENERIC;
 use std::io;
 use std::path::Path;
@@ -24,10 +26,10 @@ const LOADED: &str = "/proc/thread-self/net/ip_vs";
 ///
 /// # Errors
 /// Generic netlink cannot be queried.
-pub fn is_usable() -> io::Result<bool> {
-    let known = resolve_family_id(&mut Socket::open(NETLINK_GENERIC)?)?.is_some();
+pub fn is_ipvs_usable() -> io::Result<bool> {
+    let known = resolve_ipvs_genl_family(&mut NetlinkSocket::open(NETLINK_GENERIC)?)?.is_some();
     // SNAT of balanced packets requires IPVS's conntrack integration.
-    Ok(known && sysctl::read("net/ipv4/vs/conntrack").is_some())
+    Ok(known && sysctl::read_sysctl("net/ipv4/vs/conntrack").is_some())
 }
 
 /// Reads a namespace's IPVS table, or returns `None` if the kernel has no IPVS. Unless `is_wanted` is set, also returns
@@ -35,13 +37,13 @@ pub fn is_usable() -> io::Result<bool> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn read(netns: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<ObservedIpvs>> {
-    netns.run(|| {
+pub fn read_namespace_ipvs(netns: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<ObservedIpvs>> {
+    netns.run_inside(|| {
         if !is_wanted && !Path::new(LOADED).exists() {
             return Ok(None);
         }
-        let mut socket = Socket::open(NETLINK_GENERIC)?;
-        let Some(family) = resolve_family_id(&mut socket)? else { return Ok(None) };
+        let mut socket = NetlinkSocket::open(NETLINK_GENERIC)?;
+        let Some(family) = resolve_ipvs_genl_family(&mut socket)? else { return Ok(None) };
         read_table(&mut socket, family).map(Some)
     })
 }
@@ -50,13 +52,17 @@ pub fn read(netns: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<Obser
 ///
 /// # Errors
 /// The first change that the kernel rejected. The others were still tried.
-pub fn apply(netns: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
-    netns.run(|| {
-        let mut socket = Socket::open(NETLINK_GENERIC)?;
-        let family = resolve_family_id(&mut socket)?.ok_or_else(|| io::Error::other("the kernel has no IPVS"))?;
+pub fn apply_ipvs_changes(netns: &NamespaceHandle, changes: &[IpvsChange]) -> io::Result<()> {
+    netns.run_inside(|| {
+        let mut socket = NetlinkSocket::open(NETLINK_GENERIC)?;
+        let family =
+            resolve_ipvs_genl_family(&mut socket)?.ok_or_else(|| io::Error::other("the kernel has no IPVS"))?;
         let mut outcome = Ok(());
         for part in changes.chunks(CHANGES_PER_CALL) {
-            let requests: Vec<Request> = part.iter().map(|change| request(family, message::encode(change))).collect();
+            let requests: Vec<NetlinkRequest> = part
+                .iter()
+                .map(|change| generic_netlink_request(family, netlink_messages::encode_change(change)))
+                .collect();
             for result in socket.send_all(&requests)? {
                 outcome = outcome.and(result);
             }
@@ -66,58 +72,63 @@ pub fn apply(netns: &NamespaceHandle, changes: &[Change]) -> io::Result<()> {
 }
 
 /// Returns the id of IPVS's generic netlink family, or `None` if there is none.
-fn resolve_family_id(socket: &mut Socket) -> io::Result<Option<u16>> {
-    let mut a = Attrs::new();
-    a.text(FAMILY_NAME, "IPVS");
-    let response = match socket.ask(&Request::new(GENERIC_CONTROL, 0, &[GET_FAMILY, 1, 0, 0], &a)) {
+fn resolve_ipvs_genl_family(socket: &mut NetlinkSocket) -> io::Result<Option<u16>> {
+    let mut a = NetlinkAttrWriter::new();
+    a.put_string(FAMILY_NAME, "IPVS");
+    let response = match socket.query_one(&NetlinkRequest::new(GENERIC_CONTROL, 0, &[GET_FAMILY, 1, 0, 0], &a)) {
         Ok(response) => response,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
     let number = |body: &[u8]| -> Option<u16> {
-        let found = attributes(body, CONTROL_HEADER);
+        let found = parse_attribute_map(body, CONTROL_HEADER);
         Some(u16::from_ne_bytes(found.get(&FAMILY_ID)?.get(..2)?.try_into().ok()?))
     };
     Ok(response.and_then(|response| number(&response.body)))
 }
 
-fn request(family: u16, body: Vec<u8>) -> Request {
-    Request { message_type: family, flags: 0, body }
+fn generic_netlink_request(family: u16, body: Vec<u8>) -> NetlinkRequest {
+    NetlinkRequest { message_type: family, flags: 0, body }
 }
 
-fn read_table(socket: &mut Socket, family: u16) -> io::Result<ObservedIpvs> {
+fn read_table(socket: &mut NetlinkSocket, family: u16) -> io::Result<ObservedIpvs> {
     let mut seen = ObservedIpvs { conntrack: conntrack_timeouts(), ..ObservedIpvs::default() };
-    for response in socket.dump(&request(family, message::services_query()))? {
-        let Some((service, by_source)) = message::decode_service(&response.body) else { continue };
+    for response in socket.dump(&generic_netlink_request(family, netlink_messages::build_services_query()))? {
+        let Some((service, by_source)) = netlink_messages::decode_service(&response.body) else { continue };
         if by_source.is_none() {
             seen.altered.insert(service);
         }
         let destinations = read_destinations(socket, family, service)?.into_iter().collect();
-        seen.services.insert(service, Balanced { by_source: by_source.unwrap_or_default(), destinations });
+        seen.services.insert(service, IpvsServiceConfig { by_source: by_source.unwrap_or_default(), destinations });
     }
-    let response = socket.ask(&request(family, message::timeouts_query()))?;
-    if let Some(timeouts) = response.and_then(|response| message::decode_timeouts(&response.body)) {
+    let response = socket.query_one(&generic_netlink_request(family, netlink_messages::build_timeouts_query()))?;
+    if let Some(timeouts) = response.and_then(|response| netlink_messages::decode_timeouts(&response.body)) {
         seen.timeouts = timeouts;
     }
     Ok(seen)
 }
 
-fn read_destinations(socket: &mut Socket, family: u16, service: Service) -> io::Result<Vec<(Destination, u32)>> {
-    let responses = socket.dump(&request(family, message::destinations_query(service)))?;
-    Ok(responses.iter().filter_map(|response| message::decode_destination(&response.body, service)).collect())
+fn read_destinations(
+    socket: &mut NetlinkSocket,
+    family: u16,
+    service: IpvsServiceId,
+) -> io::Result<Vec<(IpvsDestination, u32)>> {
+    let responses =
+        socket.dump(&generic_netlink_request(family, netlink_messages::build_destinations_query(service)))?;
+    Ok(responses.iter().filter_map(|response| netlink_messages::decode_destination(&response.body, service)).collect())
 }
 
 /// Reads the conntrack timeouts of the calling thread's namespace.
-fn conntrack_timeouts() -> Timeouts {
+fn conntrack_timeouts() -> ConnectionTimeouts {
     let read = |name: &str| {
-        let text = sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"));
+        let text = sysctl::read_sysctl(&format!("net/netfilter/nf_conntrack_{name}"));
         text.and_then(|text| text.parse::<u32>().ok())
     };
     let longest = |names: &[&str], default: u32| names.iter().filter_map(|name| read(name)).max().unwrap_or(default);
     let ends = ["tcp_timeout_fin_wait", "tcp_timeout_time_wait", "tcp_timeout_close_wait", "tcp_timeout_last_ack"];
-    Timeouts {
-        tcp_s: longest(&["tcp_timeout_established"], Timeouts::CONNTRACK.tcp_s),
-        tcp_end_s: longest(&ends, Timeouts::CONNTRACK.tcp_end_s),
-        udp_s: longest(&["udp_timeout_stream", "udp_timeout"], Timeouts::CONNTRACK.udp_s),
+    ConnectionTimeouts {
+        tcp_s: longest(&["tcp_timeout_established"], ConnectionTimeouts::CONNTRACK.tcp_s),
+        tcp_end_s: longest(&ends, ConnectionTimeouts::CONNTRACK.tcp_end_s),
+        udp_s: longest(&["udp_timeout_stream", "udp_timeout"], ConnectionTimeouts::CONNTRACK.udp_s),
     }
 }

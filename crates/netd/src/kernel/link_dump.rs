@@ -4,10 +4,10 @@
 //! newer kernel changed one setting's format, the type would be lost too, and netd would replace a bridge that is in
 //! use.
 
-use crate::kernel::netlink::Response;
-use crate::kernel::rtnl::parse_ip;
-use crate::nlattr::{attributes, ne32, text};
-use crate::plan::{ObservedLink, Tunnel};
+use crate::kernel::netlink::NetlinkResponse;
+use crate::kernel::rtnetlink_codec::parse_ip;
+use crate::kernel_state::{ObservedLink, VxlanConfig};
+use crate::nlattr::{decode_string, decode_u32_native, parse_attribute_map};
 use nix::libc::{
     IFLA_ADDRESS, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_INFO_SLAVE_DATA, IFLA_LINKINFO,
     IFLA_MASTER, IFLA_MTU,
@@ -26,53 +26,53 @@ const VXLAN_PORT: u16 = 15;
 const VXLAN_LOCAL6: u16 = 17;
 
 /// Returns the interface index in a link message.
-pub fn link_index(response: &Response) -> Option<u32> {
+pub fn link_index(response: &NetlinkResponse) -> Option<u32> {
     LinkHeader::parse(&response.body).ok().map(|header| header.index)
 }
 
 /// Parses a link dump into a map by link name. Bridges are referred to by name instead of index.
-pub fn read(responses: &[Response]) -> BTreeMap<String, ObservedLink> {
+pub fn parse_link_dump(responses: &[NetlinkResponse]) -> BTreeMap<String, ObservedLink> {
     let names: BTreeMap<u32, String> = responses
         .iter()
         .filter_map(|response| {
-            let name = text(attributes(&response.body, LINK_HEADER).get(&IFLA_IFNAME)?);
+            let name = decode_string(parse_attribute_map(&response.body, LINK_HEADER).get(&IFLA_IFNAME)?);
             Some((link_index(response)?, name))
         })
         .collect();
-    responses.iter().filter_map(|response| read_link(response, &names)).collect()
+    responses.iter().filter_map(|response| parse_link(response, &names)).collect()
 }
 
-fn read_link(response: &Response, names: &BTreeMap<u32, String>) -> Option<(String, ObservedLink)> {
+fn parse_link(response: &NetlinkResponse, names: &BTreeMap<u32, String>) -> Option<(String, ObservedLink)> {
     let LinkHeader { index, flags, .. } = LinkHeader::parse(&response.body).ok()?;
-    let link_attributes = attributes(&response.body, LINK_HEADER);
-    let info = link_attributes.get(&IFLA_LINKINFO).map(|info| attributes(info, 0)).unwrap_or_default();
-    let port = info.get(&IFLA_INFO_SLAVE_DATA).map(|data| attributes(data, 0)).unwrap_or_default();
+    let link_attributes = parse_attribute_map(&response.body, LINK_HEADER);
+    let info = link_attributes.get(&IFLA_LINKINFO).map(|info| parse_attribute_map(info, 0)).unwrap_or_default();
+    let port = info.get(&IFLA_INFO_SLAVE_DATA).map(|data| parse_attribute_map(data, 0)).unwrap_or_default();
     let port_flag = |kind: u16| port.get(&kind).is_some_and(|value| value.first() == Some(&1));
-    let bridge = link_attributes.get(&IFLA_MASTER).and_then(|index| names.get(&ne32(index)?).cloned());
-    let kind = info.get(&IFLA_INFO_KIND).map(|kind| text(kind)).unwrap_or_default();
+    let bridge = link_attributes.get(&IFLA_MASTER).and_then(|index| names.get(&decode_u32_native(index)?).cloned());
+    let kind = info.get(&IFLA_INFO_KIND).map(|kind| decode_string(kind)).unwrap_or_default();
     let link = ObservedLink {
         index,
         kind: kind.clone(),
         up: flags.contains(LinkFlags::Up),
-        mtu: link_attributes.get(&IFLA_MTU).and_then(|mtu| ne32(mtu)).unwrap_or_default(),
+        mtu: link_attributes.get(&IFLA_MTU).and_then(|mtu| decode_u32_native(mtu)).unwrap_or_default(),
         mac: link_attributes.get(&IFLA_ADDRESS).map(|mac| mac.to_vec()).unwrap_or_default(),
-        alias: link_attributes.get(&IFLA_IFALIAS).map(|alias| text(alias)).unwrap_or_default(),
+        alias: link_attributes.get(&IFLA_IFALIAS).map(|alias| decode_string(alias)).unwrap_or_default(),
         bridge: bridge.unwrap_or_default(),
         hairpin: port_flag(BRPORT_MODE),
         isolated: port_flag(BRPORT_ISOLATED),
         learning: port_flag(BRPORT_LEARNING),
-        tunnel: info.get(&IFLA_INFO_DATA).filter(|_| kind == "vxlan").and_then(|data| read_tunnel(data)),
+        tunnel: info.get(&IFLA_INFO_DATA).filter(|_| kind == "vxlan").and_then(|data| parse_vxlan_attrs(data)),
     };
     Some((names.get(&index)?.clone(), link))
 }
 
-fn read_tunnel(data: &[u8]) -> Option<Tunnel> {
-    let settings = attributes(data, 0);
+fn parse_vxlan_attrs(data: &[u8]) -> Option<VxlanConfig> {
+    let settings = parse_attribute_map(data, 0);
     let port = settings.get(&VXLAN_PORT)?.get(..2)?.try_into().ok()?;
     let local =
         settings.get(&VXLAN_LOCAL).or_else(|| settings.get(&VXLAN_LOCAL6)).and_then(|address| parse_ip(address));
-    Some(Tunnel {
-        vni: ne32(settings.get(&VXLAN_ID)?)?,
+    Some(VxlanConfig {
+        vni: decode_u32_native(settings.get(&VXLAN_ID)?)?,
         port: u16::from_be_bytes(port),
         local,
         mac: None,

@@ -3,26 +3,26 @@
 //! This code makes no decisions. It is synchronous and runs on netd's single worker thread, except for the jobs it
 //! hands to [`background_jobs`].
 
-pub mod address;
-pub mod apply;
+pub mod apply_ops;
 pub mod background_jobs;
 pub mod conntrack;
-pub mod counters;
-pub mod events;
-pub mod firewall;
+pub mod fdb_and_neighbours;
+pub mod host_firewall;
+pub mod ip_address;
 pub mod ipvs;
-pub mod link;
+pub mod link_counters;
 pub mod link_dump;
-pub mod listeners;
+pub mod link_requests;
+pub mod listening_sockets;
 pub mod namespace_handle;
-pub mod neighbour;
 pub mod netlink;
+pub mod netlink_watcher;
 pub mod netns;
 pub mod nft;
-pub mod observe;
-pub mod policy;
+pub mod policy_routing;
+pub mod read_state;
 pub mod route;
-pub mod rtnl;
+pub mod rtnetlink_codec;
 pub mod sysctl;
 pub mod xfrm;
 pub mod xtables;

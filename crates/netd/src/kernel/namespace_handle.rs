@@ -1,9 +1,9 @@
 //! A handle to a network namespace, with the netlink sockets that operate in it.
 
-use crate::kernel::netlink::Socket;
-use crate::kernel::netns::Namespace;
-use crate::kernel::{link, link_dump};
-use crate::plan::{Link, LinkKind};
+use crate::kernel::netlink::NetlinkSocket;
+use crate::kernel::netns::NetworkNamespace;
+use crate::kernel::{link_dump, link_requests};
+use crate::kernel_state::{LinkConfig, LinkKind};
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use std::collections::BTreeMap;
 use std::io;
@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex};
 /// Netlink sockets opened in one network namespace. The handle keeps the namespace alive.
 pub struct NamespaceHandle {
     /// `None` for the namespace that netd runs in.
-    namespace: Option<Namespace>,
-    pub route: Socket,
-    pub netfilter: Socket,
+    namespace: Option<NetworkNamespace>,
+    pub route: NetlinkSocket,
+    pub netfilter: NetlinkSocket,
     /// The conntrack socket, opened on first use.
     flows: Option<ConntrackSocket>,
     indices: BTreeMap<String, u32>,
@@ -27,8 +27,8 @@ impl NamespaceHandle {
     ///
     /// # Errors
     /// The netlink sockets cannot be opened.
-    pub fn host() -> io::Result<Self> {
-        let (route, netfilter) = open_sockets()?;
+    pub fn open_host() -> io::Result<Self> {
+        let (route, netfilter) = open_netlink_sockets()?;
         Ok(Self { namespace: None, route, netfilter, flows: None, indices: BTreeMap::new() })
     }
 
@@ -37,13 +37,13 @@ impl NamespaceHandle {
     /// # Errors
     /// The namespace cannot be entered.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
-        let Some(namespace) = Namespace::open(path)? else { return Ok(None) };
-        let (route, netfilter) = namespace.run(open_sockets)?;
+        let Some(namespace) = NetworkNamespace::open(path)? else { return Ok(None) };
+        let (route, netfilter) = namespace.run_inside(open_netlink_sockets)?;
         Ok(Some(Self { namespace: Some(namespace), route, netfilter, flows: None, indices: BTreeMap::new() }))
     }
 
     /// Returns whether `path` refers to this namespace.
-    pub fn is_at(&self, path: &Path) -> bool {
+    pub fn is_at_path(&self, path: &Path) -> bool {
         let inode = self.namespace.as_ref().and_then(|namespace| namespace.inode().ok());
         inode.is_some() && inode == std::fs::metadata(path).ok().map(|facts| facts.ino())
     }
@@ -52,9 +52,9 @@ impl NamespaceHandle {
     ///
     /// # Errors
     /// `work` failed, or the namespace cannot be entered.
-    pub fn run<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub fn run_inside<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match &self.namespace {
-            Some(namespace) => namespace.run(work),
+            Some(namespace) => namespace.run_inside(work),
             None => work(),
         }
     }
@@ -63,20 +63,20 @@ impl NamespaceHandle {
     ///
     /// # Errors
     /// The socket cannot be opened.
-    pub fn flows(&mut self) -> io::Result<ConntrackSocket> {
+    pub fn conntrack_socket(&mut self) -> io::Result<ConntrackSocket> {
         if let Some(flows) = &self.flows {
             return Ok(flows.clone());
         }
-        let flows = Arc::new(Mutex::new(self.run(|| Socket::open(NETLINK_NETFILTER))?));
+        let flows = Arc::new(Mutex::new(self.run_inside(|| NetlinkSocket::open(NETLINK_NETFILTER))?));
         self.flows = Some(flows.clone());
         Ok(flows)
     }
 
-    /// Returns the interface index of a link, cached until [`Self::forget`].
+    /// Returns the interface index of a link, cached until [`Self::clear_link_index_cache`].
     ///
     /// # Errors
     /// The link does not exist.
-    pub fn index(&mut self, name: &str) -> io::Result<u32> {
+    pub fn link_index(&mut self, name: &str) -> io::Result<u32> {
         if let Some(index) = self.indices.get(name) {
             return Ok(*index);
         }
@@ -84,30 +84,30 @@ impl NamespaceHandle {
         if name.len() >= nix::libc::IFNAMSIZ {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let response = self.route.ask(&link::get(name))?;
+        let response = self.route.query_one(&link_requests::get_link_request(name))?;
         let index = response.as_ref().and_then(link_dump::link_index).ok_or(io::ErrorKind::NotFound)?;
         self.indices.insert(name.to_owned(), index);
         Ok(index)
     }
 
     /// Clears the cached interface indices, because links may have been added or removed.
-    pub fn forget(&mut self) {
+    pub fn clear_link_index_cache(&mut self) {
         self.indices.clear();
     }
 }
 
-fn open_sockets() -> io::Result<(Socket, Socket)> {
-    Ok((Socket::open(NETLINK_ROUTE)?, Socket::open(NETLINK_NETFILTER)?))
+fn open_netlink_sockets() -> io::Result<(NetlinkSocket, NetlinkSocket)> {
+    Ok((NetlinkSocket::open(NETLINK_ROUTE)?, NetlinkSocket::open(NETLINK_NETFILTER)?))
 }
 
 /// Brings up the loopback interface in the calling thread's namespace.
 ///
 /// # Errors
 /// A system call failed.
-pub fn loopback_up() -> io::Result<()> {
-    let loopback = Link { kind: LinkKind::Existing, mtu: 0, alias: String::new(), port: None };
-    Socket::open(NETLINK_ROUTE)?.send_one(&link::update("lo", &loopback, None))
+pub fn bring_loopback_up() -> io::Result<()> {
+    let loopback = LinkConfig { kind: LinkKind::Existing, mtu: 0, alias: String::new(), port: None };
+    NetlinkSocket::open(NETLINK_ROUTE)?.send_one(&link_requests::update_link_request("lo", &loopback, None))
 }
 
 /// A shared conntrack socket for one network namespace.
-pub type ConntrackSocket = Arc<Mutex<Socket>>;
+pub type ConntrackSocket = Arc<Mutex<NetlinkSocket>>;

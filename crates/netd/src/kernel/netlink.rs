@@ -1,9 +1,9 @@
 //! Message encoding and a socket for the three netlink families that netd uses (routing, nftables, conntrack).
 //!
-//! Routing messages come from the `rtnetlink` crate, through [`super::rtnl`]. The attributes of nftables and conntrack
+//! Routing messages come from the `rtnetlink` crate, through [`super::rtnetlink_codec`]. The attributes of nftables and conntrack
 //! are encoded by hand, because the netlink crates lack types for half of what they need.
 
-use crate::nlattr::{Attrs, ne32};
+use crate::nlattr::{NetlinkAttrWriter, decode_u32_native};
 use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR};
 use netlink_sys::{Socket as RawSocket, SocketAddr};
 use std::io;
@@ -33,20 +33,20 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One netlink request: type, flags, and the family's own header with attributes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Request {
+pub struct NetlinkRequest {
     pub message_type: u16,
     pub flags: u16,
     pub body: Vec<u8>,
 }
 
-impl Request {
-    pub fn new(message_type: u16, flags: u16, header: &[u8], attrs: &Attrs) -> Self {
+impl NetlinkRequest {
+    pub fn new(message_type: u16, flags: u16, header: &[u8], attrs: &NetlinkAttrWriter) -> Self {
         let mut body = header.to_vec();
         body.extend_from_slice(&attrs.0);
         Self { message_type, flags, body }
     }
 
-    fn write(&self, sequence: u32, extra_flags: u16, out: &mut Vec<u8>) {
+    fn encode_into(&self, sequence: u32, extra_flags: u16, out: &mut Vec<u8>) {
         let length = u32::try_from(HEADER_LENGTH + self.body.len()).unwrap_or(u32::MAX);
         out.extend_from_slice(&length.to_ne_bytes());
         out.extend_from_slice(&self.message_type.to_ne_bytes());
@@ -60,13 +60,13 @@ impl Request {
 
 /// One message of a netlink response, without the netlink header.
 #[derive(Debug, Clone)]
-pub struct Response {
+pub struct NetlinkResponse {
     pub message_type: u16,
     pub body: Vec<u8>,
 }
 
 /// A blocking netlink socket, bound to the network namespace of the thread that opened it.
-pub struct Socket {
+pub struct NetlinkSocket {
     inner: RawSocket,
     sequence: u32,
     buffer: Vec<u8>,
@@ -74,7 +74,7 @@ pub struct Socket {
     room: usize,
 }
 
-impl Socket {
+impl NetlinkSocket {
     /// Opens a socket for a netlink protocol.
     ///
     /// # Errors
@@ -93,12 +93,12 @@ impl Socket {
     ///
     /// # Errors
     /// The socket itself fails.
-    pub fn send_all(&mut self, requests: &[Request]) -> io::Result<Vec<io::Result<()>>> {
+    pub fn send_all(&mut self, requests: &[NetlinkRequest]) -> io::Result<Vec<io::Result<()>>> {
         let first = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
         for request in requests {
             self.sequence = self.sequence.wrapping_add(1);
-            request.write(self.sequence, ACK, &mut buffer);
+            request.encode_into(self.sequence, ACK, &mut buffer);
         }
         let mut outcomes: Vec<Option<io::Result<()>>> = requests.iter().map(|_| None).collect();
         if requests.is_empty() {
@@ -107,8 +107,8 @@ impl Socket {
         self.inner.send(&buffer, 0)?;
         let mut missing = outcomes.len();
         while missing > 0 {
-            let datagram = self.receive()?;
-            for message in Messages(&datagram) {
+            let datagram = self.receive_datagram()?;
+            for message in NetlinkMessageIter(&datagram) {
                 let index = message.sequence.wrapping_sub(first) as usize;
                 if message.message_type == NLMSG_ERROR
                     && let Some(slot @ None) = outcomes.get_mut(index)
@@ -125,7 +125,7 @@ impl Socket {
     ///
     /// # Errors
     /// The kernel rejects the request.
-    pub fn send_one(&mut self, request: &Request) -> io::Result<()> {
+    pub fn send_one(&mut self, request: &NetlinkRequest) -> io::Result<()> {
         self.send_all(std::slice::from_ref(request))?.pop().unwrap_or(Ok(()))
     }
 
@@ -133,26 +133,31 @@ impl Socket {
     ///
     /// # Errors
     /// The first error that the kernel reports; nothing was changed in that case.
-    pub fn transact(&mut self, begin: &Request, requests: &[Request], end: &Request) -> io::Result<()> {
+    pub fn send_transaction(
+        &mut self,
+        begin: &NetlinkRequest,
+        requests: &[NetlinkRequest],
+        end: &NetlinkRequest,
+    ) -> io::Result<()> {
         let Some((last, others)) = requests.split_last() else { return Ok(()) };
         let begin_sequence = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
-        begin.write(begin_sequence, 0, &mut buffer);
+        begin.encode_into(begin_sequence, 0, &mut buffer);
         let mut sequence = begin_sequence;
         for request in others {
             sequence = sequence.wrapping_add(1);
-            request.write(sequence, 0, &mut buffer);
+            request.encode_into(sequence, 0, &mut buffer);
         }
         let last_sequence = sequence.wrapping_add(1);
-        last.write(last_sequence, ACK, &mut buffer);
+        last.encode_into(last_sequence, ACK, &mut buffer);
         self.sequence = last_sequence.wrapping_add(1);
-        end.write(self.sequence, 0, &mut buffer);
+        end.encode_into(self.sequence, 0, &mut buffer);
         self.grow_send_buffer(buffer.len())?;
         self.inner.send(&buffer, 0)?;
         let mut outcome = Ok(());
         loop {
-            let datagram = self.receive()?;
-            for message in Messages(&datagram).filter(|message| message.message_type == NLMSG_ERROR) {
+            let datagram = self.receive_datagram()?;
+            for message in NetlinkMessageIter(&datagram).filter(|message| message.message_type == NLMSG_ERROR) {
                 let result = parse_error_message(message.body);
                 // The kernel reports a failed commit with the header of the first message.
                 let finished = message.sequence == last_sequence || message.sequence == begin_sequence;
@@ -179,7 +184,7 @@ impl Socket {
     ///
     /// # Errors
     /// The kernel rejects the request, or `Interrupted` if every attempt was interrupted.
-    pub fn dump(&mut self, request: &Request) -> io::Result<Vec<Response>> {
+    pub fn dump(&mut self, request: &NetlinkRequest) -> io::Result<Vec<NetlinkResponse>> {
         for _ in 0..DUMP_ATTEMPTS_MAX {
             match self.dump_once(request) {
                 Ok(Some(responses)) => return Ok(responses),
@@ -195,33 +200,33 @@ impl Socket {
     ///
     /// # Errors
     /// The kernel rejects the request.
-    pub fn ask(&mut self, request: &Request) -> io::Result<Option<Response>> {
+    pub fn query_one(&mut self, request: &NetlinkRequest) -> io::Result<Option<NetlinkResponse>> {
         self.sequence = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
-        request.write(self.sequence, ACK, &mut buffer);
+        request.encode_into(self.sequence, ACK, &mut buffer);
         self.inner.send(&buffer, 0)?;
         let mut response = None;
         loop {
-            let datagram = self.receive()?;
-            for message in Messages(&datagram).filter(|message| message.sequence == self.sequence) {
+            let datagram = self.receive_datagram()?;
+            for message in NetlinkMessageIter(&datagram).filter(|message| message.sequence == self.sequence) {
                 if message.message_type == NLMSG_ERROR {
                     return parse_error_message(message.body).map(|()| response);
                 }
-                response = Some(Response { message_type: message.message_type, body: message.body.to_vec() });
+                response = Some(NetlinkResponse { message_type: message.message_type, body: message.body.to_vec() });
             }
         }
     }
 
-    fn dump_once(&mut self, request: &Request) -> io::Result<Option<Vec<Response>>> {
+    fn dump_once(&mut self, request: &NetlinkRequest) -> io::Result<Option<Vec<NetlinkResponse>>> {
         self.sequence = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
-        request.write(self.sequence, DUMP, &mut buffer);
+        request.encode_into(self.sequence, DUMP, &mut buffer);
         self.inner.send(&buffer, 0)?;
         let mut responses = Vec::new();
         let mut interrupted = false;
         loop {
-            let datagram = self.receive()?;
-            for message in Messages(&datagram).filter(|message| message.sequence == self.sequence) {
+            let datagram = self.receive_datagram()?;
+            for message in NetlinkMessageIter(&datagram).filter(|message| message.sequence == self.sequence) {
                 interrupted |= message.flags & DUMP_INTERRUPTED != 0;
                 match message.message_type {
                     NLMSG_DONE => {
@@ -231,7 +236,7 @@ impl Socket {
                         };
                     }
                     NLMSG_ERROR => return parse_error_message(message.body).map(|()| Some(responses)),
-                    message_type => responses.push(Response { message_type, body: message.body.to_vec() }),
+                    message_type => responses.push(NetlinkResponse { message_type, body: message.body.to_vec() }),
                 }
             }
         }
@@ -239,7 +244,7 @@ impl Socket {
 
     /// Receives one netlink datagram. A 32 KiB buffer is always enough, because the kernel fills dump datagrams up to
     /// the reader's buffer size but never beyond that.
-    fn receive(&mut self) -> io::Result<Vec<u8>> {
+    fn receive_datagram(&mut self) -> io::Result<Vec<u8>> {
         self.buffer.reserve(DATAGRAM_BYTES_MAX);
         loop {
             self.buffer.clear();
@@ -267,7 +272,7 @@ fn parse_error_message(body: &[u8]) -> io::Result<()> {
     }
 }
 
-struct Message<'a> {
+struct RawNetlinkMessage<'a> {
     message_type: u16,
     flags: u16,
     sequence: u32,
@@ -275,19 +280,19 @@ struct Message<'a> {
 }
 
 /// Splits a datagram into messages; stops at the first malformed one.
-struct Messages<'a>(&'a [u8]);
+struct NetlinkMessageIter<'a>(&'a [u8]);
 
-impl<'a> Iterator for Messages<'a> {
-    type Item = Message<'a>;
+impl<'a> Iterator for NetlinkMessageIter<'a> {
+    type Item = RawNetlinkMessage<'a>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let length = ne32(self.0)? as usize;
+        let length = decode_u32_native(self.0)? as usize;
         let message = self.0.get(..length)?;
         let field = |range: std::ops::Range<usize>| message.get(range);
-        let item = Message {
+        let item = RawNetlinkMessage {
             message_type: u16::from_ne_bytes(field(4..6)?.try_into().ok()?),
             flags: u16::from_ne_bytes(field(6..8)?.try_into().ok()?),
-            sequence: ne32(field(8..12)?)?,
+            sequence: decode_u32_native(field(8..12)?)?,
             body: message.get(HEADER_LENGTH..)?,
         };
         self.0 = self.0.get(length.next_multiple_of(4)..).unwrap_or_default();
@@ -310,25 +315,25 @@ pub(super) fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nlattr::{attribute_list, attributes, be32, text};
+    use crate::nlattr::{decode_string, decode_u32_be, parse_attribute_list, parse_attribute_map};
 
     #[test]
     fn attributes_round_trip_with_padding_and_nesting() {
-        let mut attrs = Attrs::new();
-        attrs.text(1, "br0").be32(2, 7).nest(3, |inner| {
-            inner.u8(4, 9);
+        let mut attrs = NetlinkAttrWriter::new();
+        attrs.put_string(1, "br0").put_be32(2, 7).put_nested(3, |inner| {
+            inner.put_u8(4, 9);
         });
-        let read = attributes(&attrs.0, 0);
-        assert_eq!(text(read[&1]), "br0");
-        assert_eq!(be32(read[&2]), Some(7));
-        assert_eq!(attribute_list(read[&3]), vec![(4, &[9_u8][..])]);
+        let read = parse_attribute_map(&attrs.0, 0);
+        assert_eq!(decode_string(read[&1]), "br0");
+        assert_eq!(decode_u32_be(read[&2]), Some(7));
+        assert_eq!(parse_attribute_list(read[&3]), vec![(4, &[9_u8][..])]);
     }
 
     #[test]
     fn malformed_bytes_end_the_reading() {
-        assert!(attribute_list(&[1, 0, 0, 0]).is_empty());
-        assert!(attribute_list(&[200, 0, 1, 0, 0]).is_empty());
-        assert_eq!(Messages(&[3, 0, 0, 0]).count(), 0);
-        assert_eq!(Messages(&[255; 40]).count(), 0);
+        assert!(parse_attribute_list(&[1, 0, 0, 0]).is_empty());
+        assert!(parse_attribute_list(&[200, 0, 1, 0, 0]).is_empty());
+        assert_eq!(NetlinkMessageIter(&[3, 0, 0, 0]).count(), 0);
+        assert_eq!(NetlinkMessageIter(&[255; 40]).count(), 0);
     }
 }

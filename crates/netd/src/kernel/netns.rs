@@ -14,11 +14,11 @@ const NSFS_MAGIC: i64 = 0x6e73_6673;
 
 /// An open network namespace. The handle keeps the namespace alive, so a container's namespace is held for only one
 /// operation at a time.
-pub struct Namespace {
+pub struct NetworkNamespace {
     file: File,
 }
 
-impl Namespace {
+impl NetworkNamespace {
     /// Opens the network namespace at `path`.
     ///
     /// Returns `None` if the path does not exist, is no longer a namespace (an unmounted bind mount leaves a plain
@@ -88,8 +88,8 @@ impl Namespace {
     ///
     /// # Errors
     /// The namespace cannot be entered, or `work` fails.
-    pub fn run<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let _home = NamespaceGuard(File::open(OWN)?);
+    pub fn run_inside<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let _home = RestoreNamespaceGuard(File::open(OWN)?);
         setns(&self.file, CloneFlags::CLONE_NEWNET)?;
         work()
     }
@@ -100,7 +100,7 @@ impl Namespace {
 }
 
 /// Returns whether two paths refer to the same namespace.
-pub fn is_same(one: &Path, other: &Path) -> bool {
+pub fn is_same_namespace(one: &Path, other: &Path) -> bool {
     let file = |path: &Path| std::fs::metadata(path).ok().map(|facts| (facts.dev(), facts.ino()));
     file(one).is_some_and(|found| Some(found) == file(other))
 }
@@ -109,16 +109,16 @@ pub fn is_same(one: &Path, other: &Path) -> bool {
 ///
 /// # Errors
 /// A system call failed.
-pub fn bind(namespace: &Path, path: &Path) -> io::Result<()> {
+pub fn bind_mount_namespace(namespace: &Path, path: &Path) -> io::Result<()> {
     File::create(path)?;
     mount(Some(namespace), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     Ok(())
 }
 
 /// Guard that returns the thread to its original network namespace on drop, including after a panic.
-struct NamespaceGuard(File);
+struct RestoreNamespaceGuard(File);
 
-impl Drop for NamespaceGuard {
+impl Drop for RestoreNamespaceGuard {
     fn drop(&mut self) {
         if setns(&self.0, CloneFlags::CLONE_NEWNET).is_err() {
             // Continuing inside a container's namespace would damage it. The restarted netd begins in the right one.

@@ -1,11 +1,13 @@
 //! nftables over netlink: applies a list of changes as one transaction and reads a
 //! table back.
 
-use crate::kernel::netlink::{APPEND, CREATE, Request, Response, Socket};
+use crate::kernel::netlink::{APPEND, CREATE, NetlinkRequest, NetlinkResponse, NetlinkSocket};
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::set_userdata;
-use crate::nft::table::{Chain, Change, DataType, Hook, RECENT_MINUTES, Set, SetKind, Table, TableFamily, Value};
-use crate::nlattr::{Attrs, attribute_list, attributes, be32, text};
+use crate::nft::table::{
+    BaseChainHook, Chain, NftChange, RECENT_MINUTES, Set, SetDataType, SetElementValue, SetKind, Table, TableFamily,
+};
+use crate::nlattr::{NetlinkAttrWriter, decode_string, decode_u32_be, parse_attribute_list, parse_attribute_map};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -54,211 +56,211 @@ const VERDICT_GOTO: u32 = 0xffff_fffc;
 ///
 /// # Errors
 /// The first error that the kernel reports.
-pub fn apply(socket: &mut Socket, family: TableFamily, changes: &[Change]) -> io::Result<()> {
+pub fn apply_nft_transaction(socket: &mut NetlinkSocket, family: TableFamily, changes: &[NftChange]) -> io::Result<()> {
     let requests: Vec<_> =
-        changes.iter().enumerate().flat_map(|(index, change)| encode(family, index, change)).collect();
-    socket.transact(&batch_delimiter(BATCH_BEGIN), &requests, &batch_delimiter(BATCH_END))
+        changes.iter().enumerate().flat_map(|(index, change)| encode_change(family, index, change)).collect();
+    socket.send_transaction(&batch_delimiter(BATCH_BEGIN), &requests, &batch_delimiter(BATCH_END))
 }
 
 /// Reads skep's table, or returns `None` if it does not exist.
 ///
 /// # Errors
 /// A system call failed.
-pub fn read_table(socket: &mut Socket, family: TableFamily) -> io::Result<Option<Table>> {
-    let mut name = Attrs::new();
-    name.text(1, TABLE);
-    match socket.ask(&request(family, GET_TABLE, 0, &name)) {
+pub fn read_skep_table(socket: &mut NetlinkSocket, family: TableFamily) -> io::Result<Option<Table>> {
+    let mut name = NetlinkAttrWriter::new();
+    name.put_string(1, TABLE);
+    match socket.query_one(&nftables_request(family, GET_TABLE, 0, &name)) {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     }
     let mut table = Table::default();
-    for response in socket.dump(&request(family, GET_CHAIN, 0, &name))? {
+    for response in socket.dump(&nftables_request(family, GET_CHAIN, 0, &name))? {
         if let Some((name, chain)) = parse_chain(&response) {
             table.chains.insert(name, chain);
         }
     }
-    for response in socket.dump(&request(family, GET_RULE, 0, &name))? {
-        let found = attributes(&response.body, HEADER);
+    for response in socket.dump(&nftables_request(family, GET_RULE, 0, &name))? {
+        let found = parse_attribute_map(&response.body, HEADER);
         if let (Some(TABLE), Some(chain), Some(rule)) =
-            (found.get(&1).map(|t| text(t)).as_deref(), found.get(&2), found.get(&4))
-            && let Some(chain) = table.chains.get_mut(&text(chain))
+            (found.get(&1).map(|t| decode_string(t)).as_deref(), found.get(&2), found.get(&4))
+            && let Some(chain) = table.chains.get_mut(&decode_string(chain))
         {
             chain.rules.push(Rule(rule.to_vec()));
         }
     }
-    for response in socket.dump(&request(family, GET_SET, 0, &name))? {
+    for response in socket.dump(&nftables_request(family, GET_SET, 0, &name))? {
         let Some((set_name, mut set)) = parse_set(&response) else { continue };
-        let mut which = Attrs::new();
-        which.text(1, TABLE).text(2, &set_name);
-        for response in socket.dump(&request(family, GET_ELEMENT, 0, &which))? {
-            read_elements(&response, &mut set);
+        let mut which = NetlinkAttrWriter::new();
+        which.put_string(1, TABLE).put_string(2, &set_name);
+        for response in socket.dump(&nftables_request(family, GET_ELEMENT, 0, &which))? {
+            parse_set_elements(&response, &mut set);
         }
         table.sets.insert(set_name, set);
     }
     Ok(Some(table))
 }
 
-fn request(family: TableFamily, kind: u16, flags: u16, attrs: &Attrs) -> Request {
+fn nftables_request(family: TableFamily, kind: u16, flags: u16, attrs: &NetlinkAttrWriter) -> NetlinkRequest {
     let family = match family {
         TableFamily::Inet => FAMILY_INET,
         TableFamily::Bridge => FAMILY_BRIDGE,
     };
-    Request::new(SUBSYSTEM | kind, flags, &[family, 0, 0, 0], attrs)
+    NetlinkRequest::new(SUBSYSTEM | kind, flags, &[family, 0, 0, 0], attrs)
 }
 
-pub(super) fn batch_delimiter(kind: u16) -> Request {
-    Request::new(kind, 0, &[0, 0, 0, 10], &Attrs::new())
+pub(super) fn batch_delimiter(kind: u16) -> NetlinkRequest {
+    NetlinkRequest::new(kind, 0, &[0, 0, 0, 10], &NetlinkAttrWriter::new())
 }
 
-fn encode(family: TableFamily, index: usize, change: &Change) -> Vec<Request> {
-    let mut a = Attrs::new();
-    a.text(1, TABLE);
+fn encode_change(family: TableFamily, index: usize, change: &NftChange) -> Vec<NetlinkRequest> {
+    let mut a = NetlinkAttrWriter::new();
+    a.put_string(1, TABLE);
     match change {
-        Change::DeleteTable => vec![request(family, DELETE_TABLE, 0, &a)],
-        Change::AddTable => vec![request(family, NEW_TABLE, CREATE, &a)],
-        Change::AddSet { name, key, kind } => {
-            a.text(2, name).be32(4, key.number).be32(5, key.length);
+        NftChange::DeleteTable => vec![nftables_request(family, DELETE_TABLE, 0, &a)],
+        NftChange::AddTable => vec![nftables_request(family, NEW_TABLE, CREATE, &a)],
+        NftChange::AddSet { name, key, kind } => {
+            a.put_string(2, name).put_be32(4, key.number).put_be32(5, key.length);
             match kind {
-                SetKind::Set => a.be32(3, 0),
-                SetKind::Map(data) => a.be32(3, SET_FLAG_MAP).be32(6, data.number).be32(7, data.length),
-                SetKind::VerdictMap => a.be32(3, SET_FLAG_MAP).be32(6, TYPE_VERDICT),
+                SetKind::Set => a.put_be32(3, 0),
+                SetKind::Map(data) => a.put_be32(3, SET_FLAG_MAP).put_be32(6, data.number).put_be32(7, data.length),
+                SetKind::VerdictMap => a.put_be32(3, SET_FLAG_MAP).put_be32(6, TYPE_VERDICT),
                 SetKind::Recent => {
                     let timeout_ms = RECENT_MINUTES * 60_000;
-                    a.be32(3, SET_FLAG_TIMEOUT | SET_FLAG_DYNAMIC).bytes(11, &timeout_ms.to_be_bytes());
-                    a.nest(9, |description| {
-                        description.be32(1, RECENT_ELEMENTS_MAX);
+                    a.put_be32(3, SET_FLAG_TIMEOUT | SET_FLAG_DYNAMIC).put_bytes(11, &timeout_ms.to_be_bytes());
+                    a.put_nested(9, |description| {
+                        description.put_be32(1, RECENT_ELEMENTS_MAX);
                     })
                 }
             };
-            let notes = set_userdata::user_data(name, *key, *kind);
+            let notes = set_userdata::encode_set_userdata(name, *key, *kind);
             if !notes.is_empty() {
-                a.bytes(13, &notes);
+                a.put_bytes(13, &notes);
             }
             // The set ID is used only by rules in the same batch, and skep's rules refer to sets by name.
-            a.be32(10, u32::try_from(index).unwrap_or_default() + 1);
-            vec![request(family, NEW_SET, CREATE, &a)]
+            a.put_be32(10, u32::try_from(index).unwrap_or_default() + 1);
+            vec![nftables_request(family, NEW_SET, CREATE, &a)]
         }
-        Change::AddChain { name, hook } => {
-            a.text(3, name);
+        NftChange::AddChain { name, hook } => {
+            a.put_string(3, name);
             if let Some(hook) = hook {
-                a.nest(4, |h| {
-                    h.be32(1, hook.hook).bytes(2, &hook.priority.to_be_bytes());
+                a.put_nested(4, |h| {
+                    h.put_be32(1, hook.hook).put_bytes(2, &hook.priority.to_be_bytes());
                 });
-                a.be32(5, VERDICT_ACCEPT).text(7, &hook.chain_type);
+                a.put_be32(5, VERDICT_ACCEPT).put_string(7, &hook.chain_type);
             }
-            vec![request(family, NEW_CHAIN, CREATE, &a)]
+            vec![nftables_request(family, NEW_CHAIN, CREATE, &a)]
         }
-        Change::FlushChain { name } => {
-            a.text(2, name);
-            vec![request(family, DELETE_RULE, 0, &a)]
+        NftChange::FlushChain { name } => {
+            a.put_string(2, name);
+            vec![nftables_request(family, DELETE_RULE, 0, &a)]
         }
-        Change::AddRule { chain, rule } => {
-            a.text(2, chain).nest(4, |list| list.0.extend_from_slice(&rule.0));
-            vec![request(family, NEW_RULE, CREATE | APPEND, &a)]
+        NftChange::AddRule { chain, rule } => {
+            a.put_string(2, chain).put_nested(4, |list| list.0.extend_from_slice(&rule.0));
+            vec![nftables_request(family, NEW_RULE, CREATE | APPEND, &a)]
         }
-        Change::DeleteElements { set, elements } => encode_elements((family, DELETE_ELEMENT, 0), set, elements),
-        Change::AddElements { set, elements } => encode_elements((family, NEW_ELEMENT, CREATE), set, elements),
-        Change::DeleteChain { name } => {
-            a.text(3, name);
-            vec![request(family, DELETE_CHAIN, 0, &a)]
+        NftChange::DeleteElements { set, elements } => encode_set_elements((family, DELETE_ELEMENT, 0), set, elements),
+        NftChange::AddElements { set, elements } => encode_set_elements((family, NEW_ELEMENT, CREATE), set, elements),
+        NftChange::DeleteChain { name } => {
+            a.put_string(3, name);
+            vec![nftables_request(family, DELETE_CHAIN, 0, &a)]
         }
-        Change::DeleteSet { name } => {
-            a.text(2, name);
-            vec![request(family, DELETE_SET, 0, &a)]
+        NftChange::DeleteSet { name } => {
+            a.put_string(2, name);
+            vec![nftables_request(family, DELETE_SET, 0, &a)]
         }
     }
 }
 
-fn encode_elements(
+fn encode_set_elements(
     (family, kind, flags): (TableFamily, u16, u16),
     set: &str,
-    elements: &[(Vec<u8>, Value)],
-) -> Vec<Request> {
-    let encode_chunk = |chunk: &[(Vec<u8>, Value)]| {
-        let mut a = Attrs::new();
-        a.text(1, TABLE).text(2, set).nest(3, |list| {
+    elements: &[(Vec<u8>, SetElementValue)],
+) -> Vec<NetlinkRequest> {
+    let encode_chunk = |chunk: &[(Vec<u8>, SetElementValue)]| {
+        let mut a = NetlinkAttrWriter::new();
+        a.put_string(1, TABLE).put_string(2, set).put_nested(3, |list| {
             for (key, value) in chunk {
-                list.nest(1, |element| {
-                    element.nest(1, |k| {
-                        k.bytes(1, key);
+                list.put_nested(1, |element| {
+                    element.put_nested(1, |k| {
+                        k.put_bytes(1, key);
                     });
                     match value {
-                        Value::None => {}
-                        Value::Data(data) => {
-                            element.nest(2, |d| {
-                                d.bytes(1, data);
+                        SetElementValue::None => {}
+                        SetElementValue::Data(data) => {
+                            element.put_nested(2, |d| {
+                                d.put_bytes(1, data);
                             });
                         }
-                        Value::Verdict(verdict) => {
-                            element.nest(2, |d| verdict.write(d));
+                        SetElementValue::Verdict(verdict) => {
+                            element.put_nested(2, |d| verdict.write_attrs(d));
                         }
                     }
                 });
             }
         });
-        request(family, kind, flags, &a)
+        nftables_request(family, kind, flags, &a)
     };
     elements.chunks(ELEMENTS_PER_MESSAGE).map(encode_chunk).collect()
 }
 
-fn parse_chain(response: &Response) -> Option<(String, Chain)> {
-    let found = attributes(&response.body, HEADER);
-    if text(found.get(&1)?) != TABLE {
+fn parse_chain(response: &NetlinkResponse) -> Option<(String, Chain)> {
+    let found = parse_attribute_map(&response.body, HEADER);
+    if decode_string(found.get(&1)?) != TABLE {
         return None;
     }
-    Some((text(found.get(&3)?), Chain { hook: parse_hook(&found), rules: Vec::new() }))
+    Some((decode_string(found.get(&3)?), Chain { hook: parse_hook(&found), rules: Vec::new() }))
 }
 
 /// Parses a base chain's type, hook and priority from its attributes.
-pub(super) fn parse_hook(chain: &BTreeMap<u16, &[u8]>) -> Option<Hook> {
-    let hook = attributes(chain.get(&4)?, 0);
+pub(super) fn parse_hook(chain: &BTreeMap<u16, &[u8]>) -> Option<BaseChainHook> {
+    let hook = parse_attribute_map(chain.get(&4)?, 0);
     let priority = i32::from_be_bytes(hook.get(&2)?.get(..4)?.try_into().ok()?);
-    Some(Hook { chain_type: text(chain.get(&7)?), hook: be32(hook.get(&1)?)?, priority })
+    Some(BaseChainHook { chain_type: decode_string(chain.get(&7)?), hook: decode_u32_be(hook.get(&1)?)?, priority })
 }
 
-fn parse_set(response: &Response) -> Option<(String, Set)> {
-    let found = attributes(&response.body, HEADER);
-    let flags = found.get(&3).and_then(|flags| be32(flags)).unwrap_or_default();
+fn parse_set(response: &NetlinkResponse) -> Option<(String, Set)> {
+    let found = parse_attribute_map(&response.body, HEADER);
+    let flags = found.get(&3).and_then(|flags| decode_u32_be(flags)).unwrap_or_default();
     // An anonymous set belongs to a rule added with `nft`. It cannot be changed and is deleted with that rule.
-    if text(found.get(&1)?) != TABLE || flags & SET_FLAG_ANONYMOUS != 0 {
+    if decode_string(found.get(&1)?) != TABLE || flags & SET_FLAG_ANONYMOUS != 0 {
         return None;
     }
-    let key = DataType { number: be32(found.get(&4)?)?, length: be32(found.get(&5)?)? };
-    let kind = match found.get(&6).and_then(|number| be32(number)) {
+    let key = SetDataType { number: decode_u32_be(found.get(&4)?)?, length: decode_u32_be(found.get(&5)?)? };
+    let kind = match found.get(&6).and_then(|number| decode_u32_be(number)) {
         None if flags & SET_FLAG_DYNAMIC != 0 => SetKind::Recent,
         None => SetKind::Set,
         Some(TYPE_VERDICT) => SetKind::VerdictMap,
-        Some(number) => SetKind::Map(DataType { number, length: be32(found.get(&7)?)? }),
+        Some(number) => SetKind::Map(SetDataType { number, length: decode_u32_be(found.get(&7)?)? }),
     };
-    Some((text(found.get(&2)?), Set::new(key, kind)))
+    Some((decode_string(found.get(&2)?), Set::new(key, kind)))
 }
 
-fn read_elements(response: &Response, set: &mut Set) {
-    let found = attributes(&response.body, HEADER);
-    for (_, element) in attribute_list(found.get(&3).copied().unwrap_or_default()) {
-        let element = attributes(element, 0);
-        let Some(key) = element.get(&1).and_then(|key| attributes(key, 0).get(&1).copied()) else { continue };
-        let value = element.get(&2).map_or(Some(Value::None), |data| parse_value(data));
+fn parse_set_elements(response: &NetlinkResponse, set: &mut Set) {
+    let found = parse_attribute_map(&response.body, HEADER);
+    for (_, element) in parse_attribute_list(found.get(&3).copied().unwrap_or_default()) {
+        let element = parse_attribute_map(element, 0);
+        let Some(key) = element.get(&1).and_then(|key| parse_attribute_map(key, 0).get(&1).copied()) else { continue };
+        let value = element.get(&2).map_or(Some(SetElementValue::None), |data| parse_element_value(data));
         if let Some(value) = value {
             set.elements.insert(key.to_vec(), value);
         }
     }
 }
 
-fn parse_value(data: &[u8]) -> Option<Value> {
-    let data = attributes(data, 0);
+fn parse_element_value(data: &[u8]) -> Option<SetElementValue> {
+    let data = parse_attribute_map(data, 0);
     if let Some(bytes) = data.get(&1) {
-        return Some(Value::Data(bytes.to_vec()));
+        return Some(SetElementValue::Data(bytes.to_vec()));
     }
-    let verdict = attributes(data.get(&2)?, 0);
-    let chain = verdict.get(&2).map(|chain| text(chain));
-    let verdict = match (be32(verdict.get(&1)?)?, chain) {
+    let verdict = parse_attribute_map(data.get(&2)?, 0);
+    let chain = verdict.get(&2).map(|chain| decode_string(chain));
+    let verdict = match (decode_u32_be(verdict.get(&1)?)?, chain) {
         (VERDICT_ACCEPT, _) => Verdict::Accept,
         (VERDICT_DROP, _) => Verdict::Drop,
         (VERDICT_JUMP, Some(chain)) => Verdict::Jump(chain),
         (VERDICT_GOTO, Some(chain)) => Verdict::Goto(chain),
         _ => return None,
     };
-    Some(Value::Verdict(verdict))
+    Some(SetElementValue::Verdict(verdict))
 }

@@ -1,8 +1,8 @@
 //! Routes: the default route, the single route of each of skep's routing tables, and local routes to `::1`.
 
-use crate::kernel::netlink::{CREATE, REPLACE, Request, Response};
-use crate::kernel::rtnl::{parse_attributes, request};
-use crate::plan::{DefaultRoute, TableRoute};
+use crate::kernel::netlink::{CREATE, NetlinkRequest, NetlinkResponse, REPLACE};
+use crate::kernel::rtnetlink_codec::{encode_request, parse_attributes};
+use crate::kernel_state::{DefaultRoute, PolicyTableRoute};
 use nix::libc::RT_TABLE_LOCAL;
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::ParseableParametrized;
@@ -30,25 +30,25 @@ pub struct ObservedRoute {
 }
 
 /// Builds the request that adds or replaces the default route.
-pub fn set_default(index: u32, gateway: IpAddr) -> Request {
+pub fn set_default_route_request(index: u32, gateway: IpAddr) -> NetlinkRequest {
     let mut message = default_route_via(gateway);
     message.attributes.push(RouteAttribute::Oif(index));
-    request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
+    encode_request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
 }
 
 /// Builds the request that adds or replaces a routing table's default route.
-pub fn set_in_table(route: &TableRoute, index: u32) -> Request {
+pub fn set_table_route_request(route: &PolicyTableRoute, index: u32) -> NetlinkRequest {
     let mut message = table_route_message(route);
     message.attributes.push(RouteAttribute::Oif(index));
-    request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
+    encode_request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
 }
 
-pub fn delete_from_table(route: &TableRoute) -> Request {
-    request(&RouteNetlinkMessage::DelRoute(table_route_message(route)), 0)
+pub fn delete_table_route_request(route: &PolicyTableRoute) -> NetlinkRequest {
+    encode_request(&RouteNetlinkMessage::DelRoute(table_route_message(route)), 0)
 }
 
 /// Builds the request that adds a local route to `::1` on a link.
-pub fn set_loopback(index: u32) -> Request {
+pub fn add_loopback_route_request(index: u32) -> NetlinkRequest {
     let message = RouteMessageBuilder::<Ipv6Addr>::new()
         .destination_prefix(Ipv6Addr::LOCALHOST, HOST_PREFIX_LENGTH)
         .output_interface(index)
@@ -57,35 +57,35 @@ pub fn set_loopback(index: u32) -> Request {
         .kind(RouteType::Local)
         .build();
     // No `REPLACE`: each link has its own route, which must not replace another link's.
-    request(&RouteNetlinkMessage::NewRoute(message), CREATE)
+    encode_request(&RouteNetlinkMessage::NewRoute(message), CREATE)
 }
 
-pub fn dump() -> Request {
-    request(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), 0)
+pub fn dump_routes_request() -> NetlinkRequest {
+    encode_request(&RouteNetlinkMessage::GetRoute(RouteMessage::default()), 0)
 }
 
 /// Parses the default routes and skep's own routes from a dump. `links` maps interface indices to names.
-pub fn read(responses: &[Response], links: &BTreeMap<u32, &String>) -> Vec<ObservedRoute> {
-    responses.iter().filter_map(|response| parse(response, links)).collect()
+pub fn parse_route_dump(responses: &[NetlinkResponse], links: &BTreeMap<u32, &String>) -> Vec<ObservedRoute> {
+    responses.iter().filter_map(|response| parse_route_message(response, links)).collect()
 }
 
 impl ObservedRoute {
     /// Returns the route if it is a default route of the main table and has a gateway.
-    pub fn as_default(&self) -> Option<DefaultRoute> {
+    pub fn as_default_route(&self) -> Option<DefaultRoute> {
         let gateway = self.gateway?;
         let is_default = self.header.destination_prefix_length == 0 && self.header.table == RouteHeader::RT_TABLE_MAIN;
         is_default.then(|| DefaultRoute { interface: self.interface.clone(), gateway })
     }
 
     /// Returns the route if it belongs to one of skep's routing tables.
-    pub fn as_table_route(&self) -> Option<TableRoute> {
+    pub fn as_table_route(&self) -> Option<PolicyTableRoute> {
         let gateway = self.gateway?;
         let is_own = self.header.destination_prefix_length == 0 && self.header.protocol == SKEP_PROTOCOL;
-        is_own.then(|| TableRoute { table: self.table, interface: self.interface.clone(), gateway })
+        is_own.then(|| PolicyTableRoute { table: self.table, interface: self.interface.clone(), gateway })
     }
 
     /// Returns the link's name if this is skep's route to `::1`.
-    pub fn loopback_interface(&self) -> Option<String> {
+    pub fn interface_if_loopback_route(&self) -> Option<String> {
         let is_own = self.header.table == RT_TABLE_LOCAL && self.header.protocol == SKEP_PROTOCOL;
         (is_own && self.destination == Some(Ipv6Addr::LOCALHOST.into())).then(|| self.interface.clone())
     }
@@ -98,7 +98,7 @@ fn default_route_via(gateway: IpAddr) -> RouteMessage {
     }
 }
 
-fn table_route_message(route: &TableRoute) -> RouteMessage {
+fn table_route_message(route: &PolicyTableRoute) -> RouteMessage {
     let mut message = default_route_via(route.gateway);
     message.header.table = RouteHeader::RT_TABLE_UNSPEC;
     message.header.protocol = SKEP_PROTOCOL;
@@ -106,7 +106,7 @@ fn table_route_message(route: &TableRoute) -> RouteMessage {
     message
 }
 
-fn parse(response: &Response, links: &BTreeMap<u32, &String>) -> Option<ObservedRoute> {
+fn parse_route_message(response: &NetlinkResponse, links: &BTreeMap<u32, &String>) -> Option<ObservedRoute> {
     let header = RouteHeader::parse(&response.body).ok()?;
     // A router may have a million other routes.
     if header.destination_prefix_length != 0 && header.protocol != SKEP_PROTOCOL {
@@ -122,16 +122,16 @@ fn parse(response: &Response, links: &BTreeMap<u32, &String>) -> Option<Observed
     {
         match attribute {
             RouteAttribute::Table(id) => table = id,
-            RouteAttribute::Destination(address) => destination = ip_of(&address),
+            RouteAttribute::Destination(address) => destination = route_address_to_ip(&address),
             RouteAttribute::Oif(index) => interface = links.get(&index),
-            RouteAttribute::Gateway(address) => gateway = ip_of(&address),
+            RouteAttribute::Gateway(address) => gateway = route_address_to_ip(&address),
             _ => {}
         }
     }
     Some(ObservedRoute { header, table, destination, interface: (*interface?).clone(), gateway })
 }
 
-fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
+fn route_address_to_ip(address: &RouteAddress) -> Option<IpAddr> {
     match address {
         RouteAddress::Inet(ip) => Some((*ip).into()),
         RouteAddress::Inet6(ip) => Some((*ip).into()),
@@ -142,23 +142,23 @@ fn ip_of(address: &RouteAddress) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::rtnl::echo;
+    use crate::kernel::rtnetlink_codec::request_to_dump_response;
 
     #[test]
     fn each_kind_of_route_is_read_back_as_that_kind_only() {
         let name = "mesh".to_owned();
         let links = BTreeMap::from([(5, &name)]);
         let read_back = |request| {
-            let route = read(&[echo(request)], &links).remove(0);
-            (route.as_default(), route.as_table_route(), route.loopback_interface())
+            let route = parse_route_dump(&[request_to_dump_response(request)], &links).remove(0);
+            (route.as_default_route(), route.as_table_route(), route.interface_if_loopback_route())
         };
         for gateway in ["198.18.0.2", "fd00::2"] {
             let gateway = gateway.parse().unwrap();
             let default = DefaultRoute { interface: name.clone(), gateway };
-            assert_eq!(read_back(set_default(5, gateway)), (Some(default), None, None));
-            let route = TableRoute { table: 79_460_002, interface: name.clone(), gateway };
-            assert_eq!(read_back(set_in_table(&route, 5)), (None, Some(route), None));
+            assert_eq!(read_back(set_default_route_request(5, gateway)), (Some(default), None, None));
+            let route = PolicyTableRoute { table: 79_460_002, interface: name.clone(), gateway };
+            assert_eq!(read_back(set_table_route_request(&route, 5)), (None, Some(route), None));
         }
-        assert_eq!(read_back(set_loopback(5)), (None, None, Some(name.clone())));
+        assert_eq!(read_back(add_loopback_route_request(5)), (None, None, Some(name.clone())));
     }
 }

@@ -1,25 +1,25 @@
 //! Reads and writes `net.*` sysctls through `/proc/sys`, in the calling thread's network namespace.
 
-use crate::plan::{Changes, FORWARDING_IPV4, FORWARDING_IPV6};
+use crate::kernel_state::{FORWARDING_IPV4, FORWARDING_IPV6, SysctlChanges};
 use std::io;
 
 /// Returns the `/proc/sys` path of a sysctl. Dots separate components, so a key whose interface name contains a dot
 /// must use the slash form (`net/ipv4/conf/eth0.1/rp_filter`).
-fn path(key: &str) -> String {
+fn sysctl_path(key: &str) -> String {
     if key.contains('/') { format!("/proc/sys/{key}") } else { format!("/proc/sys/{}", key.replace('.', "/")) }
 }
 
 /// Returns the trimmed value of a sysctl, or `None` if the kernel has no such key.
-pub fn read(key: &str) -> Option<String> {
-    std::fs::read_to_string(path(key)).ok().map(|value| value.trim().to_owned())
+pub fn read_sysctl(key: &str) -> Option<String> {
+    std::fs::read_to_string(sysctl_path(key)).ok().map(|value| value.trim().to_owned())
 }
 
 /// Sets a sysctl.
 ///
 /// # Errors
 /// The write fails; the error names the key.
-pub fn write(key: &str, value: &str) -> io::Result<()> {
-    std::fs::write(path(key), value)
+pub fn write_sysctl(key: &str, value: &str) -> io::Result<()> {
+    std::fs::write(sysctl_path(key), value)
         .map_err(|error| io::Error::new(error.kind(), format!("sysctl {key}={value}: {error}")))
 }
 
@@ -27,13 +27,13 @@ pub fn write(key: &str, value: &str) -> io::Result<()> {
 /// Returns `None` if `key` already has that value.
 ///
 /// Sysctls that already have their new value are included, because restoring `key` later would overwrite them too.
-pub fn changes_caused_by(key: &str, value: &str) -> Option<Changes> {
-    if read(key)? == value {
+pub fn predict_sysctl_changes(key: &str, value: &str) -> Option<SysctlChanges> {
+    if read_sysctl(key)? == value {
         return None;
     }
-    let mut changes = Changes::new();
+    let mut changes = SysctlChanges::new();
     let mut note = |key: String, after: &str| {
-        changes.extend(read(&key).map(|before| (key, (before, after.to_owned()))));
+        changes.extend(read_sysctl(&key).map(|before| (key, (before, after.to_owned()))));
     };
     note(key.to_owned(), value);
     // The global forwarding switch also sets the per-interface switches.
@@ -42,7 +42,7 @@ pub fn changes_caused_by(key: &str, value: &str) -> Option<Changes> {
         let links = std::fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten();
         for link in links.map(|link| link.file_name().to_string_lossy().into_owned()) {
             let of_link = |key: &str| format!("net/{family}/conf/{link}/{key}");
-            if key == FORWARDING_IPV6 && accepts_ra(&link) {
+            if key == FORWARDING_IPV6 && would_stop_accepting_ra(&link) {
                 note(of_link("accept_ra"), ACCEPT_RA_ALWAYS);
             }
             note(of_link("forwarding"), value);
@@ -58,17 +58,17 @@ pub fn changes_caused_by(key: &str, value: &str) -> Option<Changes> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn undo(key: &str, changes: &Changes) -> io::Result<()> {
+pub fn revert_sysctl_changes(key: &str, changes: &SysctlChanges) -> io::Result<()> {
     let target = |(key, (before, ours)): (&String, &(String, String))| {
-        let present = read(key)?;
+        let present = read_sysctl(key)?;
         Some((key.clone(), if present == *ours { before.clone() } else { present }))
     };
     let mut targets: Vec<(String, String)> = changes.iter().filter_map(target).collect();
     // Restore `key` first, because writing it changes the other sysctls again.
     targets.sort_by_key(|(other, _)| other != key);
     for (key, value) in targets {
-        if read(&key).is_some_and(|present| present != value) {
-            write(&key, &value)?;
+        if read_sysctl(&key).is_some_and(|present| present != value) {
+            write_sysctl(&key, &value)?;
         }
     }
     Ok(())
@@ -78,8 +78,8 @@ const ACCEPT_RA: &str = "1";
 const ACCEPT_RA_ALWAYS: &str = "2";
 
 /// Returns whether a link accepts router advertisements now but would stop once forwarding is enabled.
-fn accepts_ra(link: &str) -> bool {
-    let is = |key: &str, value| read(&format!("net/ipv6/conf/{link}/{key}")).as_deref() == Some(value);
+fn would_stop_accepting_ra(link: &str) -> bool {
+    let is = |key: &str, value| read_sysctl(&format!("net/ipv6/conf/{link}/{key}")).as_deref() == Some(value);
     !is("forwarding", "1") && is("accept_ra", ACCEPT_RA)
 }
 
@@ -96,8 +96,8 @@ pub fn keep_accepting_ra() -> std::io::Result<()> {
     };
     for link in links {
         let link = link?.file_name().to_string_lossy().into_owned();
-        if accepts_ra(&link) {
-            write(&format!("net/ipv6/conf/{link}/accept_ra"), ACCEPT_RA_ALWAYS)?;
+        if would_stop_accepting_ra(&link) {
+            write_sysctl(&format!("net/ipv6/conf/{link}/accept_ra"), ACCEPT_RA_ALWAYS)?;
         }
     }
     Ok(())
@@ -114,15 +114,15 @@ pub fn raise_neighbour_limits() {
         ["ipv4", "ipv6"].into_iter().flat_map(|family| NEIGHBOURS.map(|limit| (family, limit)))
     {
         let key = format!("net.{family}.neigh.default.{limit}");
-        if read(&key).is_some_and(|present| is_lower(&present, least))
-            && let Err(error) = write(&key, &least.to_string())
+        if read_sysctl(&key).is_some_and(|present| is_below_minimum(&present, least))
+            && let Err(error) = write_sysctl(&key, &least.to_string())
         {
             tracing::warn!(%error, "cannot raise the size limit of the neighbour table: large networks may lose packets");
         }
     }
 }
 
-fn is_lower(present: &str, least: u32) -> bool {
+fn is_below_minimum(present: &str, least: u32) -> bool {
     present.parse::<u32>().is_ok_and(|present| present < least)
 }
 
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn limits_are_raised_and_never_lowered() {
-        assert!(is_lower("128", 8192));
-        assert!(["8192", "9000", "", "-1"].iter().all(|present| !is_lower(present, 8192)));
+        assert!(is_below_minimum("128", 8192));
+        assert!(["8192", "9000", "", "-1"].iter().all(|present| !is_below_minimum(present, 8192)));
     }
 }

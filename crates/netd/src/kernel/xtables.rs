@@ -1,6 +1,6 @@
 //! Read-only access to the legacy xtables packet filter, which `iptables-legacy` writes to and nftables cannot see.
 
-use crate::nft::expression::{Family, INTERFACE_NAME_LENGTH, interface_name};
+use crate::nft::expression::{INTERFACE_NAME_LENGTH, IpFamily, encode_interface_name};
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use std::io;
@@ -33,11 +33,11 @@ pub struct InterfaceDirection<'a> {
 /// # Errors
 /// A system call failed.
 pub fn find_blocked_interfaces<'a>(
-    family: Family,
+    family: IpFamily,
     hook: u32,
     ways: Vec<InterfaceDirection<'a>>,
 ) -> io::Result<Option<Vec<InterfaceDirection<'a>>>> {
-    let list = if family == Family::V4 { "ip_tables_names" } else { "ip6_tables_names" };
+    let list = if family == IpFamily::V4 { "ip_tables_names" } else { "ip6_tables_names" };
     // Querying a table would create it, so check that it exists first.
     let tables = std::fs::read_to_string(format!("/proc/thread-self/net/{list}")).unwrap_or_default();
     if !tables.lines().any(|table| table == TABLE) {
@@ -58,10 +58,10 @@ pub fn find_blocked_interfaces<'a>(
 fn evaluate_chain<'a>(
     entries: &[u8],
     start: usize,
-    family: Family,
+    family: IpFamily,
     mut ways: Vec<InterfaceDirection<'a>>,
 ) -> Option<Vec<InterfaceDirection<'a>>> {
-    let layout = if family == Family::V4 { &LAYOUT_IPV4 } else { &LAYOUT_IPV6 };
+    let layout = if family == IpFamily::V4 { &LAYOUT_IPV4 } else { &LAYOUT_IPV6 };
     let mut position = start;
     loop {
         let entry = entries.get(position..)?;
@@ -86,7 +86,7 @@ fn evaluate_chain<'a>(
 }
 
 /// Offsets of a rule's fields.
-struct RuleLayout {
+struct IptEntryLayout {
     /// Size of the match criteria, `struct ipt_ip`.
     matches: usize,
     /// Size of the part before the extensions, `struct ipt_entry`.
@@ -95,10 +95,10 @@ struct RuleLayout {
     links: usize,
 }
 
-const LAYOUT_IPV4: RuleLayout = RuleLayout { matches: 84, header: 112, links: 16 };
-const LAYOUT_IPV6: RuleLayout = RuleLayout { matches: 136, header: 168, links: 64 };
+const LAYOUT_IPV4: IptEntryLayout = IptEntryLayout { matches: 84, header: 112, links: 16 };
+const LAYOUT_IPV6: IptEntryLayout = IptEntryLayout { matches: 136, header: 168, links: 64 };
 
-impl RuleLayout {
+impl IptEntryLayout {
     /// Returns whether a rule matches all packets of the given interface and direction.
     fn matches_interface(&self, matches: &[u8], way: &InterfaceDirection<'_>) -> bool {
         let name = self.links + if way.is_input { 0 } else { INTERFACE_NAME_LENGTH };
@@ -108,7 +108,7 @@ impl RuleLayout {
                 || (mask..mask + INTERFACE_NAME_LENGTH).contains(offset)
         };
         let says_more = (0..matches.len()).filter(|offset| !is_name(offset)).any(|offset| matches[offset] != 0);
-        let link = interface_name(way.link);
+        let link = encode_interface_name(way.link);
         let fits = |(index, byte): (usize, &u8)| (byte ^ matches[name + index]) & matches[mask + index] == 0;
         !says_more && link.iter().enumerate().all(fits)
     }
@@ -123,10 +123,10 @@ fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
 }
 
 /// Queries the `filter` table with `getsockopt`. The start of `buffer` holds the query.
-fn query_filter_table(family: Family, name: libc::c_int, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
+fn query_filter_table(family: IpFamily, name: libc::c_int, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
     let (address_family, level) = match family {
-        Family::V4 => (AddressFamily::Inet, libc::IPPROTO_IP),
-        Family::V6 => (AddressFamily::Inet6, libc::IPPROTO_IPV6),
+        IpFamily::V4 => (AddressFamily::Inet, libc::IPPROTO_IP),
+        IpFamily::V6 => (AddressFamily::Inet6, libc::IPPROTO_IPV6),
     };
     buffer[..TABLE.len()].copy_from_slice(TABLE.as_bytes());
     let socket = socket(address_family, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Raw)?;
@@ -153,7 +153,7 @@ mod tests {
                 let output = Command::new("sh").args(["-c", line]).output().unwrap();
                 assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
             }
-            [Family::V4, Family::V6].map(|family| {
+            [IpFamily::V4, IpFamily::V6].map(|family| {
                 assert_eq!(find_blocked_interfaces(family, HOOK_INPUT, Vec::new()).unwrap(), None);
                 let ways = [true, false].map(|is_input| InterfaceDirection { is_input, link: "docker0" }).to_vec();
                 let closed = find_blocked_interfaces(family, HOOK_FORWARD, ways).unwrap();
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn cut_tables_are_no_reason_to_fail() {
-        assert_eq!(evaluate_chain(&[0; 50], 0, Family::V4, Vec::new()), None);
-        assert_eq!(evaluate_chain(&[0; 400], 0, Family::V4, Vec::new()), None);
+        assert_eq!(evaluate_chain(&[0; 50], 0, IpFamily::V4, Vec::new()), None);
+        assert_eq!(evaluate_chain(&[0; 400], 0, IpFamily::V4, Vec::new()), None);
     }
 }

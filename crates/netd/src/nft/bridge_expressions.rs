@@ -1,7 +1,7 @@
 //! nftables expressions for bridged frames, counters and conntrack zones.
 
-use crate::nft::expression::{BASE_LINK, BASE_NETWORK, BASE_TRANSPORT, Family, Rule, register};
-use crate::nlattr::{attribute_list, attributes};
+use crate::nft::expression::{BASE_LINK, BASE_NETWORK, BASE_TRANSPORT, IpFamily, Rule, word_to_register_number};
+use crate::nlattr::{parse_attribute_list, parse_attribute_map};
 use ipnet::IpNet;
 
 /// The EtherType of IPv4.
@@ -23,76 +23,78 @@ pub struct CounterValues {
 }
 
 impl Rule {
-    pub fn frame_is(self, protocol: u16) -> Self {
-        self.meta(META_PROTOCOL, 0).compare(true, &protocol.to_be_bytes())
+    pub fn ether_type_is(self, protocol: u16) -> Self {
+        self.load_meta(META_PROTOCOL, 0).compare_register(true, &protocol.to_be_bytes())
     }
 
     /// Loads the frame's source MAC address into the register at `word`.
     pub fn load_source_mac(self, word: u32) -> Self {
-        self.payload(BASE_LINK, 6, 6, word)
+        self.load_payload(BASE_LINK, 6, 6, word)
     }
 
     /// Loads the source IP address into the register at `word`. The rule must already match the EtherType.
-    pub fn load_source(self, family: Family, word: u32) -> Self {
-        let offset = if family == Family::V4 { 12 } else { 8 };
-        self.payload(BASE_NETWORK, offset, family.words() * 4, word)
+    pub fn load_source_ip_into(self, family: IpFamily, word: u32) -> Self {
+        let offset = if family == IpFamily::V4 { 12 } else { 8 };
+        self.load_payload(BASE_NETWORK, offset, family.address_len_in_words() * 4, word)
     }
 
     /// Loads the sender IP address of an ARP message into the register at `word`.
     pub fn load_arp_sender(self, word: u32) -> Self {
-        self.payload(BASE_NETWORK, 14, 4, word)
+        self.load_payload(BASE_NETWORK, 14, 4, word)
     }
 
     /// Matches the ICMP message type. The rule must already match the protocol.
     pub fn icmp_type_is(self, kind: u8) -> Self {
-        self.payload(BASE_TRANSPORT, 0, 1, 0).compare(true, &[kind])
+        self.load_payload(BASE_TRANSPORT, 0, 1, 0).compare_register(true, &[kind])
     }
 
     /// Loads the target address of a neighbour advertisement into the register at `word`.
-    pub fn load_advertised_address(self, word: u32) -> Self {
-        self.payload(BASE_TRANSPORT, 8, 16, word)
+    pub fn load_neighbour_advert_target(self, word: u32) -> Self {
+        self.load_payload(BASE_TRANSPORT, 8, 16, word)
     }
 
     /// Matches neighbour advertisements whose target address is in `net`.
-    pub fn advertises_in(self, net: IpNet) -> Self {
-        let address = crate::nft::expression::octets(net.network());
-        let mask = crate::nft::expression::octets(net.netmask());
-        self.load_advertised_address(0).mask(&mask).compare(true, &address)
+    pub fn neighbour_advert_target_in(self, net: IpNet) -> Self {
+        let address = crate::nft::expression::ip_to_bytes(net.network());
+        let mask = crate::nft::expression::ip_to_bytes(net.netmask());
+        self.load_neighbour_advert_target(0).bitwise_and(&mask).compare_register(true, &address)
     }
 
     /// Matches frames whose IPv6 source address is in `net`.
-    pub fn frame_source_in(self, net: IpNet) -> Self {
-        let address = crate::nft::expression::octets(net.network());
-        let mask = crate::nft::expression::octets(net.netmask());
-        self.load_source(Family::of(net.addr()), 0).mask(&mask).compare(true, &address)
+    pub fn ipv6_source_in(self, net: IpNet) -> Self {
+        let address = crate::nft::expression::ip_to_bytes(net.network());
+        let mask = crate::nft::expression::ip_to_bytes(net.netmask());
+        self.load_source_ip_into(IpFamily::from_address(net.addr()), 0)
+            .bitwise_and(&mask)
+            .compare_register(true, &address)
     }
 
     /// Matches if the key in the register at word 0 is not in `set`.
     pub fn not_in_set(self, set: &str) -> Self {
-        self.push("lookup", |a| {
-            a.text(1, set).be32(2, register(0)).be32(5, LOOKUP_INVERTED);
+        self.push_expression("lookup", |a| {
+            a.put_string(1, set).put_be32(2, word_to_register_number(0)).put_be32(5, LOOKUP_INVERTED);
         })
     }
 
     /// Sets the conntrack zone of the original direction to the value in register word 0, so that identical addresses
     /// and ports in different zones are separate connections.
-    pub fn set_original_zone(self) -> Self {
-        self.push("ct", |a| {
-            a.be32(4, register(0)).be32(2, CT_ZONE).u8(3, CT_DIRECTION_ORIGINAL);
+    pub fn set_ct_original_zone(self) -> Self {
+        self.push_expression("ct", |a| {
+            a.put_be32(4, word_to_register_number(0)).put_be32(2, CT_ZONE).put_u8(3, CT_DIRECTION_ORIGINAL);
         })
     }
 
     /// Adds a counter for the packets that reach this point in the rule.
-    pub fn counter(self) -> Self {
-        self.push("counter", |_| {})
+    pub fn with_counter(self) -> Self {
+        self.push_expression("counter", |_| {})
     }
 
     /// Returns the values of the first counter in a rule dumped by the kernel.
-    pub fn counted(&self) -> Option<CounterValues> {
+    pub fn counter_values(&self) -> Option<CounterValues> {
         let be64 = |bytes: &[u8]| Some(u64::from_be_bytes(bytes.get(..8)?.try_into().ok()?));
-        attribute_list(&self.0).into_iter().find_map(|(_, expression)| {
-            let expression = attributes(expression, 0);
-            let data = attributes(expression.get(&2).filter(|_| expression.get(&1) == Some(&COUNTER))?, 0);
+        parse_attribute_list(&self.0).into_iter().find_map(|(_, expression)| {
+            let expression = parse_attribute_map(expression, 0);
+            let data = parse_attribute_map(expression.get(&2).filter(|_| expression.get(&1) == Some(&COUNTER))?, 0);
             Some(CounterValues { bytes: be64(data.get(&1)?)?, packets: be64(data.get(&2)?)? })
         })
     }
@@ -101,18 +103,18 @@ impl Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nlattr::Attrs;
+    use crate::nlattr::NetlinkAttrWriter;
 
     #[test]
     fn counters_are_read_from_what_the_kernel_gives() {
-        let mut counted = Attrs::new();
-        counted.nest(1, |element| {
-            element.text(1, "counter").nest(2, |data| {
-                data.bytes(1, &840_u64.to_be_bytes()).bytes(2, &10_u64.to_be_bytes());
+        let mut counted = NetlinkAttrWriter::new();
+        counted.put_nested(1, |element| {
+            element.put_string(1, "counter").put_nested(2, |data| {
+                data.put_bytes(1, &840_u64.to_be_bytes()).put_bytes(2, &10_u64.to_be_bytes());
             });
         });
-        assert_eq!(Rule(counted.0).counted(), Some(CounterValues { packets: 10, bytes: 840 }));
-        assert_eq!(Rule::new().counter().counted(), None);
-        assert_eq!(Rule(vec![7; 9]).counted(), None);
+        assert_eq!(Rule(counted.0).counter_values(), Some(CounterValues { packets: 10, bytes: 840 }));
+        assert_eq!(Rule::new().with_counter().counter_values(), None);
+        assert_eq!(Rule(vec![7; 9]).counter_values(), None);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Registers are addressed as 32-bit words starting at 0, so a concatenated key is loaded into consecutive words.
 
-use crate::nlattr::Attrs;
+use crate::nlattr::NetlinkAttrWriter;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
@@ -57,18 +57,18 @@ pub const PROTOCOL_SCTP: u8 = 132;
 
 /// Internet protocol version of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
+pub enum IpFamily {
     V4,
     V6,
 }
 
-impl Family {
-    pub fn of(address: IpAddr) -> Self {
+impl IpFamily {
+    pub fn from_address(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
 
     /// Returns the family's `NFPROTO_*` number.
-    pub fn number(self) -> u8 {
+    pub fn nfproto_number(self) -> u8 {
         match self {
             Self::V4 => 2,
             Self::V6 => 10,
@@ -76,7 +76,7 @@ impl Family {
     }
 
     /// Length of an address in 32-bit words.
-    pub fn words(self) -> u32 {
+    pub fn address_len_in_words(self) -> u32 {
         match self {
             Self::V4 => 1,
             Self::V6 => 4,
@@ -95,17 +95,17 @@ pub enum Verdict {
 
 impl Verdict {
     /// Appends the verdict as netlink attributes.
-    pub fn write(&self, attrs: &mut Attrs) {
+    pub fn write_attrs(&self, attrs: &mut NetlinkAttrWriter) {
         let (code, chain) = match self {
             Self::Accept => (VERDICT_ACCEPT, None),
             Self::Drop => (VERDICT_DROP, None),
             Self::Jump(chain) => (VERDICT_JUMP, Some(chain)),
             Self::Goto(chain) => (VERDICT_GOTO, Some(chain)),
         };
-        attrs.nest(DATA_VERDICT, |verdict| {
-            verdict.bytes(1, &code.to_be_bytes());
+        attrs.put_nested(DATA_VERDICT, |verdict| {
+            verdict.put_bytes(1, &code.to_be_bytes());
             if let Some(chain) = chain {
-                verdict.text(2, chain);
+                verdict.put_string(2, chain);
             }
         });
     }
@@ -117,7 +117,7 @@ pub struct Rule(pub Vec<u8>);
 
 /// Converts an offset into nftables' registers, counted in 32-bit words, to the kernel's register number. An offset on
 /// a 128-bit boundary gets the legacy register number, so that the rule equals what the kernel later dumps.
-pub(super) fn register(word: u32) -> u32 {
+pub(super) fn word_to_register_number(word: u32) -> u32 {
     if word.is_multiple_of(4) { 1 + word / 4 } else { 8 + word }
 }
 
@@ -126,209 +126,209 @@ impl Rule {
         Self::default()
     }
 
-    pub(super) fn push(mut self, name: &str, fill: impl FnOnce(&mut Attrs)) -> Self {
-        let mut list = Attrs(std::mem::take(&mut self.0));
-        list.nest(LIST_ELEMENT, |element| {
-            element.text(EXPRESSION_NAME, name).nest(EXPRESSION_DATA, fill);
+    pub(super) fn push_expression(mut self, name: &str, fill: impl FnOnce(&mut NetlinkAttrWriter)) -> Self {
+        let mut list = NetlinkAttrWriter(std::mem::take(&mut self.0));
+        list.put_nested(LIST_ELEMENT, |element| {
+            element.put_string(EXPRESSION_NAME, name).put_nested(EXPRESSION_DATA, fill);
         });
         Self(list.0)
     }
 
-    pub(super) fn meta(self, key: u32, word: u32) -> Self {
-        self.push("meta", |a| {
-            a.be32(1, register(word)).be32(2, key);
+    pub(super) fn load_meta(self, key: u32, word: u32) -> Self {
+        self.push_expression("meta", |a| {
+            a.put_be32(1, word_to_register_number(word)).put_be32(2, key);
         })
     }
 
-    pub(super) fn payload(self, base: u32, offset: u32, length: u32, word: u32) -> Self {
-        self.push("payload", |a| {
-            a.be32(1, register(word)).be32(2, base).be32(3, offset).be32(4, length);
+    pub(super) fn load_payload(self, base: u32, offset: u32, length: u32, word: u32) -> Self {
+        self.push_expression("payload", |a| {
+            a.put_be32(1, word_to_register_number(word)).put_be32(2, base).put_be32(3, offset).put_be32(4, length);
         })
     }
 
-    pub(super) fn compare(self, equal: bool, value: &[u8]) -> Self {
-        self.push("cmp", |a| {
-            a.be32(1, register(0)).be32(2, u32::from(!equal)).nest(3, |data| {
-                data.bytes(DATA_VALUE, value);
+    pub(super) fn compare_register(self, equal: bool, value: &[u8]) -> Self {
+        self.push_expression("cmp", |a| {
+            a.put_be32(1, word_to_register_number(0)).put_be32(2, u32::from(!equal)).put_nested(3, |data| {
+                data.put_bytes(DATA_VALUE, value);
             });
         })
     }
 
-    pub(crate) fn mask(self, mask: &[u8]) -> Self {
-        self.mask_and_flip(mask, &vec![0; mask.len()])
+    pub(crate) fn bitwise_and(self, mask: &[u8]) -> Self {
+        self.bitwise_and_xor(mask, &vec![0; mask.len()])
     }
 
     /// Replaces the value in register word 0 with `value & mask ^ flip`.
-    pub(super) fn mask_and_flip(self, mask: &[u8], flip: &[u8]) -> Self {
+    pub(super) fn bitwise_and_xor(self, mask: &[u8], flip: &[u8]) -> Self {
         let length = u32::try_from(mask.len()).unwrap_or_default();
-        self.push("bitwise", |a| {
-            a.be32(1, register(0)).be32(2, register(0)).be32(3, length);
-            a.nest(4, |data| {
-                data.bytes(DATA_VALUE, mask);
+        self.push_expression("bitwise", |a| {
+            a.put_be32(1, word_to_register_number(0)).put_be32(2, word_to_register_number(0)).put_be32(3, length);
+            a.put_nested(4, |data| {
+                data.put_bytes(DATA_VALUE, mask);
             });
-            a.nest(5, |data| {
-                data.bytes(DATA_VALUE, flip);
+            a.put_nested(5, |data| {
+                data.put_bytes(DATA_VALUE, flip);
             });
         })
     }
 
     /// Loads the input interface name into the register at `word`.
     pub fn load_iif_name(self, word: u32) -> Self {
-        self.meta(META_IIFNAME, word)
+        self.load_meta(META_IIFNAME, word)
     }
 
     /// Loads the output interface name into the register at `word`.
     pub fn load_oif_name(self, word: u32) -> Self {
-        self.meta(META_OIFNAME, word)
+        self.load_meta(META_OIFNAME, word)
     }
 
     /// Loads the transport protocol number into the register at `word`.
     pub fn load_protocol(self, word: u32) -> Self {
-        self.meta(META_L4PROTO, word)
+        self.load_meta(META_L4PROTO, word)
     }
 
     /// Loads the destination port into the register at `word`.
     pub fn load_destination_port(self, word: u32) -> Self {
-        self.payload(BASE_TRANSPORT, 2, 2, word)
+        self.load_payload(BASE_TRANSPORT, 2, 2, word)
     }
 
     /// Loads the destination address into the register at `word`. The rule must already match the address family.
-    pub fn load_destination(self, family: Family, word: u32) -> Self {
+    pub fn load_destination_address(self, family: IpFamily, word: u32) -> Self {
         match family {
-            Family::V4 => self.payload(BASE_NETWORK, 16, 4, word),
-            Family::V6 => self.payload(BASE_NETWORK, 24, 16, word),
+            IpFamily::V4 => self.load_payload(BASE_NETWORK, 16, 4, word),
+            IpFamily::V6 => self.load_payload(BASE_NETWORK, 24, 16, word),
         }
     }
 
     pub fn iif_is(self, name: &str) -> Self {
-        self.load_iif_name(0).compare(true, &interface_name(name))
+        self.load_iif_name(0).compare_register(true, &encode_interface_name(name))
     }
 
     pub fn iif_is_not(self, name: &str) -> Self {
-        self.load_iif_name(0).compare(false, &interface_name(name))
+        self.load_iif_name(0).compare_register(false, &encode_interface_name(name))
     }
 
     pub fn oif_is(self, name: &str) -> Self {
-        self.load_oif_name(0).compare(true, &interface_name(name))
+        self.load_oif_name(0).compare_register(true, &encode_interface_name(name))
     }
 
     pub fn oif_is_not(self, name: &str) -> Self {
-        self.load_oif_name(0).compare(false, &interface_name(name))
+        self.load_oif_name(0).compare_register(false, &encode_interface_name(name))
     }
 
-    pub fn family_is(self, family: Family) -> Self {
-        self.meta(META_NFPROTO, 0).compare(true, &[family.number()])
+    pub fn family_is(self, family: IpFamily) -> Self {
+        self.load_meta(META_NFPROTO, 0).compare_register(true, &[family.nfproto_number()])
     }
 
     pub fn protocol_is(self, protocol: u8) -> Self {
-        self.load_protocol(0).compare(true, &[protocol])
+        self.load_protocol(0).compare_register(true, &[protocol])
     }
 
     pub fn destination_port_is(self, port: u16) -> Self {
-        self.load_destination_port(0).compare(true, &port.to_be_bytes())
+        self.load_destination_port(0).compare_register(true, &port.to_be_bytes())
     }
 
     /// Matches VXLAN packets with this VNI. The rule must already match UDP and the VXLAN port.
     pub fn vni_is(self, vni: u32) -> Self {
         let [_, identifier @ ..] = vni.to_be_bytes();
-        self.load_vni().compare(true, &identifier)
+        self.load_vni().compare_register(true, &identifier)
     }
 
     /// Matches packets that were not decrypted by IPsec.
-    pub fn is_unencrypted(self) -> Self {
-        self.meta(META_DECRYPTED, 0).compare(true, &[0])
+    pub fn match_unencrypted(self) -> Self {
+        self.load_meta(META_DECRYPTED, 0).compare_register(true, &[0])
     }
 
     /// Matches packets whose source address is in `net`, including a match on the address family.
     pub fn source_in(self, net: IpNet) -> Self {
-        self.address_in(net, 12, 8)
+        self.address_in_subnet(net, 12, 8)
     }
 
     /// Matches packets whose destination address is in `net`, including a match on the address family.
     pub fn destination_in(self, net: IpNet) -> Self {
-        self.address_in(net, 16, 24)
+        self.address_in_subnet(net, 16, 24)
     }
 
-    fn address_in(self, net: IpNet, v4_offset: u32, v6_offset: u32) -> Self {
-        let family = Family::of(net.addr());
+    fn address_in_subnet(self, net: IpNet, v4_offset: u32, v6_offset: u32) -> Self {
+        let family = IpFamily::from_address(net.addr());
         let rule = self.family_is(family);
         let (address, mask, offset) = match (net.network(), net.netmask()) {
             (IpAddr::V4(address), IpAddr::V4(mask)) => (address.octets().to_vec(), mask.octets().to_vec(), v4_offset),
-            (address, mask) => (octets(address), octets(mask), v6_offset),
+            (address, mask) => (ip_to_bytes(address), ip_to_bytes(mask), v6_offset),
         };
-        let length = family.words() * 4;
-        let rule = rule.payload(BASE_NETWORK, offset, length, 0);
+        let length = family.address_len_in_words() * 4;
+        let rule = rule.load_payload(BASE_NETWORK, offset, length, 0);
         // Omit an all-ones mask: the kernel would keep it and apply it to every packet.
-        let rule = if mask.iter().all(|byte| *byte == 255) { rule } else { rule.mask(&mask) };
-        rule.compare(true, &address)
+        let rule = if mask.iter().all(|byte| *byte == 255) { rule } else { rule.bitwise_and(&mask) };
+        rule.compare_register(true, &address)
     }
 
     /// Matches packets with any of these conntrack state bits.
     pub fn ct_state_any(self, bits: u32) -> Self {
-        self.ct_bits(CT_STATE, bits)
+        self.match_any_ct_bits(CT_STATE, bits)
     }
 
     /// Matches packets with any of these conntrack status bits.
     pub fn ct_status_any(self, bits: u32) -> Self {
-        self.ct_bits(CT_STATUS, bits)
+        self.match_any_ct_bits(CT_STATUS, bits)
     }
 
-    fn ct_bits(self, key: u32, bits: u32) -> Self {
-        self.push("ct", |a| {
-            a.be32(1, register(0)).be32(2, key);
+    fn match_any_ct_bits(self, key: u32, bits: u32) -> Self {
+        self.push_expression("ct", |a| {
+            a.put_be32(1, word_to_register_number(0)).put_be32(2, key);
         })
-        .mask(&bits.to_ne_bytes())
-        .compare(false, &[0; 4])
+        .bitwise_and(&bits.to_ne_bytes())
+        .compare_register(false, &[0; 4])
     }
 
     /// Matches if the key in the register at word 0 is in `set`.
     pub fn in_set(self, set: &str) -> Self {
-        self.push("lookup", |a| {
-            a.text(1, set).be32(2, register(0));
+        self.push_expression("lookup", |a| {
+            a.put_string(1, set).put_be32(2, word_to_register_number(0));
         })
     }
 
     /// Replaces the key at register word 0 with its value in `map`. The rule stops if the key is missing.
-    pub fn map_value(self, map: &str) -> Self {
-        self.push("lookup", |a| {
-            a.text(1, map).be32(2, register(0)).be32(3, register(0));
+    pub fn lookup_in_map(self, map: &str) -> Self {
+        self.push_expression("lookup", |a| {
+            a.put_string(1, map).put_be32(2, word_to_register_number(0)).put_be32(3, word_to_register_number(0));
         })
     }
 
     /// Applies the verdict that `map` holds for the key at register word 0, if any.
-    pub fn map_verdict(self, map: &str) -> Self {
-        self.push("lookup", |a| {
-            a.text(1, map).be32(2, register(0)).be32(3, 0);
+    pub fn apply_verdict_map(self, map: &str) -> Self {
+        self.push_expression("lookup", |a| {
+            a.put_string(1, map).put_be32(2, word_to_register_number(0)).put_be32(3, 0);
         })
     }
 
     /// Loads a per-packet counter modulo `modulus` into register word 0 (`numgen inc`).
-    pub fn round_robin(self, modulus: u32) -> Self {
-        self.push("numgen", |a| {
-            a.be32(1, register(0)).be32(2, modulus).be32(3, 0).be32(4, 0);
+    pub fn load_round_robin_index(self, modulus: u32) -> Self {
+        self.push_expression("numgen", |a| {
+            a.put_be32(1, word_to_register_number(0)).put_be32(2, modulus).put_be32(3, 0).put_be32(4, 0);
         })
     }
 
     /// Loads a hash of the source address modulo `modulus` into register word 0 (`jhash`). The rule must already match
     /// the address family.
-    pub fn source_hash(self, family: Family, modulus: u32) -> Self {
+    pub fn load_source_hash(self, family: IpFamily, modulus: u32) -> Self {
         const JENKINS: u32 = 0;
-        let length = family.words() * 4;
+        let length = family.address_len_in_words() * 4;
         let seed = 0;
-        self.load_source_address(family).push("hash", |a| {
-            a.be32(1, register(0)).be32(2, register(0)).be32(3, length);
-            a.be32(4, modulus).be32(5, seed).be32(7, JENKINS);
+        self.load_source_address(family).push_expression("hash", |a| {
+            a.put_be32(1, word_to_register_number(0)).put_be32(2, word_to_register_number(0)).put_be32(3, length);
+            a.put_be32(4, modulus).put_be32(5, seed).put_be32(7, JENKINS);
         })
     }
 
     /// Matches packets whose source address is in `set`. The rule must already match the address family.
-    pub fn source_in_set(self, family: Family, set: &str) -> Self {
+    pub fn source_in_set(self, family: IpFamily, set: &str) -> Self {
         self.load_source_address(family).in_set(set)
     }
 
-    fn load_source_address(self, family: Family) -> Self {
-        let offset = if family == Family::V4 { 12 } else { 8 };
-        self.payload(BASE_NETWORK, offset, family.words() * 4, 0)
+    fn load_source_address(self, family: IpFamily) -> Self {
+        let offset = if family == IpFamily::V4 { 12 } else { 8 };
+        self.load_payload(BASE_NETWORK, offset, family.address_len_in_words() * 4, 0)
     }
 
     /// Clamps the TCP MSS of SYN packets to what the route's MTU allows.
@@ -337,74 +337,82 @@ impl Rule {
         const SYN: u8 = 2;
         const RST: u8 = 4;
         self.protocol_is(PROTOCOL_TCP)
-            .payload(BASE_TRANSPORT, FLAGS_OFFSET, 1, 0)
-            .mask(&[SYN | RST])
-            .compare(true, &[SYN])
-            .push("rt", |a| {
-                a.be32(1, register(0)).be32(2, ROUTE_TCP_MSS);
+            .load_payload(BASE_TRANSPORT, FLAGS_OFFSET, 1, 0)
+            .bitwise_and(&[SYN | RST])
+            .compare_register(true, &[SYN])
+            .push_expression("rt", |a| {
+                a.put_be32(1, word_to_register_number(0)).put_be32(2, ROUTE_TCP_MSS);
             })
-            .push("byteorder", |a| {
-                a.be32(1, register(0)).be32(2, register(0)).be32(3, BYTE_ORDER_TO_NETWORK).be32(4, 2).be32(5, 2);
+            .push_expression("byteorder", |a| {
+                a.put_be32(1, word_to_register_number(0))
+                    .put_be32(2, word_to_register_number(0))
+                    .put_be32(3, BYTE_ORDER_TO_NETWORK)
+                    .put_be32(4, 2)
+                    .put_be32(5, 2);
             })
-            .push("exthdr", |a| {
-                a.be32(7, register(0)).u8(2, TCP_OPTION_MSS).be32(3, 2).be32(4, 2);
-                a.be32(6, HEADER_OPERATION_TCP_OPTION);
+            .push_expression("exthdr", |a| {
+                a.put_be32(7, word_to_register_number(0)).put_u8(2, TCP_OPTION_MSS).put_be32(3, 2).put_be32(4, 2);
+                a.put_be32(6, HEADER_OPERATION_TCP_OPTION);
             })
     }
 
     /// Loads a constant into the register at `word`.
-    pub fn immediate(self, word: u32, value: &[u8]) -> Self {
-        self.push("immediate", |a| {
-            a.be32(1, register(word)).nest(2, |data| {
-                data.bytes(DATA_VALUE, value);
+    pub fn load_immediate(self, word: u32, value: &[u8]) -> Self {
+        self.push_expression("immediate", |a| {
+            a.put_be32(1, word_to_register_number(word)).put_nested(2, |data| {
+                data.put_bytes(DATA_VALUE, value);
             });
         })
     }
 
     /// Applies DNAT to the address in register word 0 and, if `port` is true, to the port in the following word.
-    pub fn destination_nat(self, family: Family, port: bool) -> Self {
-        self.push("nat", |a| {
-            a.be32(1, NAT_DESTINATION).be32(2, u32::from(family.number())).be32(3, register(0));
+    pub fn destination_nat(self, family: IpFamily, port: bool) -> Self {
+        self.push_expression("nat", |a| {
+            a.put_be32(1, NAT_DESTINATION)
+                .put_be32(2, u32::from(family.nfproto_number()))
+                .put_be32(3, word_to_register_number(0));
             if port {
-                a.be32(5, register(family.words()));
+                a.put_be32(5, word_to_register_number(family.address_len_in_words()));
             }
         })
     }
 
     /// Applies SNAT to the address in register word 0.
-    pub fn source_nat(self, family: Family) -> Self {
-        self.push("nat", |a| {
-            a.be32(1, NAT_SOURCE).be32(2, u32::from(family.number())).be32(3, register(0));
+    pub fn source_nat(self, family: IpFamily) -> Self {
+        self.push_expression("nat", |a| {
+            a.put_be32(1, NAT_SOURCE)
+                .put_be32(2, u32::from(family.nfproto_number()))
+                .put_be32(3, word_to_register_number(0));
         })
     }
 
     pub fn masquerade(self) -> Self {
-        self.push("masq", |_| {})
+        self.push_expression("masq", |_| {})
     }
 
     /// Rejects the packet with a TCP reset.
     pub fn reject_tcp_reset(self) -> Self {
-        self.push("reject", |a| {
-            a.be32(1, REJECT_TCP_RESET);
+        self.push_expression("reject", |a| {
+            a.put_be32(1, REJECT_TCP_RESET);
         })
     }
 
     /// Rejects the packet with ICMP "port unreachable".
     pub fn reject_port_unreachable(self) -> Self {
-        self.push("reject", |a| {
-            a.be32(1, REJECT_ICMPX_UNREACHABLE).u8(2, ICMPX_PORT_UNREACHABLE);
+        self.push_expression("reject", |a| {
+            a.put_be32(1, REJECT_ICMPX_UNREACHABLE).put_u8(2, ICMPX_PORT_UNREACHABLE);
         })
     }
 
-    pub fn verdict(self, verdict: &Verdict) -> Self {
-        self.push("immediate", |a| {
-            a.be32(1, 0).nest(2, |data| verdict.write(data));
+    pub fn with_verdict(self, verdict: &Verdict) -> Self {
+        self.push_expression("immediate", |a| {
+            a.put_be32(1, 0).put_nested(2, |data| verdict.write_attrs(data));
         })
     }
 }
 
 /// Encodes an interface name as a zero-padded register value.
-pub fn interface_name(name: &str) -> [u8; INTERFACE_NAME_LENGTH] {
+pub fn encode_interface_name(name: &str) -> [u8; INTERFACE_NAME_LENGTH] {
     let mut padded = [0; INTERFACE_NAME_LENGTH];
     for (slot, byte) in padded.iter_mut().zip(name.bytes().take(INTERFACE_NAME_LENGTH - 1)) {
         *slot = byte;
@@ -413,7 +421,7 @@ pub fn interface_name(name: &str) -> [u8; INTERFACE_NAME_LENGTH] {
 }
 
 /// Returns the bytes of an address in network order.
-pub fn octets(address: IpAddr) -> Vec<u8> {
+pub fn ip_to_bytes(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(v4) => v4.octets().to_vec(),
         IpAddr::V6(v6) => v6.octets().to_vec(),
@@ -426,6 +434,6 @@ mod tests {
 
     #[test]
     fn registers_follow_the_kernels_two_numberings() {
-        assert_eq!([0, 1, 2, 3, 4, 5].map(register), [1, 9, 10, 11, 2, 13]);
+        assert_eq!([0, 1, 2, 3, 4, 5].map(word_to_register_number), [1, 9, 10, 11, 2, 13]);
     }
 }

@@ -4,8 +4,8 @@
 //! with an integer key or value must be declared by `typeof EXPRESSION`. The numbers here are those that nft 1.0.6
 //! to 1.1.3 write; nft keeps them stable, because rulesets outlive its upgrades.
 
-use crate::nft::expression::Family;
-use crate::nft::table::{DataType, SetKind, TYPE_INTEGER};
+use crate::nft::expression::IpFamily;
+use crate::nft::table::{SetDataType, SetKind, TYPE_INTEGER};
 
 const KEY_BYTE_ORDER: u8 = 0;
 const VALUE_BYTE_ORDER: u8 = 1;
@@ -41,7 +41,7 @@ const NUMGEN: [u32; 3] = [0, 2, 0];
 
 /// Encodes the metadata that the `nft` tool needs to list a set in a form that it can load again. The result is empty
 /// if the set needs none.
-pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
+pub fn encode_set_userdata(name: &str, key: SetDataType, kind: SetKind) -> Vec<u8> {
     let value = match kind {
         SetKind::Map(value) => Some(value),
         SetKind::Set | SetKind::VerdictMap | SetKind::Recent => None,
@@ -53,7 +53,7 @@ pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
         // When loading on top of the running ruleset, nft 1.0.6 accepts a map of ports only if its type uses the same
         // protocol as its rule.
         let named = DPORTS.into_iter().find(|(protocol, _)| name.split('_').any(|word| word == *protocol));
-        let type_of = |data| type_of(data, named.map_or(TH_DPORT, |(_, port)| port));
+        let type_of = |data| encode_typeof_expression(data, named.map_or(TH_DPORT, |(_, port)| port));
         let expressions = [(KEY_TYPEOF, type_of(key)), (VALUE_TYPEOF, value.and_then(type_of).or(verdict))];
         data.extend(expressions.into_iter().filter_map(|(tag, bytes)| Some(encode_attribute(tag, &bytes?))).flatten());
     }
@@ -61,10 +61,10 @@ pub fn user_data(name: &str, key: DataType, kind: SetKind) -> Vec<u8> {
 }
 
 /// Encodes the byte order attribute. Without it, nft lists names and numbers byte-reversed.
-fn encode_byte_order(tag: u8, data: DataType) -> Vec<u8> {
+fn encode_byte_order(tag: u8, data: SetDataType) -> Vec<u8> {
     let order = match data {
-        DataType::INTERFACE | DataType::MARK | DataType::ZONE | DataType::INDEX => HOST_ORDER,
-        DataType::VNI => NETWORK_ORDER,
+        SetDataType::INTERFACE | SetDataType::MARK | SetDataType::ZONE | SetDataType::INDEX => HOST_ORDER,
+        SetDataType::VNI => NETWORK_ORDER,
         _ => return Vec::new(),
     };
     encode_attribute(tag, &order.to_ne_bytes())
@@ -73,22 +73,22 @@ fn encode_byte_order(tag: u8, data: DataType) -> Vec<u8> {
 /// Encodes an expression of the type `data`, for the `typeof` declaration of a set. `port` is the expression to use for
 /// a port. Only sets with an integer key or value need `typeof`, so this returns `None` for types that never occur in
 /// them.
-fn type_of(data: DataType, port: [u32; 2]) -> Option<Vec<u8>> {
-    let payload = |fields: &[u32]| encode_expression(EXPRESSION_PAYLOAD, &encode_numbers(fields));
-    for (family, field) in [(Family::V4, IP_DADDR), (Family::V6, IP6_DADDR)] {
-        if data == DataType::address(family) {
+fn encode_typeof_expression(data: SetDataType, port: [u32; 2]) -> Option<Vec<u8>> {
+    let payload = |fields: &[u32]| encode_expression(EXPRESSION_PAYLOAD, &encode_numbers_as_attributes(fields));
+    for (family, field) in [(IpFamily::V4, IP_DADDR), (IpFamily::V6, IP6_DADDR)] {
+        if data == SetDataType::ip_address(family) {
             return Some(payload(&field));
         }
-        if data == DataType::address(family).and(DataType::PORT) {
+        if data == SetDataType::ip_address(family).concat(SetDataType::PORT) {
             let parts = [encode_attribute(0, &payload(&field)), encode_attribute(1, &payload(&port))];
             return Some(encode_expression(EXPRESSION_CONCATENATION, &parts.concat()));
         }
     }
     match data {
-        DataType::MAC => Some(payload(&ETHER_SADDR)),
-        DataType::VNI => Some(payload(&RAW_VNI)),
-        DataType::ZONE => Some(encode_expression(EXPRESSION_CT, &encode_numbers(&CT_ZONE))),
-        DataType::INDEX => Some(encode_expression(EXPRESSION_NUMGEN, &encode_numbers(&NUMGEN))),
+        SetDataType::MAC => Some(payload(&ETHER_SADDR)),
+        SetDataType::VNI => Some(payload(&RAW_VNI)),
+        SetDataType::ZONE => Some(encode_expression(EXPRESSION_CT, &encode_numbers_as_attributes(&CT_ZONE))),
+        SetDataType::INDEX => Some(encode_expression(EXPRESSION_NUMGEN, &encode_numbers_as_attributes(&NUMGEN))),
         _ => None,
     }
 }
@@ -98,7 +98,7 @@ fn encode_expression(kind: u32, fields: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes numbers as attributes with the tags 0, 1 and so on.
-fn encode_numbers(values: &[u32]) -> Vec<u8> {
+fn encode_numbers_as_attributes(values: &[u32]) -> Vec<u8> {
     (0..).zip(values).flat_map(|(tag, value)| encode_attribute(tag, &value.to_ne_bytes())).collect()
 }
 

@@ -1,13 +1,17 @@
 //! The routing mesh's part of the host's table: load-balances published ports across local and remote tasks, and routes
 //! replies back through the tunnel.
 
-use super::backend_slots::BackendSlots;
+use super::backend_map::BackendMap;
 use super::{PRIORITY_LAST, PRIORITY_RAW, address_port_key, protocol_number, protocol_port_key};
-use crate::ingress_port::{IngressPort, Target};
-use crate::mesh::{MARK_MASK, Mesh};
-use crate::nft::expression::{CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, Family, PROTOCOL_TCP, Rule, Verdict, octets};
-use crate::nft::table::{Chain, DataType, HOOK_OUTPUT, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetKind, Table, Value};
-use crate::plan::MESH_TUNNEL;
+use crate::ingress_port::{ForwardTarget, IngressPort};
+use crate::kernel_state::MESH_TUNNEL;
+use crate::nft::expression::{
+    CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, IpFamily, PROTOCOL_TCP, Rule, Verdict, ip_to_bytes,
+};
+use crate::nft::table::{
+    Chain, HOOK_OUTPUT, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetDataType, SetElementValue, SetKind, Table,
+};
+use crate::routing_mesh::{MARK_MASK, RoutingMesh};
 
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
@@ -20,21 +24,21 @@ const REPLIES: &str = "mesh_replies";
 const CONNECTION_MARK_BEFORE_0_4: u32 = 0x7946_0000;
 
 /// Adds the maps and load-balancing chains for all ingress ports.
-pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
-    let key = DataType::PROTOCOL.and(DataType::PORT);
+pub(super) fn add_ingress_ports(ports: &[IngressPort], table: &mut Table) {
+    let key = SetDataType::PROTOCOL.concat(SetDataType::PORT);
     let mut everywhere = Set::new(key, SetKind::VerdictMap);
     let mut here = Set::new(key, SetKind::VerdictMap);
     let mut reserved = Set::new(key, SetKind::Set);
     for port in ports {
         let key = protocol_port_key(port.protocol, port.published_port);
         if !port.is_foreign {
-            reserved.elements.insert(key.clone(), Value::None);
+            reserved.elements.insert(key.clone(), SetElementValue::None);
         }
         let name = format!("ingress_{}_{}", port.protocol.as_str(), port.published_port);
-        if let Some(verdict) = add_balancer(&name, port, &port.everywhere, table) {
+        if let Some(verdict) = add_load_balancing_chain(&name, port, &port.everywhere, table) {
             everywhere.elements.insert(key.clone(), verdict);
         }
-        if let Some(verdict) = add_balancer(&format!("{name}_here"), port, &port.here, table) {
+        if let Some(verdict) = add_load_balancing_chain(&format!("{name}_here"), port, &port.here, table) {
             here.elements.insert(key, verdict);
         }
     }
@@ -45,38 +49,44 @@ pub(super) fn add_ports(ports: &[IngressPort], table: &mut Table) {
 
 /// Adds a chain that load-balances connections across the targets of the packet's address family, and returns the
 /// verdict that jumps to it. Returns `None` if there are no targets.
-fn add_balancer(chain: &str, port: &IngressPort, targets: &[Target], table: &mut Table) -> Option<Value> {
+fn add_load_balancing_chain(
+    chain: &str,
+    port: &IngressPort,
+    targets: &[ForwardTarget],
+    table: &mut Table,
+) -> Option<SetElementValue> {
     let mut rules = Vec::new();
-    for (family, ending) in [(Family::V4, ""), (Family::V6, "_ipv6")] {
-        let own = targets.iter().filter(|target| Family::of(target.address) == family).copied().collect();
-        let Some(spread) = BackendSlots::over(own, port.by_source) else { continue };
+    for (family, ending) in [(IpFamily::V4, ""), (IpFamily::V6, "_ipv6")] {
+        let own = targets.iter().filter(|target| IpFamily::from_address(target.address) == family).copied().collect();
+        let Some(spread) = BackendMap::from_backends(own, port.by_source) else { continue };
         let map = format!("{chain}_backends{ending}");
-        let mut backends = Set::new(DataType::INDEX, SetKind::Map(DataType::address(family).and(DataType::PORT)));
-        backends.elements = spread.elements(|target| address_port_key(target.address, target.port));
+        let mut backends =
+            Set::new(SetDataType::INDEX, SetKind::Map(SetDataType::ip_address(family).concat(SetDataType::PORT)));
+        backends.elements = spread.to_nft_map_elements(|target| address_port_key(target.address, target.port));
         table.sets.insert(map.clone(), backends);
         // nft only loads a port translation that follows a protocol match.
         let rule = Rule::new().family_is(family).protocol_is(protocol_number(port.protocol));
-        rules.push(spread.pick(rule, family).map_value(&map).destination_nat(family, true));
+        rules.push(spread.load_backend_index(rule, family).lookup_in_map(&map).destination_nat(family, true));
     }
     if rules.is_empty() {
         return None;
     }
-    table.chains.insert(chain.to_owned(), Chain::plain(rules));
-    Some(Value::Verdict(Verdict::Jump(chain.to_owned())))
+    table.chains.insert(chain.to_owned(), Chain::new_regular(rules));
+    Some(SetElementValue::Verdict(Verdict::Jump(chain.to_owned())))
 }
 
 /// Returns the rule that load-balances connections to ingress ports on this host's addresses. It is for connections
 /// from clients, not for those that another node forwarded through the routing mesh tunnel.
-pub(super) fn publish_rule() -> Rule {
-    Rule::new().destination_is_local().load_protocol(0).load_destination_port(1).map_verdict(INGRESS)
+pub(super) fn ingress_load_balancing_rule() -> Rule {
+    Rule::new().destination_is_local().load_protocol(0).load_destination_port(1).apply_verdict_map(INGRESS)
 }
 
 /// Returns the prerouting rules that send packets from the tunnel to a local task and never to another node.
 pub(super) fn prerouting_rules() -> Vec<Rule> {
     let from_tunnel = || Rule::new().iif_is(MESH_TUNNEL);
     vec![
-        from_tunnel().load_protocol(0).load_destination_port(1).map_verdict(INGRESS_HERE),
-        from_tunnel().verdict(&Verdict::Accept),
+        from_tunnel().load_protocol(0).load_destination_port(1).apply_verdict_map(INGRESS_HERE),
+        from_tunnel().with_verdict(&Verdict::Accept),
     ]
 }
 
@@ -87,103 +97,107 @@ pub(super) fn prerouting_rules() -> Vec<Rule> {
 /// would hang. Of the packets from the mesh tunnel, only replies to this host's own connections are accepted.
 pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     let reserved = || Rule::new().load_protocol(0).load_destination_port(1).in_set(INGRESS_PORTS);
-    let mut rules: Vec<Rule> = marked.then(super::marked::input_rule).into_iter().collect();
+    let mut rules: Vec<Rule> = marked.then(super::ipvs_fwmarks::accept_marked_packets_rule).into_iter().collect();
     rules.extend([reserved().protocol_is(PROTOCOL_TCP).reject_tcp_reset(), reserved().reject_port_unreachable()]);
     if mesh {
         let responses = CT_ESTABLISHED | CT_RELATED;
-        rules.push(Rule::new().iif_is(MESH_TUNNEL).ct_state_any(responses).verdict(&Verdict::Accept));
-        rules.push(Rule::new().iif_is(MESH_TUNNEL).verdict(&Verdict::Drop));
+        rules.push(Rule::new().iif_is(MESH_TUNNEL).ct_state_any(responses).with_verdict(&Verdict::Accept));
+        rules.push(Rule::new().iif_is(MESH_TUNNEL).with_verdict(&Verdict::Drop));
     }
     rules
 }
 
 /// Returns the rule that keeps a node from routing arbitrary packets that arrive through the tunnel.
-pub(super) fn forward_guard() -> Rule {
-    Rule::new().iif_is(MESH_TUNNEL).verdict(&Verdict::Drop)
+pub(super) fn restrict_tunnel_forwarding_rule() -> Rule {
+    Rule::new().iif_is(MESH_TUNNEL).with_verdict(&Verdict::Drop)
 }
 
 /// Adds the chains that handle connections arriving through the routing mesh tunnel, and their replies. The node that
 /// forwarded a connection is recorded as its conntrack zone rather than its connection mark, so that the host can use
 /// that mark itself.
-pub(super) fn add_mesh(mesh: &Mesh<'_>, table: &mut Table) {
-    let mut zones = Set::new(DataType::MAC, SetKind::Map(DataType::ZONE));
-    let mut replies = Set::new(DataType::ZONE, SetKind::VerdictMap);
-    let mut nodes = [Family::V4, Family::V6].map(|family| Set::new(DataType::address(family), SetKind::Set));
+pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, table: &mut Table) {
+    let mut zones = Set::new(SetDataType::MAC, SetKind::Map(SetDataType::ZONE));
+    let mut replies = Set::new(SetDataType::ZONE, SetKind::VerdictMap);
+    let mut nodes = [IpFamily::V4, IpFamily::V6].map(|family| Set::new(SetDataType::ip_address(family), SetKind::Set));
     for peer in &mesh.peers {
         let zone = peer.number.to_ne_bytes().to_vec();
-        zones.elements.insert(peer.mac.to_vec(), Value::Data(zone.clone()));
+        zones.elements.insert(peer.mac.to_vec(), SetElementValue::Data(zone.clone()));
         // A map value can only replace the whole mark, so each node gets a rule that sets only some bits.
         let chain = format!("mesh_reply_{}", peer.number);
-        table.chains.insert(chain.clone(), Chain::plain(vec![Rule::new().set_mark_bits(peer.mark(), MARK_MASK)]));
-        replies.elements.insert(zone, Value::Verdict(Verdict::Goto(chain)));
+        table
+            .chains
+            .insert(chain.clone(), Chain::new_regular(vec![Rule::new().set_mark_bits(peer.reply_fwmark(), MARK_MASK)]));
+        replies.elements.insert(zone, SetElementValue::Verdict(Verdict::Goto(chain)));
     }
     for node in &mesh.node_addresses {
         let [v4, v6] = &mut nodes;
         let set = if node.is_ipv4() { v4 } else { v6 };
-        set.elements.insert(octets(*node), Value::None);
+        set.elements.insert(ip_to_bytes(*node), SetElementValue::None);
     }
     table.sets.insert(REPLIES.into(), replies);
     table.sets.insert(ZONES.into(), zones);
-    for (family, set) in [Family::V4, Family::V6].into_iter().zip(nodes) {
-        table.sets.insert(nodes_set(family).into(), set);
+    for (family, set) in [IpFamily::V4, IpFamily::V6].into_iter().zip(nodes) {
+        table.sets.insert(node_set_name(family).into(), set);
     }
-    let mark_reply = |rule: Rule| vec![rule.is_reply().load_original_zone().map_verdict(REPLIES)];
+    let mark_reply = |rule: Rule| vec![rule.ct_direction_is_reply().load_ct_original_zone().apply_verdict_map(REPLIES)];
     // A client may use the same source port for connections through several nodes, so each node gets its own zone.
-    let apart = Rule::new().iif_is(MESH_TUNNEL).load_ethernet_source().map_value(ZONES).set_original_zone();
+    let apart = Rule::new().iif_is(MESH_TUNNEL).load_ethernet_source().lookup_in_map(ZONES).set_ct_original_zone();
     let chains = [
-        ("mesh_zone", Chain::at("filter", HOOK_PREROUTING, PRIORITY_RAW, vec![apart])),
+        ("mesh_zone", Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_RAW, vec![apart])),
         (
             "mesh_in",
-            Chain::at("filter", HOOK_PREROUTING, PRIORITY_LAST, mark_reply(Rule::new().iif_is_not(MESH_TUNNEL))),
+            Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_LAST, mark_reply(Rule::new().iif_is_not(MESH_TUNNEL))),
         ),
         // Rejections are generated locally, so they pass the output hook.
-        ("mesh_own", Chain::at("route", HOOK_OUTPUT, PRIORITY_LAST, mark_reply(Rule::new()))),
-        ("mesh_out", Chain::at("filter", HOOK_POSTROUTING, PRIORITY_LAST, tunnel_egress_rules())),
+        ("mesh_own", Chain::new_base("route", HOOK_OUTPUT, PRIORITY_LAST, mark_reply(Rule::new()))),
+        ("mesh_out", Chain::new_base("filter", HOOK_POSTROUTING, PRIORITY_LAST, tunnel_egress_rules())),
     ];
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
 }
 
 /// Marks connections from the tunnel as versions before 0.4 expect, so that they survive a downgrade.
-pub(super) fn add_old_connection_marks(mesh: &Mesh<'_>, table: &mut Table) {
+pub(super) fn add_legacy_connection_marks(mesh: &RoutingMesh<'_>, table: &mut Table) {
     const MACS: &str = "mesh_stations";
-    let mut macs = Set::new(DataType::MAC, SetKind::Map(DataType::MARK));
+    let mut macs = Set::new(SetDataType::MAC, SetKind::Map(SetDataType::MARK));
     for peer in &mesh.peers {
         let mark = CONNECTION_MARK_BEFORE_0_4 | u32::from(peer.number);
-        macs.elements.insert(peer.mac.to_vec(), Value::Data(mark.to_ne_bytes().to_vec()));
+        macs.elements.insert(peer.mac.to_vec(), SetElementValue::Data(mark.to_ne_bytes().to_vec()));
     }
     table.sets.insert(MACS.into(), macs);
-    let from_client = Rule::new().iif_is(MESH_TUNNEL).is_original();
-    let rule = from_client.load_ethernet_source().map_value(MACS).set_connection_mark();
-    table.chains.insert("mesh_downgrade".into(), Chain::at("filter", HOOK_PREROUTING, PRIORITY_LAST, vec![rule]));
+    let from_client = Rule::new().iif_is(MESH_TUNNEL).ct_direction_is_original();
+    let rule = from_client.load_ethernet_source().lookup_in_map(MACS).set_connection_mark();
+    table.chains.insert("mesh_downgrade".into(), Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_LAST, vec![rule]));
 }
 
 /// Returns the final rules for packets entering the tunnel: clamp the MSS and clear the mark. Otherwise the outer
 /// packet would inherit the mark and be routed into the tunnel again.
 fn tunnel_egress_rules() -> Vec<Rule> {
     let into_tunnel = || Rule::new().oif_is(MESH_TUNNEL);
-    vec![into_tunnel().clamp_mss(), into_tunnel().immediate(0, &[0; 4]).set_mark()]
+    vec![into_tunnel().clamp_mss(), into_tunnel().load_immediate(0, &[0; 4]).set_mark()]
 }
 
 /// Returns the rules that masquerade connections entering the routing mesh tunnel if they come from loopback or from
 /// another node. The latter may be balanced back to the node that opened them, which would drop packets with its own
 /// source address as spoofed. `marked` says whether IPVS balances the ingress ports.
 pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
-    let from_node =
-        |family: Family| Rule::new().oif_is(MESH_TUNNEL).family_is(family).source_in_set(family, nodes_set(family));
+    let from_node = |family: IpFamily| {
+        Rule::new().oif_is(MESH_TUNNEL).family_is(family).source_in_set(family, node_set_name(family))
+    };
     let from_loopback = |net| Rule::new().source_in(net).oif_is(MESH_TUNNEL).masquerade();
-    let families = [Family::V4, Family::V6];
+    let families = [IpFamily::V4, IpFamily::V6];
     let translated = families.map(|family| from_node(family).ct_status_any(CT_STATUS_DNAT).masquerade());
     let mut rules: Vec<Rule> =
-        translated.into_iter().chain(super::loopback::loopback_ranges().map(from_loopback)).collect();
+        translated.into_iter().chain(super::loopback_subnets::loopback_ranges().map(from_loopback)).collect();
     if marked {
-        rules.extend(families.map(|family| super::marked::match_ipvs_connections(from_node(family)).masquerade()));
+        rules
+            .extend(families.map(|family| super::ipvs_fwmarks::match_ipvs_connections(from_node(family)).masquerade()));
     }
     rules
 }
 
-pub(super) fn nodes_set(family: Family) -> &'static str {
+pub(super) fn node_set_name(family: IpFamily) -> &'static str {
     match family {
-        Family::V4 => "mesh_nodes4",
-        Family::V6 => "mesh_nodes6",
+        IpFamily::V4 => "mesh_nodes4",
+        IpFamily::V6 => "mesh_nodes6",
     }
 }

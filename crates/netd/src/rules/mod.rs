@@ -1,20 +1,20 @@
 //! Pure functions that build nftables tables from the desired state, one for each kind of namespace.
 
 pub mod anti_spoofing;
-mod backend_slots;
-pub mod confined;
-pub mod encrypted;
+pub mod asymmetric_routing;
+mod backend_map;
+pub mod dns_redirect;
+pub mod encrypted_tunnels;
 pub mod forwarding_guard;
-pub mod host;
+pub mod host_table;
 pub mod ingress;
-mod loopback;
-mod marked;
-pub mod overlay;
-pub mod reply_path;
-pub mod resolver;
-pub mod tunnel;
+mod ipvs_fwmarks;
+mod loopback_subnets;
+pub mod overlay_vips;
+pub mod reply_only_endpoints;
+pub mod vxlan_traffic;
 
-use crate::nft::expression::{Family, PROTOCOL_SCTP, PROTOCOL_TCP, PROTOCOL_UDP, octets};
+use crate::nft::expression::{IpFamily, PROTOCOL_SCTP, PROTOCOL_TCP, PROTOCOL_UDP, ip_to_bytes};
 use skep_model::network::Protocol;
 use std::net::IpAddr;
 
@@ -49,13 +49,13 @@ fn protocol_port_key(protocol: Protocol, port: u16) -> Vec<u8> {
 
 /// Encodes `address . port` as a map value or part of a key.
 fn address_port_key(address: IpAddr, port: u16) -> Vec<u8> {
-    let mut bytes = octets(address);
+    let mut bytes = ip_to_bytes(address);
     bytes.extend_from_slice(&port.to_be_bytes());
     bytes.extend_from_slice(&[0, 0]);
     bytes
 }
 
 /// Returns the first address of the given family.
-pub(crate) fn first_address_in_family(addresses: &[ipnet::IpNet], family: Family) -> Option<IpAddr> {
-    addresses.iter().map(ipnet::IpNet::addr).find(|address| Family::of(*address) == family)
+pub(crate) fn first_address_in_family(addresses: &[ipnet::IpNet], family: IpFamily) -> Option<IpAddr> {
+    addresses.iter().map(ipnet::IpNet::addr).find(|address| IpFamily::from_address(*address) == family)
 }

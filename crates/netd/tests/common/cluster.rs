@@ -4,11 +4,11 @@
 use super::swarm::{attachments, container, gateway_bridge, overlay, overlay_id, service_id};
 use super::{Lab, Namespace, connect_request};
 use skep_model::id::{NetworkId, TaskId};
-use skep_model::netstate::{
-    Backend, ClusterNetState, DesiredIngress, DesiredNetwork, DesiredService, IngressBackend, NetworkKind,
-    RemoteEndpoint, Subnet,
+use skep_model::network::{Protocol, mac_from_ip};
+use skep_model::network_state::{
+    ClusterNetState, DesiredIngressPort, DesiredNetwork, DesiredService, IngressBackend, NetworkKind, RemoteEndpoint,
+    ServiceBackend, Subnet,
 };
-use skep_model::network::{Protocol, mac_of};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -51,7 +51,7 @@ pub fn balancer_address(host: u8) -> IpAddr {
 }
 
 pub fn remote(address: IpAddr, host: u8) -> RemoteEndpoint {
-    RemoteEndpoint { addresses: vec![address], mac: mac_of(address), tunnel: host_address(host) }
+    RemoteEndpoint { addresses: vec![address], mac: mac_from_ip(address), tunnel: host_address(host) }
 }
 
 /// Returns the state that managers would send one of the hosts.
@@ -62,7 +62,7 @@ pub fn state(generation: u64, own: u8, hosts: u8, tasks: &[Task]) -> ClusterNetS
     let elsewhere = tasks.iter().filter(|task| task.host != own);
     on_overlay.extend(elsewhere.map(|task| remote(address(task), task.host)));
     let on_mesh = others.iter().map(|host| remote(mesh_address(*host), *host));
-    let ingress = |port: u16, target: u16, protocol| DesiredIngress {
+    let ingress = |port: u16, target: u16, protocol| DesiredIngressPort {
         service: service_id(),
         published_port: port,
         target_port: target,
@@ -89,7 +89,7 @@ pub fn state(generation: u64, own: u8, hosts: u8, tasks: &[Task]) -> ClusterNetS
             by_source: false,
             backends: tasks
                 .iter()
-                .map(|task| Backend {
+                .map(|task| ServiceBackend {
                     task: TaskId(format!("task{}", task.last)),
                     address: address(task),
                     name: format!("web.{0}.task{0}", task.last),
@@ -137,7 +137,12 @@ impl Cluster {
         cluster.tell(&[]).await;
         for task in tasks {
             let namespace = Namespace::new();
-            cluster.host(task.host).client.connect(connect_request(attachments(task.last, &namespace))).await.unwrap();
+            cluster
+                .host(task.host)
+                .client
+                .connect_container(connect_request(attachments(task.last, &namespace)))
+                .await
+                .unwrap();
             namespace.serve_tcp(80, &task.last.to_string());
             namespace.serve_tcp_echo(90, &task.last.to_string());
             namespace.serve_udp(53, &task.last.to_string());
@@ -159,7 +164,7 @@ impl Cluster {
 
     pub async fn tell_one(&self, host: u8, tasks: &[Task]) {
         let state = state(self.generation, host, self.count(), tasks);
-        self.host(host).client.set_cluster(state).await.unwrap();
+        self.host(host).client.set_cluster_state(state).await.unwrap();
     }
 
     pub fn count(&self) -> u8 {

@@ -14,10 +14,10 @@ pub mod cluster;
 pub mod swarm;
 
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::netstate::{
-    ConnectRequest, DesiredEndpoint, DesiredNetwork, DesiredPort, NetworkKind, ResolverConfig, Subnet,
+use skep_model::network::{Protocol, mac_from_ip};
+use skep_model::network_state::{
+    ConnectEndpointsRequest, DesiredEndpoint, DesiredNetwork, DesiredPortForward, NetworkKind, ResolverConfig, Subnet,
 };
-use skep_model::network::{Protocol, mac_of};
 use skep_netd::client::NetdClient;
 use skep_netd::{BalancerChoice, NetdConfig};
 use std::collections::BTreeMap;
@@ -372,7 +372,7 @@ impl Lab {
     }
 
     pub async fn assert_converged(&self) {
-        assert_eq!(self.client.verify().await.unwrap(), Vec::<String>::new());
+        assert_eq!(self.client.verify_kernel_state().await.unwrap(), Vec::<String>::new());
         assert_eq!(self.client.status().await.unwrap().failing, Vec::<String>::new());
     }
 
@@ -395,7 +395,7 @@ impl Lab {
     pub async fn wait_converged(&self) {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
-            let lines = self.client.verify().await.unwrap();
+            let lines = self.client.verify_kernel_state().await.unwrap();
             if lines.is_empty() {
                 return;
             }
@@ -486,7 +486,7 @@ pub fn endpoint(network: u8, last: u8, namespace: &Path) -> DesiredEndpoint {
         netns: namespace.to_owned(),
         interface: "eth0".into(),
         addresses: vec![format!("{address}/24").parse().unwrap()],
-        mac: mac_of(address),
+        mac: mac_from_ip(address),
         default_route: true,
         dns_names: vec![format!("c{last}")],
         ports: Vec::new(),
@@ -495,10 +495,16 @@ pub fn endpoint(network: u8, last: u8, namespace: &Path) -> DesiredEndpoint {
     }
 }
 
-pub fn port(host_ip: Option<&str>, host_port: u16, container_port: u16, protocol: Protocol) -> DesiredPort {
-    DesiredPort { host_ip: host_ip.map(|ip| ip.parse().unwrap()), host_port, container_port, protocol, relayed: false }
+pub fn port(host_ip: Option<&str>, host_port: u16, container_port: u16, protocol: Protocol) -> DesiredPortForward {
+    DesiredPortForward {
+        host_ip: host_ip.map(|ip| ip.parse().unwrap()),
+        host_port,
+        container_port,
+        protocol,
+        relayed: false,
+    }
 }
 
-pub fn connect_request(endpoints: Vec<DesiredEndpoint>) -> ConnectRequest {
-    ConnectRequest { endpoints, resolver: Some(ResolverConfig::default()) }
+pub fn connect_request(endpoints: Vec<DesiredEndpoint>) -> ConnectEndpointsRequest {
+    ConnectEndpointsRequest { endpoints, resolver: Some(ResolverConfig::default()) }
 }

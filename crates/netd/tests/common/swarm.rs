@@ -2,8 +2,8 @@
 
 use super::{Namespace, bridge_network, endpoint};
 use skep_model::id::{ContainerId, EndpointId, NetworkId, ServiceId};
-use skep_model::netstate::{DesiredEndpoint, DesiredNetwork, GATEWAY_NETWORK, NetworkKind, Subnet};
-use skep_model::network::mac_of;
+use skep_model::network::mac_from_ip;
+use skep_model::network_state::{DesiredEndpoint, DesiredNetwork, GATEWAY_NETWORK, NetworkKind, Subnet};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -51,7 +51,7 @@ pub fn attachments(last: u8, namespace: &Namespace) -> Vec<DesiredEndpoint> {
         network: overlay_id(),
         interface: "eth0".into(),
         addresses: vec![format!("{address}/24").parse().unwrap()],
-        mac: mac_of(address),
+        mac: mac_from_ip(address),
         default_route: false,
         ..out.clone()
     };

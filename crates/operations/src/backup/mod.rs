@@ -1,9 +1,9 @@
 //! Types for volume backups: the operations that users can run on a service's scheduled backups, and the backup
 //! requests that the leader sends to nodes.
 
-mod series;
+mod retention;
 
-pub use series::Series;
+pub use retention::BackupSeries;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -13,11 +13,11 @@ use std::path::PathBuf;
 
 /// The operations that users can request for a service's scheduled volume backups.
 #[async_trait]
-pub trait BackupPlans: Send + Sync {
+pub trait ServiceBackupOperations: Send + Sync {
     /// Tests that the service's backup destination and its credentials work. Takes at most a few seconds.
-    async fn check(&self, service: &Service) -> Result<()>;
+    async fn check_destination(&self, service: &Service) -> Result<()>;
     /// Asks the leader to run the backup now, and waits until it finishes.
-    async fn run_now(&self, service: &str) -> Result<BackupReport>;
+    async fn run_backup_now(&self, service: &str) -> Result<BackupReport>;
 }
 
 /// The result of a backup that has succeeded.
@@ -31,8 +31,8 @@ pub struct BackupReport {
 /// A request for a node to back up all volumes of one service replica at the same point in time.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub struct NodeBackup {
-    pub series: Vec<Series>,
+pub struct NodeBackupRequest {
+    pub series: Vec<BackupSeries>,
     /// A command, such as a database dump, to run before the backup. See [`skep_engine::BackupRequest::command`].
     pub command: String,
     pub container_prefix: String,
@@ -47,7 +47,7 @@ pub struct NodeBackup {
 /// A node's response after it has written a backup to one of its directories.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub struct StoredBackup {
+pub struct StoredBackupResponse {
     /// The error, if older backups could not be removed.
     pub rotation_error: Option<String>,
 }

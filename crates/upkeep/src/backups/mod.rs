@@ -1,22 +1,22 @@
 //! Backs up a service's volumes, on a schedule or on request, to a directory on their node or to an S3 bucket.
 
-mod check;
-mod requests;
-mod run;
-mod units;
+mod destination_check;
+mod slot_backup;
+mod slot_volumes;
+mod user_requests;
 
-use crate::context::{Context, TICK};
-pub use requests::Backups;
+use crate::job_context::{JobContext, TICK};
 use skep_manager::{BackupPlan, backup_plan};
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::schedule::BackupStatus;
+use skep_model::job_schedule::BackupStatus;
 use skep_model::service::Service;
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
 use skep_recurring::Backoff;
+use slot_volumes::{list_slot_volumes, record_backup_time};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use units::{list_units, record_backup_time};
+pub use user_requests::BackupRequestHandler;
 
 /// The key for the last backup's error in the service's map of background job errors.
 const FAILURE_TOPIC: &str = "backup";
@@ -39,7 +39,7 @@ enum BackupTrigger {
 
 /// The state that the leader keeps in memory while it runs one service's scheduled backups.
 #[derive(Default)]
-struct PlanState {
+struct BackupJobState {
     /// The replicas, such as `db.1`, whose volumes the current run has already backed up. A retry skips them, because
     /// only a fixed number of backups is kept and duplicates would displace older ones.
     backed_up: BTreeSet<String>,
@@ -52,16 +52,16 @@ struct PlanState {
 
 /// Backs up a service's volumes whenever a backup is due, until the service or its backup settings are removed. A
 /// backup is recorded only when it finishes, so a new leader repeats an interrupted one.
-pub(crate) async fn keep(context: &Context, id: &ServiceId) {
-    let mut memory = PlanState::default();
+pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
+    let mut memory = BackupJobState::default();
     let mut last_plan: Option<BackupPlan> = None;
     while let Ok(service) = context.control.service(id.as_str()) {
         let (Ok(Some(plan)), Some(status)) = (backup_plan(&service.spec.labels), &service.backup) else { return };
         if last_plan.replace(plan.clone()).is_some_and(|last| !last.is_equivalent_to(&plan)) {
-            memory = PlanState::default();
+            memory = BackupJobState::default();
         }
         let at = now();
-        match due_trigger(&plan, status, at) {
+        match due_backup_trigger(&plan, status, at) {
             // A backup from the first second of a series would never be rotated, so wait for the next one.
             Some(_) if has_series_starting_at(context, &service, at) => {}
             Some(trigger) => {
@@ -69,23 +69,25 @@ pub(crate) async fn keep(context: &Context, id: &ServiceId) {
                     memory.backed_up.clear();
                 }
                 tracing::debug!(?trigger, "backup started");
-                let outcome = Box::pin(back_up(context, &service, &plan, at, &mut memory.backed_up)).await;
+                let outcome = Box::pin(back_up_service(context, &service, &plan, at, &mut memory.backed_up)).await;
                 tracing::debug!(succeeded = outcome.is_ok(), "backup finished");
-                Box::pin(record_result(context, id, status.requested, at, outcome)).await;
+                Box::pin(record_backup_result(context, id, status.requested, at, outcome)).await;
             }
-            None if status.failures == 0 => Box::pin(watch_destination(context, &service, &plan, &mut memory)).await,
+            None if status.failures == 0 => {
+                Box::pin(recheck_destination_if_needed(context, &service, &plan, &mut memory)).await
+            }
             None => {}
         }
         tokio::time::sleep(TICK).await;
     }
 }
 
-fn has_series_starting_at(context: &Context, service: &Service, at: Timestamp) -> bool {
-    let units = list_units(context, service);
+fn has_series_starting_at(context: &JobContext, service: &Service, at: Timestamp) -> bool {
+    let units = list_slot_volumes(context, service);
     units.iter().flat_map(|unit| &unit.volumes).any(|volume| volume.backups_since.as_secs() == at.as_secs())
 }
 
-fn due_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {
+fn due_backup_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {
     // Two runs within one second would write the same file names.
     if now.as_secs() == status.tried_at.as_secs() {
         return None;
@@ -93,23 +95,23 @@ fn due_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Opti
     if status.requested > status.served {
         return Some(BackupTrigger::Request);
     }
-    if plan.timetable.after(status.tried_at).is_some_and(|time| time <= now) {
+    if plan.timetable.next_run_after(status.tried_at).is_some_and(|time| time <= now) {
         return Some(BackupTrigger::Schedule);
     }
-    let delay = RETRY.after(status.failures.checked_sub(1)?);
-    (status.tried_at.plus(delay) <= now).then_some(BackupTrigger::Retry)
+    let delay = RETRY.delay_after_failures(status.failures.checked_sub(1)?);
+    (status.tried_at.saturating_add(delay) <= now).then_some(BackupTrigger::Retry)
 }
 
 /// Backs up the volumes of each replica of a service, continuing after failures, and returns warnings for the user.
 /// `backed_up` names the replicas that are already done, which are skipped.
-async fn back_up(
-    context: &Context,
+async fn back_up_service(
+    context: &JobContext,
     service: &Service,
     plan: &BackupPlan,
     at: Timestamp,
     backed_up: &mut BTreeSet<String>,
 ) -> Result<BTreeSet<String>> {
-    let units = list_units(context, service);
+    let units = list_slot_volumes(context, service);
     if units.is_empty() {
         return Err(Error::not_found("no task has used a named volume on its node's disk, so nothing was backed up"));
     }
@@ -119,7 +121,7 @@ async fn back_up(
         if backed_up.contains(&unit.slot_name) {
             continue;
         }
-        match Box::pin(run::back_up_unit(context, service, plan, &unit, at)).await {
+        match Box::pin(slot_backup::back_up_slot_volumes(context, service, plan, &unit, at)).await {
             Ok(more) => {
                 record_backup_time(context, &unit, at).await;
                 notes.extend(more);
@@ -135,8 +137,8 @@ async fn back_up(
 /// numbered, and those up to `requested` are marked as served.
 ///
 /// Any error is stored before the status, because a waiting client reads the error as soon as the status changes.
-async fn record_result(
-    context: &Context,
+async fn record_backup_result(
+    context: &JobContext,
     id: &ServiceId,
     requested: u64,
     at: Timestamp,
@@ -146,11 +148,11 @@ async fn record_result(
     if let Ok(notes) = &outcome {
         let text = notes.iter().map(String::as_str).collect::<Vec<_>>().join("; ");
         context
-            .record_outcome(id, NOTE_TOPIC, &if text.is_empty() { Ok(()) } else { Err(Error::internal(text)) })
+            .record_job_outcome(id, NOTE_TOPIC, &if text.is_empty() { Ok(()) } else { Err(Error::internal(text)) })
             .await;
     }
-    context.record_outcome(id, DESTINATION_TOPIC, &Ok(())).await;
-    context.record_outcome(id, FAILURE_TOPIC, &outcome.map(|_| ())).await;
+    context.record_job_outcome(id, DESTINATION_TOPIC, &Ok(())).await;
+    context.record_job_outcome(id, FAILURE_TOPIC, &outcome.map(|_| ())).await;
     let ended_at = now();
     let update = |service: &mut Service| {
         let Some(status) = &mut service.backup else { return };
@@ -161,23 +163,28 @@ async fn record_result(
             status.succeeded_at = at;
         }
     };
-    if let Err(error) = context.control.note_service(id, &update).await {
+    if let Err(error) = context.control.update_service_status(id, &update).await {
         tracing::warn!(service = %id, %error, "cannot record the end of a backup, so it will be repeated");
     }
 }
 
 /// Tests a service's backup destination if its backup settings or the nodes that hold its volumes have changed since
 /// the last test. A failed test is repeated until it passes.
-async fn watch_destination(context: &Context, service: &Service, plan: &BackupPlan, memory: &mut PlanState) {
-    let nodes = check::nodes_to_check(context, service, plan);
+async fn recheck_destination_if_needed(
+    context: &JobContext,
+    service: &Service,
+    plan: &BackupPlan,
+    memory: &mut BackupJobState,
+) {
+    let nodes = destination_check::nodes_needing_backup_dir(context, service, plan);
     if memory.checked_nodes.as_ref() == Some(&nodes) && memory.recheck_at.is_none_or(|at| at > Instant::now()) {
         return;
     }
-    let outcome = check::check_destination(context, service, plan).await;
+    let outcome = destination_check::check_destination(context, service, plan).await;
     memory.checked_nodes = Some(nodes);
-    memory.recheck_at = outcome.is_err().then(|| Instant::now() + RECHECK.after(memory.failed_checks));
+    memory.recheck_at = outcome.is_err().then(|| Instant::now() + RECHECK.delay_after_failures(memory.failed_checks));
     memory.failed_checks = if outcome.is_ok() { 0 } else { memory.failed_checks.saturating_add(1) };
-    context.record_outcome(&service.id, DESTINATION_TOPIC, &outcome).await;
+    context.record_job_outcome(&service.id, DESTINATION_TOPIC, &outcome).await;
 }
 
 #[cfg(test)]
@@ -189,7 +196,11 @@ mod tests {
         let labels = [("skep.backup", "0 3 * * *"), ("skep.backup-to", "/mnt")];
         let plan = backup_plan(&labels.map(|(key, value)| (key.into(), value.into())).into()).unwrap().unwrap();
         let tried_at = Timestamp::parse_rfc3339("2027-01-01T03:00:10Z").unwrap();
-        due_trigger(&plan, &BackupStatus { tried_at, ..status }, tried_at.plus(Duration::from_secs(seconds)))
+        due_backup_trigger(
+            &plan,
+            &BackupStatus { tried_at, ..status },
+            tried_at.saturating_add(Duration::from_secs(seconds)),
+        )
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Removes expired backups, their object versions and unfinished uploads from a bucket.
 
-use super::Bucket;
+use super::S3Bucket;
 use super::transport::S3Error;
 use http::{Method, StatusCode};
 use object_store::ObjectStoreExt;
@@ -9,7 +9,7 @@ use object_store::path::Path;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skep_model::{Result, Timestamp};
-use skep_operations::backup::Series;
+use skep_operations::backup::BackupSeries;
 use std::collections::BTreeSet;
 
 /// Maximum number of pages to read for one listing. A page has about 1000 keys.
@@ -17,9 +17,9 @@ const PAGES_MAX: usize = 1000;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct VersionPage {
-    version: Vec<Version>,
-    delete_marker: Vec<Version>,
+struct ObjectVersionsPage {
+    version: Vec<ObjectVersion>,
+    delete_marker: Vec<ObjectVersion>,
     is_truncated: bool,
     next_key_marker: String,
     next_version_id_marker: String,
@@ -27,14 +27,14 @@ struct VersionPage {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Version {
+struct ObjectVersion {
     key: String,
     version_id: String,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct UploadPage {
+struct MultipartUploadsPage {
     upload: Vec<UnfinishedUpload>,
 }
 
@@ -45,50 +45,56 @@ struct UnfinishedUpload {
     upload_id: String,
 }
 
-fn file_name(key: &str) -> &str {
+fn object_key_to_file_name(key: &str) -> &str {
     key.rsplit('/').next().unwrap_or(key)
 }
 
-impl Bucket {
+impl S3Bucket {
     /// Removes all but the newest `keep` backups of one volume. `at` is the time of the backup that was just written.
-    pub(crate) async fn rotate(&self, series: &Series, at: Timestamp, keep: usize) -> Result<()> {
-        let objects = self.list(series).await.map_err(|failure| self.failed(&failure))?;
-        let names: BTreeSet<&str> = objects.iter().map(|path| file_name(path.as_ref())).collect();
-        let expired = series.expired(names.iter().copied(), at, keep);
-        for path in objects.iter().filter(|path| expired.contains(file_name(path.as_ref()))) {
-            match self.store.delete(path).await.map_err(|error| S3Error::of(&error)) {
-                Err(failure) if failure.code != "NoSuchKey" => return Err(self.failed(&failure)),
+    pub(crate) async fn remove_old_backups(&self, series: &BackupSeries, at: Timestamp, keep: usize) -> Result<()> {
+        let objects = self.list_backups(series).await.map_err(|failure| self.convert_s3_error(&failure))?;
+        let names: BTreeSet<&str> = objects.iter().map(|path| object_key_to_file_name(path.as_ref())).collect();
+        let expired = series.expired_files(names.iter().copied(), at, keep);
+        for path in objects.iter().filter(|path| expired.contains(object_key_to_file_name(path.as_ref()))) {
+            match self.store.delete(path).await.map_err(|error| S3Error::from_object_store_error(&error)) {
+                Err(failure) if failure.code != "NoSuchKey" => return Err(self.convert_s3_error(&failure)),
                 _ => {}
             }
         }
         let kept = &names - &expired;
-        self.remove_versions(series, at, keep, &kept)
+        self.remove_expired_versions(series, at, keep, &kept)
             .await
-            .map_err(|failure| self.failed(&failure).context("old versions"))
+            .map_err(|failure| self.convert_s3_error(&failure).context("old versions"))
     }
 
     /// Returns whether the object `key` is one of the volume backups in `series`, rather than a file in a directory
     /// with a similar name.
-    fn is_of_series(&self, key: &str, series: &Series) -> bool {
+    fn is_backup_in_series(&self, key: &str, series: &BackupSeries) -> bool {
         self.location
-            .directories()
+            .backup_directories()
             .filter_map(|directory| key.strip_prefix(directory))
-            .any(|name| series.includes(name))
+            .any(|name| series.includes_file(name))
     }
 
-    fn prefixes(&self, series: &Series) -> Vec<String> {
-        self.location.directories().map(|directory| format!("{directory}{}", series.prefix())).collect()
+    fn backup_key_prefixes(&self, series: &BackupSeries) -> Vec<String> {
+        self.location
+            .backup_directories()
+            .map(|directory| format!("{directory}{}", series.file_name_prefix()))
+            .collect()
     }
 
-    async fn list(&self, series: &Series) -> Result<Vec<Path>, S3Error> {
+    async fn list_backups(&self, series: &BackupSeries) -> Result<Vec<Path>, S3Error> {
         let mut paths = Vec::new();
         // `object_store` cannot handle keys with an empty segment. Those are removed along with the versions.
-        for prefix in self.prefixes(series).iter().filter(|prefix| !prefix.contains("//")) {
+        for prefix in self.backup_key_prefixes(series).iter().filter(|prefix| !prefix.contains("//")) {
             let mut page_token = None;
             for _ in 0..PAGES_MAX {
                 let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
-                let page =
-                    self.store.list_paginated(Some(prefix), options).await.map_err(|error| S3Error::of(&error))?;
+                let page = self
+                    .store
+                    .list_paginated(Some(prefix), options)
+                    .await
+                    .map_err(|error| S3Error::from_object_store_error(&error))?;
                 paths.extend(page.result.objects.into_iter().map(|object| object.location));
                 page_token = page.page_token.filter(|token| !token.is_empty());
                 if page_token.is_none() {
@@ -96,27 +102,29 @@ impl Bucket {
                 }
             }
         }
-        paths.retain(|path| self.is_of_series(path.as_ref(), series));
+        paths.retain(|path| self.is_backup_in_series(path.as_ref(), series));
         Ok(paths)
     }
 
     /// Permanently deletes the S3 object versions of expired backups, because in a versioned bucket an ordinary delete
     /// only adds a delete marker. If another client has deleted a backup that has not expired yet, its versions are
     /// kept.
-    async fn remove_versions(
+    async fn remove_expired_versions(
         &self,
-        series: &Series,
+        series: &BackupSeries,
         at: Timestamp,
         keep: usize,
         kept: &BTreeSet<&str>,
     ) -> Result<(), S3Error> {
-        let versions = match self.list_versions(series).await {
+        let versions = match self.list_object_versions(series).await {
             Err(failure) if failure.status == Some(StatusCode::NOT_IMPLEMENTED) => return Ok(()),
-            Err(_) if !self.plain.transport.has_seen_version() => return Ok(()),
+            Err(_) if !self.plain.transport.is_bucket_known_versioned() => return Ok(()),
             other => other?,
         };
-        let expired = &series.expired(versions.iter().map(|version| file_name(&version.key)), at, keep) - kept;
-        for version in versions.iter().filter(|version| expired.contains(file_name(&version.key))) {
+        let expired =
+            &series.expired_files(versions.iter().map(|version| object_key_to_file_name(&version.key)), at, keep)
+                - kept;
+        for version in versions.iter().filter(|version| expired.contains(object_key_to_file_name(&version.key))) {
             let query = [("versionId", version.version_id.as_str())];
             self.plain.request(Method::DELETE, &self.location, &version.key, &query).await?;
         }
@@ -125,17 +133,17 @@ impl Bucket {
 
     /// Lists the S3 object versions of one volume's backups. Delete markers come last, because removing a marker first
     /// would restore its object.
-    async fn list_versions(&self, series: &Series) -> Result<Vec<Version>, S3Error> {
+    async fn list_object_versions(&self, series: &BackupSeries) -> Result<Vec<ObjectVersion>, S3Error> {
         let mut versions = Vec::new();
         let mut markers = Vec::new();
-        for prefix in self.prefixes(series) {
-            let mut page = VersionPage::default();
+        for prefix in self.backup_key_prefixes(series) {
+            let mut page = ObjectVersionsPage::default();
             for _ in 0..PAGES_MAX {
                 let mut query = vec![("versions", ""), ("prefix", prefix.as_str())];
                 let position =
                     [("key-marker", &*page.next_key_marker), ("version-id-marker", &*page.next_version_id_marker)];
                 query.extend(position.into_iter().filter(|(_, marker)| !marker.is_empty()));
-                page = self.read_page(&query).await?;
+                page = self.fetch_listing_page(&query).await?;
                 versions.append(&mut page.version);
                 markers.append(&mut page.delete_marker);
                 if !page.is_truncated {
@@ -143,23 +151,27 @@ impl Bucket {
                 }
             }
         }
-        Ok(versions.into_iter().chain(markers).filter(|version| self.is_of_series(&version.key, series)).collect())
+        Ok(versions
+            .into_iter()
+            .chain(markers)
+            .filter(|version| self.is_backup_in_series(&version.key, series))
+            .collect())
     }
 
     /// Aborts uploads that previous leaders left unfinished. Failures are only logged, because a backup does not depend
     /// on this.
-    pub(crate) async fn abort_unfinished(&self, series: &Series) {
-        if let Err(failure) = self.try_abort_unfinished(series).await {
+    pub(crate) async fn abort_unfinished_uploads(&self, series: &BackupSeries) {
+        if let Err(failure) = self.try_abort_unfinished_uploads(series).await {
             tracing::debug!(series = series.name, %failure, "cannot abort unfinished uploads");
         }
     }
 
     /// Aborts the unfinished multipart uploads of one volume's backups. Only the first page of the S3 listing is
     /// handled; any further uploads are left for the next backup.
-    async fn try_abort_unfinished(&self, series: &Series) -> Result<(), S3Error> {
-        for prefix in self.prefixes(series) {
-            let page: UploadPage = self.read_page(&[("uploads", ""), ("prefix", &prefix)]).await?;
-            for upload in page.upload.iter().filter(|upload| self.is_of_series(&upload.key, series)) {
+    async fn try_abort_unfinished_uploads(&self, series: &BackupSeries) -> Result<(), S3Error> {
+        for prefix in self.backup_key_prefixes(series) {
+            let page: MultipartUploadsPage = self.fetch_listing_page(&[("uploads", ""), ("prefix", &prefix)]).await?;
+            for upload in page.upload.iter().filter(|upload| self.is_backup_in_series(&upload.key, series)) {
                 let query = [("uploadId", upload.upload_id.as_str())];
                 self.plain.request(Method::DELETE, &self.location, &upload.key, &query).await?;
             }
@@ -167,8 +179,8 @@ impl Bucket {
         Ok(())
     }
 
-    async fn read_page<T: DeserializeOwned>(&self, query: &[(&str, &str)]) -> Result<T, S3Error> {
+    async fn fetch_listing_page<T: DeserializeOwned>(&self, query: &[(&str, &str)]) -> Result<T, S3Error> {
         let text = self.plain.request(Method::GET, &self.location, "", query).await?;
-        quick_xml::de::from_str(&text).map_err(|error| S3Error::other(format!("cannot read a listing: {error}")))
+        quick_xml::de::from_str(&text).map_err(|error| S3Error::from_message(format!("cannot read a listing: {error}")))
     }
 }

@@ -57,7 +57,7 @@ impl BucketLocation {
         Self { bucket_url, name: name.to_owned(), directory, old_directory }
     }
 
-    pub(super) fn directories(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn backup_directories(&self) -> impl Iterator<Item = &str> {
         [self.directory.as_str()].into_iter().chain(self.old_directory.as_deref())
     }
 }
@@ -92,11 +92,11 @@ mod tests {
         for url in ["https://host:9000/bucket/my dir/ü/", "https://host:9000/bucket/my%20dir/%C3%BC"] {
             let [in_path, in_host] = candidate_locations(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
             assert_eq!(in_path.bucket_url, "https://host:9000/bucket");
-            assert_eq!(in_path.directories().collect::<Vec<_>>(), ["my dir/ü/", "my%20dir/%C3%BC/"]);
+            assert_eq!(in_path.backup_directories().collect::<Vec<_>>(), ["my dir/ü/", "my%20dir/%C3%BC/"]);
             assert_eq!((&*in_host.bucket_url, &*in_host.directory), ("https://host:9000", "bucket/my dir/ü/"));
         }
         let plain = candidate_locations(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
-        assert_eq!(plain[0].directories().collect::<Vec<_>>(), ["daily/"]);
+        assert_eq!(plain[0].backup_directories().collect::<Vec<_>>(), ["daily/"]);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! uploads, so those use raw requests over the same transport.
 
 mod cleanup;
-mod keys;
+mod credentials;
 mod location;
 #[cfg(test)]
 mod tests;
@@ -23,8 +23,8 @@ use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
 use skep_recurring::Backoff;
 use std::time::Duration;
-use transport::{S3Error, Transport};
-pub(crate) use upload::Upload;
+use transport::{S3Error, S3Transport};
+pub(crate) use upload::MultipartUpload;
 use url::Url;
 
 const DEFAULT_REGION: &str = "us-east-1";
@@ -46,9 +46,9 @@ pub(crate) enum RetryBudget {
 }
 
 #[derive(Clone)]
-pub(crate) struct Bucket {
+pub(crate) struct S3Bucket {
     store: AmazonS3,
-    plain: RawClient,
+    plain: RawS3Client,
     location: BucketLocation,
     /// The name of the secret that holds the credentials.
     secret: String,
@@ -56,7 +56,7 @@ pub(crate) struct Bucket {
     prefix: String,
 }
 
-impl Bucket {
+impl S3Bucket {
     /// Connects to the S3 bucket named in a service's backup settings, with the credentials in `secret`. Succeeds even
     /// if the credentials lack permission to list the bucket.
     pub(crate) async fn open(
@@ -67,22 +67,22 @@ impl Bucket {
     ) -> Result<Self> {
         let url =
             Url::parse(&plan.to).map_err(|error| Error::invalid(format!("the bucket's URL is wrong: {error}")))?;
-        let candidates = location::candidate_locations(&url, plan.host_names_bucket())?;
-        let (credential, region) = keys::read_credentials(secret)?;
+        let candidates = location::candidate_locations(&url, plan.has_bucket_in_hostname())?;
+        let (credential, region) = credentials::read_credentials(secret)?;
         let region = region.as_deref().or_else(|| location::region_of_host(url.host_str()?)).unwrap_or(DEFAULT_REGION);
         // With explicit credentials, the library never looks for others in the environment or in instance metadata.
         let builder = AmazonS3Builder::new()
             .with_access_key_id(&credential.key_id)
             .with_secret_access_key(&credential.secret_key);
-        let transport = Transport::new(credential, region.to_owned())?;
+        let transport = S3Transport::new(credential, region.to_owned())?;
         let (plain_retries, max_retries) = match retry_budget {
             RetryBudget::Check => (2, 2),
             RetryBudget::Backup => (7, 14),
         };
-        let plain = RawClient { transport: transport.clone(), retries: plain_retries };
+        let plain = RawS3Client { transport: transport.clone(), retries: plain_retries };
         let prefix = format!("{service}.");
-        let location = plain.locate(&candidates, &prefix).await;
-        let location = location.map_err(|failure| explain(&candidates[0], &secret.name, &failure))?;
+        let location = plain.find_bucket_location(&candidates, &prefix).await;
+        let location = location.map_err(|failure| s3_error_with_advice(&candidates[0], &secret.name, &failure))?;
         let backoff = BackoffConfig { init_backoff: RETRY_DELAY_MIN, max_backoff: RETRY_DELAY_MAX, base: 3.0 };
         let store = builder
             .with_bucket_name(&location.name)
@@ -99,30 +99,30 @@ impl Bucket {
     }
 
     /// Tests write permission without creating an object.
-    pub(crate) async fn check_writing(&self) -> Result<()> {
+    pub(crate) async fn check_write_permission(&self) -> Result<()> {
         self.begin_upload(&format!("{}check", self.prefix)).await?.abort().await;
         Ok(())
     }
 
-    fn path(&self, name: &str) -> Result<Path> {
+    fn object_path(&self, name: &str) -> Result<Path> {
         let key = format!("{}{name}", self.location.directory);
         Path::parse(&key).map_err(|_| Error::invalid(format!("{key:?} cannot be a key: choose another directory")))
     }
 
-    fn failed(&self, failure: &S3Error) -> Error {
-        explain(&self.location, &self.secret, failure)
+    fn convert_s3_error(&self, failure: &S3Error) -> Error {
+        s3_error_with_advice(&self.location, &self.secret, failure)
     }
 
-    fn library_error(&self, error: &object_store::Error) -> Error {
-        self.failed(&S3Error::of(error))
+    fn convert_object_store_error(&self, error: &object_store::Error) -> Error {
+        self.convert_s3_error(&S3Error::from_object_store_error(error))
     }
 }
 
-fn explain(location: &BucketLocation, secret: &str, failure: &S3Error) -> Error {
+fn s3_error_with_advice(location: &BucketLocation, secret: &str, failure: &S3Error) -> Error {
     let advice = match failure.code.as_str() {
         "NoSuchBucket" => " (create the bucket, or correct the URL)".to_owned(),
         "RequestTimeTooSkewed" => " (set the clocks of the managers)".to_owned(),
-        _ if failure.is_denied() => format!(" (check the keys in secret {secret} and their permissions)"),
+        _ if failure.is_access_denied() => format!(" (check the keys in secret {secret} and their permissions)"),
         _ if failure.status.is_none() => format!(" (check that the managers can reach {})", location.bucket_url),
         _ => String::new(),
     };
@@ -131,27 +131,31 @@ fn explain(location: &BucketLocation, secret: &str, failure: &S3Error) -> Error 
 
 /// Sends the S3 requests that `object_store` has no call for.
 #[derive(Clone)]
-struct RawClient {
-    transport: Transport,
+struct RawS3Client {
+    transport: S3Transport,
     retries: u32,
 }
 
-impl RawClient {
+impl RawS3Client {
     /// Finds out whether the bucket's URL is virtual-hosted or path style, by trying to list the bucket at each of the
     /// `candidates`.
-    async fn locate(&self, candidates: &[BucketLocation], prefix: &str) -> Result<BucketLocation, S3Error> {
+    async fn find_bucket_location(
+        &self,
+        candidates: &[BucketLocation],
+        prefix: &str,
+    ) -> Result<BucketLocation, S3Error> {
         for location in candidates {
             let prefix = format!("{}{prefix}", location.directory);
             let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", &prefix)];
             match self.request(Method::GET, location, "", &query).await {
                 Ok(text) if text.contains("<ListBucketResult") => return Ok(location.clone()),
                 // The credentials may be write-only. If they are wrong, the upload reports it.
-                Err(failure) if failure.is_denied() => return Ok(location.clone()),
+                Err(failure) if failure.is_access_denied() => return Ok(location.clone()),
                 Err(failure) if failure.code != "NoSuchKey" => return Err(failure),
                 Ok(_) | Err(_) => {}
             }
         }
-        Err(S3Error::other("the server does not respond as an S3 store does"))
+        Err(S3Error::from_message("the server does not respond as an S3 store does"))
     }
 
     /// Sends a request with retries and returns the response body. An empty `key` addresses the bucket itself.
@@ -166,8 +170,10 @@ impl RawClient {
         let path: String =
             key.split('/').filter(|_| !key.is_empty()).map(|part| format!("/{}", encode(part))).collect();
         let query: Vec<String> = query.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
-        let url = Url::parse(&format!("{}{path}?{}", location.bucket_url, query.join("&"))).map_err(S3Error::other)?;
-        let request = Request::builder().method(method).uri(url.as_str()).body(Bytes::new()).map_err(S3Error::other)?;
+        let url =
+            Url::parse(&format!("{}{path}?{}", location.bucket_url, query.join("&"))).map_err(S3Error::from_message)?;
+        let request =
+            Request::builder().method(method).uri(url.as_str()).body(Bytes::new()).map_err(S3Error::from_message)?;
         let started = std::time::Instant::now();
         let mut retries = 0;
         loop {
@@ -176,7 +182,8 @@ impl RawClient {
                 Err(failure)
                     if failure.is_transient() && retries < self.retries && started.elapsed() < PLAIN_RETRY_TIME_MAX =>
                 {
-                    tokio::time::sleep(Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX).after(retries)).await;
+                    tokio::time::sleep(Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX).delay_after_failures(retries))
+                        .await;
                 }
                 Err(failure) => return Err(failure),
             }

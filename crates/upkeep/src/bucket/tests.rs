@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{StatusCode, header};
 use skep_model::Timestamp;
-use skep_operations::backup::Series;
+use skep_operations::backup::BackupSeries;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -53,12 +53,12 @@ impl Mock {
         Self { url, seen, _server: AbortOnDropHandle::new(tokio::spawn(serve)) }
     }
 
-    async fn open(&self, path: &str) -> Result<Bucket> {
+    async fn open(&self, path: &str) -> Result<S3Bucket> {
         let to = format!("{}/{path}", self.url);
         let labels = [("skep.backup", "@daily"), ("skep.backup-to", &to), ("skep.backup-secret", "keys")];
         let plan = skep_manager::backup_plan(&labels.map(|(key, value)| (key.into(), value.into())).into());
         let secret = SecretSpec { name: "keys".into(), data: KEYS.as_bytes().to_vec(), ..SecretSpec::default() };
-        Bucket::open(&plan.unwrap().unwrap(), &secret, "db", RetryBudget::Backup).await
+        S3Bucket::open(&plan.unwrap().unwrap(), &secret, "db", RetryBudget::Backup).await
     }
 
     fn requests(&self, method: &str, part: &str) -> Vec<Seen> {
@@ -79,9 +79,9 @@ fn refusal(status: u16, code: &str, rest: &str) -> Response {
     (StatusCode::from_u16(status).unwrap(), format!("<Error><Code>{code}</Code>{rest}</Error>")).into_response()
 }
 
-async fn upload(bucket: &Bucket, name: &str, bytes: usize) -> Result<Upload> {
+async fn upload(bucket: &S3Bucket, name: &str, bytes: usize) -> Result<MultipartUpload> {
     let mut upload = bucket.begin_upload(name).await?;
-    upload.expect_bytes(bytes as u64);
+    upload.set_expected_size(bytes as u64);
     for chunk in vec![7; bytes].chunks(3_000_001) {
         upload.write(chunk).await?;
     }
@@ -89,8 +89,8 @@ async fn upload(bucket: &Bucket, name: &str, bytes: usize) -> Result<Upload> {
     Ok(upload)
 }
 
-fn series() -> Series {
-    Series { name: "db.1.data".into(), ..Series::default() }
+fn series() -> BackupSeries {
+    BackupSeries { name: "db.1.data".into(), ..BackupSeries::default() }
 }
 
 #[tokio::test]
@@ -102,7 +102,7 @@ async fn parts_are_equal_carry_a_checksum_and_outlast_throttling() {
     })
     .await;
     let bucket = mock.open("bucket/my dir").await.unwrap();
-    bucket.publish(vec![upload(&bucket, "a", (16 << 20) + 1).await.unwrap()]).await.unwrap();
+    bucket.complete_uploads(vec![upload(&bucket, "a", (16 << 20) + 1).await.unwrap()]).await.unwrap();
     let parts = mock.requests("PUT", "/bucket/my%20dir/a?");
     assert_eq!(parts[4..].iter().map(|part| part.bytes).collect::<Vec<_>>(), [8 << 20, 8 << 20, 1]);
     assert_eq!(parts[6].header("content-md5"), "iedOZAuMRiV6Kd4GFnlNXQ==");
@@ -113,7 +113,7 @@ async fn parts_are_equal_carry_a_checksum_and_outlast_throttling() {
 #[test]
 fn a_volume_of_any_size_fits_into_ten_thousand_parts() {
     for bytes in [0, 80 << 30, 900 << 30, 4 << 40] {
-        assert!(upload::part_bytes(bytes) as u64 * 10_000 >= (2 * bytes).max(50_000 << 20));
+        assert!(upload::choose_part_size(bytes) as u64 * 10_000 >= (2 * bytes).max(50_000 << 20));
     }
 }
 
@@ -128,7 +128,7 @@ async fn the_region_and_the_style_of_the_url_are_learned_from_the_store() {
     .await;
     let bucket = mock.open("daily").await.unwrap();
     assert_eq!((&bucket.location.bucket_url, &*bucket.location.directory), (&mock.url, "daily/"));
-    bucket.check_writing().await.unwrap();
+    bucket.check_write_permission().await.unwrap();
     assert_eq!(mock.requests("DELETE", "/daily/db.check?uploadId=one").len(), 1);
 }
 
@@ -136,7 +136,7 @@ async fn the_region_and_the_style_of_the_url_are_learned_from_the_store() {
 async fn an_error_has_the_message_of_the_store_and_no_credentials() {
     let message = "<Message>Token hush-token has expired, see http://x/?X-Amz-Signature=abc</Message>";
     let mock = Mock::start(move |_| Some(refusal(403, "ExpiredToken", message))).await;
-    let error = mock.open("bucket").await.unwrap().check_writing().await.unwrap_err();
+    let error = mock.open("bucket").await.unwrap().check_write_permission().await.unwrap_err();
     assert_eq!(
         error.message,
         "bucket bucket: 403 Forbidden ExpiredToken: Token *** has expired, see *** \
@@ -148,8 +148,10 @@ async fn an_error_has_the_message_of_the_store_and_no_credentials() {
 async fn keys_that_may_only_write_upload_and_cannot_rotate() {
     let mock = Mock::start(|request| request.is("GET", "").then(|| refusal(403, "AccessDenied", ""))).await;
     let bucket = mock.open("bucket").await.unwrap();
-    bucket.publish(vec![upload(&bucket, "a", 1).await.unwrap()]).await.unwrap();
-    assert!(bucket.rotate(&series(), Timestamp::NEVER, 1).await.unwrap_err().message.contains("AccessDenied"));
+    bucket.complete_uploads(vec![upload(&bucket, "a", 1).await.unwrap()]).await.unwrap();
+    assert!(
+        bucket.remove_old_backups(&series(), Timestamp::NEVER, 1).await.unwrap_err().message.contains("AccessDenied")
+    );
 }
 
 #[tokio::test]
@@ -158,7 +160,7 @@ async fn a_backup_that_cannot_be_completed_leaves_no_object_and_no_upload() {
         Mock::start(|request| request.is("POST", "/b?uploadId").then(|| refusal(200, "InvalidPart", ""))).await;
     let bucket = mock.open("bucket").await.unwrap();
     let uploads = vec![upload(&bucket, "a", 1).await.unwrap(), upload(&bucket, "b", 1).await.unwrap()];
-    assert!(bucket.publish(uploads).await.unwrap_err().message.contains("InvalidPart"));
+    assert!(bucket.complete_uploads(uploads).await.unwrap_err().message.contains("InvalidPart"));
     assert_eq!(mock.requests("DELETE", "/bucket/a").len(), 1);
     let aborted = mock.seen.wait_for(|seen| seen.iter().any(|request| request.is("DELETE", "/b?uploadId=one")));
     assert!(tokio::time::timeout(Duration::from_secs(30), aborted).await.is_ok());
@@ -170,7 +172,7 @@ async fn only_unfinished_uploads_of_the_series_are_aborted() {
         <Upload><Key>db.1.data@20270101T030000Z.tar.zst</Key><UploadId>ours</UploadId></Upload>
         <Upload><Key>db.1.data@mine</Key><UploadId>other</UploadId></Upload></ListMultipartUploadsResult>";
     let mock = Mock::start(move |request| request.is("GET", "uploads=").then(|| listing.into_response())).await;
-    mock.open("bucket").await.unwrap().abort_unfinished(&series()).await;
+    mock.open("bucket").await.unwrap().abort_unfinished_uploads(&series()).await;
     assert_eq!((mock.requests("DELETE", "").len(), mock.requests("DELETE", "uploadId=ours").len()), (1, 1));
 }
 
@@ -184,7 +186,7 @@ async fn hidden_backups_lose_their_versions_only_when_they_expire() {
     let mock =
         Mock::start(move |request| request.is("GET", "versions=").then(|| listing.clone().into_response())).await;
     let at = Timestamp::parse_rfc3339("2027-01-03T03:00:00Z").unwrap();
-    mock.open("bucket").await.unwrap().rotate(&series(), at, 2).await.unwrap();
+    mock.open("bucket").await.unwrap().remove_old_backups(&series(), at, 2).await.unwrap();
     let deleted = mock.requests("DELETE", "");
     let queries: Vec<_> = deleted.iter().filter_map(|request| request.head.uri.query()).collect();
     assert_eq!(queries, ["versionId=Version1", "versionId=DeleteMarker1"]);

@@ -2,7 +2,7 @@
 //! configuration.
 
 use super::location::aws_host_in_region;
-use crate::context::http_client;
+use crate::job_context::build_http_client;
 use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -58,15 +58,17 @@ pub(super) struct S3Error {
 }
 
 impl S3Error {
-    pub(super) fn other(text: impl ToString) -> Self {
+    pub(super) fn from_message(text: impl ToString) -> Self {
         Self { status: None, code: String::new(), text: text.to_string(), region: None }
     }
 
     /// Extracts the request failure from an `object_store` error.
-    pub(super) fn of(error: &object_store::Error) -> Self {
+    pub(super) fn from_object_store_error(error: &object_store::Error) -> Self {
         let first: &(dyn std::error::Error + 'static) = error;
         let mut causes = std::iter::successors(Some(first), |cause| cause.source());
-        causes.find_map(|cause| cause.downcast_ref().cloned()).unwrap_or_else(|| Self::other(root_cause_message(error)))
+        causes
+            .find_map(|cause| cause.downcast_ref().cloned())
+            .unwrap_or_else(|| Self::from_message(root_cause_message(error)))
     }
 
     pub(super) fn is_transient(&self) -> bool {
@@ -76,14 +78,14 @@ impl S3Error {
             || TRANSIENT_CODES.contains(&self.code.as_str())
     }
 
-    pub(super) fn is_denied(&self) -> bool {
+    pub(super) fn is_access_denied(&self) -> bool {
         matches!(self.status, Some(StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED))
     }
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct ErrorBody {
+struct S3ErrorBody {
     code: String,
     message: String,
     region: Option<String>,
@@ -91,9 +93,9 @@ struct ErrorBody {
 
 /// The HTTP transport for one bucket. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Transport(Arc<TransportState>);
+pub(super) struct S3Transport(Arc<S3TransportState>);
 
-struct TransportState {
+struct S3TransportState {
     client: reqwest::Client,
     credential: AwsCredential,
     assumed_region: String,
@@ -102,10 +104,10 @@ struct TransportState {
     has_seen_version: AtomicBool,
 }
 
-impl Transport {
+impl S3Transport {
     pub(super) fn new(credential: AwsCredential, assumed_region: String) -> skep_model::Result<Self> {
-        Ok(Self(Arc::new(TransportState {
-            client: http_client(None)?,
+        Ok(Self(Arc::new(S3TransportState {
+            client: build_http_client(None)?,
             credential,
             assumed_region,
             named_region: OnceLock::new(),
@@ -114,7 +116,7 @@ impl Transport {
     }
 
     /// Returns whether any response has shown that the bucket is versioned.
-    pub(super) fn has_seen_version(&self) -> bool {
+    pub(super) fn is_bucket_known_versioned(&self) -> bool {
         self.0.has_seen_version.load(Ordering::Relaxed)
     }
 
@@ -130,35 +132,36 @@ impl Transport {
 
     async fn send_once(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, S3Error> {
         let sent = self.0.client.execute(self.sign_request(request)?).await;
-        let response = sent.map_err(|error| S3Error::other(root_cause_message(&error.without_url())))?;
+        let response = sent.map_err(|error| S3Error::from_message(root_cause_message(&error.without_url())))?;
         let (head, body) = Response::<reqwest::Body>::from(response).into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| S3Error::other(root_cause_message(&*error)))?.to_bytes();
+        let body = body.map_err(|error| S3Error::from_message(root_cause_message(&*error)))?.to_bytes();
         let response = Response::from_parts(head, body);
         if response.headers().get("x-amz-version-id").is_some_and(|version| version != "null") {
             self.0.has_seen_version.store(true, Ordering::Relaxed);
         }
-        self.parse_failure(&response).map_or(Ok(response), Err)
+        self.parse_error_response(&response).map_or(Ok(response), Err)
     }
 
     fn sign_request(&self, request: &Request<Bytes>) -> Result<reqwest::Request, S3Error> {
-        let mut url = Url::parse(&request.uri().to_string()).map_err(S3Error::other)?;
+        let mut url = Url::parse(&request.uri().to_string()).map_err(S3Error::from_message)?;
         let named_region = self.0.named_region.get();
         if let Some(host) = named_region.and_then(|region| aws_host_in_region(url.host_str()?, region)) {
-            url.set_host(Some(&host)).map_err(S3Error::other)?;
+            url.set_host(Some(&host)).map_err(S3Error::from_message)?;
         }
         let body = request.body();
         let mut signed = Request::new(HttpRequestBody::from(body.clone()));
         *signed.method_mut() = request.method().clone();
-        *signed.uri_mut() = url.as_str().parse().map_err(S3Error::other)?;
+        *signed.uri_mut() = url.as_str().parse().map_err(S3Error::from_message)?;
         *signed.headers_mut() = request.headers().clone();
         // Every store supports Content-MD5, unlike the library's checksum. Object Lock requires a checksum.
         if !body.is_empty() {
-            let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(S3Error::other)?;
+            let checksum =
+                HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(body))).map_err(S3Error::from_message)?;
             signed.headers_mut().insert("content-md5", checksum);
         }
         let authorizer = AwsAuthorizer::new(&self.0.credential, "s3", named_region.unwrap_or(&self.0.assumed_region));
-        authorizer.try_authorize(&mut signed, None).map_err(S3Error::other)?;
+        authorizer.try_authorize(&mut signed, None).map_err(S3Error::from_message)?;
         let mut outgoing = reqwest::Request::new(request.method().clone(), url);
         *outgoing.headers_mut() = signed.into_parts().0.headers;
         *outgoing.body_mut() = (!body.is_empty()).then(|| body.clone().into());
@@ -169,14 +172,14 @@ impl Transport {
         Ok(outgoing)
     }
 
-    fn parse_failure(&self, response: &Response<Bytes>) -> Option<S3Error> {
+    fn parse_error_response(&self, response: &Response<Bytes>) -> Option<S3Error> {
         let status = response.status();
         let text = String::from_utf8_lossy(response.body());
         // Completing an upload can fail even after a 200 status.
         if status.is_success() && !text.contains("<Error>") {
             return None;
         }
-        let ErrorBody { code, message, region } = quick_xml::de::from_str(text.trim()).unwrap_or_default();
+        let S3ErrorBody { code, message, region } = quick_xml::de::from_str(text.trim()).unwrap_or_default();
         let in_header = response.headers().get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
         let in_message = message.split_once("expecting '").and_then(|(_, rest)| rest.split('\'').next());
         let is_other_region = |region: &&str| {
@@ -184,12 +187,12 @@ impl Transport {
             is_name && !region.is_empty() && (*region != self.0.assumed_region || status.is_redirection())
         };
         let region = [region.as_deref(), in_header, in_message].into_iter().flatten().find(is_other_region);
-        let text = self.without_credentials(format!("{status} {code}: {message}").trim_end_matches([':', ' ']));
+        let text = self.redact_credentials(format!("{status} {code}: {message}").trim_end_matches([':', ' ']));
         Some(S3Error { status: Some(status), text, region: region.map(str::to_owned), code })
     }
 
     /// Redacts credentials from an error message, because a store may quote the request in it.
-    fn without_credentials(&self, text: &str) -> String {
+    fn redact_credentials(&self, text: &str) -> String {
         let AwsCredential { key_id, secret_key, token } = &self.0.credential;
         let signs = ["Signature=", "Credential="];
         let secrets = [key_id, secret_key].into_iter().chain(token).map(String::as_str).chain(signs);
@@ -199,20 +202,20 @@ impl Transport {
     }
 }
 
-impl fmt::Debug for Transport {
+impl fmt::Debug for S3Transport {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("Transport")
     }
 }
 
-impl HttpConnector for Transport {
+impl HttpConnector for S3Transport {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
     }
 }
 
 #[async_trait]
-impl HttpService for Transport {
+impl HttpService for S3Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (head, body) = request.into_parts();
         let request = Request::from_parts(head, body.collect().await?.to_bytes());

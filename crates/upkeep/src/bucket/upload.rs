@@ -1,6 +1,6 @@
 //! S3 multipart uploads. An object appears in the bucket only once its upload is completed.
 
-use super::Bucket;
+use super::S3Bucket;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{MultipartId, ObjectStoreExt};
@@ -16,8 +16,8 @@ const PARTS_MAX: u64 = 10_000;
 const SIZE_MARGIN_FACTOR: u64 = 2;
 
 /// A multipart upload in progress. Dropping it aborts the upload.
-pub(crate) struct Upload {
-    bucket: Bucket,
+pub(crate) struct MultipartUpload {
+    bucket: S3Bucket,
     path: Path,
     id: MultipartId,
     is_open: bool,
@@ -27,11 +27,11 @@ pub(crate) struct Upload {
     buffer: Vec<u8>,
 }
 
-impl Bucket {
-    pub(crate) async fn begin_upload(&self, name: &str) -> Result<Upload> {
-        let path = self.path(name)?;
-        let id = self.store.create_multipart(&path).await.map_err(|error| self.library_error(&error))?;
-        Ok(Upload {
+impl S3Bucket {
+    pub(crate) async fn begin_upload(&self, name: &str) -> Result<MultipartUpload> {
+        let path = self.object_path(name)?;
+        let id = self.store.create_multipart(&path).await.map_err(|error| self.convert_object_store_error(&error))?;
+        Ok(MultipartUpload {
             bucket: self.clone(),
             path,
             id,
@@ -45,13 +45,13 @@ impl Bucket {
     /// Completes multipart uploads whose parts have all been sent, so that their objects appear in the bucket. If one
     /// fails, the objects already completed are deleted to avoid a partial backup, provided that the credentials allow
     /// deletion.
-    pub(crate) async fn publish(&self, uploads: Vec<Upload>) -> Result<()> {
+    pub(crate) async fn complete_uploads(&self, uploads: Vec<MultipartUpload>) -> Result<()> {
         let mut published = Vec::new();
         for mut upload in uploads {
             let parts = std::mem::take(&mut upload.parts);
             if let Err(error) = self.store.complete_multipart(&upload.path, &upload.id, parts).await {
-                self.delete_published(&published).await;
-                return Err(self.library_error(&error));
+                self.delete_completed_uploads(&published).await;
+                return Err(self.convert_object_store_error(&error));
             }
             upload.is_open = false;
             published.push(upload.path.clone());
@@ -59,26 +59,26 @@ impl Bucket {
         Ok(())
     }
 
-    async fn delete_published(&self, paths: &[Path]) {
+    async fn delete_completed_uploads(&self, paths: &[Path]) {
         for path in paths {
             if let Err(error) = self.store.delete(path).await {
-                let error = self.library_error(&error);
+                let error = self.convert_object_store_error(&error);
                 tracing::warn!(key = %path, %error, "cannot remove a part of a failed backup");
             }
         }
     }
 
-    async fn abort(&self, path: &Path, id: &MultipartId) {
+    async fn abort_upload(&self, path: &Path, id: &MultipartId) {
         if let Err(error) = self.store.abort_multipart(path, id).await {
-            tracing::warn!(key = %path, error = %self.library_error(&error), "cannot abort an upload");
+            tracing::warn!(key = %path, error = %self.convert_object_store_error(&error), "cannot abort an upload");
         }
     }
 }
 
-impl Upload {
+impl MultipartUpload {
     /// Chooses the part size for the archive of a volume of about `bytes` bytes. Call this before the first write.
-    pub(crate) fn expect_bytes(&mut self, bytes: u64) {
-        self.part_bytes = part_bytes(bytes);
+    pub(crate) fn set_expected_size(&mut self, bytes: u64) {
+        self.part_bytes = choose_part_size(bytes);
     }
 
     pub(crate) async fn write(&mut self, mut data: &[u8]) -> Result<()> {
@@ -106,17 +106,17 @@ impl Upload {
         }
         let content = std::mem::take(&mut self.buffer).into();
         let part = self.bucket.store.put_part(&self.path, &self.id, self.parts.len(), content).await;
-        self.parts.push(part.map_err(|error| self.bucket.library_error(&error))?);
+        self.parts.push(part.map_err(|error| self.bucket.convert_object_store_error(&error))?);
         Ok(())
     }
 
     pub(super) async fn abort(mut self) {
-        self.bucket.abort(&self.path, &self.id).await;
+        self.bucket.abort_upload(&self.path, &self.id).await;
         self.is_open = false;
     }
 }
 
-impl Drop for Upload {
+impl Drop for MultipartUpload {
     /// Aborts an unfinished upload, for example when a loss of leadership cancels the backup. If the daemon exits
     /// first, the next backup aborts it.
     fn drop(&mut self) {
@@ -124,11 +124,11 @@ impl Drop for Upload {
         let bucket = self.bucket.clone();
         let path = self.path.clone();
         let id = self.id.clone();
-        runtime.spawn(async move { bucket.abort(&path, &id).await });
+        runtime.spawn(async move { bucket.abort_upload(&path, &id).await });
     }
 }
 
-pub(super) fn part_bytes(content_bytes: u64) -> usize {
+pub(super) fn choose_part_size(content_bytes: u64) -> usize {
     let needed = content_bytes.saturating_mul(SIZE_MARGIN_FACTOR).div_ceil(PARTS_MAX);
     usize::try_from(needed.max(PART_BYTES_MIN).next_multiple_of(1 << 20)).unwrap_or(usize::MAX)
 }

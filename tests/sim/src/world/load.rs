@@ -5,14 +5,14 @@ use crate::dice::Dice;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
 use crate::world::World;
-use skep_cluster::store::{Applied, Rejection, Store};
+use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
 use skep_cluster::{Command, Write, edit, plan};
 use skep_model::network::{IpamConfig, NetworkSpec, Protocol};
 use skep_model::node::{AttachmentRequest, Availability, NodeSpec, NodeState};
 use skep_model::secret::SecretSpec;
 use skep_model::service::{
-    FailureAction, FileTarget, NetworkAttachmentConfig, PortConfig, PublishMode, RestartCondition, SecretReference,
-    Service, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
+    FailureAction, NetworkAttachmentConfig, PortConfig, PublishMode, RestartCondition, SecretOrConfigTarget,
+    SecretReference, Service, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ impl Load {
             ))
         };
         let wishes = (0..count).filter_map(&mut wish).collect();
-        let writes = edit::set_attachments(&store, &node.id, &wishes).map(|(_, writes)| writes);
+        let writes = edit::replace_node_attachments(&store, &node.id, &wishes).map(|(_, writes)| writes);
         self.submit(world, leader, &format!("wants {count} containers attached on {}", node.id), writes);
     }
 
@@ -237,7 +237,7 @@ impl Load {
         if dice.chance(400)
             && let Some(secret) = dice.pick(&secrets)
         {
-            let file = FileTarget { name: secret.spec.name.clone(), ..FileTarget::default() };
+            let file = SecretOrConfigTarget { name: secret.spec.name.clone(), ..SecretOrConfigTarget::default() };
             let reference = SecretReference {
                 secret_id: secret.id.clone(),
                 secret_name: secret.spec.name.clone(),
@@ -333,7 +333,7 @@ impl Load {
     fn rebalance(&mut self, world: &mut World, leader: usize, store: &Store) {
         let only = if self.dice.chance(300) { None } else { self.any_of(store).map(|service| service.id.clone()) };
         let now = world.clock(leader);
-        let found = plan::rebalance(store, only.as_ref(), now, &mut world.ids);
+        let found = plan::plan_rebalance(store, only.as_ref(), now, &mut world.ids);
         self.submit(world, leader, &format!("moves {} tasks", found.moves.len()), Ok(found.writes));
     }
 
@@ -367,7 +367,7 @@ impl Load {
 
 impl World {
     /// A user's command was committed; `heard` says whether the answer got back.
-    pub fn users_answer(&mut self, number: usize, heard: bool, result: &Result<Applied, Rejection>) {
+    pub fn users_answer(&mut self, number: usize, heard: bool, result: &Result<ApplyOutcome, CommandRejection>) {
         let Some(load) = &mut self.load else { return };
         let Some(request) = load.requests.get_mut(number) else { return };
         if result.as_ref().is_ok_and(|applied| !applied.duplicate) {

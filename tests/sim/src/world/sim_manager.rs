@@ -4,9 +4,9 @@ use crate::net::{Body, Host};
 use crate::raft::{Committed, Origin};
 use crate::sabotage::Sabotage;
 use crate::world::World;
-use skep_cluster::assign::{Assignments, assignments};
-use skep_cluster::command::{Key, WRITES_PER_COMMAND_MAX};
+use skep_cluster::node_assignments::{Assignments, derive_assignments};
 use skep_cluster::store::Store;
+use skep_cluster::store_command::{ObjectKey, WRITES_PER_COMMAND_MAX};
 use skep_cluster::{Command, Write, edit, plan};
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
@@ -39,7 +39,7 @@ pub struct SimManager {
     /// Whether this manager believes that it is the leader.
     pub leading: bool,
     led_since_ms: u64,
-    dirty: BTreeSet<Key>,
+    dirty: BTreeSet<ObjectKey>,
     all_dirty: bool,
     wake_at: Option<Timestamp>,
     plans_in_flight: usize,
@@ -104,7 +104,7 @@ impl World {
     }
 
     fn apply_some(&mut self, number: usize, limit: usize) {
-        let applied = self.managers[number].store.index() as usize;
+        let applied = self.managers[number].store.applied_index() as usize;
         let end = self.raft.log.len().min(applied.saturating_add(limit));
         for at in applied..end {
             let mut command = Arc::clone(&self.raft.log[at]);
@@ -160,7 +160,7 @@ impl World {
         node: usize,
         updates: Vec<(String, skep_model::task::TaskStatus)>,
         attempts: u32,
-        dropped: &[Key],
+        dropped: &[ObjectKey],
     ) {
         let (again, done): (Vec<_>, Vec<_>) =
             updates.into_iter().partition(|(id, _)| dropped.iter().any(|key| key.id == *id));
@@ -180,7 +180,7 @@ impl World {
         attempts: u32,
     ) {
         let id = self.nodes[node].id.clone();
-        let Ok(writes) = edit::task_status(&self.managers[manager].store, &id, &updates) else { return };
+        let Ok(writes) = edit::record_task_statuses(&self.managers[manager].store, &id, &updates) else { return };
         if writes.is_empty() {
             let reports = updates.into_iter().map(|(id, status)| (id, status.state)).collect();
             self.net.send(self.now_ms, Host::Manager(manager), Host::Node(node), Body::Stored { reports });
@@ -234,7 +234,7 @@ impl World {
         let store = &self.managers[manager].store;
         let address = format!("192.0.2.{}", node + 1);
         let description = sim_node.description.clone();
-        let Ok(writes) = edit::node_ready(store, &sim_node.id, description, &address, &address) else { return };
+        let Ok(writes) = edit::mark_node_ready(store, &sim_node.id, description, &address, &address) else { return };
         if !writes.is_empty() {
             self.propose(manager, writes, false, Origin::Fact);
         }
@@ -266,7 +266,7 @@ impl World {
         for node in (0..self.nodes.len()).filter(away).collect::<Vec<_>>() {
             let store = &self.managers[manager].store;
             let id = &self.nodes[node].id;
-            if let Ok(writes) = edit::node_state(store, id, NodeState::Down, "heartbeat failure") {
+            if let Ok(writes) = edit::set_node_state(store, id, NodeState::Down, "heartbeat failure") {
                 self.propose(manager, writes, false, Origin::Fact);
             }
         }
@@ -313,9 +313,9 @@ impl World {
     }
 
     /// The plan, with the planted bug if there is one.
-    fn planned(&mut self, snapshot: &Store, dirty: &BTreeSet<Key>, now: Timestamp) -> plan::Plan {
+    fn planned(&mut self, snapshot: &Store, dirty: &BTreeSet<ObjectKey>, now: Timestamp) -> plan::ReconcilePlan {
         let hasty = (self.sabotage == Some(Sabotage::UpdateAll)).then(|| hasty(snapshot, now));
-        let mut plan = plan::plan(hasty.as_ref().unwrap_or(snapshot), dirty, now, &mut self.ids);
+        let mut plan = plan::run_planners(hasty.as_ref().unwrap_or(snapshot), dirty, now, &mut self.ids);
         if hasty.is_some() {
             plan.writes.iter_mut().for_each(|write| unhurried(write, snapshot));
         }
@@ -327,7 +327,7 @@ impl World {
 
     /// Sends every node its set when it differs from the last, or was not confirmed.
     fn dispatch(&mut self, manager: usize) {
-        let index = self.managers[manager].store.index();
+        let index = self.managers[manager].store.applied_index();
         let changed = self.managers[manager].derived_at != index;
         self.managers[manager].derived_at = index;
         let nodes: Vec<usize> = self.managers[manager].sessions.keys().copied().collect();
@@ -339,7 +339,7 @@ impl World {
             if !(changed || overdue || last.is_none()) {
                 continue;
             }
-            let mut set = assignments(&self.managers[manager].store, &self.nodes[node].id);
+            let mut set = derive_assignments(&self.managers[manager].store, &self.nodes[node].id);
             if self.sabotage == Some(Sabotage::AllSecrets) {
                 set.secrets = self.managers[manager].store.secrets().map(|s| (s.id.0.clone(), Arc::clone(s))).collect();
             }
@@ -375,7 +375,7 @@ fn hasty(snapshot: &Store, now: Timestamp) -> Store {
         independent: true,
         unknown: Default::default(),
     };
-    let applied = store.apply(store.index() + 1, &command);
+    let applied = store.apply(store.applied_index() + 1, &command);
     if applied.is_ok() { store } else { snapshot.clone() }
 }
 
@@ -403,8 +403,8 @@ fn origin_name(origin: &Origin) -> &'static str {
 }
 
 /// Formats a write briefly for the trace.
-fn shown(write: &Write, dropped: &[Key]) -> String {
-    use skep_cluster::command::Object;
+fn shown(write: &Write, dropped: &[ObjectKey]) -> String {
+    use skep_cluster::store_command::Object;
     let fate = if dropped.contains(&write.key()) { " DROPPED" } else { "" };
     let text = match write {
         Write::Remove { key, .. } => format!("- {:?} {}", key.kind, key.id),

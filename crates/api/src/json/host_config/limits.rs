@@ -1,9 +1,11 @@
 //! A container's resource limits and devices.
 
-use super::{HostConfig, or_default};
+use super::{HostConfig, default_if_empty};
 use crate::json::wire;
-use skep_model::container::{DeviceMapping, DeviceRate, DeviceRequest as ModelRequest, RateKind, Resources};
-use skep_model::stored::Unknown;
+use skep_model::container::{
+    BlockIoRateKind, DeviceIoRateLimit, DeviceMapping, DeviceRequest as ModelRequest, Resources,
+};
+use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -28,7 +30,7 @@ impl HostConfig {
     ///
     /// # Errors
     /// The limits conflict. The messages match Docker's.
-    pub(crate) fn resources(&self) -> Result<Resources> {
+    pub(crate) fn to_resource_limits(&self) -> Result<Resources> {
         let invalid = |why: &str| Err(Error::invalid(why));
         if self.memory != 0 && self.memory < MEMORY_MIN {
             return invalid("Minimum memory limit allowed is 6MB");
@@ -68,7 +70,7 @@ impl HostConfig {
             },
         };
         Ok(Resources {
-            device_rates: self.device_rates(),
+            device_rates: self.device_rate_limits(),
             memory_swappiness,
             memory_bytes: self.memory,
             memory_swap_bytes: self.memory_swap,
@@ -82,20 +84,25 @@ impl HostConfig {
             pids_limit: self.pids_limit.unwrap_or_default(),
             oom_kill_disable: self.oom_kill_disable.unwrap_or_default(),
             blkio_weight: self.blkio_weight,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         })
     }
 
-    fn device_rates(&self) -> Vec<DeviceRate> {
+    fn device_rate_limits(&self) -> Vec<DeviceIoRateLimit> {
         let rates = [
-            (RateKind::ReadBytes, &self.blkio_device_read_bps),
-            (RateKind::WriteBytes, &self.blkio_device_write_bps),
-            (RateKind::ReadOperations, &self.blkio_device_read_iops),
-            (RateKind::WriteOperations, &self.blkio_device_write_iops),
+            (BlockIoRateKind::ReadBytes, &self.blkio_device_read_bps),
+            (BlockIoRateKind::WriteBytes, &self.blkio_device_write_bps),
+            (BlockIoRateKind::ReadOperations, &self.blkio_device_read_iops),
+            (BlockIoRateKind::WriteOperations, &self.blkio_device_write_iops),
         ];
-        let of = |(kind, list): (RateKind, &ThrottleDevices)| {
+        let of = |(kind, list): (BlockIoRateKind, &ThrottleDevices)| {
             let list = list.clone().unwrap_or_default().into_iter();
-            list.map(move |limit| DeviceRate { kind, path: limit.path, rate: limit.rate, unknown: Unknown::NONE })
+            list.map(move |limit| DeviceIoRateLimit {
+                kind,
+                path: limit.path,
+                rate: limit.rate,
+                unknown: UnknownFields::NONE,
+            })
         };
         rates.into_iter().flat_map(of).collect()
     }
@@ -103,7 +110,7 @@ impl HostConfig {
 
 impl ThrottleDevice {
     /// Returns the device rate limits of the given kind.
-    pub(crate) fn of(rates: &[DeviceRate], kind: RateKind) -> Vec<Self> {
+    pub(crate) fn from_rate_limits(rates: &[DeviceIoRateLimit], kind: BlockIoRateKind) -> Vec<Self> {
         let of_kind = rates.iter().filter(|limit| limit.kind == kind);
         of_kind.map(|limit| Self { path: limit.path.clone(), rate: limit.rate }).collect()
     }
@@ -117,11 +124,11 @@ impl DeviceRequest {
             device_ids: self.device_ids.unwrap_or_default(),
             capabilities: self.capabilities.unwrap_or_default(),
             options: self.options,
-            unknown: Unknown::NONE,
+            unknown: UnknownFields::NONE,
         }
     }
 
-    pub(crate) fn of(request: &ModelRequest) -> Self {
+    pub(crate) fn from_model(request: &ModelRequest) -> Self {
         Self {
             driver: request.driver.clone(),
             count: request.count,
@@ -134,16 +141,16 @@ impl DeviceRequest {
 
 impl DeviceJson {
     pub(crate) fn into_model(self) -> DeviceMapping {
-        let path_in_container = or_default(&self.path_in_container, &self.path_on_host);
+        let path_in_container = default_if_empty(&self.path_in_container, &self.path_on_host);
         DeviceMapping {
             path_in_container,
             path_on_host: self.path_on_host,
-            cgroup_permissions: or_default(&self.cgroup_permissions, "rwm"),
-            unknown: Unknown::NONE,
+            cgroup_permissions: default_if_empty(&self.cgroup_permissions, "rwm"),
+            unknown: UnknownFields::NONE,
         }
     }
 
-    pub(crate) fn of(device: &DeviceMapping) -> Self {
+    pub(crate) fn from_model(device: &DeviceMapping) -> Self {
         Self {
             path_on_host: device.path_on_host.clone(),
             path_in_container: device.path_in_container.clone(),

@@ -12,7 +12,7 @@ const HOST_GATEWAY: &str = "host-gateway";
 ///
 /// # Errors
 /// The error names the field and its value.
-pub(crate) fn check(host: &HostConfig) -> Result<()> {
+pub(crate) fn validate_host_config(host: &HostConfig) -> Result<()> {
     let words = [
         ("IPC mode", &host.ipc_mode, &["none", "private", "shareable", "host"][..], true),
         ("PID mode", &host.pid_mode, &["host"], true),
@@ -29,7 +29,7 @@ pub(crate) fn check(host: &HostConfig) -> Result<()> {
         let score = host.oom_score_adj;
         return Err(Error::invalid(format!("invalid value {score}, range for oom score adj is [-1000, 1000]")));
     }
-    host.extra_hosts.iter().flatten().try_for_each(|entry| check_host(entry))?;
+    host.extra_hosts.iter().flatten().try_for_each(|entry| validate_extra_host(entry))?;
     if host.tmpfs.keys().any(|target| target.trim_end_matches('/').is_empty()) {
         return Err(Error::invalid("invalid specification: destination can't be '/'"));
     }
@@ -40,7 +40,7 @@ pub(crate) fn check(host: &HostConfig) -> Result<()> {
 }
 
 /// Checks that an extra host has the form `name:address` or `name=address`.
-fn check_host(entry: &str) -> Result<()> {
+fn validate_extra_host(entry: &str) -> Result<()> {
     let parts = entry.split_once(['=', ':']).filter(|(name, address)| !name.is_empty() && !address.is_empty());
     let (_, address) = parts.ok_or_else(|| Error::invalid(format!("bad format for add-host: {entry:?}")))?;
     if address != HOST_GATEWAY && address.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
@@ -55,7 +55,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn checked(host: Value) -> Result<()> {
-        check(&serde_json::from_value(host).unwrap())
+        validate_host_config(&serde_json::from_value(host).unwrap())
     }
 
     #[test]

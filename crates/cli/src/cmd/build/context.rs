@@ -1,10 +1,10 @@
 //! Packs the build context: the directory without its ignored files, plus the Dockerfile, which may be outside it.
 
-use crate::flags::image::Build;
-use crate::pack::{Pack, PackProgress};
+use crate::flags::image::ImageBuildFlags;
+use crate::tar_packer::{TarProgress, TarSource};
 use anyhow::{Context, anyhow};
 use serde_json::{Map, Value};
-use skep_model::ignore::Ignore;
+use skep_model::dockerignore::DockerignoreRules;
 use std::hash::{BuildHasher, Hasher};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -33,10 +33,10 @@ pub(super) struct BuildContext {
     pub(super) reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
     /// The Dockerfile's path in the archive, or empty for the default.
     pub(super) dockerfile: String,
-    pub(super) packing: PackProgress,
+    pub(super) packing: TarProgress,
 }
 
-pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContext> {
+pub(super) async fn prepare_context(flags: &ImageBuildFlags) -> anyhow::Result<BuildContext> {
     let (named, directories) = parse_named_contexts(&flags.build_context)?;
     if is_remote_context(&flags.context) {
         if flags.file.as_deref() == Some("-") {
@@ -46,7 +46,7 @@ pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContex
         if !directories.is_empty() {
             return Err(anyhow!("--build-context cannot name directories when the context is a URL"));
         }
-        let packed = context_from_pack((Pack::default(), dockerfile))?;
+        let packed = context_from_archive((TarSource::default(), dockerfile))?;
         return Ok(BuildContext { address: flags.context.clone(), named, ..packed });
     }
     if flags.context == "-" {
@@ -55,7 +55,7 @@ pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContex
                 "--build-context cannot name directories when the context is read from standard input"
             ));
         }
-        return Ok(BuildContext { named, ..from_stdin(flags).await? });
+        return Ok(BuildContext { named, ..read_context_from_stdin(flags).await? });
     }
     let directory = Path::new(&flags.context)
         .canonicalize()
@@ -65,11 +65,11 @@ pub(super) async fn prepare_context(flags: &Build) -> anyhow::Result<BuildContex
     }
     let (mut pack, dockerfile) = pack_directory(directory, flags.file.as_deref(), std::io::stdin())?;
     pack.also = directories;
-    Ok(BuildContext { named, ..context_from_pack((pack, dockerfile))? })
+    Ok(BuildContext { named, ..context_from_archive((pack, dockerfile))? })
 }
 
 /// Reads only the Dockerfile, and returns its name and content.
-pub(super) fn read_dockerfile(flags: &Build) -> anyhow::Result<(String, String)> {
+pub(super) fn read_dockerfile(flags: &ImageBuildFlags) -> anyhow::Result<(String, String)> {
     if is_remote_context(&flags.context) {
         return Err(anyhow!("only a local Dockerfile can be checked without a build"));
     }
@@ -93,7 +93,7 @@ fn is_remote_context(context: &str) -> bool {
 
 /// Parses `--build-context NAME=SOURCE` flags. Returns the value of the build request's `contexts` parameter, and the
 /// local directories to upload.
-fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<Pack>)> {
+fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>, Vec<TarSource>)> {
     let mut named = Map::new();
     let mut directories = Vec::new();
     for (number, text) in given.iter().enumerate() {
@@ -106,23 +106,23 @@ fn parse_named_contexts(given: &[String]) -> anyhow::Result<(Map<String, Value>,
         }
         let source = Path::new(value).canonicalize().with_context(|| format!("--build-context {text}"))?;
         let rules = read_ignore_file(&source.join(IGNORE_FILE))?.unwrap_or_default();
-        let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
+        let ignore = DockerignoreRules::parse(&rules).map_err(|text| anyhow!(text))?;
         let entry = format!("{NAMED_CONTEXTS_DIR}/{number}");
         named.insert(name.to_owned(), format!("folder:{entry}").into());
-        directories.push(Pack { source, name: Some(entry.into()), ignore, ..Pack::default() });
+        directories.push(TarSource { source, name: Some(entry.into()), ignore, ..TarSource::default() });
     }
     Ok((named, directories))
 }
 
-fn context_from_pack((pack, dockerfile): (Pack, String)) -> anyhow::Result<BuildContext> {
-    let (reader, packing) = pack.start();
+fn context_from_archive((pack, dockerfile): (TarSource, String)) -> anyhow::Result<BuildContext> {
+    let (reader, packing) = pack.start_packing();
     let address = String::new();
     let named = Map::new();
     Ok(BuildContext { address, named, reader: Box::new(reader), dockerfile, packing })
 }
 
 /// Reads the context for `build -` from stdin, which holds either an archive or a bare Dockerfile.
-async fn from_stdin(flags: &Build) -> anyhow::Result<BuildContext> {
+async fn read_context_from_stdin(flags: &ImageBuildFlags) -> anyhow::Result<BuildContext> {
     let mut input = tokio::io::stdin();
     let mut first = Vec::new();
     (&mut input).take(BLOCK_BYTES as u64).read_to_end(&mut first).await.context("read the standard input")?;
@@ -131,13 +131,16 @@ async fn from_stdin(flags: &Build) -> anyhow::Result<BuildContext> {
         let dockerfile = flags.file.clone().unwrap_or_default();
         let address = String::new();
         let named = Map::new();
-        return Ok(BuildContext { address, named, reader, dockerfile, packing: PackProgress::default() });
+        return Ok(BuildContext { address, named, reader, dockerfile, packing: TarProgress::default() });
     }
     if flags.file.is_some() {
         return Err(anyhow!("the standard input is a Dockerfile, and --file names another: leave one out"));
     }
     input.read_to_end(&mut first).await.context("read the standard input")?;
-    context_from_pack((Pack { texts: vec![(DOCKERFILE.to_owned(), first)], ..Pack::default() }, String::new()))
+    context_from_archive((
+        TarSource { texts: vec![(DOCKERFILE.to_owned(), first)], ..TarSource::default() },
+        String::new(),
+    ))
 }
 
 fn is_archive(first: &[u8]) -> bool {
@@ -155,16 +158,18 @@ fn tar_header_checksum(block: &[u8]) -> u32 {
 ///
 /// A Dockerfile from outside the directory is added under a random name, with an ignore rule so that `COPY` does not
 /// see it.
-fn pack_directory(directory: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(Pack, String)> {
+fn pack_directory(directory: PathBuf, file: Option<&str>, input: impl Read) -> anyhow::Result<(TarSource, String)> {
     let dockerfile = Dockerfile::find(&directory, file, input)?;
     // A Dockerfile-specific ignore file takes precedence over `.dockerignore`.
-    let own = dockerfile.path.as_deref().map_or(Ok(None), |path| read_ignore_file(&with_suffix(path, IGNORE_FILE)))?;
+    let own =
+        dockerfile.path.as_deref().map_or(Ok(None), |path| read_ignore_file(&append_path_suffix(path, IGNORE_FILE)))?;
     let rules = match own {
         Some(rules) => rules,
         None => read_ignore_file(&directory.join(IGNORE_FILE))?.unwrap_or_default(),
     };
-    let ignore = Ignore::parse(&rules).map_err(|text| anyhow!(text))?;
-    let mut pack = Pack { source: directory, ignore, always: vec![IGNORE_FILE.to_owned()], ..Pack::default() };
+    let ignore = DockerignoreRules::parse(&rules).map_err(|text| anyhow!(text))?;
+    let mut pack =
+        TarSource { source: directory, ignore, always: vec![IGNORE_FILE.to_owned()], ..TarSource::default() };
     match dockerfile.source {
         DockerfileSource::Inside(name) => {
             pack.always.extend([name.clone(), format!("{name}{IGNORE_FILE}")]);
@@ -221,7 +226,7 @@ impl Dockerfile {
     }
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+fn append_path_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
     path.push(suffix);
     path.into()

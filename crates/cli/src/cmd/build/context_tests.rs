@@ -9,7 +9,7 @@ fn directory(files: &[(&str, &str)]) -> tempfile::TempDir {
     directory
 }
 
-fn of(directory: &Path, file: Option<&str>) -> (Pack, String) {
+fn of(directory: &Path, file: Option<&str>) -> (TarSource, String) {
     pack_directory(directory.canonicalize().unwrap(), file, &b"FROM input"[..]).unwrap()
 }
 
@@ -35,7 +35,7 @@ fn a_dockerfile_from_elsewhere_is_added_and_hidden() {
         assert_eq!(pack.texts[0], (name.clone(), text.as_bytes().to_vec()), "{file}");
         let (rules_name, rules) = &pack.texts[1];
         assert_eq!(*rules_name, format!("{name}.dockerignore"));
-        let rules = Ignore::parse(std::str::from_utf8(rules).unwrap()).unwrap();
+        let rules = DockerignoreRules::parse(std::str::from_utf8(rules).unwrap()).unwrap();
         assert!(rules.excludes("secret") && rules.excludes(&name) && rules.excludes(rules_name), "{file}");
     }
     assert!(pack_directory(context.path().to_owned(), Some("nope"), std::io::empty()).is_err());

@@ -1,21 +1,21 @@
 //! `build`: uploads the build context and shows the progress.
 
-mod check;
 mod context;
+mod lint;
 mod output;
 mod progress;
 
-use crate::client::{Payload, add_parameter, query};
-use crate::flags::build_limits::BuildLimits;
-use crate::flags::builder::{Builder, Prune};
-use crate::flags::image::Build;
-use crate::{Client, Outcome, humanize, parse, stream};
+use crate::client::{RequestPayload, append_query_parameter, build_query_string};
+use crate::flags::build_limits::BuildLimitFlags;
+use crate::flags::builder::{BuilderCommand, BuilderPruneFlags};
+use crate::flags::image::ImageBuildFlags;
+use crate::{Client, CommandResult, humanize, parse, stream};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use hyper::Method;
-use output::Output;
-use progress::{Live, Plain, failure_summary};
+use output::BuildOutput;
+use progress::{PlainProgress, TtyProgress, failure_summary};
 use serde_json::{Map, Value, json};
 use skep_api_types::system::PruneReport;
 use skep_units::size;
@@ -25,10 +25,10 @@ use std::slice;
 /// Maximum total size of the encoded build secrets, which are sent in a header.
 const SECRETS_BYTES_MAX: usize = 160 << 10;
 
-pub(crate) async fn dispatch(client: &Client, verb: Builder) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: BuilderCommand) -> CommandResult {
     match verb {
-        Builder::Build(flags) => build(client, *flags).await,
-        Builder::Prune(flags) => prune(client, &flags).await,
+        BuilderCommand::Build(flags) => build_image(client, *flags).await,
+        BuilderCommand::Prune(flags) => prune_build_cache(client, &flags).await,
     }
 }
 
@@ -37,18 +37,18 @@ enum ProgressDisplay {
     Nothing,
     /// Prints the classic builder's output lines as they arrive.
     Classic,
-    Plain(Plain),
-    Live(Box<Live>),
+    Plain(PlainProgress),
+    Live(Box<TtyProgress>),
 }
 
 impl ProgressDisplay {
-    fn of(flags: &Build) -> anyhow::Result<Self> {
+    fn from_flags(flags: &ImageBuildFlags) -> anyhow::Result<Self> {
         let is_terminal = crate::terminal::output_is_terminal();
         Ok(match flags.progress.as_str() {
             _ if flags.quiet => Self::Classic,
             "auto" if is_terminal => Self::Live(Box::default()),
             "auto" | "classic" => Self::Classic,
-            "plain" => Self::Plain(Plain::default()),
+            "plain" => Self::Plain(PlainProgress::default()),
             "tty" if is_terminal => Self::Live(Box::default()),
             "tty" => return Err(anyhow!("the output is not a terminal: use --progress plain")),
             other => return Err(anyhow!("invalid progress mode {other}: use auto, plain, tty or classic")),
@@ -56,36 +56,37 @@ impl ProgressDisplay {
     }
 }
 
-pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
+pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> CommandResult {
     if flags.check {
-        return check::check(client, &flags).await;
+        return lint::lint_dockerfile(client, &flags).await;
     }
     if flags.push && flags.tag.is_empty() {
         return Err(anyhow!("tag is needed when pushing to registry: give --tag REGISTRY/NAME").into());
     }
-    let output = flags.output.as_deref().map(Output::parse).transpose()?.flatten();
+    let output = flags.output.as_deref().map(BuildOutput::parse).transpose()?.flatten();
     let mut shown = match &output {
         // Progress output would corrupt the archive on stdout.
         Some(output) if output.is_stdout() => ProgressDisplay::Nothing,
-        _ => ProgressDisplay::of(&flags)?,
+        _ => ProgressDisplay::from_flags(&flags)?,
     };
-    let headers = build_headers(&flags)?;
+    let headers = build_request_headers(&flags)?;
     let context = context::prepare_context(&flags).await?;
-    let mut options = options(client, &flags, &context.dockerfile, !matches!(shown, ProgressDisplay::Classic))?;
+    let mut options =
+        build_request_query(client, &flags, &context.dockerfile, !matches!(shown, ProgressDisplay::Classic))?;
     if output.is_none() {
         for tag in &flags.tag {
-            add_parameter(&mut options, "t", tag);
+            append_query_parameter(&mut options, "t", tag);
         }
     }
     if !context.named.is_empty() {
-        add_parameter(&mut options, "contexts", &Value::Object(context.named).to_string());
+        append_query_parameter(&mut options, "contexts", &Value::Object(context.named).to_string());
     }
     if !context.address.is_empty() {
-        add_parameter(&mut options, "remote", &context.address);
+        append_query_parameter(&mut options, "remote", &context.address);
     }
-    let payload = Payload::Stream { reader: context.reader, content_type: "application/x-tar" };
+    let payload = RequestPayload::Stream { reader: context.reader, content_type: "application/x-tar" };
     let sent = client.send(Method::POST, &format!("/build{options}"), &headers, payload).await;
-    let response = context.packing.explain(sent)?;
+    let response = context.packing.prefer_packing_error(sent)?;
     let mut image_id = String::new();
     let mut images = Vec::new();
     let streamed = stream::for_each_json_line(response, |line| {
@@ -100,8 +101,8 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
         match &mut shown {
             ProgressDisplay::Nothing => {}
             ProgressDisplay::Classic => print_classic_progress(&line),
-            ProgressDisplay::Plain(plain) => print!("{}", plain.show(&line["aux"])),
-            ProgressDisplay::Live(live) => live.show(&line["aux"]),
+            ProgressDisplay::Plain(plain) => print!("{}", plain.format_event(&line["aux"])),
+            ProgressDisplay::Live(live) => live.show_event(&line["aux"]),
         }
         Ok(())
     })
@@ -109,20 +110,22 @@ pub(crate) async fn build(client: &Client, flags: Build) -> Outcome {
     let failed = match &shown {
         ProgressDisplay::Nothing | ProgressDisplay::Classic => None,
         ProgressDisplay::Plain(plain) => failure_summary(plain),
-        ProgressDisplay::Live(live) => live.end(),
+        ProgressDisplay::Live(live) => live.finish(),
     };
     if let (Err(_), Some(text)) = (&streamed, failed) {
         eprint!("{text}");
     }
-    context.packing.explain(streamed)?;
+    context.packing.prefer_packing_error(streamed)?;
     if let Some(output) = output {
-        output.fetch(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag).await?;
+        output
+            .download(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag)
+            .await?;
     } else if !matches!(shown, ProgressDisplay::Classic) {
         println!("Successfully built {}", humanize::short_id(&image_id));
         flags.tag.iter().for_each(|tag| println!("Successfully tagged {tag}"));
     }
     for tag in flags.tag.iter().filter(|_| flags.push) {
-        super::registry::push_images(client, &super::registry::with_default_tag(tag), &images, flags.quiet).await?;
+        super::pull_push::push_images(client, &super::pull_push::with_default_tag(tag), &images, flags.quiet).await?;
     }
     if let Some(path) = &flags.iidfile {
         std::fs::write(path, image_id).with_context(|| path.clone())?;
@@ -138,7 +141,12 @@ fn print_classic_progress(line: &Value) {
     }
 }
 
-fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> anyhow::Result<String> {
+fn build_request_query(
+    client: &Client,
+    flags: &ImageBuildFlags,
+    dockerfile: &str,
+    steps: bool,
+) -> anyhow::Result<String> {
     let arguments: Map<String, Value> = flags
         .build_arg
         .iter()
@@ -147,14 +155,14 @@ fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> any
             None => (arg.clone(), std::env::var(arg).map_or(Value::Null, Value::String)),
         })
         .collect();
-    let memory = flags.memory.as_deref().map(parse::bytes).transpose()?.unwrap_or(0).to_string();
-    let shm = flags.shm_size.as_deref().map(parse::bytes).transpose()?.unwrap_or(0).to_string();
+    let memory = flags.memory.as_deref().map(parse::parse_byte_size).transpose()?.unwrap_or(0).to_string();
+    let shm = flags.shm_size.as_deref().map(parse::parse_byte_size).transpose()?.unwrap_or(0).to_string();
     let one = |on: bool| if on { "1" } else { "" };
     let agents = parse_ssh_agents(client, &flags.ssh)?;
-    let mut options = query(&[
+    let mut options = build_query_string(&[
         ("dockerfile", dockerfile),
         ("buildargs", &Value::Object(arguments).to_string()),
-        ("labels", &parse::options(&flags.label).to_string()),
+        ("labels", &parse::key_values_to_json(&flags.label).to_string()),
         ("target", &flags.target),
         ("nocache", one(flags.no_cache)),
         ("cachefrom", &json!(parse_cache_sources(&flags.cache_from)?).to_string()),
@@ -171,20 +179,20 @@ fn options(client: &Client, flags: &Build, dockerfile: &str, steps: bool) -> any
         ("rm", one(flags.rm)),
         ("forcerm", one(flags.force_rm)),
     ]);
-    for (name, value) in limit_parameters(&flags.limits)? {
-        add_parameter(&mut options, name, &value);
+    for (name, value) in resource_limit_parameters(&flags.limits)? {
+        append_query_parameter(&mut options, name, &value);
     }
     for host in &flags.add_host {
-        add_parameter(&mut options, "extrahosts", host);
+        append_query_parameter(&mut options, "extrahosts", host);
     }
     Ok(options)
 }
 
 /// Returns query parameters for the limits that were set. The others are omitted, because a daemon may reject
 /// parameters it does not know.
-fn limit_parameters(flags: &BuildLimits) -> anyhow::Result<Vec<(&'static str, String)>> {
-    let swap = flags.memory_swap.as_deref().map(parse::swap_bytes).transpose()?.unwrap_or(0);
-    let ulimits = flags.ulimit.iter().map(|limit| parse::ulimit(limit)).collect::<anyhow::Result<Vec<_>>>()?;
+fn resource_limit_parameters(flags: &BuildLimitFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
+    let swap = flags.memory_swap.as_deref().map(parse::parse_swap_limit).transpose()?.unwrap_or(0);
+    let ulimits = flags.ulimit.iter().map(|limit| parse::parse_ulimit(limit)).collect::<anyhow::Result<Vec<_>>>()?;
     let given = [
         ("memswap", swap.to_string()),
         ("cpuperiod", flags.cpu_period.to_string()),
@@ -244,7 +252,7 @@ fn parse_ssh_agents(client: &Client, given: &[String]) -> anyhow::Result<String>
     Ok(Value::Object(agents).to_string())
 }
 
-fn build_headers(flags: &Build) -> anyhow::Result<Vec<(&'static str, String)>> {
+fn build_request_headers(flags: &ImageBuildFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
     let mut headers = Vec::new();
     let auths = crate::docker_config::DockerConfig::read_or_warn().all_credentials();
     if !auths.is_empty() {
@@ -298,21 +306,22 @@ fn read_secret(text: &str) -> anyhow::Result<(String, Vec<u8>)> {
     Ok((id.to_owned(), content))
 }
 
-pub(crate) async fn prune(client: &Client, flags: &Prune) -> Outcome {
+pub(crate) async fn prune_build_cache(client: &Client, flags: &BuilderPruneFlags) -> CommandResult {
     let warning = match flags.all {
         true => "This will remove all build cache.",
         false => "This will remove all build caches that no build uses.",
     };
-    if !super::confirm(flags.force, warning) {
+    if !super::ask_confirmation(flags.force, warning) {
         return Ok(());
     }
-    let keep = flags.keep_storage.as_deref().map(parse::bytes).transpose()?.map_or(String::new(), |n| n.to_string());
-    let options = query(&[
+    let keep =
+        flags.keep_storage.as_deref().map(parse::parse_byte_size).transpose()?.map_or(String::new(), |n| n.to_string());
+    let options = build_query_string(&[
         ("all", if flags.all { "1" } else { "" }),
         ("keep-storage", &keep),
         ("filters", &crate::client::encode_filters(&flags.filter)?),
     ]);
-    let report: PruneReport = client.post_as(&format!("/build/prune{options}"), Value::Null).await?;
+    let report: PruneReport = client.post_decoded(&format!("/build/prune{options}"), Value::Null).await?;
     for id in &report.caches_deleted {
         println!("{id}");
     }

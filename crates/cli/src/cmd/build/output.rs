@@ -1,8 +1,8 @@
 //! `build --output`: exports the build result to local files.
 
-use crate::client::{Payload, add_parameter, query};
+use crate::client::{RequestPayload, append_query_parameter, build_query_string};
 use crate::cmd::container::copy;
-use crate::{Client, Outcome, stream};
+use crate::{Client, CommandResult, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use std::path::PathBuf;
@@ -17,13 +17,13 @@ enum OutputFormat {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Output {
+pub(super) struct BuildOutput {
     form: OutputFormat,
     /// The destination path, or `-` for stdout.
     to: String,
 }
 
-impl Output {
+impl BuildOutput {
     /// Parses `DIR`, `-` or `type=TYPE,dest=PATH`. Returns `None` if the result is to be stored as an image in the
     /// daemon, which is the default.
     pub(super) fn parse(text: &str) -> anyhow::Result<Option<Self>> {
@@ -60,31 +60,33 @@ impl Output {
 
     /// Downloads the build result to the `--output` destination. `images` holds one built image per platform, and
     /// `names` holds the tags to record if the output is an image archive.
-    pub(super) async fn fetch(&self, client: &Client, images: &[String], names: &[String]) -> Outcome {
+    pub(super) async fn download(&self, client: &Client, images: &[String], names: &[String]) -> CommandResult {
         let form = match self.form {
             OutputFormat::Image if images.len() > 1 => "platforms",
             OutputFormat::Image => "",
             OutputFormat::Directory | OutputFormat::Tar => "files",
         };
         let (first, others) = images.split_first().context("the daemon reported no built image")?;
-        let mut options = query(&[("names", first), ("form", form)]);
+        let mut options = build_query_string(&[("names", first), ("form", form)]);
         for image in others {
-            add_parameter(&mut options, "names", image);
+            append_query_parameter(&mut options, "names", image);
         }
         for name in names.iter().filter(|_| self.form == OutputFormat::Image) {
-            add_parameter(&mut options, "as", name);
+            append_query_parameter(&mut options, "as", name);
         }
-        let response = client.send(Method::GET, &format!("/images/get{options}"), &[], Payload::Empty).await?;
+        let response = client.send(Method::GET, &format!("/images/get{options}"), &[], RequestPayload::Empty).await?;
         if self.is_stdout() {
             return stream::print_body(response).await;
         }
         if self.form != OutputFormat::Directory {
             let file = tokio::fs::File::create(&self.to).await.with_context(|| self.to.clone())?;
-            return stream::download(response, file).await.map(drop);
+            return stream::copy_body_to_writer(response, file).await.map(drop);
         }
         let directory = PathBuf::from(&self.to);
         std::fs::create_dir_all(&directory).with_context(|| self.to.clone())?;
-        stream::read_blocking(response, move |reader| copy::extract(reader, &directory, false)).await.map(drop)
+        stream::read_body_on_thread(response, move |reader| copy::extract_tar(reader, &directory, false))
+            .await
+            .map(drop)
     }
 }
 
@@ -95,18 +97,18 @@ mod tests {
     #[test]
     fn outputs_are_directories_files_or_images_here() {
         let check = |text: &str, form, to: &str| {
-            assert_eq!(Output::parse(text).unwrap(), Some(Output { form, to: to.into() }), "{text}");
+            assert_eq!(BuildOutput::parse(text).unwrap(), Some(BuildOutput { form, to: to.into() }), "{text}");
         };
         check("out", OutputFormat::Directory, "out");
         check("-", OutputFormat::Tar, "-");
         check("type=local,dest=x", OutputFormat::Directory, "x");
         check("type=tar", OutputFormat::Tar, "-");
         check("type=oci,dest=x.tar", OutputFormat::Image, "x.tar");
-        assert_eq!(Output::parse("type=docker").unwrap(), None);
+        assert_eq!(BuildOutput::parse("type=docker").unwrap(), None);
         for (text, expect) in
             [("type=local", "dest=DIR"), ("type=registry", "the types are"), ("type=tar,push=true", "push=true")]
         {
-            assert!(Output::parse(text).unwrap_err().to_string().contains(expect), "{text}");
+            assert!(BuildOutput::parse(text).unwrap_err().to_string().contains(expect), "{text}");
         }
     }
 }

@@ -12,19 +12,19 @@ use std::time::Duration;
 const LAST_LINES_MAX: usize = 20;
 const TICK: Duration = Duration::from_millis(120);
 
-type Time = DateTime<FixedOffset>;
+type EventTimestamp = DateTime<FixedOffset>;
 
 /// The progress of one build step.
 #[derive(Debug, Default)]
-struct Step {
+struct StepProgress {
     name: String,
-    started: Option<Time>,
+    started: Option<EventTimestamp>,
     last_lines: VecDeque<String>,
     error: String,
 }
 
-impl Step {
-    fn since(&self, now: &Value) -> f64 {
+impl StepProgress {
+    fn elapsed_seconds(&self, now: &Value) -> f64 {
         let (Some(started), Some(now)) = (self.started, parse_time(now)) else { return 0.0 };
         (now - started).as_seconds_f64().max(0.0)
     }
@@ -39,7 +39,7 @@ impl Step {
     }
 
     /// Returns the failure summary of the step, or an empty string if it did not fail.
-    fn report(&self) -> String {
+    fn format_failure(&self) -> String {
         if self.error.is_empty() {
             return String::new();
         }
@@ -51,15 +51,15 @@ impl Step {
 
 /// Plain progress output: one line per event, prefixed with the step number.
 #[derive(Debug, Default)]
-pub(crate) struct Plain {
-    steps: BTreeMap<u64, Step>,
+pub(crate) struct PlainProgress {
+    steps: BTreeMap<u64, StepProgress>,
     /// The displayed number of each step, assigned in start order.
     numbers: BTreeMap<u64, usize>,
 }
 
-impl Plain {
+impl PlainProgress {
     /// Formats a build event. Returns an empty string if there is nothing to show. Does no I/O.
-    pub(crate) fn show(&mut self, event: &Value) -> String {
+    pub(crate) fn format_event(&mut self, event: &Value) -> String {
         let Some(id) = event["Step"].as_u64() else { return String::new() };
         let next = self.numbers.len() + 1;
         let number = *self.numbers.entry(id).or_insert(next);
@@ -69,13 +69,13 @@ impl Plain {
             step.started = parse_time(&event["Started"]);
             return format!("#{number} {name}\n");
         }
-        if let Some(text) = log_text(event) {
+        if let Some(text) = event_log_text(event) {
             step.append_log(&text);
-            let at = step.since(&event["At"]);
+            let at = step.elapsed_seconds(&event["At"]);
             return text.lines().map(|line| format!("#{number} {at:.3} {line}\n")).collect();
         }
         if event["Finished"].is_string() {
-            let took = step.since(&event["Finished"]);
+            let took = step.elapsed_seconds(&event["Finished"]);
             return match event["Error"].as_str().unwrap_or_default() {
                 "" if event["Cached"] == true => format!("#{number} CACHED\n\n"),
                 "" => format!("#{number} DONE {took:.1}s\n\n"),
@@ -96,43 +96,43 @@ impl Plain {
 }
 
 /// Returns the failure summary of the failed step, if any.
-pub(crate) fn failure_summary(plain: &Plain) -> Option<String> {
-    plain.steps.values().map(Step::report).find(|text| !text.is_empty())
+pub(crate) fn failure_summary(plain: &PlainProgress) -> Option<String> {
+    plain.steps.values().map(StepProgress::format_failure).find(|text| !text.is_empty())
 }
 
 /// Terminal progress output: one line per step, updated in place.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct TtyProgress {
     bars: MultiProgress,
-    steps: BTreeMap<u64, (Step, ProgressBar)>,
+    steps: BTreeMap<u64, (StepProgress, ProgressBar)>,
 }
 
-impl Default for Live {
+impl Default for TtyProgress {
     fn default() -> Self {
         Self { bars: MultiProgress::new(), steps: BTreeMap::new() }
     }
 }
 
-impl Live {
-    pub(crate) fn show(&mut self, event: &Value) {
+impl TtyProgress {
+    pub(crate) fn show_event(&mut self, event: &Value) {
         let Some(id) = event["Step"].as_u64() else { return };
         let bars = &self.bars;
         let (step, bar) = self.steps.entry(id).or_insert_with(|| {
             let bar = bars.add(ProgressBar::new_spinner());
             bar.set_style(progress_style("{spinner} {msg} {elapsed}"));
             bar.enable_steady_tick(TICK);
-            (Step::default(), bar)
+            (StepProgress::default(), bar)
         });
         if let Some(name) = event["Name"].as_str() {
             name.clone_into(&mut step.name);
             step.started = parse_time(&event["Started"]);
             bar.set_message(step.name.clone());
-        } else if let Some(text) = log_text(event) {
+        } else if let Some(text) = event_log_text(event) {
             step.append_log(&text);
             let last = step.last_lines.back().map(|line| line.trim().to_owned()).unwrap_or_default();
             bar.set_message(format!("{} | {last}", step.name));
         } else if event["Finished"].is_string() {
-            let took = step.since(&event["Finished"]);
+            let took = step.elapsed_seconds(&event["Finished"]);
             let error = event["Error"].as_str().unwrap_or_default();
             error.clone_into(&mut step.error);
             bar.set_style(progress_style("{msg}"));
@@ -151,11 +151,11 @@ impl Live {
     }
 
     /// Stops updating the display, and returns the failure summary of the failed step, if any.
-    pub(crate) fn end(&self) -> Option<String> {
+    pub(crate) fn finish(&self) -> Option<String> {
         for (_, bar) in self.steps.values().filter(|(_, bar)| !bar.is_finished()) {
             bar.abandon();
         }
-        self.steps.values().map(|(step, _)| step.report()).find(|text| !text.is_empty())
+        self.steps.values().map(|(step, _)| step.format_failure()).find(|text| !text.is_empty())
     }
 }
 
@@ -163,11 +163,11 @@ fn progress_style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner())
 }
 
-fn parse_time(value: &Value) -> Option<Time> {
+fn parse_time(value: &Value) -> Option<EventTimestamp> {
     DateTime::parse_from_rfc3339(value.as_str()?).ok()
 }
 
-fn log_text(event: &Value) -> Option<String> {
+fn event_log_text(event: &Value) -> Option<String> {
     let bytes = STANDARD.decode(event["Log"].as_str()?).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
@@ -179,9 +179,9 @@ mod tests {
 
     #[test]
     fn steps_are_printed_with_their_numbers_and_times() {
-        let mut plain = Plain::default();
+        let mut plain = PlainProgress::default();
         let at = |second: u32| format!("2026-01-01T00:00:{second:02}Z");
-        let mut show = |event: Value| plain.show(&event);
+        let mut show = |event: Value| plain.format_event(&event);
         assert_eq!(show(json!({"Step": 7, "Name": "[1/2] FROM a", "Started": at(0)})), "#1 [1/2] FROM a\n");
         assert_eq!(show(json!({"Step": 7, "Finished": at(1), "Cached": true, "Error": ""})), "#1 CACHED\n\n");
         assert_eq!(show(json!({"Step": 8, "Name": "[2/2] RUN x", "Started": at(1)})), "#2 [2/2] RUN x\n");

@@ -1,27 +1,27 @@
 //! `compose build`: builds the images of services that have a `build` section.
 
+use super::delegate_build_push::{push_service_image, run_subcommand};
 use super::progress::{self, print_message};
-use super::subcommands::{push_service_image, run_subcommand};
-use super::{Context, bake, order};
-use crate::flags::compose::Build as BuildFlags;
-use crate::output::RedirectGuard;
-use crate::{Failure, Outcome};
+use super::{ProjectContext, bake_file, dependency_order};
+use crate::flags::compose::ComposeBuildFlags;
+use crate::output::StdoutRedirectGuard;
+use crate::{CommandError, CommandResult};
 use anyhow::{Context as _, anyhow};
-use skep_compose::{Build, LocalService};
+use skep_compose::{BuildSpec, LocalService};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
-pub(super) async fn build(context: &Context<'_>, flags: &BuildFlags) -> Outcome {
-    let files = context.files()?;
-    let chosen = order::select_services(&files.local.services, &flags.services, flags.with_dependencies)?;
+pub(super) async fn build_service_images(context: &ProjectContext<'_>, flags: &ComposeBuildFlags) -> CommandResult {
+    let files = context.compose_files()?;
+    let chosen = dependency_order::select_services(&files.local.services, &flags.services, flags.with_dependencies)?;
     let buildable = |service: &&LocalService| chosen.contains(&service.key) && service.build.is_some();
     let services: Vec<&LocalService> = context.services().iter().filter(buildable).collect();
     if services.is_empty() {
         print_message("No services to build");
     }
-    order::check_supported(&services)?;
+    dependency_order::check_services_supported(&services)?;
     if flags.print {
-        println!("{}", serde_json::to_string_pretty(&bake::bake_file(&services))?);
+        println!("{}", serde_json::to_string_pretty(&bake_file::services_to_bake_file(&services))?);
         return Ok(());
     }
     if context.is_dry_run() {
@@ -33,7 +33,7 @@ pub(super) async fn build(context: &Context<'_>, flags: &BuildFlags) -> Outcome 
     }
     let mut builds = BuildTracker::new(context, flags);
     for service in &services {
-        builds.build(service).await?;
+        builds.build_once(service).await?;
     }
     if flags.push {
         for service in services {
@@ -45,22 +45,22 @@ pub(super) async fn build(context: &Context<'_>, flags: &BuildFlags) -> Outcome 
 
 /// Tracks the builds of one command, so that each image is built only once even if other images depend on it.
 pub(super) struct BuildTracker<'a> {
-    context: &'a Context<'a>,
-    flags: &'a BuildFlags,
+    context: &'a ProjectContext<'a>,
+    flags: &'a ComposeBuildFlags,
     built: BTreeSet<&'a str>,
 }
 
 impl<'a> BuildTracker<'a> {
-    pub(super) fn new(context: &'a Context<'a>, flags: &'a BuildFlags) -> Self {
+    pub(super) fn new(context: &'a ProjectContext<'a>, flags: &'a ComposeBuildFlags) -> Self {
         Self { context, flags, built: BTreeSet::new() }
     }
 
     /// Builds a service's image, after the images of the services in its `additional_contexts`.
-    pub(super) async fn build(&mut self, service: &LocalService) -> Outcome {
+    pub(super) async fn build_once(&mut self, service: &LocalService) -> CommandResult {
         let services = self.context.services();
-        for one in build_order(services, &service.key, &mut Vec::new())? {
+        for one in resolve_build_order(services, &service.key, &mut Vec::new())? {
             if self.built.insert(&one.key) {
-                build_service(self.context, one, self.flags).await?;
+                build_service_image(self.context, one, self.flags).await?;
             }
         }
         Ok(())
@@ -69,7 +69,7 @@ impl<'a> BuildTracker<'a> {
 
 /// Returns the services to build for the service `key`: first those whose images it builds on, then the service itself.
 /// `asking` holds the services that the recursion is already visiting, to detect cycles.
-fn build_order<'a>(
+fn resolve_build_order<'a>(
     services: &'a [LocalService],
     key: &str,
     asking: &mut Vec<String>,
@@ -87,22 +87,26 @@ fn build_order<'a>(
     asking.push(key.to_owned());
     let mut order: Vec<&LocalService> = Vec::new();
     for (_, base) in service.build.iter().flat_map(|build| &build.from_services) {
-        order.extend(build_order(services, base, asking)?);
+        order.extend(resolve_build_order(services, base, asking)?);
     }
     asking.pop();
     order.push(service);
     Ok(order)
 }
 
-async fn build_service(context: &Context<'_>, service: &LocalService, flags: &BuildFlags) -> Outcome {
+async fn build_service_image(
+    context: &ProjectContext<'_>,
+    service: &LocalService,
+    flags: &ComposeBuildFlags,
+) -> CommandResult {
     let Some(spec) = &service.build else { return Ok(()) };
     if spec.is_remote && spec.inline.is_some() {
         let text = "dockerfile_inline needs a directory as its context, not a URL";
         return Err(anyhow!("service {}: {text}", service.key).into());
     }
     let inline = spec.inline.as_deref().map(write_temp_file).transpose()?;
-    let variables = context.files()?.project.environment();
-    let (secrets, _files) = secret_args(&spec.secrets, variables)?;
+    let variables = context.compose_files()?.project.environment();
+    let (secrets, _files) = prepare_secret_args(&spec.secrets, variables)?;
     let mut words = build_command_args(spec, flags);
     words.extend(secrets.iter().map(|secret| format!("--secret={secret}")));
     if let Some(file) = &inline {
@@ -115,7 +119,7 @@ async fn build_service(context: &Context<'_>, service: &LocalService, flags: &Bu
         words.push(format!("--build-context={name}=docker-image://{image}"));
     }
     words.push(spec.context.clone());
-    for source in spec.cache_from.iter().filter(|source| !is_image_source(source)) {
+    for source in spec.cache_from.iter().filter(|source| !is_image_cache_source(source)) {
         print_message(&format!(
             "WARNING: service {}: cache_from {source} is passed over: only images are used",
             service.key
@@ -127,25 +131,25 @@ async fn build_service(context: &Context<'_>, service: &LocalService, flags: &Bu
             service.key
         ));
     }
-    progress::report_before_output("Image", &service.image, "Building");
+    progress::end_live_display_and_report("Image", &service.image, "Building");
     // Keep build output off stdout, where callers expect only the output of the service's command.
     let diverted = match (flags.check, flags.quiet) {
         (true, _) => None,
-        (false, true) => Some(RedirectGuard::to_nowhere()),
-        (false, false) => Some(RedirectGuard::to_standard_error()),
+        (false, true) => Some(StdoutRedirectGuard::discard_output()),
+        (false, false) => Some(StdoutRedirectGuard::to_stderr()),
     };
     let built = run_subcommand(context.client, words).await;
     drop(diverted);
     built.map_err(|failure| match failure {
-        Failure::Code(code) => Failure::Code(code),
-        other => Failure::Other(anyhow!("service {}: {other}", service.key)),
+        CommandError::Code(code) => CommandError::Code(code),
+        other => CommandError::Other(anyhow!("service {}: {other}", service.key)),
     })?;
     progress::report_status("Image", &service.image, if flags.check { "Checked" } else { "Built" });
     Ok(())
 }
 
 /// Whether a `cache_from` source is an image: `NAME` or `type=registry,ref=NAME`.
-fn is_image_source(source: &str) -> bool {
+fn is_image_cache_source(source: &str) -> bool {
     !source.contains('=') || source.split(',').any(|pair| pair == "type=registry")
 }
 
@@ -153,7 +157,7 @@ fn is_image_source(source: &str) -> bool {
 ///
 /// If a secret comes from a variable that is set only in an env file, its value is passed through a temporary file.
 /// These files are returned too, and the caller must keep them until the build ends.
-fn secret_args(
+fn prepare_secret_args(
     given: &[String],
     variables: &BTreeMap<String, String>,
 ) -> anyhow::Result<(Vec<String>, Vec<tempfile::NamedTempFile>)> {
@@ -174,7 +178,7 @@ fn secret_args(
 }
 
 /// Returns the `skep build` command line, without the secrets, the Dockerfile and the context.
-fn build_command_args(spec: &Build, flags: &BuildFlags) -> Vec<String> {
+fn build_command_args(spec: &BuildSpec, flags: &ComposeBuildFlags) -> Vec<String> {
     let mut words: Vec<String> = vec!["skep".into(), "build".into()];
     let mut add = |flag: &str, values: &[String]| {
         for value in values.iter().filter(|value| !value.is_empty()) {
@@ -193,7 +197,10 @@ fn build_command_args(spec: &Build, flags: &BuildFlags) -> Vec<String> {
     add("platform", std::slice::from_ref(&spec.platform));
     add("shm-size", &spec.shm_bytes.map(|bytes| bytes.to_string()).into_iter().collect::<Vec<_>>());
     add("ulimit", &spec.ulimits);
-    add("cache-from", &spec.cache_from.iter().filter(|source| is_image_source(source)).cloned().collect::<Vec<_>>());
+    add(
+        "cache-from",
+        &spec.cache_from.iter().filter(|source| is_image_cache_source(source)).cloned().collect::<Vec<_>>(),
+    );
     add("ssh", if flags.ssh.is_empty() { &spec.ssh } else { &flags.ssh });
     add("memory", flags.memory.as_slice());
     add("progress", std::slice::from_ref(&flags.progress));
@@ -223,11 +230,11 @@ fn write_temp_file(text: &str) -> anyhow::Result<tempfile::NamedTempFile> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::Skep;
+    use crate::flags::SkepCli;
 
     #[test]
     fn a_build_becomes_a_command_line() {
-        let spec = Build {
+        let spec = BuildSpec {
             tags: vec!["shop-web".into()],
             arguments: vec!["A=b c".into()],
             target: "last".into(),
@@ -235,9 +242,9 @@ mod tests {
             cache_from: vec!["shop-web:old".into(), "type=local,src=/cache".into()],
             ssh: vec!["default".into()],
             ulimits: vec!["nofile=1024".into()],
-            ..Build::default()
+            ..BuildSpec::default()
         };
-        let flags = BuildFlags { build_arg: vec!["A=d".into()], ..BuildFlags::default() };
+        let flags = ComposeBuildFlags { build_arg: vec!["A=d".into()], ..ComposeBuildFlags::default() };
         let found = build_command_args(&spec, &flags);
         let expect = [
             "skep",
@@ -252,15 +259,15 @@ mod tests {
             "--no-cache",
         ];
         assert_eq!(found, expect);
-        let parsed = Skep::read(found.iter().map(String::as_str).chain(["."])).unwrap();
-        assert!(matches!(parsed.verb, crate::flags::Verb::Build(_)));
+        let parsed = SkepCli::parse_command_line(found.iter().map(String::as_str).chain(["."])).unwrap();
+        assert!(matches!(parsed.verb, crate::flags::TopLevelCommand::Build(_)));
     }
 
     #[test]
     fn a_secret_of_a_file_of_variables_becomes_a_file() {
         let variables = BTreeMap::from([("ONLY_IN_DOTENV".to_owned(), "hidden".to_owned())]);
         let given = ["id=a,env=ONLY_IN_DOTENV".to_owned(), "id=b,src=/x".to_owned()];
-        let (words, files) = secret_args(&given, &variables).unwrap();
+        let (words, files) = prepare_secret_args(&given, &variables).unwrap();
         assert_eq!(words, [format!("id=a,src={}", files[0].path().display()), "id=b,src=/x".into()]);
         assert_eq!(std::fs::read_to_string(files[0].path()).unwrap(), "hidden");
     }
@@ -269,11 +276,11 @@ mod tests {
     fn what_an_image_is_made_from_comes_first() {
         let service = |key: &str, bases: &[&str]| {
             let from_services = bases.iter().map(|base| ("base".to_owned(), (*base).to_owned())).collect();
-            let build = Some(Build { from_services, ..Build::default() });
+            let build = Some(BuildSpec { from_services, ..BuildSpec::default() });
             LocalService { key: key.into(), build, ..LocalService::default() }
         };
         let check = |services: &[LocalService], expect: Result<&[&str], &str>| {
-            let found = build_order(services, "a", &mut Vec::new());
+            let found = resolve_build_order(services, "a", &mut Vec::new());
             let found = found.map(|order| order.into_iter().map(|one| one.key.as_str()).collect::<Vec<_>>());
             match (found, expect) {
                 (Ok(found), Ok(expect)) => assert_eq!(found, expect),

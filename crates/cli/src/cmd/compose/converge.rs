@@ -1,24 +1,24 @@
 //! Converges a project to its desired state: inspects the current state, plans the changes, announces them and applies
 //! them.
 
-use super::execute::{self, StepOptions};
-use super::networks_volumes::{self, PlannedObjects};
-use super::objects::ObjectAction;
+use super::container_plan::{self, ContainerStep, DesiredService, NetworkPlan, RecreatePolicy, ServiceSteps};
+use super::dependency_order::{self, check_services_supported};
+use super::execute_plan::{self, StepOptions};
+use super::network_volume_plan::NetworkOrVolumeAction;
+use super::networks_volumes::{self, NetworkAndVolumePlan};
 use super::observed_state::{self, ProjectContainer};
-use super::order::{self, check_supported};
-use super::plan::{self, DesiredService, NetworkPlan, Recreate, ServiceSteps, Step};
-use super::{Context, body, images, labels, progress, sharing, shutdown};
-use crate::Outcome;
+use super::{ProjectContext, create_request, images, labels, progress, shared_namespaces, shutdown};
+use crate::CommandResult;
 use crate::flags::compose::ConvergeFlags;
 use anyhow::anyhow;
 use futures_util::future::try_join_all;
-use images::Image;
+use images::LocalImage;
 use skep_compose::LocalService;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Options for converging a project.
 #[derive(Default)]
-pub(super) struct Options {
+pub(super) struct ConvergeOptions {
     pub(super) named: Vec<String>,
     pub(super) no_deps: bool,
     /// Whether to force-recreate dependencies too.
@@ -33,33 +33,38 @@ pub(super) struct Options {
 ///
 /// # Errors
 /// Stops at the first failure. Objects created before it are kept.
-pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -> Outcome<BTreeSet<String>> {
-    let files = context.files()?;
-    let chosen = order::select_services(&files.local.services, &options.named, !options.no_deps)?;
-    let scales = plan::parse_scales(&options.making.scale)?;
+pub(super) async fn converge_project(
+    context: &ProjectContext<'_>,
+    options: &ConvergeOptions,
+) -> CommandResult<BTreeSet<String>> {
+    let files = context.compose_files()?;
+    let chosen = dependency_order::select_services(&files.local.services, &options.named, !options.no_deps)?;
+    let scales = container_plan::parse_scale_flags(&options.making.scale)?;
     if let Some(unknown) = scales.keys().find(|key| context.service(key).is_none()) {
         return Err(anyhow!("no such service: {unknown}").into());
     }
     let services: Vec<&LocalService> = context.services().iter().filter(|one| chosen.contains(&one.key)).collect();
-    check_supported(&services)?;
+    check_services_supported(&services)?;
     let images = images::ensure_images(context, &services, &options.making).await?;
-    let mut seen = context.seen().await?;
-    orphans(context, &seen, options).await?;
-    let sharing =
-        services.iter().filter(|one| !body::shared_services(&one.body).is_empty() || shares_external_containers(one));
-    observed_state::inspect_sharing(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect()).await?;
-    let objects = networks_volumes::plan_objects(context, &seen, &chosen, options.making.yes).await?;
+    let mut seen = context.list_containers().await?;
+    remove_or_report_orphans(context, &seen, options).await?;
+    let sharing = services
+        .iter()
+        .filter(|one| !create_request::referenced_services(&one.body).is_empty() || shares_external_containers(one));
+    observed_state::load_shared_container_ids(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect())
+        .await?;
+    let objects = networks_volumes::plan_networks_and_volumes(context, &seen, &chosen, options.making.yes).await?;
     let desired_services: Vec<DesiredService> = services
         .iter()
         .map(|service| {
             let image = images.get(&service.key);
             let scale = scales.get(&service.key).copied().unwrap_or(service.scale);
-            desired_service(context, service, options, image, scale, &objects)
+            build_desired_service(context, service, options, image, scale, &objects)
         })
         .collect();
-    let works = plan::plan_project(&desired_services, &seen);
+    let works = container_plan::plan_project(&desired_services, &seen);
     print_plan(context, &objects, &works);
-    warn_about_stale_sharers(&chosen, &works, context, &seen);
+    warn_about_stale_dependents(&chosen, &works, context, &seen);
     if context.is_dry_run() {
         let idle = seen.iter().filter(|one| chosen.contains(&one.service) && !one.one_off && !one.is_running());
         let stays = |one: &&ProjectContainer| {
@@ -68,12 +73,13 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
         idle.filter(stays).for_each(|one| progress::report_status("Container", &one.name, "Start"));
         return Ok(chosen);
     }
-    let previous = networks_volumes::create_objects(context, &objects, &works, &seen, options.timeout).await?;
-    let mut needs = order::service_dependencies(&files.local.services);
+    let previous =
+        networks_volumes::create_networks_and_volumes(context, &objects, &works, &seen, options.timeout).await?;
+    let mut needs = dependency_order::service_dependencies(&files.local.services);
     needs.retain(|key, _| chosen.contains(key));
-    for wave in order::dependency_levels(&needs) {
+    for wave in dependency_order::group_by_dependency_depth(&needs) {
         // List again, because this wave may need the IDs of containers just created.
-        let seen = context.seen().await?;
+        let seen = context.list_containers().await?;
         let works = works.iter().filter(|work| wave.contains(&work.service));
         let of_wave: Vec<(&LocalService, &ServiceSteps)> =
             works.filter_map(|work| Some((context.service(&work.service)?, work))).collect();
@@ -83,7 +89,7 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
             let timeout = options.timeout;
             let manner = StepOptions { service, image, renew_volumes, timeout, previous: &previous };
             let seen = &seen;
-            async move { execute::execute_steps(context, &manner, &work.steps, seen).await }
+            async move { execute_plan::execute_steps(context, &manner, &work.steps, seen).await }
         }))
         .await?;
     }
@@ -93,84 +99,86 @@ pub(super) async fn converge_project(context: &Context<'_>, options: &Options) -
 
 /// Whether a service shares namespaces or volumes with a container outside the project.
 fn shares_external_containers(service: &LocalService) -> bool {
-    !sharing::shared_containers(&service.body).is_empty()
+    !shared_namespaces::referenced_containers(&service.body).is_empty()
 }
 
-fn desired_service(
-    context: &Context<'_>,
+fn build_desired_service(
+    context: &ProjectContext<'_>,
     service: &LocalService,
-    options: &Options,
-    image: Option<&Image>,
+    options: &ConvergeOptions,
+    image: Option<&LocalImage>,
     scale: u64,
-    objects: &PlannedObjects<'_>,
+    objects: &NetworkAndVolumePlan<'_>,
 ) -> DesiredService {
     let named = options.named.is_empty() || options.named.contains(&service.key);
     let recreate = match (&options.making, named) {
-        (making, true) if making.force_recreate => Recreate::Always,
-        (making, _) if making.no_recreate => Recreate::Never,
-        (_, false) if options.recreate_deps => Recreate::Always,
-        _ => Recreate::Changed,
+        (making, true) if making.force_recreate => RecreatePolicy::Always,
+        (making, _) if making.no_recreate => RecreatePolicy::Never,
+        (_, false) if options.recreate_deps => RecreatePolicy::Always,
+        _ => RecreatePolicy::Changed,
     };
-    let mut follows = body::linked_services(&service.body);
+    let mut follows = create_request::linked_services(&service.body);
     follows.extend(
         service.depends_on.iter().filter(|dependency| dependency.restart).map(|dependency| dependency.service.clone()),
     );
     let connected = service.body["NetworkingConfig"]["EndpointsConfig"].as_object().into_iter().flatten();
-    let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.net(name)?)));
+    let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.network_plan(name)?)));
     DesiredService {
-        project: context.name().to_owned(),
+        project: context.project_name().to_owned(),
         service: service.key.clone(),
-        separator: context.separator(),
+        separator: context.name_separator(),
         container_name: service.container_name.clone(),
-        hashes: [labels::config_hash(service), labels::legacy_hash(service)],
+        hashes: [labels::config_hash(service), labels::legacy_config_hash(service)],
         image_id: image.map(|image| image.id.clone()).unwrap_or_default(),
         scale,
         recreate,
         networks: networks.collect::<BTreeMap<String, NetworkPlan>>(),
-        volumes: body::named_volumes(&service.body),
-        renewed_volumes: objects.renewed_volumes(),
-        shares: body::shared_services(&service.body),
+        volumes: create_request::named_volumes(&service.body),
+        renewed_volumes: objects.volumes_to_recreate(),
+        shares: create_request::referenced_services(&service.body),
         follows,
     }
 }
 
 /// Prints what will be replaced and why. In a dry run, prints all planned steps.
-fn print_plan(context: &Context<'_>, objects: &PlannedObjects<'_>, works: &[ServiceSteps]) {
+fn print_plan(context: &ProjectContext<'_>, objects: &NetworkAndVolumePlan<'_>, works: &[ServiceSteps]) {
     let is_dry = context.is_dry_run();
     for (kind, name, fate) in objects.planned_actions() {
         match fate {
-            ObjectAction::Changed => progress::report_before_output(kind, &name, "Recreate: its definition changed"),
-            ObjectAction::Made if is_dry => progress::report_before_output(kind, &name, "Create"),
-            ObjectAction::Made | ObjectAction::Stays => {}
+            NetworkOrVolumeAction::Changed => {
+                progress::end_live_display_and_report(kind, &name, "Recreate: its definition changed")
+            }
+            NetworkOrVolumeAction::Made if is_dry => progress::end_live_display_and_report(kind, &name, "Create"),
+            NetworkOrVolumeAction::Made | NetworkOrVolumeAction::Stays => {}
         }
     }
     for step in works.iter().flat_map(|work| &work.steps) {
         let (name, what) = match step {
-            Step::Replace { old_name, why, .. } => (old_name, format!("Recreate: {why}")),
-            Step::Restart { name, why, .. } => (name, format!("Restart: {why}")),
-            Step::Create { name, .. } if is_dry => (name, "Create".to_owned()),
-            Step::Remove { name, .. } if is_dry => (name, "Remove".to_owned()),
-            Step::Rename { from, to, .. } if is_dry => (from, format!("Rename to {to}")),
-            Step::Create { .. } | Step::Remove { .. } | Step::Rename { .. } => continue,
+            ContainerStep::Replace { old_name, why, .. } => (old_name, format!("Recreate: {why}")),
+            ContainerStep::Restart { name, why, .. } => (name, format!("Restart: {why}")),
+            ContainerStep::Create { name, .. } if is_dry => (name, "Create".to_owned()),
+            ContainerStep::Remove { name, .. } if is_dry => (name, "Remove".to_owned()),
+            ContainerStep::Rename { from, to, .. } if is_dry => (from, format!("Rename to {to}")),
+            ContainerStep::Create { .. } | ContainerStep::Remove { .. } | ContainerStep::Rename { .. } => continue,
         };
-        progress::report_before_output("Container", name, &what);
+        progress::end_live_display_and_report("Container", name, &what);
     }
 }
 
 /// Warns if a container is being replaced while a running service outside `chosen` uses its namespaces or volumes,
 /// because that service keeps using those of the old container.
-fn warn_about_stale_sharers(
+fn warn_about_stale_dependents(
     chosen: &BTreeSet<String>,
     works: &[ServiceSteps],
-    context: &Context<'_>,
+    context: &ProjectContext<'_>,
     seen: &[ProjectContainer],
 ) {
     let is_replaced = |key: &String| {
         let steps = works.iter().filter(|work| work.service == *key).flat_map(|work| &work.steps);
-        steps.into_iter().any(|step| matches!(step, Step::Replace { .. }))
+        steps.into_iter().any(|step| matches!(step, ContainerStep::Replace { .. }))
     };
     for service in context.services().iter().filter(|service| !chosen.contains(&service.key)) {
-        let shared = body::shared_services(&service.body);
+        let shared = create_request::referenced_services(&service.body);
         let Some(replaced) = shared.iter().find(|key| is_replaced(key)) else { continue };
         if seen.iter().any(|one| one.service == service.key && one.is_running()) {
             progress::print_message(&format!(
@@ -181,16 +189,20 @@ fn warn_about_stale_sharers(
     }
 }
 
-async fn orphans(context: &Context<'_>, seen: &[ProjectContainer], options: &Options) -> Outcome {
-    let orphans = plan::orphans(&context.all_service_keys(), seen);
+async fn remove_or_report_orphans(
+    context: &ProjectContext<'_>,
+    seen: &[ProjectContainer],
+    options: &ConvergeOptions,
+) -> CommandResult {
+    let orphans = container_plan::find_orphan_containers(&context.all_service_keys(), seen);
     if orphans.is_empty() {
         return Ok(());
     }
     let settings = &context.loaded.settings;
-    if options.making.remove_orphans || settings.is_on("COMPOSE_REMOVE_ORPHANS") {
+    if options.making.remove_orphans || settings.is_enabled("COMPOSE_REMOVE_ORPHANS") {
         return shutdown::stop_and_remove(context, &orphans, options.timeout, false).await;
     }
-    if !settings.is_on("COMPOSE_IGNORE_ORPHANS") {
+    if !settings.is_enabled("COMPOSE_IGNORE_ORPHANS") {
         let names: Vec<&str> = orphans.iter().map(|one| one.name.as_str()).collect();
         progress::print_message(&format!(
             "WARNING: Found orphan containers ([{}]) for this project. If you removed or renamed this service in your compose file, you can run this command with the --remove-orphans flag to clean it up.",

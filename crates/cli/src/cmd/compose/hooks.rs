@@ -1,13 +1,13 @@
 //! Runs the `post_start` and `pre_stop` lifecycle hooks in containers.
 
 use super::observed_state::ProjectContainer;
-use super::{Context, progress, requests};
+use super::{ProjectContext, container_requests, progress};
 use crate::stream::FrameReader;
-use crate::{Client, Failure, Outcome};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::json;
 use skep_api_types::container::{ExecState, IdResponse};
-use skep_compose::Hook;
+use skep_compose::LifecycleHook;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 
@@ -18,17 +18,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// A hook fails, or the daemon returns an error.
-pub(super) async fn run_post_start(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
+pub(super) async fn run_post_start(context: &ProjectContext<'_>, one: &ProjectContainer) -> CommandResult {
     let Some(service) = context.service(&one.service) else { return Ok(()) };
     for hook in &service.post_start {
-        run(context.client, &one.id, &one.name, hook)
+        run_hook(context.client, &one.id, &one.name, hook)
             .await
             .map_err(|failure| hook_error("post_start", one, failure))?;
     }
     Ok(())
 }
 
-fn hook_error(what: &str, one: &ProjectContainer, failure: Failure) -> Failure {
+fn hook_error(what: &str, one: &ProjectContainer, failure: CommandError) -> CommandError {
     anyhow!("container {}: {what}: {failure}", one.name).into()
 }
 
@@ -36,20 +36,26 @@ fn hook_error(what: &str, one: &ProjectContainer, failure: Failure) -> Failure {
 ///
 /// # Errors
 /// A hook fails, or the daemon returns an error.
-pub(super) async fn stop(context: &Context<'_>, service: &str, id: &str, name: &str, timeout: Option<i64>) -> Outcome {
+pub(super) async fn stop_with_hooks(
+    context: &ProjectContext<'_>,
+    service: &str,
+    id: &str,
+    name: &str,
+    timeout: Option<i64>,
+) -> CommandResult {
     run_pre_stop(context, service, id, name).await?;
-    requests::stop(context.client, id, name, timeout).await
+    container_requests::stop_container(context.client, id, name, timeout).await
 }
 
 /// Runs a container's `pre_stop` hooks. Does nothing if the container is not running.
 ///
 /// # Errors
 /// A hook fails.
-pub(super) async fn run_pre_stop(context: &Context<'_>, service: &str, id: &str, name: &str) -> Outcome {
+pub(super) async fn run_pre_stop(context: &ProjectContext<'_>, service: &str, id: &str, name: &str) -> CommandResult {
     let hooks = context.service(service).map(|service| service.pre_stop.as_slice()).unwrap_or_default();
     for hook in hooks.iter().filter(|_| !context.is_dry_run()) {
-        match run(context.client, id, name, hook).await {
-            Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => return Ok(()),
+        match run_hook(context.client, id, name, hook).await {
+            Err(CommandError::Api(error)) if matches!(error.status, 404 | 409) => return Ok(()),
             Err(failure) => return Err(anyhow!("container {name}: pre_stop: {failure}").into()),
             Ok(()) => {}
         }
@@ -61,17 +67,17 @@ pub(super) async fn run_pre_stop(context: &Context<'_>, service: &str, id: &str,
 ///
 /// # Errors
 /// The hook exits with a non-zero code.
-pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> Outcome {
+pub(super) async fn run_hook(client: &Client, id: &str, name: &str, hook: &LifecycleHook) -> CommandResult {
     let body = json!({
         "Cmd": hook.command, "Env": hook.environment, "User": hook.user, "WorkingDir": hook.working_dir,
         "Privileged": hook.privileged, "AttachStdout": true, "AttachStderr": true,
     });
-    let created = client.post_as::<IdResponse>(&format!("/containers/{id}/exec"), body).await?.id;
+    let created = client.post_decoded::<IdResponse>(&format!("/containers/{id}/exec"), body).await?.id;
     let start = json!({"Detach": false, "Tty": false});
-    let (stream, multiplexed) = client.hijack(&format!("/exec/{created}/start"), start).await?;
+    let (stream, multiplexed) = client.post_and_hijack(&format!("/exec/{created}/start"), start).await?;
     print_hook_output(stream, multiplexed, name).await?;
     loop {
-        let exec: ExecState = client.get_as(&format!("/exec/{created}/json")).await?;
+        let exec: ExecState = client.get_decoded(&format!("/exec/{created}/json")).await?;
         match (exec.running, exec.exit_code) {
             // A command may close its output before it ends.
             (true, _) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -86,11 +92,15 @@ pub(super) async fn run(client: &Client, id: &str, name: &str, hook: &Hook) -> O
 }
 
 /// Prints a hook's output line by line, prefixed with the container's name.
-async fn print_hook_output(mut stream: impl tokio::io::AsyncRead + Unpin, multiplexed: bool, name: &str) -> Outcome {
+async fn print_hook_output(
+    mut stream: impl tokio::io::AsyncRead + Unpin,
+    multiplexed: bool,
+    name: &str,
+) -> CommandResult {
     let mut pending = Vec::new();
     if multiplexed {
         let mut frames = FrameReader::new(stream);
-        while let Some((_, data)) = frames.next().await? {
+        while let Some((_, data)) = frames.next_frame().await? {
             pending.extend(data);
             print_complete_lines(&mut pending, name);
         }

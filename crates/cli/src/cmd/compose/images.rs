@@ -1,14 +1,14 @@
 //! Builds, pulls and pushes the images of services.
 
 use super::build::BuildTracker;
+use super::delegate_build_push::push_service_image;
 use super::progress::{self, print_message};
-use super::subcommands::push_service_image;
-use super::{Context, order};
-use crate::cell::text;
-use crate::client::encode_segment;
-use crate::cmd::registry;
-use crate::flags::compose::{Build as BuildFlags, ConvergeFlags, Pull, Push};
-use crate::{Client, Failure, Outcome};
+use super::{ProjectContext, dependency_order};
+use crate::client::encode_path_segment;
+use crate::cmd::pull_push;
+use crate::flags::compose::{ComposeBuildFlags, ConvergeFlags, PullFlags, PushFlags};
+use crate::table_cell::format_cell;
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use chrono::{DateTime, Utc};
 use serde_json::Value;
@@ -21,7 +21,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A locally available image.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Image {
+pub(super) struct LocalImage {
     pub(super) id: String,
     /// The image's volumes, as a JSON object keyed by path.
     pub(super) volumes: Value,
@@ -31,7 +31,7 @@ pub(super) struct Image {
 
 /// What must be done to get an image before containers can be created from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Action {
+enum ImageAction {
     Nothing,
     Build,
     Pull,
@@ -42,18 +42,18 @@ enum Action {
 /// # Errors
 /// An image is missing, and building or pulling it is either disabled or fails.
 pub(super) async fn ensure_images(
-    context: &Context<'_>,
+    context: &ProjectContext<'_>,
     services: &[&LocalService],
     making: &ConvergeFlags,
-) -> Outcome<BTreeMap<String, Image>> {
+) -> CommandResult<BTreeMap<String, LocalImage>> {
     let pull = making.pull.as_deref().unwrap_or_default();
     if !matches!(pull, "" | "always" | "missing" | "never" | "build") {
         return Err(anyhow!("invalid --pull option \"{pull}\": always, missing or never").into());
     }
     let mut images = BTreeMap::new();
     // Several services may share an image, which is fetched once.
-    let mut done: BTreeMap<&str, Image> = BTreeMap::new();
-    let flags = BuildFlags { quiet: making.quiet_build, ..BuildFlags::default() };
+    let mut done: BTreeMap<&str, LocalImage> = BTreeMap::new();
+    let flags = ComposeBuildFlags { quiet: making.quiet_build, ..ComposeBuildFlags::default() };
     let mut builds = BuildTracker::new(context, &flags);
     for service in services {
         if let Some(image) = done.get(service.image.as_str()).filter(|_| service.build.is_none()) {
@@ -61,12 +61,12 @@ pub(super) async fn ensure_images(
             continue;
         }
         let present = find_image(context.client, &service.image).await?;
-        match (choose_action(service, pull, making, present.as_ref(), Utc::now()), context.is_dry_run()) {
-            (Action::Nothing, _) => {}
-            (Action::Build, true) => progress::report_status("Image", &service.image, "Build"),
-            (Action::Pull, true) => progress::report_status("Image", &service.image, "Pull"),
-            (Action::Build, false) => builds.build(service).await?,
-            (Action::Pull, false) => match pull_service_image(context.client, service, making.quiet_pull).await {
+        match (choose_build_or_pull(service, pull, making, present.as_ref(), Utc::now()), context.is_dry_run()) {
+            (ImageAction::Nothing, _) => {}
+            (ImageAction::Build, true) => progress::report_status("Image", &service.image, "Build"),
+            (ImageAction::Pull, true) => progress::report_status("Image", &service.image, "Pull"),
+            (ImageAction::Build, false) => builds.build_once(service).await?,
+            (ImageAction::Pull, false) => match pull_service_image(context.client, service, making.quiet_pull).await {
                 // If a periodic refresh fails, keep using the older image.
                 Err(failure) if present.is_some() && max_image_age(&service.pull_policy).is_some() => {
                     print_message(&format!("WARNING: image {} is not refreshed: {failure}", service.image));
@@ -77,7 +77,7 @@ pub(super) async fn ensure_images(
         let image = match find_image(context.client, &service.image).await? {
             Some(image) => image,
             None if context.is_dry_run() => continue,
-            None => return Err(anyhow!("No such image: {}", registry::with_default_tag(&service.image)).into()),
+            None => return Err(anyhow!("No such image: {}", pull_push::with_default_tag(&service.image)).into()),
         };
         done.insert(&service.image, image.clone());
         images.insert(service.key.clone(), image);
@@ -86,28 +86,28 @@ pub(super) async fn ensure_images(
 }
 
 /// Decides whether `up` builds an image, pulls it or does nothing.
-fn choose_action(
+fn choose_build_or_pull(
     service: &LocalService,
     pull: &str,
     making: &ConvergeFlags,
-    present: Option<&Image>,
+    present: Option<&LocalImage>,
     now: DateTime<Utc>,
-) -> Action {
+) -> ImageAction {
     let policy = if pull.is_empty() { service.pull_policy.as_str() } else { pull };
     let may_build = service.build.is_some() && !making.no_build;
-    let is_old = |image: &Image, limit: Duration| {
+    let is_old = |image: &LocalImage, limit: Duration| {
         image.tagged.is_none_or(|at| (now - at).to_std().is_ok_and(|age| age >= limit))
     };
     match policy {
-        _ if may_build && (making.build || policy == "build") => Action::Build,
-        "always" if service.build.is_none() => Action::Pull,
+        _ if may_build && (making.build || policy == "build") => ImageAction::Build,
+        "always" if service.build.is_none() => ImageAction::Pull,
         _ => match (present, max_image_age(policy)) {
-            (Some(image), Some(limit)) if service.build.is_none() && is_old(image, limit) => Action::Pull,
-            (Some(_), _) => Action::Nothing,
+            (Some(image), Some(limit)) if service.build.is_none() && is_old(image, limit) => ImageAction::Pull,
+            (Some(_), _) => ImageAction::Nothing,
             // A missing image that can be built is not looked up in a registry.
-            (None, _) if may_build => Action::Build,
-            (None, _) if policy == "never" || service.build.is_some() => Action::Nothing,
-            (None, _) => Action::Pull,
+            (None, _) if may_build => ImageAction::Build,
+            (None, _) if policy == "never" || service.build.is_some() => ImageAction::Nothing,
+            (None, _) => ImageAction::Pull,
         },
     }
 }
@@ -128,30 +128,30 @@ fn parse_duration(text: &str) -> Option<Duration> {
 }
 
 /// Inspects a local image. Returns `None` if it does not exist.
-async fn find_image(client: &Client, image: &str) -> Outcome<Option<Image>> {
-    match client.get(&format!("/images/{}/json", encode_segment(image))).await {
-        Ok(found) => Ok(Some(Image {
-            id: text(&found["Id"]),
+async fn find_image(client: &Client, image: &str) -> CommandResult<Option<LocalImage>> {
+    match client.get(&format!("/images/{}/json", encode_path_segment(image))).await {
+        Ok(found) => Ok(Some(LocalImage {
+            id: format_cell(&found["Id"]),
             volumes: found["Config"]["Volumes"].clone(),
-            tagged: parse_tag_time(&text(&found["Metadata"]["LastTagTime"])),
+            tagged: parse_last_tag_time(&format_cell(&found["Metadata"]["LastTagTime"])),
         })),
-        Err(Failure::Api(error)) if error.status == 404 => Ok(None),
+        Err(CommandError::Api(error)) if error.status == 404 => Ok(None),
         Err(failure) => Err(failure),
     }
 }
 
 /// Parses `LastTagTime`. Returns `None` for year 1, which the daemon uses for "unknown".
-fn parse_tag_time(time: &str) -> Option<DateTime<Utc>> {
+fn parse_last_tag_time(time: &str) -> Option<DateTime<Utc>> {
     let at = DateTime::parse_from_rfc3339(time).ok()?.with_timezone(&Utc);
     (at.timestamp() > 0).then_some(at)
 }
 
-pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
+pub(super) async fn pull_service_images(context: &ProjectContext<'_>, flags: &PullFlags) -> CommandResult {
     if !matches!(flags.policy.as_str(), "always" | "missing") {
         return Err(anyhow!("invalid --policy \"{}\": missing or always", flags.policy).into());
     }
-    let files = context.files()?;
-    let chosen = order::select_services(&files.local.services, &flags.services, flags.include_deps)?;
+    let files = context.compose_files()?;
+    let chosen = dependency_order::select_services(&files.local.services, &flags.services, flags.include_deps)?;
     let mut failed = false;
     let mut done = Vec::new();
     for service in context.services().iter().filter(|service| chosen.contains(&service.key)) {
@@ -189,24 +189,24 @@ pub(super) async fn pull(context: &Context<'_>, flags: &Pull) -> Outcome {
             }
         }
     }
-    if failed { Err(Failure::Code(1)) } else { Ok(()) }
+    if failed { Err(CommandError::Code(1)) } else { Ok(()) }
 }
 
-async fn pull_service_image(client: &Client, service: &LocalService, quiet: bool) -> Outcome {
+async fn pull_service_image(client: &Client, service: &LocalService, quiet: bool) -> CommandResult {
     let quiet = quiet || !crate::terminal::output_is_terminal();
     if quiet {
         progress::report_status("Image", &service.image, "Pulling");
     } else {
-        progress::report_before_output("Image", &service.image, "Pulling");
+        progress::end_live_display_and_report("Image", &service.image, "Pulling");
     }
-    registry::pull_to_stderr(client, &service.image, &service.platform, quiet).await?;
+    pull_push::pull_with_stderr_progress(client, &service.image, &service.platform, quiet).await?;
     progress::report_status("Image", &service.image, "Pulled");
     Ok(())
 }
 
-pub(super) async fn push(context: &Context<'_>, flags: &Push) -> Outcome {
-    let files = context.files()?;
-    let chosen = order::select_services(&files.local.services, &flags.services, flags.include_deps)?;
+pub(super) async fn push_service_images(context: &ProjectContext<'_>, flags: &PushFlags) -> CommandResult {
+    let files = context.compose_files()?;
+    let chosen = dependency_order::select_services(&files.local.services, &flags.services, flags.include_deps)?;
     for service in context.services().iter().filter(|service| chosen.contains(&service.key)) {
         // Only push images that the project builds.
         if service.build.is_none() {
@@ -227,13 +227,13 @@ pub(super) async fn push(context: &Context<'_>, flags: &Push) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_compose::Build;
+    use skep_compose::BuildSpec;
 
     fn service(built: bool, pull_policy: &str) -> LocalService {
         LocalService {
             key: "web".into(),
             image: "web".into(),
-            build: built.then(Build::default),
+            build: built.then(BuildSpec::default),
             pull_policy: pull_policy.into(),
             ..LocalService::default()
         }
@@ -241,47 +241,47 @@ mod tests {
 
     #[test]
     fn what_can_be_built_is_built_and_the_rest_pulled() {
-        let check = |built: bool, policy: &str, pull: &str, build: bool, present: bool, expect: Action| {
+        let check = |built: bool, policy: &str, pull: &str, build: bool, present: bool, expect: ImageAction| {
             let making = ConvergeFlags { build, ..ConvergeFlags::default() };
-            let image = present.then(Image::default);
+            let image = present.then(LocalImage::default);
             assert_eq!(
-                choose_action(&service(built, policy), pull, &making, image.as_ref(), Utc::now()),
+                choose_build_or_pull(&service(built, policy), pull, &making, image.as_ref(), Utc::now()),
                 expect,
                 "{built} {policy} {pull} {build} {present}"
             );
         };
-        check(true, "", "", false, false, Action::Build);
-        check(true, "", "", false, true, Action::Nothing);
-        check(true, "", "", true, true, Action::Build);
-        check(true, "build", "", false, true, Action::Build);
-        check(true, "", "always", false, true, Action::Nothing);
-        check(false, "", "", false, false, Action::Pull);
-        check(false, "", "", false, true, Action::Nothing);
-        check(false, "always", "", false, true, Action::Pull);
-        check(false, "", "always", true, true, Action::Pull);
-        check(false, "never", "", false, false, Action::Nothing);
-        check(false, "always", "never", false, true, Action::Nothing);
+        check(true, "", "", false, false, ImageAction::Build);
+        check(true, "", "", false, true, ImageAction::Nothing);
+        check(true, "", "", true, true, ImageAction::Build);
+        check(true, "build", "", false, true, ImageAction::Build);
+        check(true, "", "always", false, true, ImageAction::Nothing);
+        check(false, "", "", false, false, ImageAction::Pull);
+        check(false, "", "", false, true, ImageAction::Nothing);
+        check(false, "always", "", false, true, ImageAction::Pull);
+        check(false, "", "always", true, true, ImageAction::Pull);
+        check(false, "never", "", false, false, ImageAction::Nothing);
+        check(false, "always", "never", false, true, ImageAction::Nothing);
     }
 
     #[test]
     fn an_image_that_became_too_old_is_pulled_again() {
-        let check = |policy: &str, hours: i64, expect: Action| {
+        let check = |policy: &str, hours: i64, expect: ImageAction| {
             let now = Utc::now();
-            let image = Image { tagged: Some(now - chrono::Duration::hours(hours)), ..Image::default() };
-            let found = choose_action(&service(false, policy), "", &ConvergeFlags::default(), Some(&image), now);
+            let image = LocalImage { tagged: Some(now - chrono::Duration::hours(hours)), ..LocalImage::default() };
+            let found = choose_build_or_pull(&service(false, policy), "", &ConvergeFlags::default(), Some(&image), now);
             assert_eq!(found, expect, "{policy} after {hours} hours");
         };
-        check("daily", 23, Action::Nothing);
-        check("daily", 25, Action::Pull);
-        check("weekly", 25, Action::Nothing);
-        check("weekly", 7 * 24 + 1, Action::Pull);
-        check("every_12h", 11, Action::Nothing);
-        check("every_12h", 12, Action::Pull);
-        check("every_1d12h", 25, Action::Nothing);
-        check("refresh", 1000, Action::Nothing);
+        check("daily", 23, ImageAction::Nothing);
+        check("daily", 25, ImageAction::Pull);
+        check("weekly", 25, ImageAction::Nothing);
+        check("weekly", 7 * 24 + 1, ImageAction::Pull);
+        check("every_12h", 11, ImageAction::Nothing);
+        check("every_12h", 12, ImageAction::Pull);
+        check("every_1d12h", 25, ImageAction::Nothing);
+        check("refresh", 1000, ImageAction::Nothing);
         // The tag time is in the future because the clock was wrong.
-        check("daily", -5, Action::Nothing);
-        assert_eq!(parse_tag_time("0001-01-01T00:00:00Z"), None);
+        check("daily", -5, ImageAction::Nothing);
+        assert_eq!(parse_last_tag_time("0001-01-01T00:00:00Z"), None);
         assert_eq!((parse_duration("12"), parse_duration("h"), parse_duration("0s")), (None, None, None));
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use skep_compose::{Condition, LocalService};
+use skep_compose::{DependsOnCondition, LocalService};
 
 pub(super) const PROJECT: &str = "com.docker.compose.project";
 pub(super) const SERVICE: &str = "com.docker.compose.service";
@@ -21,16 +21,16 @@ pub(super) const IMAGE: &str = "com.docker.compose.image";
 
 /// Hashes a service's definition and the files that are copied into its containers.
 pub(super) fn config_hash(service: &LocalService) -> String {
-    hash_of(&service.definition, service)
+    hash_definition_and_files(&service.definition, service)
 }
 
 /// Computes a service's config hash in the format of skep's first releases, so that containers created by those
 /// releases still count as up to date.
-pub(super) fn legacy_hash(service: &LocalService) -> String {
-    hash_of(&service.written_definition, service)
+pub(super) fn legacy_config_hash(service: &LocalService) -> String {
+    hash_definition_and_files(&service.written_definition, service)
 }
 
-fn hash_of(definition: &str, service: &LocalService) -> String {
+fn hash_definition_and_files(definition: &str, service: &LocalService) -> String {
     let mut hasher = Sha256::new();
     hasher.update(definition.as_bytes());
     for file in &service.files {
@@ -43,9 +43,9 @@ fn hash_of(definition: &str, service: &LocalService) -> String {
 /// Formats the value of compose's depends_on label, such as `db:service_healthy:false,cache:service_started:true`.
 pub(super) fn format_depends_on(service: &LocalService) -> String {
     let word = |condition| match condition {
-        Condition::Started => "service_started",
-        Condition::Healthy => "service_healthy",
-        Condition::Completed => "service_completed_successfully",
+        DependsOnCondition::Started => "service_started",
+        DependsOnCondition::Healthy => "service_healthy",
+        DependsOnCondition::Completed => "service_completed_successfully",
     };
     let one = |dependency: &skep_compose::Dependency| {
         format!("{}:{}:{}", dependency.service, word(dependency.condition), dependency.restart)
@@ -72,8 +72,8 @@ pub(super) fn add_labels(body: &mut Value, labels: &[(&str, String)]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::stack::files::LocalFiles;
-    use skep_compose::{Input, LocalRequest, Request};
+    use crate::cmd::stack::compose_files::LocalFileReader;
+    use skep_compose::{ComposeFileInput, LoadRequest, SingleHostLoadOptions};
     use std::collections::BTreeMap;
 
     #[test]
@@ -91,18 +91,18 @@ services:
     deploy: {resources: {limits: {cpus: "0.5"}}}
 volumes: {data: {}}
 "#;
-        let request = Request {
-            inputs: vec![Input { path: "/x/compose.yaml".into(), text: Some(text.into()) }],
+        let request = LoadRequest {
+            inputs: vec![ComposeFileInput { path: "/x/compose.yaml".into(), text: Some(text.into()) }],
             directory: "/x".into(),
             environment: BTreeMap::new(),
             profiles: Vec::new(),
             interpolate: true,
-            local: Some(LocalRequest::default()),
+            local: Some(SingleHostLoadOptions::default()),
         };
-        let local = skep_compose::load(&request, &LocalFiles).unwrap().to_local(&LocalFiles).unwrap();
+        let local = skep_compose::load(&request, &LocalFileReader).unwrap().to_single_host(&LocalFileReader).unwrap();
         // The hash that `config --hash web` printed in those releases.
         let released = "98f92fa69b917f9db1c28496e59c99da59494d74c2c55f8da3733974837cad2b";
-        assert_eq!(legacy_hash(&local.services[0]), released);
+        assert_eq!(legacy_config_hash(&local.services[0]), released);
     }
 
     #[test]

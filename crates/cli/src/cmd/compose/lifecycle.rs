@@ -2,24 +2,24 @@
 
 use super::observed_state::ProjectContainer;
 use super::progress::{self, print_message, report_status};
-use super::shutdown::{stop_all, stop_and_remove};
-use super::{Context, down, hooks, order, requests, stop_query};
-use crate::client::query;
-use crate::cmd::confirm;
-use crate::flags::compose::{Down, Kill, Restart, Rm, Stop, Wait};
-use crate::{Failure, Outcome};
+use super::shutdown::{stop_and_remove, stop_containers};
+use super::{ProjectContext, container_requests, dependency_order, down, hooks, stop_timeout_query};
+use crate::client::build_query_string;
+use crate::cmd::ask_confirmation;
+use crate::flags::compose::{DownFlags, KillFlags, RestartFlags, RmFlags, StopFlags, WaitFlags};
+use crate::{CommandError, CommandResult};
 use anyhow::anyhow;
 use futures_util::future::{select_all, try_join_all};
 use serde_json::Value;
 use skep_api_types::container::WaitResponse;
 use std::collections::BTreeSet;
 
-pub(super) async fn stop(context: &Context<'_>, flags: &Stop) -> Outcome {
+pub(super) async fn stop_services(context: &ProjectContext<'_>, flags: &StopFlags) -> CommandResult {
     let containers = context.selected_containers(&flags.services).await?;
-    stop_all(context, &containers, flags.timeout).await
+    stop_containers(context, &containers, flags.timeout).await
 }
 
-pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
+pub(super) async fn restart_services(context: &ProjectContext<'_>, flags: &RestartFlags) -> CommandResult {
     let mut named = flags.services.clone();
     if !named.is_empty() && !flags.no_deps {
         // Dependents with `restart: true` are restarted as well.
@@ -33,7 +33,10 @@ pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
         named.extend(more.into_iter().filter(|key| !flags.services.contains(key)));
     }
     let containers = context.selected_containers(&named).await?;
-    let mut waves = order::stop_order(&order::needs(context, &containers), &containers);
+    let mut waves = dependency_order::group_in_stop_order(
+        &dependency_order::build_dependency_graph(context, &containers),
+        &containers,
+    );
     waves.reverse();
     for wave in waves {
         try_join_all(wave.into_iter().map(|one| async move {
@@ -41,23 +44,26 @@ pub(super) async fn restart(context: &Context<'_>, flags: &Restart) -> Outcome {
             if one.is_running() {
                 hooks::run_pre_stop(context, &one.service, &one.id, &one.name).await?;
             }
-            let path = format!("/containers/{}/restart{}", one.id, stop_query(flags.timeout));
+            let path = format!("/containers/{}/restart{}", one.id, stop_timeout_query(flags.timeout));
             context.client.post(&path, Value::Null).await?;
             if !context.is_dry_run() {
                 hooks::run_post_start(context, one).await?;
             }
             report_status("Container", &one.name, "Started");
-            Ok::<(), Failure>(())
+            Ok::<(), CommandError>(())
         }))
         .await?;
     }
     Ok(())
 }
 
-pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
+pub(super) async fn kill_services(context: &ProjectContext<'_>, flags: &KillFlags) -> CommandResult {
     let mut containers = context.selected_containers(&flags.services).await?;
-    if flags.remove_orphans || context.loaded.settings.is_on("COMPOSE_REMOVE_ORPHANS") {
-        let orphans = super::plan::orphans(&context.all_service_keys(), &context.seen().await?);
+    if flags.remove_orphans || context.loaded.settings.is_enabled("COMPOSE_REMOVE_ORPHANS") {
+        let orphans = super::container_plan::find_orphan_containers(
+            &context.all_service_keys(),
+            &context.list_containers().await?,
+        );
         stop_and_remove(context, &orphans, Some(0), false).await?;
     }
     containers.retain(ProjectContainer::is_running);
@@ -66,10 +72,10 @@ pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
     }
     try_join_all(containers.iter().map(|one| async move {
         report_status("Container", &one.name, "Killing");
-        let path = format!("/containers/{}/kill{}", one.id, query(&[("signal", &flags.signal)]));
+        let path = format!("/containers/{}/kill{}", one.id, build_query_string(&[("signal", &flags.signal)]));
         context.client.post(&path, Value::Null).await?;
         report_status("Container", &one.name, "Killed");
-        Ok::<(), Failure>(())
+        Ok::<(), CommandError>(())
     }))
     .await
     .map(drop)
@@ -77,22 +83,27 @@ pub(super) async fn kill(context: &Context<'_>, flags: &Kill) -> Outcome {
 
 /// Applies an API action without parameters, such as `pause`, to every running container of the `named` services.
 /// `words` holds the status to show while the action runs and the status to show when it is done.
-pub(super) async fn apply_to_running(context: &Context<'_>, named: &[String], verb: &str, words: [&str; 2]) -> Outcome {
+pub(super) async fn apply_to_running_containers(
+    context: &ProjectContext<'_>,
+    named: &[String],
+    verb: &str,
+    words: [&str; 2],
+) -> CommandResult {
     let containers = context.selected_containers(named).await?;
     try_join_all(containers.iter().filter(|one| one.is_running()).map(|one| async move {
         report_status("Container", &one.name, words[0]);
         context.client.post(&format!("/containers/{}/{verb}", one.id), Value::Null).await?;
         report_status("Container", &one.name, words[1]);
-        Ok::<(), Failure>(())
+        Ok::<(), CommandError>(())
     }))
     .await
     .map(drop)
 }
 
-pub(super) async fn remove(context: &Context<'_>, flags: &Rm) -> Outcome {
+pub(super) async fn remove_containers(context: &ProjectContext<'_>, flags: &RmFlags) -> CommandResult {
     let mut containers = context.selected_containers(&flags.services).await?;
     if flags.stop {
-        stop_all(context, &containers, None).await?;
+        stop_containers(context, &containers, None).await?;
     } else {
         containers.retain(|one| !one.is_running());
     }
@@ -101,38 +112,40 @@ pub(super) async fn remove(context: &Context<'_>, flags: &Rm) -> Outcome {
         return Ok(());
     }
     let names: Vec<&str> = containers.iter().map(|one| one.name.as_str()).collect();
-    progress::pause();
-    if !confirm(flags.force || context.is_dry_run(), &format!("This will remove {}.", names.join(", "))) {
+    progress::end_live_display();
+    if !ask_confirmation(flags.force || context.is_dry_run(), &format!("This will remove {}.", names.join(", "))) {
         return Ok(());
     }
-    let all = containers.iter().map(|one| requests::remove(context.client, &one.id, &one.name, flags.volumes));
+    let all = containers
+        .iter()
+        .map(|one| container_requests::remove_container(context.client, &one.id, &one.name, flags.volumes));
     try_join_all(all).await.map(drop)
 }
 
 /// `compose wait`: exits with the exit code of the first container that stops.
-pub(super) async fn wait(context: &Context<'_>, flags: &Wait) -> Outcome {
+pub(super) async fn wait_for_first_exit(context: &ProjectContext<'_>, flags: &WaitFlags) -> CommandResult {
     let named = flags.services.as_slice();
     if named.is_empty() {
         return Err(anyhow!("\"skep compose wait\" needs a service").into());
     }
     let containers = context.selected_containers(named).await?;
     if containers.is_empty() {
-        return Err(anyhow!("no containers for project \"{}\"", context.name()).into());
+        return Err(anyhow!("no containers for project \"{}\"", context.project_name()).into());
     }
     let waits = containers.iter().map(|one| {
         Box::pin(async move {
             let response: WaitResponse =
-                context.client.post_as(&format!("/containers/{}/wait", one.id), Value::Null).await?;
+                context.client.post_decoded(&format!("/containers/{}/wait", one.id), Value::Null).await?;
             let code = response
                 .status_code
                 .ok_or_else(|| anyhow!("the daemon did not report the exit code of {}", one.name))?;
-            Ok::<_, Failure>((one.name.clone(), code))
+            Ok::<_, CommandError>((one.name.clone(), code))
         })
     });
     let (name, code) = select_all(waits).await.0?;
     println!("container \"{name}\" exited with status code {code}");
     if flags.down_project {
-        down::down(context, &Down::default()).await?;
+        down::tear_down_project(context, &DownFlags::default()).await?;
     }
-    if code == 0 { Ok(()) } else { Err(Failure::Code(i32::try_from(code).unwrap_or(1))) }
+    if code == 0 { Ok(()) } else { Err(CommandError::Code(i32::try_from(code).unwrap_or(1))) }
 }

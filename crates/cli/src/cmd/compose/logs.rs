@@ -1,12 +1,12 @@
 //! Shows the logs of several containers at once, prefixing each line with the container's name.
 
 use super::observed_state::ProjectContainer;
-use super::{Context, progress};
-use crate::client::query;
+use super::{ProjectContext, progress};
+use crate::client::build_query_string;
 use crate::cmd::system::parse_time_argument;
-use crate::flags::compose::Logs;
+use crate::flags::compose::LogsFlags;
 use crate::stream::{self, FrameReader};
-use crate::{Client, Failure, Outcome, output};
+use crate::{Client, CommandError, CommandResult, output};
 use chrono::Utc;
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -21,13 +21,13 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// ANSI colour codes for the name prefixes, used in rotation.
 const COLORS: [u8; 6] = [36, 33, 32, 35, 34, 31];
-pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
+pub(super) async fn show_logs(context: &ProjectContext<'_>, flags: &LogsFlags) -> CommandResult {
     let mut containers = context.selected_containers(&flags.services).await?;
     if flags.index > 0 {
         containers.retain(|one| one.number == flags.index);
     }
     let now = Utc::now();
-    let options = Options {
+    let options = LogOptions {
         since: parse_time_argument(&flags.since, now)?,
         until: parse_time_argument(&flags.until, now)?,
         tail: flags.tail.clone(),
@@ -35,14 +35,15 @@ pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
         follow: flags.follow,
     };
     let has_colors = !flags.no_color && progress::has_colors();
-    let prefixes = LogPrefixes::new(context.name(), &containers, !flags.no_log_prefix, has_colors);
+    let prefixes = LogPrefixes::new(context.project_name(), &containers, !flags.no_log_prefix, has_colors);
     if !flags.follow {
         for one in &containers {
-            output(context.client, one, &prefixes.of(one), &options).await?;
+            print_container_logs(context.client, one, &prefixes.prefix_for(one), &options).await?;
         }
         return Ok(());
     }
-    let all = containers.iter().map(|one| follow(context.client, one, prefixes.of(one), &options));
+    let all =
+        containers.iter().map(|one| follow_container_logs(context.client, one, prefixes.prefix_for(one), &options));
     for result in join_all(all).await {
         result?;
     }
@@ -50,7 +51,7 @@ pub(super) async fn logs(context: &Context<'_>, flags: &Logs) -> Outcome {
 }
 
 /// Returns a container's name without the project prefix, such as `web-1`.
-pub(super) fn short_name(project: &str, one: &ProjectContainer) -> String {
+pub(super) fn name_without_project(project: &str, one: &ProjectContainer) -> String {
     let rest = one.name.strip_prefix(project).and_then(|rest| rest.strip_prefix(['-', '_']));
     rest.unwrap_or(&one.name).to_owned()
 }
@@ -66,7 +67,7 @@ pub(super) struct LogPrefixes {
 
 impl LogPrefixes {
     pub(super) fn new(project: &str, containers: &[ProjectContainer], is_wanted: bool, has_colors: bool) -> Self {
-        let widths = containers.iter().map(|one| short_name(project, one).chars().count());
+        let widths = containers.iter().map(|one| name_without_project(project, one).chars().count());
         let mut services: Vec<String> = containers.iter().map(|one| one.service.clone()).collect();
         services.sort();
         services.dedup();
@@ -74,8 +75,8 @@ impl LogPrefixes {
         Self { project: project.to_owned(), width, services: has_colors.then_some(services), is_wanted }
     }
 
-    pub(super) fn of(&self, one: &ProjectContainer) -> String {
-        let name = short_name(&self.project, one);
+    pub(super) fn prefix_for(&self, one: &ProjectContainer) -> String {
+        let name = name_without_project(&self.project, one);
         let width = self.width;
         match &self.services {
             _ if !self.is_wanted => String::new(),
@@ -91,7 +92,7 @@ impl LogPrefixes {
 
 /// Options that select and format log lines.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Options {
+pub(super) struct LogOptions {
     pub(super) since: String,
     pub(super) until: String,
     pub(super) tail: String,
@@ -100,21 +101,26 @@ pub(super) struct Options {
 }
 
 /// Follows a container's logs across restarts, and returns its final exit code.
-pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: String, options: &Options) -> Outcome<i64> {
-    output(client, one, &prefix, options).await?;
+pub(super) async fn follow_container_logs(
+    client: &Client,
+    one: &ProjectContainer,
+    prefix: String,
+    options: &LogOptions,
+) -> CommandResult<i64> {
+    print_container_logs(client, one, &prefix, options).await?;
     loop {
-        let Some(state) = container_state(client, one).await? else { return Ok(0) };
+        let Some(state) = fetch_container_state(client, one).await? else { return Ok(0) };
         match (state.restarting, state.running) {
             (true, _) => tokio::time::sleep(POLL_INTERVAL).await,
             (false, true) => {
-                let again = Options {
+                let again = LogOptions {
                     since: parse_time_argument(&state.started_at, Utc::now())?,
                     until: String::new(),
                     tail: "all".into(),
                     timestamps: options.timestamps,
                     follow: true,
                 };
-                output(client, one, &prefix, &again).await?;
+                print_container_logs(client, one, &prefix, &again).await?;
             }
             (false, false) => return Ok(state.exit_code),
         }
@@ -122,9 +128,9 @@ pub(super) async fn follow(client: &Client, one: &ProjectContainer, prefix: Stri
 }
 
 /// Waits until a container has exited and is not restarting, and returns its exit code.
-pub(super) async fn end(client: &Client, one: &ProjectContainer) -> Outcome<i64> {
+pub(super) async fn wait_for_final_exit(client: &Client, one: &ProjectContainer) -> CommandResult<i64> {
     loop {
-        let Some(state) = container_state(client, one).await? else { return Ok(0) };
+        let Some(state) = fetch_container_state(client, one).await? else { return Ok(0) };
         if !state.restarting && !state.running {
             return Ok(state.exit_code);
         }
@@ -137,18 +143,23 @@ pub(super) async fn end(client: &Client, one: &ProjectContainer) -> Outcome<i64>
 }
 
 /// Returns a container's `State`, or `None` if the container has been removed.
-async fn container_state(client: &Client, one: &ProjectContainer) -> Outcome<Option<ContainerState>> {
-    match client.container(&one.id).await {
+async fn fetch_container_state(client: &Client, one: &ProjectContainer) -> CommandResult<Option<ContainerState>> {
+    match client.inspect_container(&one.id).await {
         Ok(seen) => Ok(Some(seen.state)),
-        Err(Failure::Api(error)) if error.status == 404 => Ok(None),
+        Err(CommandError::Api(error)) if error.status == 404 => Ok(None),
         Err(failure) => Err(failure),
     }
 }
 
-async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: &Options) -> Outcome {
-    let seen = client.container(&one.id).await?;
+async fn print_container_logs(
+    client: &Client,
+    one: &ProjectContainer,
+    prefix: &str,
+    options: &LogOptions,
+) -> CommandResult {
+    let seen = client.inspect_container(&one.id).await?;
     let flag = |on: bool| if on { "1" } else { "" };
-    let path = query(&[
+    let path = build_query_string(&[
         ("stdout", "1"),
         ("stderr", "1"),
         ("follow", flag(options.follow)),
@@ -159,7 +170,7 @@ async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: 
     ]);
     let response = match stream::get_stream(client, &format!("/containers/{}/logs{path}", one.id)).await {
         // An unreadable log driver must not hide the logs of other containers.
-        Err(Failure::Api(error)) if error.message.contains("does not support reading") => {
+        Err(CommandError::Api(error)) if error.message.contains("does not support reading") => {
             progress::print_message(&format!("WARNING: {}: {}", one.name, error.message));
             return Ok(());
         }
@@ -170,15 +181,15 @@ async fn output(client: &Client, one: &ProjectContainer, prefix: &str, options: 
     if seen.config.tty {
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = reader.read(&mut buffer).await {
-            lines.add(1, &buffer[..count])?;
+            lines.push_chunk(1, &buffer[..count])?;
         }
     } else {
         let mut frames = FrameReader::new(reader);
-        while let Some((number, data)) = frames.next().await? {
-            lines.add(number, &data)?;
+        while let Some((number, data)) = frames.next_frame().await? {
+            lines.push_chunk(number, &data)?;
         }
     }
-    lines.end()
+    lines.flush()
 }
 
 /// Buffers a container's stdout and stderr into whole lines. Both are written to stdout, where scripts expect all of a
@@ -189,24 +200,24 @@ struct LineBuffer<'a> {
 }
 
 impl LineBuffer<'_> {
-    fn add(&mut self, number: u8, data: &[u8]) -> Outcome {
+    fn push_chunk(&mut self, number: u8, data: &[u8]) -> CommandResult {
         let pending = &mut self.pending[usize::from(number == 2)];
         pending.extend_from_slice(data);
         while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = pending.drain(..=end).collect();
-            output::write_stream(1, &[self.prefix.as_bytes(), &line].concat())?;
+            output::write_stdout_or_stderr(1, &[self.prefix.as_bytes(), &line].concat())?;
         }
         if pending.len() > LINE_BYTES_MAX {
             let part = std::mem::take(pending);
-            output::write_stream(1, &[self.prefix.as_bytes(), &part, b"\n"].concat())?;
+            output::write_stdout_or_stderr(1, &[self.prefix.as_bytes(), &part, b"\n"].concat())?;
         }
         Ok(())
     }
 
-    fn end(self) -> Outcome {
+    fn flush(self) -> CommandResult {
         for rest in self.pending {
             if !rest.is_empty() {
-                output::write_stream(1, &[self.prefix.as_bytes(), &rest, b"\n"].concat())?;
+                output::write_stdout_or_stderr(1, &[self.prefix.as_bytes(), &rest, b"\n"].concat())?;
             }
         }
         Ok(())
@@ -227,7 +238,7 @@ mod tests {
         let all = [one("shop-web-1", "web"), one("shop_database_1", "database"), one("front", "front")];
         let lines = |is_wanted, has_colors| {
             let prefixes = LogPrefixes::new("shop", &all, is_wanted, has_colors);
-            all.iter().map(|one| prefixes.of(one)).collect::<Vec<_>>()
+            all.iter().map(|one| prefixes.prefix_for(one)).collect::<Vec<_>>()
         };
         assert_eq!(lines(true, false), ["web-1       | ", "database_1  | ", "front       | "]);
         assert_eq!(lines(false, true), ["", "", ""]);
@@ -243,7 +254,7 @@ mod tests {
         };
         let all = [one("shop-a-1", "a"), one("shop-b-1", "b"), one("shop-b-2", "b")];
         let prefixes = LogPrefixes::new("shop", &all, true, true);
-        let color = |one: &ProjectContainer| prefixes.of(one).split('m').next().unwrap().to_owned();
+        let color = |one: &ProjectContainer| prefixes.prefix_for(one).split('m').next().unwrap().to_owned();
         assert_eq!(color(&all[1]), color(&all[2]));
         assert_ne!(color(&all[0]), color(&all[1]));
     }

@@ -4,53 +4,53 @@
 //! `up` loads the desired state with `skep_compose` and reads the actual state from the daemon. Pure functions compare
 //! the two and plan the steps, which are then executed through the daemon's API.
 
-mod attached;
-mod bake;
-mod body;
+mod attached_mode;
+mod bake_file;
 mod build;
-mod changes;
+mod config_command;
+mod config_hash;
+mod container_plan;
+mod container_requests;
 mod converge;
+mod create_request;
+mod delegate_build_push;
+mod dependency_order;
 mod down;
-mod execute;
-mod files;
-mod hashes;
+mod execute_plan;
 mod hooks;
 mod images;
 mod labels;
 mod lifecycle;
 mod logs;
+mod network_volume_plan;
 mod networks_volumes;
-mod objects;
 mod observed_state;
-mod order;
-mod plan;
 mod progress;
-mod project;
+mod project_loader;
 mod ps;
 mod query_commands;
-mod requests;
 mod run;
-mod sharing;
+mod shared_namespaces;
 mod shutdown;
 mod stack_conflict;
 mod start_order;
-mod subcommands;
 mod up;
 mod wait_conditions;
 mod watch;
+mod watch_rules;
 
-use crate::flags::compose::{Compose, Verb};
-use crate::{Client, Outcome};
+use crate::flags::compose::{ComposeCommand, ComposeFlags};
+use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use observed_state::ProjectContainer;
-use project::{LoadOptions, LoadedProject, ProjectFiles, Requirement, Settings};
+use project_loader::{ComposeEnvSettings, LoadOptions, LoadedProject, ProjectFiles, ProjectRequirement};
 use skep_compose::LocalService;
 
-pub(crate) async fn dispatch(client: &Client, flags: Compose) -> Outcome {
-    let settings = project::settings(&flags.files)?;
-    let verb_name = verb_name(&flags.verb);
+pub(crate) async fn dispatch(client: &Client, flags: ComposeFlags) -> CommandResult {
+    let settings = project_loader::load_env_settings(&flags.files)?;
+    let verb_name = subcommand_name(&flags.verb);
     let dry_run = flags.manner.dry_run;
-    progress::init(&flags.manner, verb_name, &settings.0)?;
+    progress::init_reporter(&flags.manner, verb_name, &settings.0)?;
     if dry_run && !supports_dry_run(&flags.verb) {
         return Err(
             anyhow!("--dry-run: what {verb_name} does depends on what runs in the containers; leave it out").into()
@@ -62,77 +62,83 @@ pub(crate) async fn dispatch(client: &Client, flags: Compose) -> Outcome {
         );
     }
     let client = &if dry_run { client.dry_run_client() } else { client.clone() };
-    let ended = run_verb(client, flags, settings).await;
-    progress::pause();
+    let ended = run_compose_command(client, flags, settings).await;
+    progress::end_live_display();
     ended
 }
 
-async fn run_verb(client: &Client, flags: Compose, settings: Settings) -> Outcome {
+async fn run_compose_command(client: &Client, flags: ComposeFlags, settings: ComposeEnvSettings) -> CommandResult {
     match &flags.verb {
-        Verb::Ls(ls) => return ps::list_projects(client, ls).await,
-        Verb::Config(config) => return files::config(client, &flags.files, &settings, config).await,
-        Verb::Version(version) => return query_commands::version(version),
-        Verb::Publish(_) => {
+        ComposeCommand::Ls(ls) => return ps::list_projects(client, ls).await,
+        ComposeCommand::Config(config) => {
+            return config_command::print_config(client, &flags.files, &settings, config).await;
+        }
+        ComposeCommand::Version(version) => return query_commands::print_version(version),
+        ComposeCommand::Publish(_) => {
             let why = "publishing compose files is not supported: keep them in a repository, and the images with 'skep compose push'";
             return Err(anyhow!("{why}").into());
         }
-        Verb::Bridge(_) => {
+        ComposeCommand::Bridge(_) => {
             let why = "converting projects for other orchestrators is not supported: 'skep stack deploy' runs them on many machines as they are";
             return Err(anyhow!("{why}").into());
         }
         _ => {}
     }
-    let (enabled, need) = load_requirements(&flags.verb);
+    let (enabled, need) = subcommand_requirements(&flags.verb);
     let reading = LoadOptions { enabled: &enabled, ..LoadOptions::default() };
-    let mut loaded = project::load(&flags.files, &settings, &reading, need)?;
-    stack_conflict::check(client, &flags.verb, &loaded.name).await?;
-    let has_underscores = flags.manner.compatibility || settings.is_on("COMPOSE_COMPATIBILITY");
+    let mut loaded = project_loader::load_project(&flags.files, &settings, &reading, need)?;
+    stack_conflict::check_no_stack_conflict(client, &flags.verb, &loaded.name).await?;
+    let has_underscores = flags.manner.compatibility || settings.is_enabled("COMPOSE_COMPATIBILITY");
     if has_underscores && let Some(files) = &mut loaded.files {
-        files.local.services.iter_mut().for_each(|service| rename_image(&loaded.name, service));
+        files.local.services.iter_mut().for_each(|service| use_legacy_image_name(&loaded.name, service));
     }
-    let context = &Context { client, loaded, is_dry: flags.manner.dry_run, has_underscores };
+    let context = &ProjectContext { client, loaded, is_dry: flags.manner.dry_run, has_underscores };
     match flags.verb {
-        Verb::Attach(flags) => run::attach(context, flags).await,
-        Verb::Build(flags) => build::build(context, &flags).await,
+        ComposeCommand::Attach(flags) => run::attach_to_service(context, flags).await,
+        ComposeCommand::Build(flags) => build::build_service_images(context, &flags).await,
         // Handled above, because they need no project.
-        Verb::Bridge(_) | Verb::Config(_) | Verb::Ls(_) | Verb::Publish(_) | Verb::Version(_) => Ok(()),
-        Verb::Commit(flags) => query_commands::commit(context, flags).await,
-        Verb::Cp(flags) => query_commands::copy(context, flags).await,
-        Verb::Create(flags) => up::create(context, flags).await,
-        Verb::Down(flags) => down::down(context, &flags).await,
-        Verb::Events(flags) => query_commands::events(context, flags).await,
-        Verb::Exec(flags) => run::exec(context, flags).await,
-        Verb::Export(flags) => query_commands::export(context, flags).await,
-        Verb::Images(flags) => query_commands::images(context, &flags).await,
-        Verb::Kill(flags) => lifecycle::kill(context, &flags).await,
-        Verb::Logs(flags) => logs::logs(context, &flags).await,
-        Verb::Pause(flags) => {
-            lifecycle::apply_to_running(context, &flags.services, "pause", ["Pausing", "Paused"]).await
+        ComposeCommand::Bridge(_)
+        | ComposeCommand::Config(_)
+        | ComposeCommand::Ls(_)
+        | ComposeCommand::Publish(_)
+        | ComposeCommand::Version(_) => Ok(()),
+        ComposeCommand::Commit(flags) => query_commands::commit_container(context, flags).await,
+        ComposeCommand::Cp(flags) => query_commands::copy_files(context, flags).await,
+        ComposeCommand::Create(flags) => up::create_containers(context, flags).await,
+        ComposeCommand::Down(flags) => down::tear_down_project(context, &flags).await,
+        ComposeCommand::Events(flags) => query_commands::stream_events(context, flags).await,
+        ComposeCommand::Exec(flags) => run::exec_in_service(context, flags).await,
+        ComposeCommand::Export(flags) => query_commands::export_container(context, flags).await,
+        ComposeCommand::Images(flags) => query_commands::list_images(context, &flags).await,
+        ComposeCommand::Kill(flags) => lifecycle::kill_services(context, &flags).await,
+        ComposeCommand::Logs(flags) => logs::show_logs(context, &flags).await,
+        ComposeCommand::Pause(flags) => {
+            lifecycle::apply_to_running_containers(context, &flags.services, "pause", ["Pausing", "Paused"]).await
         }
-        Verb::Port(flags) => query_commands::port(context, &flags).await,
-        Verb::Ps(flags) => ps::ps(context, &flags).await,
-        Verb::Pull(flags) => images::pull(context, &flags).await,
-        Verb::Push(flags) => images::push(context, &flags).await,
-        Verb::Restart(flags) => lifecycle::restart(context, &flags).await,
-        Verb::Rm(flags) => lifecycle::remove(context, &flags).await,
-        Verb::Run(flags) => run::run(context, *flags).await,
-        Verb::Scale(flags) => up::scale(context, flags).await,
-        Verb::Start(flags) => up::start(context, &flags).await,
-        Verb::Stats(flags) => query_commands::stats(context, flags).await,
-        Verb::Stop(flags) => lifecycle::stop(context, &flags).await,
-        Verb::Top(flags) => query_commands::top(context, &flags.services).await,
-        Verb::Unpause(flags) => {
-            lifecycle::apply_to_running(context, &flags.services, "unpause", ["Unpausing", "Unpaused"]).await
+        ComposeCommand::Port(flags) => query_commands::print_published_port(context, &flags).await,
+        ComposeCommand::Ps(flags) => ps::list_containers(context, &flags).await,
+        ComposeCommand::Pull(flags) => images::pull_service_images(context, &flags).await,
+        ComposeCommand::Push(flags) => images::push_service_images(context, &flags).await,
+        ComposeCommand::Restart(flags) => lifecycle::restart_services(context, &flags).await,
+        ComposeCommand::Rm(flags) => lifecycle::remove_containers(context, &flags).await,
+        ComposeCommand::Run(flags) => run::run_one_off_container(context, *flags).await,
+        ComposeCommand::Scale(flags) => up::scale_services(context, flags).await,
+        ComposeCommand::Start(flags) => up::start_containers(context, &flags).await,
+        ComposeCommand::Stats(flags) => query_commands::show_stats(context, flags).await,
+        ComposeCommand::Stop(flags) => lifecycle::stop_services(context, &flags).await,
+        ComposeCommand::Top(flags) => query_commands::list_processes(context, &flags.services).await,
+        ComposeCommand::Unpause(flags) => {
+            lifecycle::apply_to_running_containers(context, &flags.services, "unpause", ["Unpausing", "Unpaused"]).await
         }
-        Verb::Up(flags) => up::up(context, *flags).await,
-        Verb::Volumes(flags) => query_commands::volumes(context, &flags).await,
-        Verb::Wait(flags) => lifecycle::wait(context, &flags).await,
-        Verb::Watch(flags) => watch::watch(context, &flags).await,
+        ComposeCommand::Up(flags) => up::bring_up_project(context, *flags).await,
+        ComposeCommand::Volumes(flags) => query_commands::list_volumes(context, &flags).await,
+        ComposeCommand::Wait(flags) => lifecycle::wait_for_first_exit(context, &flags).await,
+        ComposeCommand::Watch(flags) => watch::watch_project(context, &flags).await,
     }
 }
 
 /// Renames a default image name from `project-service` to `project_service`, as in docker-compose 1.
-fn rename_image(project: &str, service: &mut LocalService) {
+fn use_legacy_image_name(project: &str, service: &mut LocalService) {
     if service.image != format!("{project}-{}", service.key) {
         return;
     }
@@ -147,87 +153,93 @@ fn rename_image(project: &str, service: &mut LocalService) {
 }
 
 /// Returns the subcommand's name, for the progress heading.
-fn verb_name(verb: &Verb) -> &'static str {
+fn subcommand_name(verb: &ComposeCommand) -> &'static str {
     match verb {
-        Verb::Attach(_) => "attach",
-        Verb::Bridge(_) => "bridge",
-        Verb::Build(_) => "build",
-        Verb::Commit(_) => "commit",
-        Verb::Config(_) => "config",
-        Verb::Cp(_) => "cp",
-        Verb::Create(_) => "create",
-        Verb::Down(_) => "down",
-        Verb::Events(_) => "events",
-        Verb::Exec(_) => "exec",
-        Verb::Export(_) => "export",
-        Verb::Images(_) => "images",
-        Verb::Kill(_) => "kill",
-        Verb::Logs(_) => "logs",
-        Verb::Ls(_) => "ls",
-        Verb::Pause(_) => "pause",
-        Verb::Port(_) => "port",
-        Verb::Ps(_) => "ps",
-        Verb::Publish(_) => "publish",
-        Verb::Pull(_) => "pull",
-        Verb::Push(_) => "push",
-        Verb::Restart(_) => "restart",
-        Verb::Rm(_) => "rm",
-        Verb::Run(_) => "run",
-        Verb::Scale(_) => "scale",
-        Verb::Start(_) => "start",
-        Verb::Stats(_) => "stats",
-        Verb::Stop(_) => "stop",
-        Verb::Top(_) => "top",
-        Verb::Unpause(_) => "unpause",
-        Verb::Up(_) => "up",
-        Verb::Version(_) => "version",
-        Verb::Volumes(_) => "volumes",
-        Verb::Wait(_) => "wait",
-        Verb::Watch(_) => "watch",
+        ComposeCommand::Attach(_) => "attach",
+        ComposeCommand::Bridge(_) => "bridge",
+        ComposeCommand::Build(_) => "build",
+        ComposeCommand::Commit(_) => "commit",
+        ComposeCommand::Config(_) => "config",
+        ComposeCommand::Cp(_) => "cp",
+        ComposeCommand::Create(_) => "create",
+        ComposeCommand::Down(_) => "down",
+        ComposeCommand::Events(_) => "events",
+        ComposeCommand::Exec(_) => "exec",
+        ComposeCommand::Export(_) => "export",
+        ComposeCommand::Images(_) => "images",
+        ComposeCommand::Kill(_) => "kill",
+        ComposeCommand::Logs(_) => "logs",
+        ComposeCommand::Ls(_) => "ls",
+        ComposeCommand::Pause(_) => "pause",
+        ComposeCommand::Port(_) => "port",
+        ComposeCommand::Ps(_) => "ps",
+        ComposeCommand::Publish(_) => "publish",
+        ComposeCommand::Pull(_) => "pull",
+        ComposeCommand::Push(_) => "push",
+        ComposeCommand::Restart(_) => "restart",
+        ComposeCommand::Rm(_) => "rm",
+        ComposeCommand::Run(_) => "run",
+        ComposeCommand::Scale(_) => "scale",
+        ComposeCommand::Start(_) => "start",
+        ComposeCommand::Stats(_) => "stats",
+        ComposeCommand::Stop(_) => "stop",
+        ComposeCommand::Top(_) => "top",
+        ComposeCommand::Unpause(_) => "unpause",
+        ComposeCommand::Up(_) => "up",
+        ComposeCommand::Version(_) => "version",
+        ComposeCommand::Volumes(_) => "volumes",
+        ComposeCommand::Wait(_) => "wait",
+        ComposeCommand::Watch(_) => "watch",
     }
 }
 
 /// Whether a subcommand supports `--dry-run`.
-fn supports_dry_run(verb: &Verb) -> bool {
+fn supports_dry_run(verb: &ComposeCommand) -> bool {
     !matches!(
         verb,
-        Verb::Attach(_) | Verb::Commit(_) | Verb::Cp(_) | Verb::Exec(_) | Verb::Run(_) | Verb::Wait(_) | Verb::Watch(_)
+        ComposeCommand::Attach(_)
+            | ComposeCommand::Commit(_)
+            | ComposeCommand::Cp(_)
+            | ComposeCommand::Exec(_)
+            | ComposeCommand::Run(_)
+            | ComposeCommand::Wait(_)
+            | ComposeCommand::Watch(_)
     )
 }
 
 /// Returns the services named on a subcommand's command line, and whether the subcommand needs the compose files or
 /// only the project name. The loader needs the services because naming a service enables it regardless of its profiles.
-fn load_requirements(verb: &Verb) -> (Vec<String>, Requirement) {
+fn subcommand_requirements(verb: &ComposeCommand) -> (Vec<String>, ProjectRequirement) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();
     match verb {
-        Verb::Build(flags) => (flags.services.clone(), Requirement::Files),
-        Verb::Create(flags) => (flags.services.clone(), Requirement::Files),
-        Verb::Pull(flags) => (flags.services.clone(), Requirement::Files),
-        Verb::Push(flags) => (flags.services.clone(), Requirement::Files),
-        Verb::Run(flags) => (first(&flags.words), Requirement::Files),
-        Verb::Scale(flags) => (scaled(&flags.numbers), Requirement::Files),
-        Verb::Up(flags) => (flags.services.clone(), Requirement::Files),
-        Verb::Watch(flags) => (flags.services.clone(), Requirement::Files),
-        Verb::Start(flags) => (flags.services.clone(), Requirement::Name),
-        Verb::Stop(flags) => (flags.services.clone(), Requirement::Name),
-        Verb::Restart(flags) => (flags.services.clone(), Requirement::Name),
-        Verb::Rm(flags) => (flags.services.clone(), Requirement::Name),
-        Verb::Down(flags) => (flags.services.clone(), Requirement::Name),
-        _ => (Vec::new(), Requirement::Name),
+        ComposeCommand::Build(flags) => (flags.services.clone(), ProjectRequirement::Files),
+        ComposeCommand::Create(flags) => (flags.services.clone(), ProjectRequirement::Files),
+        ComposeCommand::Pull(flags) => (flags.services.clone(), ProjectRequirement::Files),
+        ComposeCommand::Push(flags) => (flags.services.clone(), ProjectRequirement::Files),
+        ComposeCommand::Run(flags) => (first(&flags.words), ProjectRequirement::Files),
+        ComposeCommand::Scale(flags) => (scaled(&flags.numbers), ProjectRequirement::Files),
+        ComposeCommand::Up(flags) => (flags.services.clone(), ProjectRequirement::Files),
+        ComposeCommand::Watch(flags) => (flags.services.clone(), ProjectRequirement::Files),
+        ComposeCommand::Start(flags) => (flags.services.clone(), ProjectRequirement::Name),
+        ComposeCommand::Stop(flags) => (flags.services.clone(), ProjectRequirement::Name),
+        ComposeCommand::Restart(flags) => (flags.services.clone(), ProjectRequirement::Name),
+        ComposeCommand::Rm(flags) => (flags.services.clone(), ProjectRequirement::Name),
+        ComposeCommand::Down(flags) => (flags.services.clone(), ProjectRequirement::Name),
+        _ => (Vec::new(), ProjectRequirement::Name),
     }
 }
 
 /// The loaded project and the daemon client, shared by all compose subcommands.
-struct Context<'a> {
+struct ProjectContext<'a> {
     client: &'a Client,
     loaded: LoadedProject,
     is_dry: bool,
     has_underscores: bool,
 }
 
-impl Context<'_> {
-    fn name(&self) -> &str {
+impl ProjectContext<'_> {
+    fn project_name(&self) -> &str {
         &self.loaded.name
     }
 
@@ -237,16 +249,16 @@ impl Context<'_> {
     }
 
     /// Returns the separator between the parts of a container's name.
-    fn separator(&self) -> char {
+    fn name_separator(&self) -> char {
         if self.has_underscores { '_' } else { '-' }
     }
 
     /// Whether the service's image has the generated default name.
     fn has_default_image_name(&self, service: &LocalService) -> bool {
-        service.image == format!("{}{}{}", self.name(), self.separator(), service.key)
+        service.image == format!("{}{}{}", self.project_name(), self.name_separator(), service.key)
     }
 
-    fn files(&self) -> anyhow::Result<&ProjectFiles> {
+    fn compose_files(&self) -> anyhow::Result<&ProjectFiles> {
         self.loaded.files.as_ref().ok_or_else(|| anyhow!("this needs the project's files: -f FILE"))
     }
 
@@ -260,14 +272,14 @@ impl Context<'_> {
         self.services().iter().find(|service| service.key == key)
     }
 
-    async fn seen(&self) -> Outcome<Vec<ProjectContainer>> {
-        observed_state::containers(self.client, self.name()).await
+    async fn list_containers(&self) -> CommandResult<Vec<ProjectContainer>> {
+        observed_state::list_project_containers(self.client, self.project_name()).await
     }
 
     /// Lists the containers of the named services, or of all enabled services if none is named. One-off containers are
     /// excluded.
-    async fn selected_containers(&self, named: &[String]) -> Outcome<Vec<ProjectContainer>> {
-        let seen = self.seen().await?;
+    async fn selected_containers(&self, named: &[String]) -> CommandResult<Vec<ProjectContainer>> {
+        let seen = self.list_containers().await?;
         let known = self.all_service_keys();
         for name in named {
             if !known.contains(name) && !seen.iter().any(|one| one.service == *name) {
@@ -286,12 +298,12 @@ impl Context<'_> {
     fn all_service_keys(&self) -> Vec<String> {
         let Some(files) = &self.loaded.files else { return Vec::new() };
         let present = files.local.services.iter().map(|service| service.key.clone());
-        present.chain(files.project.left_out().map(str::to_owned)).collect()
+        present.chain(files.project.services_disabled_by_profile().map(str::to_owned)).collect()
     }
 
     /// Returns the container of `service` whose replica number is `index`. An `index` of 0 selects the first running
     /// container, or the first container if none is running.
-    async fn one(&self, service: &str, index: u64) -> Outcome<ProjectContainer> {
+    async fn find_service_container(&self, service: &str, index: u64) -> CommandResult<ProjectContainer> {
         let all = self.selected_containers(&[service.to_owned()]).await?;
         let found = match index {
             0 => all.iter().find(|one| one.is_running()).or_else(|| all.first()),
@@ -306,23 +318,23 @@ impl Context<'_> {
 }
 
 /// Returns the query string for a stop timeout, such as `?t=10`. Empty if none is given.
-fn stop_query(timeout: Option<i64>) -> String {
-    crate::client::query(&[("t", &timeout.map(|t| t.to_string()).unwrap_or_default())])
+fn stop_timeout_query(timeout: Option<i64>) -> String {
+    crate::client::build_query_string(&[("t", &timeout.map(|t| t.to_string()).unwrap_or_default())])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_compose::Build;
+    use skep_compose::BuildSpec;
 
     #[test]
     fn only_images_without_a_name_of_their_own_are_renamed() {
         let renamed = |image: &str| {
-            let build = Some(Build { tags: vec![image.to_owned(), "more".into()], ..Build::default() });
+            let build = Some(BuildSpec { tags: vec![image.to_owned(), "more".into()], ..BuildSpec::default() });
             let body = serde_json::json!({ "Image": image });
             let mut service =
                 LocalService { key: "web".into(), image: image.into(), build, body, ..LocalService::default() };
-            rename_image("shop", &mut service);
+            use_legacy_image_name("shop", &mut service);
             (service.build.map(|build| build.tags.join(" ")).unwrap_or_default(), service.body["Image"].to_string())
         };
         assert_eq!(renamed("shop-web"), ("shop_web more".into(), "\"shop_web\"".into()));

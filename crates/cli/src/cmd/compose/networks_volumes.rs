@@ -1,12 +1,12 @@
 //! Creates a project's networks and volumes, and recreates those whose definition has changed.
 
-use super::objects::{self, ObjectAction};
+use super::container_plan::{ContainerStep, NetworkPlan, ServiceSteps};
+use super::container_requests::with_error_context;
+use super::network_volume_plan::{self, NetworkOrVolumeAction};
 use super::observed_state::ProjectContainer;
-use super::plan::{NetworkPlan, ServiceSteps, Step};
-use super::requests::with_error_context;
-use super::{Context, body, hashes, labels, progress, shutdown};
-use crate::client::{encode_segment, query};
-use crate::{Failure, Outcome};
+use super::{ProjectContext, config_hash, create_request, labels, progress, shutdown};
+use crate::client::{build_query_string, encode_path_segment};
+use crate::{CommandError, CommandResult};
 use serde_json::{Value, json};
 use skep_api_types::network::Network;
 use skep_api_types::volume::VolumeList;
@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 /// The networks and volumes that the selected services use, each with the action planned for it.
-pub(super) struct PlannedObjects<'a> {
-    networks: Vec<Object<'a, LocalNetwork>>,
-    volumes: Vec<Object<'a, LocalVolume>>,
+pub(super) struct NetworkAndVolumePlan<'a> {
+    networks: Vec<PlannedNetworkOrVolume<'a, LocalNetwork>>,
+    volumes: Vec<PlannedNetworkOrVolume<'a, LocalVolume>>,
     /// Existing networks that are obsolete because the compose files now give them a different name.
     outdated: Vec<RenamedNetwork>,
 }
@@ -30,37 +30,41 @@ struct RenamedNetwork {
     present: String,
 }
 
-struct Object<'a, T> {
+struct PlannedNetworkOrVolume<'a, T> {
     spec: &'a T,
-    fate: ObjectAction,
+    fate: NetworkOrVolumeAction,
     /// The hash of the network's or volume's definition in the compose files, used to detect changes.
     hash: String,
     /// The ID of the existing network or volume, or empty if it does not exist.
     id: String,
 }
 
-impl PlannedObjects<'_> {
+impl NetworkAndVolumePlan<'_> {
     /// Returns whether the network `name` will be kept, created, recreated or renamed. Returns `None` if it is not in
     /// this plan, or is kept but has no known ID.
-    pub(super) fn net(&self, name: &str) -> Option<NetworkPlan> {
+    pub(super) fn network_plan(&self, name: &str) -> Option<NetworkPlan> {
         let found = self.networks.iter().find(|one| one.spec.name == name)?;
         match found.fate {
-            ObjectAction::Changed => Some(NetworkPlan::Renewed),
-            ObjectAction::Made => {
+            NetworkOrVolumeAction::Changed => Some(NetworkPlan::Renewed),
+            NetworkOrVolumeAction::Made => {
                 let previous = self.outdated.iter().find(|one| one.present == name);
                 Some(previous.map_or(NetworkPlan::Missing, |previous| NetworkPlan::Renamed(previous.name.clone())))
             }
-            ObjectAction::Stays if found.id.is_empty() => None,
-            ObjectAction::Stays => Some(NetworkPlan::Present(found.id.clone())),
+            NetworkOrVolumeAction::Stays if found.id.is_empty() => None,
+            NetworkOrVolumeAction::Stays => Some(NetworkPlan::Present(found.id.clone())),
         }
     }
 
-    pub(super) fn renewed_volumes(&self) -> BTreeSet<String> {
-        self.volumes.iter().filter(|one| one.fate == ObjectAction::Changed).map(|one| one.spec.name.clone()).collect()
+    pub(super) fn volumes_to_recreate(&self) -> BTreeSet<String> {
+        self.volumes
+            .iter()
+            .filter(|one| one.fate == NetworkOrVolumeAction::Changed)
+            .map(|one| one.spec.name.clone())
+            .collect()
     }
 
     /// Yields the kind, name and planned action of each network and volume.
-    pub(super) fn planned_actions(&self) -> impl Iterator<Item = (&'static str, String, ObjectAction)> {
+    pub(super) fn planned_actions(&self) -> impl Iterator<Item = (&'static str, String, NetworkOrVolumeAction)> {
         let networks = self.networks.iter().map(|one| ("Network", one.spec.name.clone(), one.fate));
         networks.chain(self.volumes.iter().map(|one| ("Volume", one.spec.name.clone(), one.fate)))
     }
@@ -73,66 +77,79 @@ impl PlannedObjects<'_> {
 ///
 /// # Errors
 /// An external object is missing, or the daemon returns an error.
-pub(super) async fn plan_objects<'a>(
-    context: &'a Context<'_>,
+pub(super) async fn plan_networks_and_volumes<'a>(
+    context: &'a ProjectContext<'_>,
     seen: &[ProjectContainer],
     chosen: &BTreeSet<String>,
     yes: bool,
-) -> Outcome<PlannedObjects<'a>> {
+) -> CommandResult<NetworkAndVolumePlan<'a>> {
     let services = context.services().iter().filter(|service| chosen.contains(&service.key));
-    let mut objects = compare_objects(context, &services.collect::<Vec<_>>()).await?;
-    keep_protected_objects(context, &mut objects, seen, chosen, yes).await?;
+    let mut objects = compare_networks_and_volumes(context, &services.collect::<Vec<_>>()).await?;
+    cancel_unsafe_recreations(context, &mut objects, seen, chosen, yes).await?;
     Ok(objects)
 }
 
 /// Compares the existing networks and volumes with their definitions in the compose files. Only those that `services`
 /// use are compared, because the others may be invalid or not exist yet.
-async fn compare_objects<'a>(context: &'a Context<'_>, services: &[&LocalService]) -> Outcome<PlannedObjects<'a>> {
+async fn compare_networks_and_volumes<'a>(
+    context: &'a ProjectContext<'_>,
+    services: &[&LocalService],
+) -> CommandResult<NetworkAndVolumePlan<'a>> {
     let is_used = |spec: &&LocalNetwork| {
         services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&spec.name).is_some())
     };
-    let mounted: BTreeSet<String> =
-        services.iter().flat_map(|service| body::named_volumes(&service.body)).map(|(name, _)| name).collect();
-    let files = context.files()?;
-    let definitions = files.project.to_local_json();
-    let present: Vec<Network> = context.client.get_as("/networks").await?;
+    let mounted: BTreeSet<String> = services
+        .iter()
+        .flat_map(|service| create_request::named_volumes(&service.body))
+        .map(|(name, _)| name)
+        .collect();
+    let files = context.compose_files()?;
+    let definitions = files.project.to_compose_config_json();
+    let present: Vec<Network> = context.client.get_decoded("/networks").await?;
     let mut networks = Vec::new();
     let mut outdated = Vec::new();
     for spec in files.local.networks.iter().filter(is_used) {
         let found = present.iter().find(|one| one.name == spec.name);
         let definition = &definitions["networks"][&spec.key];
-        let fate = objects::network(spec, definition, found)?;
+        let fate = network_volume_plan::choose_network_action(spec, definition, found)?;
         let id = found.map(|found| found.id.clone()).unwrap_or_default();
         let renamed = present.iter().filter(|one| {
-            let label = |name: &str| objects::label(one.labels.as_ref(), name);
-            one.name != spec.name && label(labels::PROJECT) == context.name() && label(labels::NETWORK) == spec.key
+            let label = |name: &str| network_volume_plan::label_or_empty(one.labels.as_ref(), name);
+            one.name != spec.name
+                && label(labels::PROJECT) == context.project_name()
+                && label(labels::NETWORK) == spec.key
         });
         outdated.extend(renamed.map(|one| RenamedNetwork {
             id: one.id.clone(),
             name: one.name.clone(),
             present: spec.name.clone(),
         }));
-        networks.push(Object { spec, fate, hash: hashes::network(definition), id });
+        networks.push(PlannedNetworkOrVolume { spec, fate, hash: config_hash::hash_network(definition), id });
         if let Some(found) = found.filter(|_| spec.body.is_some()) {
-            warn_if_foreign("network", &spec.name, found.labels.as_ref(), context.name());
+            warn_if_not_project_owned("network", &spec.name, found.labels.as_ref(), context.project_name());
         }
     }
-    let present: VolumeList = context.client.get_as("/volumes").await?;
+    let present: VolumeList = context.client.get_decoded("/volumes").await?;
     let mut volumes = Vec::new();
     for spec in files.local.volumes.iter().filter(|spec| mounted.contains(&spec.name)) {
         let found = present.volumes.iter().find(|one| one.name == spec.name);
         let definition = &definitions["volumes"][&spec.key];
-        let fate = objects::volume(spec, definition, found)?;
-        volumes.push(Object { spec, fate, hash: hashes::volume(definition), id: String::new() });
+        let fate = network_volume_plan::choose_volume_action(spec, definition, found)?;
+        volumes.push(PlannedNetworkOrVolume {
+            spec,
+            fate,
+            hash: config_hash::hash_volume(definition),
+            id: String::new(),
+        });
         if let Some(found) = found.filter(|_| spec.body.is_some()) {
-            warn_if_foreign("volume", &spec.name, found.labels.as_ref(), context.name());
+            warn_if_not_project_owned("volume", &spec.name, found.labels.as_ref(), context.project_name());
         }
     }
-    Ok(PlannedObjects { networks, volumes, outdated })
+    Ok(NetworkAndVolumePlan { networks, volumes, outdated })
 }
 
-fn warn_if_foreign(kind: &str, name: &str, found_labels: Option<&BTreeMap<String, String>>, project: &str) {
-    let owner = objects::label(found_labels, labels::PROJECT);
+fn warn_if_not_project_owned(kind: &str, name: &str, found_labels: Option<&BTreeMap<String, String>>, project: &str) {
+    let owner = network_volume_plan::label_or_empty(found_labels, labels::PROJECT);
     if owner.is_empty() {
         progress::print_message(&format!(
             "WARNING: {kind} \"{name}\" was not created by compose. Use `external: true` to use an existing {kind}"
@@ -146,39 +163,40 @@ fn warn_if_foreign(kind: &str, name: &str, found_labels: Option<&BTreeMap<String
 
 /// Changes the plan so that a network or volume is not recreated if containers outside the `chosen` services use it, or
 /// if the user declines to lose the volume's data.
-async fn keep_protected_objects(
-    context: &Context<'_>,
-    objects: &mut PlannedObjects<'_>,
+async fn cancel_unsafe_recreations(
+    context: &ProjectContext<'_>,
+    objects: &mut NetworkAndVolumePlan<'_>,
     seen: &[ProjectContainer],
     chosen: &BTreeSet<String>,
     yes: bool,
-) -> Outcome {
-    if objects.planned_actions().all(|(.., fate)| fate != ObjectAction::Changed) {
+) -> CommandResult {
+    if objects.planned_actions().all(|(.., fate)| fate != NetworkOrVolumeAction::Changed) {
         return Ok(());
     }
     let ours: BTreeSet<&String> =
         seen.iter().filter(|one| !one.one_off && chosen.contains(&one.service)).map(|one| &one.id).collect();
-    let rows: Vec<_> = context.client.get_as(&format!("/containers/json{}", query(&[("all", "1")]))).await?;
+    let rows: Vec<_> =
+        context.client.get_decoded(&format!("/containers/json{}", build_query_string(&[("all", "1")]))).await?;
     let others: Vec<ProjectContainer> =
-        super::observed_state::parse_list(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
+        super::observed_state::parse_container_list(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
     let users = |uses: &dyn Fn(&ProjectContainer) -> bool| {
         others.iter().filter(|one| uses(one)).map(|one| one.name.clone()).collect::<Vec<_>>().join(", ")
     };
-    for one in objects.networks.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
+    for one in objects.networks.iter_mut().filter(|one| one.fate == NetworkOrVolumeAction::Changed) {
         let users = users(&|other| other.networks.contains_key(&one.spec.name));
         if !users.is_empty() {
-            one.fate = ObjectAction::Stays;
+            one.fate = NetworkOrVolumeAction::Stays;
             warn_still_in_use("network", &one.spec.name, &users);
         }
     }
-    for one in objects.volumes.iter_mut().filter(|one| one.fate == ObjectAction::Changed) {
+    for one in objects.volumes.iter_mut().filter(|one| one.fate == NetworkOrVolumeAction::Changed) {
         let name = &one.spec.name;
         let users = users(&|other| other.volumes.iter().any(|(volume, _)| volume == name));
         if !users.is_empty() {
-            one.fate = ObjectAction::Stays;
+            one.fate = NetworkOrVolumeAction::Stays;
             warn_still_in_use("volume", name, &users);
         } else if !yes && (context.is_dry_run() || !confirm_recreate_volume(name)) {
-            one.fate = ObjectAction::Stays;
+            one.fate = NetworkOrVolumeAction::Stays;
         }
     }
     Ok(())
@@ -192,7 +210,7 @@ fn warn_still_in_use(kind: &str, name: &str, users: &str) {
 
 /// Asks the user whether a volume may be recreated, losing its data. No answer means no.
 fn confirm_recreate_volume(name: &str) -> bool {
-    progress::pause();
+    progress::end_live_display();
     eprint!(
         "Volume \"{name}\" exists but doesn't match configuration in compose file. Recreate (data will be lost)? [y/N] "
     );
@@ -216,62 +234,62 @@ pub(super) type RemovedContainers = BTreeMap<String, Value>;
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(super) async fn create_objects(
-    context: &Context<'_>,
-    objects: &PlannedObjects<'_>,
+pub(super) async fn create_networks_and_volumes(
+    context: &ProjectContext<'_>,
+    objects: &NetworkAndVolumePlan<'_>,
     works: &[ServiceSteps],
     seen: &[ProjectContainer],
     timeout: Option<i64>,
-) -> Outcome<RemovedContainers> {
+) -> CommandResult<RemovedContainers> {
     let steps = || works.iter().flat_map(|work| &work.steps);
     let restarts =
-        |one: &ProjectContainer| steps().any(|step| matches!(step, Step::Restart { id, .. } if *id == one.id));
-    let networks: Vec<&Object<'_, LocalNetwork>> =
-        objects.networks.iter().filter(|one| one.fate == ObjectAction::Changed).collect();
-    let volumes = objects.renewed_volumes();
+        |one: &ProjectContainer| steps().any(|step| matches!(step, ContainerStep::Restart { id, .. } if *id == one.id));
+    let networks: Vec<&PlannedNetworkOrVolume<'_, LocalNetwork>> =
+        objects.networks.iter().filter(|one| one.fate == NetworkOrVolumeAction::Changed).collect();
+    let volumes = objects.volumes_to_recreate();
     let connected =
         |one: &ProjectContainer| networks.iter().any(|network| one.networks.contains_key(&network.spec.name));
     let mounts = |one: &ProjectContainer| one.volumes.iter().any(|(name, _)| volumes.contains(name));
     let down: Vec<ProjectContainer> =
         seen.iter().filter(|one| restarts(one) || connected(one) || mounts(one)).cloned().collect();
-    shutdown::stop_all(context, &down, timeout).await?;
+    shutdown::stop_containers(context, &down, timeout).await?;
     let mut previous = RemovedContainers::new();
     for one in down.iter().filter(|one| mounts(one)) {
         previous.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
-        super::requests::remove(context.client, &one.id, &one.name, false).await?;
+        super::container_requests::remove_container(context.client, &one.id, &one.name, false).await?;
     }
     for network in networks {
         let stays = |one: &&ProjectContainer| {
             !steps()
-                .any(|step| matches!(step, Step::Replace { old: id, .. } | Step::Remove { id, .. } if *id == one.id))
+                .any(|step| matches!(step, ContainerStep::Replace { old: id, .. } | ContainerStep::Remove { id, .. } if *id == one.id))
         };
         let name = &network.spec.name;
         let containers: Vec<&ProjectContainer> =
             down.iter().filter(|one| one.networks.contains_key(name) && !previous.contains_key(&one.id)).collect();
         for one in &containers {
-            disconnect(context, name, one).await?;
+            disconnect_container(context, name, one).await?;
         }
-        let removed = context.client.delete(&format!("/networks/{}", encode_segment(&network.id))).await;
+        let removed = context.client.delete(&format!("/networks/{}", encode_path_segment(&network.id))).await;
         with_error_context(removed, || format!("failed to remove network {name}, whose definition has changed"))?;
         create_network(context, network).await?;
         for one in containers.into_iter().filter(stays) {
-            connect(context, name, one).await?;
+            connect_container(context, name, one).await?;
         }
     }
-    for volume in objects.volumes.iter().filter(|one| one.fate != ObjectAction::Stays) {
+    for volume in objects.volumes.iter().filter(|one| one.fate != NetworkOrVolumeAction::Stays) {
         let name = &volume.spec.name;
-        if volume.fate == ObjectAction::Changed {
-            let removed = context.client.delete(&format!("/volumes/{}", encode_segment(name))).await;
+        if volume.fate == NetworkOrVolumeAction::Changed {
+            let removed = context.client.delete(&format!("/volumes/{}", encode_path_segment(name))).await;
             with_error_context(removed, || format!("failed to remove volume {name}, whose definition has changed"))?;
         }
         create_volume(context, volume).await?;
     }
-    for network in objects.networks.iter().filter(|one| one.fate == ObjectAction::Made) {
+    for network in objects.networks.iter().filter(|one| one.fate == NetworkOrVolumeAction::Made) {
         create_network(context, network).await?;
-        let Some(NetworkPlan::Renamed(old)) = objects.net(&network.spec.name) else { continue };
+        let Some(NetworkPlan::Renamed(old)) = objects.network_plan(&network.spec.name) else { continue };
         for one in down.iter().filter(|one| restarts(one) && one.networks.contains_key(&old)) {
-            disconnect(context, &old, one).await?;
-            connect(context, &network.spec.name, one).await?;
+            disconnect_container(context, &old, one).await?;
+            connect_container(context, &network.spec.name, one).await?;
         }
     }
     Ok(previous)
@@ -281,12 +299,15 @@ pub(super) async fn create_objects(
 ///
 /// # Errors
 /// The daemon is unreachable.
-pub(super) async fn remove_renamed_networks(context: &Context<'_>, objects: &PlannedObjects<'_>) -> Outcome {
+pub(super) async fn remove_renamed_networks(
+    context: &ProjectContext<'_>,
+    objects: &NetworkAndVolumePlan<'_>,
+) -> CommandResult {
     for RenamedNetwork { id, name, .. } in &objects.outdated {
-        match context.client.delete(&format!("/networks/{}", encode_segment(id))).await {
+        match context.client.delete(&format!("/networks/{}", encode_path_segment(id))).await {
             Ok(_) => progress::report_status("Network", name, "Removed"),
             // As in `down`, keep a network that is still in use.
-            Err(Failure::Api(_)) => {}
+            Err(CommandError::Api(_)) => {}
             Err(failure) => return Err(failure),
         }
     }
@@ -297,32 +318,35 @@ pub(super) async fn remove_renamed_networks(context: &Context<'_>, objects: &Pla
 ///
 /// # Errors
 /// An external object is missing, or the daemon returns an error.
-pub(super) async fn create_missing_objects(context: &Context<'_>, service: &LocalService) -> Outcome {
-    let objects = compare_objects(context, &[service]).await?;
-    for network in objects.networks.iter().filter(|one| one.fate == ObjectAction::Made) {
+pub(super) async fn create_missing_objects(context: &ProjectContext<'_>, service: &LocalService) -> CommandResult {
+    let objects = compare_networks_and_volumes(context, &[service]).await?;
+    for network in objects.networks.iter().filter(|one| one.fate == NetworkOrVolumeAction::Made) {
         create_network(context, network).await?;
     }
-    for volume in objects.volumes.iter().filter(|one| one.fate == ObjectAction::Made) {
+    for volume in objects.volumes.iter().filter(|one| one.fate == NetworkOrVolumeAction::Made) {
         create_volume(context, volume).await?;
     }
     Ok(())
 }
 
-async fn disconnect(context: &Context<'_>, network: &str, one: &ProjectContainer) -> Outcome {
+async fn disconnect_container(context: &ProjectContext<'_>, network: &str, one: &ProjectContainer) -> CommandResult {
     let body = json!({"Container": one.id, "Force": true});
-    context.client.post(&format!("/networks/{}/disconnect", encode_segment(network)), body).await.map(drop)
+    context.client.post(&format!("/networks/{}/disconnect", encode_path_segment(network)), body).await.map(drop)
 }
 
 /// Connects a container to a network with the endpoint settings from the compose files.
-async fn connect(context: &Context<'_>, network: &str, one: &ProjectContainer) -> Outcome {
+async fn connect_container(context: &ProjectContext<'_>, network: &str, one: &ProjectContainer) -> CommandResult {
     let endpoints = context.service(&one.service).map(|service| &service.body["NetworkingConfig"]["EndpointsConfig"]);
     let endpoint = endpoints.map(|endpoints| endpoints[network].clone()).unwrap_or_default();
     let body = json!({"Container": one.id, "EndpointConfig": endpoint});
-    let connected = context.client.post(&format!("/networks/{}/connect", encode_segment(network)), body).await;
+    let connected = context.client.post(&format!("/networks/{}/connect", encode_path_segment(network)), body).await;
     with_error_context(connected, || format!("failed to attach container {} to network {network}", one.name)).map(drop)
 }
 
-async fn create_network(context: &Context<'_>, network: &Object<'_, LocalNetwork>) -> Outcome {
+async fn create_network(
+    context: &ProjectContext<'_>,
+    network: &PlannedNetworkOrVolume<'_, LocalNetwork>,
+) -> CommandResult {
     let (Some(body), name) = (&network.spec.body, &network.spec.name) else { return Ok(()) };
     progress::report_status("Network", name, "Creating");
     let mut body = body.clone();
@@ -335,7 +359,10 @@ async fn create_network(context: &Context<'_>, network: &Object<'_, LocalNetwork
     Ok(())
 }
 
-async fn create_volume(context: &Context<'_>, volume: &Object<'_, LocalVolume>) -> Outcome {
+async fn create_volume(
+    context: &ProjectContext<'_>,
+    volume: &PlannedNetworkOrVolume<'_, LocalVolume>,
+) -> CommandResult {
     let (Some(body), name) = (&volume.spec.body, &volume.spec.name) else { return Ok(()) };
     let shown = format!("\"{name}\"");
     progress::report_status("Volume", &shown, "Creating");
@@ -347,9 +374,14 @@ async fn create_volume(context: &Context<'_>, volume: &Object<'_, LocalVolume>) 
     Ok(())
 }
 
-fn ownership_labels(context: &Context<'_>, kind: &'static str, key: &str, hash: &str) -> [(&'static str, String); 4] {
+fn ownership_labels(
+    context: &ProjectContext<'_>,
+    kind: &'static str,
+    key: &str,
+    hash: &str,
+) -> [(&'static str, String); 4] {
     [
-        (labels::PROJECT, context.name().to_owned()),
+        (labels::PROJECT, context.project_name().to_owned()),
         (kind, key.to_owned()),
         (labels::HASH, hash.to_owned()),
         (labels::VERSION, env!("CARGO_PKG_VERSION").to_owned()),

@@ -1,8 +1,8 @@
 //! A project's observed state: its containers, as the daemon lists them.
 
-use super::{labels, sharing};
-use crate::client::{encode_segment, query};
-use crate::{Client, Failure, Outcome};
+use super::{labels, shared_namespaces};
+use crate::client::{build_query_string, encode_path_segment};
+use crate::{Client, CommandError, CommandResult};
 use serde_json::{Value, json};
 use skep_api_types::container::ContainerSummary;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ pub(super) struct ProjectContainer {
     pub(super) networks: BTreeMap<String, String>,
     /// The name and target path of each mounted volume.
     pub(super) volumes: Vec<(String, String)>,
-    /// IDs of the containers whose namespaces or volumes this one uses. Filled in by [`inspect_sharing`].
+    /// IDs of the containers whose namespaces or volumes this one uses. Filled in by [`load_shared_container_ids`].
     pub(super) shares: BTreeSet<String>,
     pub(super) shares_missing_container: bool,
     /// The container's entry in the response of `GET /containers/json`.
@@ -41,11 +41,12 @@ impl ProjectContainer {
 }
 
 /// Lists all containers of a project, including stopped ones, sorted by service and number.
-pub(super) async fn containers(client: &Client, project: &str) -> Outcome<Vec<ProjectContainer>> {
+pub(super) async fn list_project_containers(client: &Client, project: &str) -> CommandResult<Vec<ProjectContainer>> {
     let filters = json!({"label": [format!("{}={project}", labels::PROJECT)]}).to_string();
-    let rows: Vec<ContainerSummary> =
-        client.get_as(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
-    Ok(parse_list(&rows))
+    let rows: Vec<ContainerSummary> = client
+        .get_decoded(&format!("/containers/json{}", build_query_string(&[("all", "1"), ("filters", &filters)])))
+        .await?;
+    Ok(parse_container_list(&rows))
 }
 
 /// For each container in `seen` that belongs to one of `services`, records the other containers whose namespaces or
@@ -53,18 +54,18 @@ pub(super) async fn containers(client: &Client, project: &str) -> Outcome<Vec<Pr
 ///
 /// # Errors
 /// The daemon returns an error other than "not found".
-pub(super) async fn inspect_sharing(
+pub(super) async fn load_shared_container_ids(
     client: &Client,
     seen: &mut [ProjectContainer],
     services: &BTreeSet<String>,
-) -> Outcome {
+) -> CommandResult {
     let known: BTreeSet<String> = seen.iter().map(|one| one.id.clone()).collect();
     for one in seen.iter_mut().filter(|one| services.contains(&one.service)) {
-        let Some(whole) = inspect(client, &one.id).await? else { continue };
-        for reference in sharing::shared_containers(&whole) {
+        let Some(whole) = inspect_container(client, &one.id).await? else { continue };
+        for reference in shared_namespaces::referenced_containers(&whole) {
             if !known.contains(&reference) {
                 // A container of another project, referenced by ID or name.
-                one.shares_missing_container |= inspect(client, &reference).await?.is_none();
+                one.shares_missing_container |= inspect_container(client, &reference).await?.is_none();
             }
             one.shares.insert(reference);
         }
@@ -72,15 +73,15 @@ pub(super) async fn inspect_sharing(
     Ok(())
 }
 
-async fn inspect(client: &Client, id: &str) -> Outcome<Option<Value>> {
-    match client.get(&format!("/containers/{}/json", encode_segment(id))).await {
+async fn inspect_container(client: &Client, id: &str) -> CommandResult<Option<Value>> {
+    match client.get(&format!("/containers/{}/json", encode_path_segment(id))).await {
         Ok(found) => Ok(Some(found)),
-        Err(Failure::Api(error)) if error.status == 404 => Ok(None),
+        Err(CommandError::Api(error)) if error.status == 404 => Ok(None),
         Err(failure) => Err(failure),
     }
 }
 
-pub(super) fn parse_list(rows: &[ContainerSummary]) -> Vec<ProjectContainer> {
+pub(super) fn parse_container_list(rows: &[ContainerSummary]) -> Vec<ProjectContainer> {
     let mut all: Vec<ProjectContainer> = rows.iter().map(parse_container).collect();
     all.sort_by(|a, b| (&a.service, a.one_off, a.number, &a.name).cmp(&(&b.service, b.one_off, b.number, &b.name)));
     all
@@ -116,13 +117,13 @@ fn parse_networks(row: &ContainerSummary) -> BTreeMap<String, String> {
 
 fn parse_volumes(row: &ContainerSummary) -> Vec<(String, String)> {
     let mounts = row.mounts.iter().filter(|mount| mount.kind == "volume");
-    mounts.map(|mount| (mount.name.clone(), sharing::normalize_path(&mount.destination))).collect()
+    mounts.map(|mount| (mount.name.clone(), shared_namespaces::normalize_path(&mount.destination))).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
 
     #[test]
     fn rows_of_either_tool_are_read() {
@@ -131,7 +132,7 @@ mod tests {
                 "Labels": {labels::SERVICE: "web", labels::NUMBER: number, labels::ONE_OFF: one_off,
                     labels::DEPENDS_ON: "db:service_started:false"}})
         };
-        let seen = parse_list(&typed::<Vec<ContainerSummary>>(json!([
+        let seen = parse_container_list(&decode_test_json::<Vec<ContainerSummary>>(json!([
             row("p-web-run-1", "1", "True"),
             row("p_web_10", "10", "False"),
             row("p-web-2", "2", "")

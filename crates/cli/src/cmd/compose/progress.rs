@@ -16,8 +16,13 @@ const TICK: Duration = Duration::from_millis(100);
 const DRY_RUN: &str = " DRY-RUN MODE - ";
 
 /// The process-wide progress state, so that callers need not pass a reporter around.
-static REPORT: Mutex<Reporter> =
-    Mutex::new(Reporter { kind: OutputMode::Plain, colors: ColorMode::Auto, verb: "", is_dry: false, live: None });
+static REPORT: Mutex<ProgressReporter> = Mutex::new(ProgressReporter {
+    kind: OutputMode::Plain,
+    colors: ColorMode::Auto,
+    verb: "",
+    is_dry: false,
+    live: None,
+});
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OutputMode {
@@ -34,7 +39,7 @@ enum ColorMode {
     Never,
 }
 
-struct Reporter {
+struct ProgressReporter {
     kind: OutputMode,
     colors: ColorMode,
     verb: &'static str,
@@ -47,10 +52,14 @@ struct Reporter {
 ///
 /// # Errors
 /// The `--ansi` or `--progress` value is invalid.
-pub(super) fn init(manner: &OutputFlags, verb: &'static str, variables: &BTreeMap<String, String>) -> Result<()> {
+pub(super) fn init_reporter(
+    manner: &OutputFlags,
+    verb: &'static str,
+    variables: &BTreeMap<String, String>,
+) -> Result<()> {
     let is_terminal = std::io::stderr().is_terminal();
     let mut report = lock_reporter();
-    report.colors = choose_colors(manner, variables)?;
+    report.colors = choose_color_mode(manner, variables)?;
     report.kind = choose_output_mode(manner, variables, is_terminal && report.colors != ColorMode::Never)?;
     report.verb = verb;
     report.is_dry = manner.dry_run;
@@ -61,7 +70,7 @@ fn flag_or_env<'a>(flag: &'a str, variables: &'a BTreeMap<String, String>, name:
     if flag.is_empty() { variables.get(name).map(String::as_str).unwrap_or_default() } else { flag }
 }
 
-fn choose_colors(manner: &OutputFlags, variables: &BTreeMap<String, String>) -> Result<ColorMode> {
+fn choose_color_mode(manner: &OutputFlags, variables: &BTreeMap<String, String>) -> Result<ColorMode> {
     match flag_or_env(&manner.ansi, variables, "COMPOSE_ANSI") {
         _ if manner.no_ansi => Ok(ColorMode::Never),
         "" | "auto" => Ok(ColorMode::Auto),
@@ -113,19 +122,22 @@ pub(super) fn report_status(object: &str, name: &str, what: &str) {
         OutputMode::Plain => eprintln!("{dry} {object} {name}  {what}"),
         OutputMode::Json => eprintln!(
             "{}",
-            json!({"id": format!("{object} {name}"), "status": parse_phase(what).word(), "text": what, "dry-run": report.is_dry})
+            json!({"id": format!("{object} {name}"), "status": parse_phase(what).as_str(), "text": what, "dry-run": report.is_dry})
         ),
         OutputMode::Tty => {
             let verb = report.verb;
-            report.live.get_or_insert_with(|| LiveDisplay::new(verb)).show(&format!("{dry}{object} {name}"), what);
+            report
+                .live
+                .get_or_insert_with(|| LiveDisplay::new(verb))
+                .show_status(&format!("{dry}{object} {name}"), what);
         }
     }
 }
 
 /// Prints an object's status after ending the display that updates in place. Call this before an operation that prints
 /// its own progress to the terminal.
-pub(super) fn report_before_output(object: &str, name: &str, what: &str) {
-    pause();
+pub(super) fn end_live_display_and_report(object: &str, name: &str, what: &str) {
+    end_live_display();
     let is_terminal = lock_reporter().kind == OutputMode::Tty;
     if is_terminal {
         eprintln!("{} {object} {name}  {what}", if lock_reporter().is_dry { DRY_RUN } else { "" });
@@ -146,25 +158,25 @@ pub(super) fn print_message(text: &str) {
 }
 
 /// Ends the live display, leaving its lines on screen, so that other output can follow.
-pub(super) fn pause() {
+pub(super) fn end_live_display() {
     if let Some(live) = lock_reporter().live.take() {
-        live.end();
+        live.finish();
     }
 }
 
-fn lock_reporter() -> MutexGuard<'static, Reporter> {
+fn lock_reporter() -> MutexGuard<'static, ProgressReporter> {
     REPORT.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
+enum ProgressPhase {
     Working,
     Done,
     Failed,
 }
 
-impl Phase {
-    fn word(self) -> &'static str {
+impl ProgressPhase {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Working => "Working",
             Self::Done => "Done",
@@ -172,7 +184,7 @@ impl Phase {
         }
     }
 
-    fn sign(self) -> &'static str {
+    fn symbol(self) -> &'static str {
         match self {
             Self::Working => "",
             Self::Done => "✔",
@@ -190,13 +202,13 @@ impl Phase {
 }
 
 /// Maps a status word, such as `Starting` or `Started`, to its progress phase.
-fn parse_phase(what: &str) -> Phase {
+fn parse_phase(what: &str) -> ProgressPhase {
     match what {
-        "Error" => Phase::Failed,
-        "Running" => Phase::Done,
-        "Recreate" => Phase::Working,
-        what if what.ends_with("ing") => Phase::Working,
-        _ => Phase::Done,
+        "Error" => ProgressPhase::Failed,
+        "Running" => ProgressPhase::Done,
+        "Recreate" => ProgressPhase::Working,
+        what if what.ends_with("ing") => ProgressPhase::Working,
+        _ => ProgressPhase::Done,
     }
 }
 
@@ -205,14 +217,14 @@ struct LiveDisplay {
     bars: MultiProgress,
     verb: &'static str,
     title: ProgressBar,
-    objects: BTreeMap<String, Line>,
+    objects: BTreeMap<String, ProgressLine>,
     /// The width of the longest object name, in characters.
     width: usize,
 }
 
-struct Line {
+struct ProgressLine {
     bar: ProgressBar,
-    phase: Phase,
+    phase: ProgressPhase,
     what: String,
 }
 
@@ -226,43 +238,43 @@ impl LiveDisplay {
         Self { bars, verb, title, objects: BTreeMap::new(), width: 0 }
     }
 
-    fn show(&mut self, object: &str, what: &str) {
+    fn show_status(&mut self, object: &str, what: &str) {
         let phase = parse_phase(what);
         let line = self.objects.entry(object.to_owned()).or_insert_with(|| {
             let bar = self.bars.add(ProgressBar::new_spinner());
-            Line { bar, phase: Phase::Done, what: String::new() }
+            ProgressLine { bar, phase: ProgressPhase::Done, what: String::new() }
         });
         let before = std::mem::replace(&mut line.phase, phase);
         what.clone_into(&mut line.what);
         let painted = |text: &str| Style::new().for_stderr().fg(phase.color()).apply_to(text).to_string();
-        if phase != Phase::Working {
+        if phase != ProgressPhase::Working {
             line.bar.disable_steady_tick();
             let took = format!("{:.1}s", line.bar.elapsed().as_secs_f64());
-            line.bar.set_style(progress_style(&format!(" {} {{wide_msg}} {took}", painted(phase.sign()))));
-        } else if before != Phase::Working {
+            line.bar.set_style(progress_style(&format!(" {} {{wide_msg}} {took}", painted(phase.symbol()))));
+        } else if before != ProgressPhase::Working {
             line.bar.set_style(progress_style(&format!(" {} {{wide_msg}} {{took}}", painted("{spinner}"))));
             line.bar.enable_steady_tick(TICK);
         }
         let width = self.width.max(object.chars().count());
         if width > self.width {
             self.width = width;
-            self.objects.iter().for_each(|(object, line)| line.write(object, width));
+            self.objects.iter().for_each(|(object, line)| line.redraw(object, width));
         } else if let Some(line) = self.objects.get(object) {
-            line.write(object, width);
+            line.redraw(object, width);
         }
-        let done = self.objects.values().filter(|line| line.phase == Phase::Done).count();
+        let done = self.objects.values().filter(|line| line.phase == ProgressPhase::Done).count();
         self.title.set_message(format!("[+] {} {done}/{}", self.verb, self.objects.len()));
     }
 
-    fn end(self) {
+    fn finish(self) {
         for bar in std::iter::once(&self.title).chain(self.objects.values().map(|line| &line.bar)) {
             bar.abandon();
         }
     }
 }
 
-impl Line {
-    fn write(&self, object: &str, width: usize) {
+impl ProgressLine {
+    fn redraw(&self, object: &str, width: usize) {
         let what = Style::new().for_stderr().fg(self.phase.color()).apply_to(&self.what);
         self.bar.set_message(format!("{object:width$} {what}"));
     }
@@ -304,12 +316,12 @@ mod tests {
     #[test]
     fn status_words_show_the_progress_of_an_object() {
         for (what, expect) in [
-            ("Creating", Phase::Working),
-            ("Recreate", Phase::Working),
-            ("Running", Phase::Done),
-            ("Started", Phase::Done),
-            ("Skipped - No image to be pulled", Phase::Done),
-            ("Error", Phase::Failed),
+            ("Creating", ProgressPhase::Working),
+            ("Recreate", ProgressPhase::Working),
+            ("Running", ProgressPhase::Done),
+            ("Started", ProgressPhase::Done),
+            ("Skipped - No image to be pulled", ProgressPhase::Done),
+            ("Error", ProgressPhase::Failed),
         ] {
             assert_eq!(parse_phase(what), expect, "{what}");
         }
@@ -319,7 +331,7 @@ mod tests {
     fn colours_are_a_matter_of_ansi() {
         let of = |ansi: &str, no_ansi| {
             let manner = OutputFlags { ansi: ansi.into(), no_ansi, ..OutputFlags::default() };
-            choose_colors(&manner, &BTreeMap::from([("COMPOSE_ANSI".to_owned(), "never".to_owned())])).ok()
+            choose_color_mode(&manner, &BTreeMap::from([("COMPOSE_ANSI".to_owned(), "never".to_owned())])).ok()
         };
         assert_eq!(
             [of("", false), of("always", false), of("always", true), of("blue", false)],

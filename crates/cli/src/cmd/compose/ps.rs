@@ -1,20 +1,20 @@
 //! `compose ps` and `compose ls`: list a project's containers, and all projects.
 
-use super::Context;
+use super::ProjectContext;
 use super::labels;
 use super::observed_state::ProjectContainer;
-use crate::cell::text;
-use crate::client::query;
+use crate::client::build_query_string;
 use crate::cmd::container;
-use crate::flags::compose::{Ls, Ps};
-use crate::format::Listing;
-use crate::{Client, Outcome, raw_format};
+use crate::flags::compose::{LsFlags, PsFlags};
+use crate::format::PrintableList;
+use crate::table_cell::format_cell;
+use crate::{Client, CommandResult, raw_format};
 use anyhow::anyhow;
 use serde_json::{Value, json};
-use skep_api_types::container::{ContainerSummary, Port};
+use skep_api_types::container::{ContainerSummary, PortSummary};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
+pub(super) async fn list_containers(context: &ProjectContext<'_>, flags: &PsFlags) -> CommandResult {
     let mut wanted = flags.status.clone();
     if let Some(filter) = &flags.filter {
         match filter.split_once('=') {
@@ -23,7 +23,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
         }
     }
     let mut containers = if flags.names.is_empty() && flags.orphans {
-        let mut all = context.seen().await?;
+        let mut all = context.list_containers().await?;
         all.retain(|one| !one.one_off);
         all
     } else {
@@ -32,7 +32,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
     if flags.all {
         let ours =
             |one: &ProjectContainer| one.one_off && (flags.names.is_empty() || flags.names.contains(&one.service));
-        containers.extend(context.seen().await?.into_iter().filter(ours));
+        containers.extend(context.list_containers().await?.into_iter().filter(ours));
     }
     containers.retain(|one| match wanted.as_slice() {
         [] => flags.all || one.is_running(),
@@ -51,7 +51,7 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
         }
         return Ok(());
     }
-    let rows = containers.iter().map(|one| row(context.name(), one, flags.no_trunc)).collect();
+    let rows = containers.iter().map(|one| container_row(context.project_name(), one, flags.no_trunc)).collect();
     let columns = [
         ("Name", "NAME"),
         ("Image", "IMAGE"),
@@ -61,19 +61,19 @@ pub(super) async fn ps(context: &Context<'_>, flags: &Ps) -> Outcome {
         ("Status", "STATUS"),
         ("Ports", "PORTS"),
     ];
-    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
+    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
 /// Builds a container's row for `compose ps`: the columns of `skep ps` plus the compose-specific ones.
-fn row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
+fn container_row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
     let status = &one.row.status;
     let health = ["healthy", "unhealthy", "starting"]
         .into_iter()
         .find(|word| status.ends_with(&format!("({word})")) || status.ends_with(&format!("(health: {word})")));
     let code = status.strip_prefix("Exited (").and_then(|rest| rest.split(')').next()?.parse::<i64>().ok());
-    let publisher = |port: &Port| json!({"URL": port.ip, "TargetPort": port.private_port, "Protocol": port.kind, "PublishedPort": port.public_port});
+    let publisher = |port: &PortSummary| json!({"URL": port.ip, "TargetPort": port.private_port, "Protocol": port.kind, "PublishedPort": port.public_port});
     let publishers: Vec<Value> = one.row.ports.iter().map(publisher).collect();
-    let mut row = container::row(&one.row, whole);
+    let mut row = container::container_row(&one.row, whole);
     for (field, value) in [
         ("Name", one.name.clone().into()),
         ("Project", project.into()),
@@ -90,7 +90,7 @@ fn row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
 }
 
 /// `compose ls`: lists all projects that have containers.
-pub(super) async fn list_projects(client: &Client, flags: &Ls) -> Outcome {
+pub(super) async fn list_projects(client: &Client, flags: &LsFlags) -> CommandResult {
     let mut names = Vec::new();
     for filter in &flags.filter {
         match filter.split_once('=') {
@@ -99,16 +99,17 @@ pub(super) async fn list_projects(client: &Client, flags: &Ls) -> Outcome {
         }
     }
     let filters = json!({"label": [labels::PROJECT]}).to_string();
-    let containers: Vec<ContainerSummary> =
-        client.get_as(&format!("/containers/json{}", query(&[("all", "1"), ("filters", &filters)]))).await?;
+    let containers: Vec<ContainerSummary> = client
+        .get_decoded(&format!("/containers/json{}", build_query_string(&[("all", "1"), ("filters", &filters)])))
+        .await?;
     let mut rows = project_rows(&containers, flags.all);
-    rows.retain(|row| names.is_empty() || names.iter().any(|name| text(&row["Name"]).contains(name)));
+    rows.retain(|row| names.is_empty() || names.iter().any(|name| format_cell(&row["Name"]).contains(name)));
     if flags.format == "json" && !flags.quiet {
         println!("{}", Value::from(rows));
         return Ok(());
     }
     let columns = [("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
-    Listing { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
 }
 
 fn project_rows(containers: &[ContainerSummary], all: bool) -> Vec<Value> {
@@ -135,12 +136,12 @@ fn project_rows(containers: &[ContainerSummary], all: bool) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
 
     #[test]
     fn projects_are_counted_by_state() {
         let one = |project: &str, state: &str, one_off: &str| json!({"State": state, "Labels": {labels::PROJECT: project, labels::ONE_OFF: one_off, labels::CONFIG_FILES: "/c"}});
-        let containers: Vec<ContainerSummary> = typed(json!([
+        let containers: Vec<ContainerSummary> = decode_test_json(json!([
             one("a", "running", "False"),
             one("a", "exited", "False"),
             one("b", "exited", "False"),
@@ -153,10 +154,12 @@ mod tests {
 
     #[test]
     fn rows_show_health_and_exit_codes() {
-        let seen =
-            |status: &str| ProjectContainer { row: typed(json!({ "Status": status })), ..ProjectContainer::default() };
+        let seen = |status: &str| ProjectContainer {
+            row: decode_test_json(json!({ "Status": status })),
+            ..ProjectContainer::default()
+        };
         let check = |status: &str, health: &str, code: i64| {
-            let row = row("p", &seen(status), false);
+            let row = container_row("p", &seen(status), false);
             assert_eq!((&row["Health"], &row["ExitCode"]), (&json!(health), &json!(code)), "{status}");
         };
         check("Up 2 seconds (healthy)", "healthy", 0);

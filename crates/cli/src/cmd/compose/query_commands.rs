@@ -2,20 +2,22 @@
 //! export, which look up a service's container and then run the ordinary container command.
 
 use super::observed_state::ProjectContainer;
-use super::{Context, labels};
-use crate::cell::text;
-use crate::client::{encode_segment, query};
-use crate::cmd::container::{copy, resources};
+use super::{ProjectContext, labels};
+use crate::client::{build_query_string, encode_path_segment};
+use crate::cmd::container::{copy, stats_and_update};
 use crate::cmd::system::parse_time_argument;
 use crate::cmd::{self, container};
-use crate::flags::compose::{Commit, Cp, Events, Export, Images, Port, Stats, Version, Volumes};
+use crate::flags::compose::{
+    CommitFlags, CpFlags, EventsFlags, ExportFlags, ImagesFlags, PortFlags, StatsFlags, VersionFlags, VolumesFlags,
+};
 use crate::flags::{container as container_flags, container_files, container_resources as tune_flags};
-use crate::format::{Listing, table};
-use crate::{Outcome, humanize, raw_format, stream};
+use crate::format::{PrintableList, render_table};
+use crate::table_cell::format_cell;
+use crate::{CommandResult, humanize, raw_format, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Map, Value, json};
-use skep_api_types::container::Processes;
+use skep_api_types::container::TopResponse;
 use skep_api_types::volume::VolumeList;
 use skep_units::size;
 use std::collections::BTreeSet;
@@ -23,12 +25,12 @@ use std::collections::BTreeSet;
 /// The reported compose version. It starts with the docker compose version that skep matches, because scripts check it.
 const VERSION: &str = concat!("5.6.1+skep-", env!("CARGO_PKG_VERSION"));
 
-pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
+pub(super) async fn list_images(context: &ProjectContext<'_>, flags: &ImagesFlags) -> CommandResult {
     let containers = context.selected_containers(&flags.services).await?;
     let mut rows = Vec::new();
     let mut ids = BTreeSet::new();
     for one in &containers {
-        let image = context.client.get(&format!("/images/{}/json", encode_segment(&one.image_id))).await?;
+        let image = context.client.get(&format!("/images/{}/json", encode_path_segment(&one.image_id))).await?;
         ids.insert(humanize::short_id(&one.image_id));
         rows.push(image_row(&one.name, &image));
     }
@@ -43,9 +45,9 @@ pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
         return Ok(());
     }
     for row in &mut rows {
-        row["ID"] = humanize::short_id(&text(&row["ID"])).into();
+        row["ID"] = humanize::short_id(&format_cell(&row["ID"])).into();
         row["Size"] = size::format_decimal(row["Size"].as_f64().unwrap_or(0.0)).into();
-        row["Created"] = humanize::ago(&text(&row["Created"]), Utc::now()).into();
+        row["Created"] = humanize::format_time_ago(&format_cell(&row["Created"]), Utc::now()).into();
     }
     let columns = [
         ("ContainerName", "CONTAINER"),
@@ -56,14 +58,14 @@ pub(super) async fn images(context: &Context<'_>, flags: &Images) -> Outcome {
         ("Size", "SIZE"),
         ("Created", "CREATED"),
     ];
-    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
+    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
 /// Builds the unformatted `compose images` row for a container's image.
 fn image_row(container: &str, image: &Value) -> Value {
-    let named = image["RepoTags"].as_array().into_iter().flatten().map(text).next().unwrap_or_default();
+    let named = image["RepoTags"].as_array().into_iter().flatten().map(format_cell).next().unwrap_or_default();
     let (repository, tag) = named.rsplit_once(':').unwrap_or(("<none>", "<none>"));
-    let parts = ["Os", "Architecture", "Variant"].map(|field| text(&image[field]));
+    let parts = ["Os", "Architecture", "Variant"].map(|field| format_cell(&image[field]));
     let platform: Vec<&str> = parts.iter().map(String::as_str).filter(|part| !part.is_empty()).collect();
     json!({
         "ContainerName": container, "Repository": repository, "Tag": tag, "ID": image["Id"], "Size": image["Size"],
@@ -73,21 +75,21 @@ fn image_row(container: &str, image: &Value) -> Value {
 
 /// `compose top`: prints the processes of all containers in one table. The table has every column that any of the
 /// containers reports.
-pub(super) async fn top(context: &Context<'_>, named: &[String]) -> Outcome {
+pub(super) async fn list_processes(context: &ProjectContext<'_>, named: &[String]) -> CommandResult {
     let containers = context.selected_containers(named).await?;
     let mut responses = Vec::new();
     for one in containers.into_iter().filter(ProjectContainer::is_running) {
-        let response = context.client.get_as(&format!("/containers/{}/top", one.id)).await?;
+        let response = context.client.get_decoded(&format!("/containers/{}/top", one.id)).await?;
         responses.push((one, response));
     }
-    let (titles, rows) = process_table(&responses);
+    let (titles, rows) = build_process_table(&responses);
     if !rows.is_empty() {
-        print!("{}", table(&titles, &rows));
+        print!("{}", render_table(&titles, &rows));
     }
     Ok(())
 }
 
-fn process_table(responses: &[(ProjectContainer, Processes)]) -> (Vec<String>, Vec<Vec<String>>) {
+fn build_process_table(responses: &[(ProjectContainer, TopResponse)]) -> (Vec<String>, Vec<Vec<String>>) {
     let mut titles = vec!["SERVICE".to_owned(), "#".to_owned()];
     for (_, response) in responses {
         for title in &response.titles {
@@ -111,26 +113,26 @@ fn process_table(responses: &[(ProjectContainer, Processes)]) -> (Vec<String>, V
     (titles, rows)
 }
 
-pub(super) async fn port(context: &Context<'_>, flags: &Port) -> Outcome {
+pub(super) async fn print_published_port(context: &ProjectContext<'_>, flags: &PortFlags) -> CommandResult {
     if !matches!(flags.protocol.as_str(), "tcp" | "udp" | "sctp") {
         return Err(anyhow!("--protocol \"{}\" is not known: tcp or udp", flags.protocol).into());
     }
-    let one = context.one(&flags.service, flags.index).await?;
+    let one = context.find_service_container(&flags.service, flags.index).await?;
     let port = Some(format!("{}/{}", flags.private_port, flags.protocol));
-    container::port(context.client, &container_flags::Port { container: one.name, port }).await
+    container::print_port_mappings(context.client, &container_flags::PortFlags { container: one.name, port }).await
 }
 
-pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
-    let filters = json!({"type": ["container"], "label": [format!("{}={}", labels::PROJECT, context.name())]});
+pub(super) async fn stream_events(context: &ProjectContext<'_>, flags: EventsFlags) -> CommandResult {
+    let filters = json!({"type": ["container"], "label": [format!("{}={}", labels::PROJECT, context.project_name())]});
     let now = Utc::now();
-    let options = query(&[
+    let options = build_query_string(&[
         ("since", &parse_time_argument(&flags.since, now)?),
         ("until", &parse_time_argument(&flags.until, now)?),
         ("filters", &filters.to_string()),
     ]);
     let response = stream::get_stream(context.client, &format!("/events{options}")).await?;
     stream::for_each_json_line(response, |event| {
-        let shown = compose_event(&event);
+        let shown = to_compose_event(&event);
         if !flags.services.is_empty() && !flags.services.iter().any(|service| shown["service"] == service.as_str()) {
             return Ok(());
         }
@@ -145,7 +147,7 @@ pub(super) async fn events(context: &Context<'_>, flags: Events) -> Outcome {
 }
 
 /// Converts an event to docker compose's format: adds the service and drops the compose labels.
-fn compose_event(event: &Value) -> Value {
+fn to_compose_event(event: &Value) -> Value {
     let all = event["Actor"]["Attributes"].as_object().into_iter().flatten();
     let own: Map<String, Value> = all
         .filter(|(name, _)| !name.starts_with("com.docker.compose."))
@@ -160,51 +162,56 @@ fn compose_event(event: &Value) -> Value {
 
 fn format_event(shown: &Value) -> String {
     let attributes = shown["attributes"].as_object().into_iter().flatten();
-    let attributes: Vec<String> = attributes.map(|(name, value)| format!("{name}={}", text(value))).collect();
-    let word = |field: &str| text(&shown[field]);
+    let attributes: Vec<String> = attributes.map(|(name, value)| format!("{name}={}", format_cell(value))).collect();
+    let word = |field: &str| format_cell(&shown[field]);
     let time = DateTime::parse_from_rfc3339(&word("time")).map(|at| at.format("%Y-%m-%d %H:%M:%S%.6f").to_string());
     let time = time.unwrap_or_default();
     format!("{time} {} {} {} ({})", word("type"), word("action"), word("id"), attributes.join(", "))
 }
 
-pub(super) async fn stats(context: &Context<'_>, flags: Stats) -> Outcome {
+pub(super) async fn show_stats(context: &ProjectContext<'_>, flags: StatsFlags) -> CommandResult {
     let containers = context.selected_containers(&flags.services).await?;
     let shown = containers.into_iter().filter(|one| flags.all || one.is_running());
     let running: Vec<String> = shown.map(|one| one.name).collect();
     if running.is_empty() {
-        return Err(anyhow!("no running containers for project \"{}\"", context.name()).into());
+        return Err(anyhow!("no running containers for project \"{}\"", context.project_name()).into());
     }
-    let flags = tune_flags::Stats {
+    let flags = tune_flags::StatsFlags {
         all: false,
         format: flags.format,
         no_stream: flags.no_stream,
         no_trunc: flags.no_trunc,
         containers: running,
     };
-    resources::stats(context.client, &flags).await
+    stats_and_update::show_stats(context.client, &flags).await
 }
 
-pub(super) async fn commit(context: &Context<'_>, flags: Commit) -> Outcome {
-    let flags = container_files::Commit {
+pub(super) async fn commit_container(context: &ProjectContext<'_>, flags: CommitFlags) -> CommandResult {
+    let flags = container_files::CommitFlags {
         author: flags.author,
         change: flags.change,
         message: flags.message,
         pause: flags.pause,
-        container: context.one(&flags.service, flags.index).await?.id,
+        container: context.find_service_container(&flags.service, flags.index).await?.id,
         reference: flags.reference,
     };
-    cmd::container::files::commit(context.client, &flags).await
+    cmd::container::filesystem_commands::commit_container(context.client, &flags).await
 }
 
-pub(super) async fn export(context: &Context<'_>, flags: Export) -> Outcome {
-    let container = context.one(&flags.service, flags.index).await?.id;
-    cmd::container::files::export(context.client, &container_files::Export { output: flags.output, container }).await
+pub(super) async fn export_container(context: &ProjectContext<'_>, flags: ExportFlags) -> CommandResult {
+    let container = context.find_service_container(&flags.service, flags.index).await?.id;
+    cmd::container::filesystem_commands::export_filesystem(
+        context.client,
+        &container_files::ExportFlags { output: flags.output, container },
+    )
+    .await
 }
 
 /// `compose volumes`: lists the project's volumes, or only those mounted by the given services.
-pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
-    let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.name())]}).to_string();
-    let mut list: VolumeList = context.client.get_as(&format!("/volumes{}", query(&[("filters", &filters)]))).await?;
+pub(super) async fn list_volumes(context: &ProjectContext<'_>, flags: &VolumesFlags) -> CommandResult {
+    let filters = json!({"label": [format!("{}={}", labels::PROJECT, context.project_name())]}).to_string();
+    let mut list: VolumeList =
+        context.client.get_decoded(&format!("/volumes{}", build_query_string(&[("filters", &filters)]))).await?;
     let mounted: Option<BTreeSet<String>> = match flags.services.as_slice() {
         [] => None,
         named => Some(
@@ -221,7 +228,7 @@ pub(super) async fn volumes(context: &Context<'_>, flags: &Volumes) -> Outcome {
     cmd::volume::show_volumes(list.volumes, &flags.format, flags.quiet)
 }
 
-pub(super) fn version(flags: &Version) -> Outcome {
+pub(super) fn print_version(flags: &VersionFlags) -> CommandResult {
     let number = VERSION;
     match flags.format.as_str() {
         _ if flags.short => println!("{number}"),
@@ -233,7 +240,7 @@ pub(super) fn version(flags: &Version) -> Outcome {
 }
 
 /// `compose cp`: copies from one container of a service, or to all of them.
-pub(super) async fn copy(context: &Context<'_>, flags: Cp) -> Outcome {
+pub(super) async fn copy_files(context: &ProjectContext<'_>, flags: CpFlags) -> CommandResult {
     let service = |place: &str| match place.split_once(':') {
         Some((service, path)) if !service.contains('/') && !service.starts_with('.') => {
             Some((service.to_owned(), path.to_owned()))
@@ -241,28 +248,30 @@ pub(super) async fn copy(context: &Context<'_>, flags: Cp) -> Outcome {
         _ => None,
     };
     let source = match service(&flags.source) {
-        Some((key, path)) => format!("{}:{path}", context.one(&key, flags.index).await?.id),
+        Some((key, path)) => format!("{}:{path}", context.find_service_container(&key, flags.index).await?.id),
         None => flags.source.clone(),
     };
     let destinations = match service(&flags.destination) {
         None => vec![flags.destination.clone()],
-        Some((key, path)) if flags.index > 0 => vec![format!("{}:{path}", context.one(&key, flags.index).await?.id)],
+        Some((key, path)) if flags.index > 0 => {
+            vec![format!("{}:{path}", context.find_service_container(&key, flags.index).await?.id)]
+        }
         Some((key, path)) => {
-            context.one(&key, 0).await?;
-            let all = context.seen().await?.into_iter();
+            context.find_service_container(&key, 0).await?;
+            let all = context.list_containers().await?.into_iter();
             let ours = all.filter(|one| one.service == key && (flags.all || !one.one_off));
             ours.map(|one| format!("{}:{path}", one.id)).collect()
         }
     };
     for destination in destinations {
-        let flags = container_files::Cp {
+        let flags = container_files::CpFlags {
             archive: flags.archive,
             follow_link: flags.follow_link,
             quiet: true,
             source: source.clone(),
             destination,
         };
-        copy::cp(context.client, &flags).await?;
+        copy::copy_files(context.client, &flags).await?;
     }
     Ok(())
 }
@@ -270,13 +279,13 @@ pub(super) async fn copy(context: &Context<'_>, flags: Cp) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
 
     #[test]
     fn events_are_of_services_and_without_the_projects_labels() {
         let event = json!({"Type": "container", "Action": "start", "timeNano": 1_000_000_000_i64, "Actor": {"ID": "77",
             "Attributes": {"image": "busybox", labels::SERVICE: "web", labels::PROJECT: "shop"}}});
-        let shown = compose_event(&event);
+        let shown = to_compose_event(&event);
         assert_eq!(
             (&shown["service"], &shown["id"], &shown["type"]),
             (&json!("web"), &json!("77"), &json!("container"))
@@ -291,10 +300,10 @@ mod tests {
         let one =
             |service: &str| ProjectContainer { service: service.into(), number: 1, ..ProjectContainer::default() };
         let responses = [
-            (one("a"), typed(json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]}))),
-            (one("b"), typed(json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]}))),
+            (one("a"), decode_test_json(json!({"Titles": ["UID", "CMD"], "Processes": [["root", "sleep"]]}))),
+            (one("b"), decode_test_json(json!({"Titles": ["UID", "PID"], "Processes": [["app", "7"]]}))),
         ];
-        let (titles, rows) = process_table(&responses);
+        let (titles, rows) = build_process_table(&responses);
         assert_eq!(titles, ["SERVICE", "#", "UID", "CMD", "PID"]);
         assert_eq!(rows, [["a", "1", "root", "sleep", "-"], ["b", "1", "app", "-", "7"]]);
     }

@@ -1,14 +1,14 @@
 //! `compose run` and `compose exec`: run a command in a new or an existing container of a service.
 
-use super::body::{self, ContainerKind};
-use super::converge::{Options, converge_project};
-use super::order::{self, check_supported};
-use super::{Context, execute, images, labels, networks_volumes, progress, start_order};
-use crate::cmd::container::process;
-use crate::flags::compose::{Attach, ConvergeFlags, Exec, Run};
+use super::converge::{ConvergeOptions, converge_project};
+use super::create_request::{self, ContainerKind};
+use super::dependency_order::{self, check_services_supported};
+use super::{ProjectContext, execute_plan, images, labels, networks_volumes, progress, start_order};
+use crate::cmd::container::run_and_attach;
+use crate::flags::compose::{AttachFlags, ConvergeFlags, ExecFlags, RunFlags};
 use crate::flags::container as container_flags;
-use crate::flags::container::CreateFlags;
-use crate::{Failure, Outcome, parse, terminal};
+use crate::flags::container::ContainerConfigFlags;
+use crate::{CommandError, CommandResult, parse, terminal};
 use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -17,14 +17,14 @@ use std::io::Read;
 /// Random bytes in the name of a one-off container.
 const SLUG_BYTES: usize = 6;
 
-pub(super) async fn exec(context: &Context<'_>, flags: Exec) -> Outcome {
-    let one = context.one(&flags.words[0], flags.index).await?;
+pub(super) async fn exec_in_service(context: &ProjectContext<'_>, flags: ExecFlags) -> CommandResult {
+    let one = context.find_service_container(&flags.words[0], flags.index).await?;
     if !one.is_running() {
         return Err(anyhow!("service \"{}\" is not running", flags.words[0]).into());
     }
     let tty = flags.tty && !flags.no_tty && !flags.detach && has_terminal();
     let words = std::iter::once(one.id).chain(flags.words.into_iter().skip(1)).collect();
-    let flags = container_flags::Exec {
+    let flags = container_flags::ExecFlags {
         detach: flags.detach,
         detach_keys: String::new(),
         env: flags.env,
@@ -36,28 +36,28 @@ pub(super) async fn exec(context: &Context<'_>, flags: Exec) -> Outcome {
         workdir: flags.workdir,
         words,
     };
-    process::exec(context.client, flags).await
+    run_and_attach::exec_in_container(context.client, flags).await
 }
 
 fn has_terminal() -> bool {
     terminal::input_is_terminal() && terminal::output_is_terminal()
 }
 
-pub(super) async fn attach(context: &Context<'_>, flags: Attach) -> Outcome {
-    let one = context.one(&flags.service, flags.index).await?;
-    let flags = container_flags::Attach {
+pub(super) async fn attach_to_service(context: &ProjectContext<'_>, flags: AttachFlags) -> CommandResult {
+    let one = context.find_service_container(&flags.service, flags.index).await?;
+    let flags = container_flags::AttachFlags {
         container: one.id,
         detach_keys: flags.detach_keys,
         no_stdin: flags.no_stdin,
         sig_proxy: flags.sig_proxy,
     };
-    process::attach(context.client, &flags).await
+    run_and_attach::attach_to_container(context.client, &flags).await
 }
 
-pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
+pub(super) async fn run_one_off_container(context: &ProjectContext<'_>, flags: RunFlags) -> CommandResult {
     let key = &flags.words[0];
     let service = context.service(key).with_context(|| format!("no such service: {key}"))?;
-    check_supported(&[service])?;
+    check_services_supported(&[service])?;
     if flags.quiet {
         progress::set_quiet();
     }
@@ -76,38 +76,38 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
         start_dependencies(context, key, making).await?;
         super::wait_conditions::wait_for_dependencies(context, &service.depends_on).await?;
     }
-    let slug = slug()?;
+    let slug = random_name_suffix()?;
     let name = flags.name.clone().unwrap_or_else(|| {
-        let between = context.separator();
-        format!("{}{between}{key}{between}run{between}{slug}", context.name())
+        let between = context.name_separator();
+        format!("{}{between}{key}{between}run{between}{slug}", context.project_name())
     });
     let image_id = images.get(key).map(|image| image.id.as_str()).unwrap_or_default();
-    let seen = context.seen().await?;
-    let mut body = body::build_create_body(
+    let seen = context.list_containers().await?;
+    let mut body = create_request::build_create_body(
         service,
-        &execute::project_labels(context)?,
+        &execute_plan::project_labels(context)?,
         ContainerKind::OneOff(&slug),
         image_id,
         &seen,
     )?;
     let tty = flags.tty && !flags.no_tty && !flags.detach && has_terminal();
     apply_run_flags(&mut body, &flags, tty)?;
-    let id = execute::create_container(context.client, &name, body, service).await?;
-    progress::pause();
+    let id = execute_plan::create_container(context.client, &name, body, service).await?;
+    progress::end_live_display();
     if flags.detach {
         context.client.post(&format!("/containers/{id}/start"), Value::Null).await?;
         println!("{id}");
         return Ok(());
     }
-    let attached = container_flags::Run {
+    let attached = container_flags::RunFlags {
         detach: false,
         rm: flags.rm,
         detach_keys: String::new(),
         sig_proxy: true,
-        create: CreateFlags { interactive: flags.interactive, tty, ..CreateFlags::default() },
+        create: ContainerConfigFlags { interactive: flags.interactive, tty, ..ContainerConfigFlags::default() },
     };
-    let ended = process::run_attached(context.client, &attached, &id).await;
-    if flags.rm && matches!(ended, Err(Failure::Api(_))) {
+    let ended = run_and_attach::run_attached(context.client, &attached, &id).await;
+    if flags.rm && matches!(ended, Err(CommandError::Api(_))) {
         // Auto-remove does not apply to a container that never started. Ignore the error if it is already gone.
         let _ = context.client.delete(&format!("/containers/{id}?v=1&force=1")).await;
     }
@@ -115,16 +115,16 @@ pub(super) async fn run(context: &Context<'_>, flags: Run) -> Outcome {
 }
 
 /// Creates and starts a service's dependencies.
-async fn start_dependencies(context: &Context<'_>, key: &str, making: ConvergeFlags) -> Outcome {
-    let mut needed = order::select_services(context.services(), &[key.to_owned()], true)?;
+async fn start_dependencies(context: &ProjectContext<'_>, key: &str, making: ConvergeFlags) -> CommandResult {
+    let mut needed = dependency_order::select_services(context.services(), &[key.to_owned()], true)?;
     needed.remove(key);
-    let options = Options { named: needed.iter().cloned().collect(), making, ..Options::default() };
+    let options = ConvergeOptions { named: needed.iter().cloned().collect(), making, ..ConvergeOptions::default() };
     let chosen: BTreeSet<String> = converge_project(context, &options).await?;
     start_order::start_services(context, &chosen, true).await
 }
 
 /// Applies the `run` flags to the service's create request.
-fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<()> {
+fn apply_run_flags(body: &mut Value, flags: &RunFlags, tty: bool) -> anyhow::Result<()> {
     let interactive = flags.interactive && !flags.detach;
     let attached = !flags.detach;
     for (field, value) in [
@@ -138,7 +138,7 @@ fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<(
         body[field] = value;
     }
     if let Some(entrypoint) = &flags.entrypoint {
-        body["Entrypoint"] = parse_words(entrypoint)?;
+        body["Entrypoint"] = split_shell_words(entrypoint)?;
         body["Cmd"] = json!([]);
     }
     if flags.words.len() > 1 {
@@ -150,7 +150,7 @@ fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<(
     if let Some(directory) = &flags.workdir {
         body["WorkingDir"] = directory.clone().into();
     }
-    extend_list(&mut body["Env"], parse::environment(&flags.env, &flags.env_from_file)?);
+    extend_json_array(&mut body["Env"], parse::collect_env_vars(&flags.env, &flags.env_from_file)?);
     let given: Vec<(String, String)> = flags
         .label
         .iter()
@@ -162,17 +162,17 @@ fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<(
     let host = &mut body["HostConfig"];
     host["AutoRemove"] = flags.rm.into();
     host["RestartPolicy"] = json!({"Name": "no"});
-    extend_list(&mut host["CapAdd"], flags.cap_add.clone());
-    extend_list(&mut host["CapDrop"], flags.cap_drop.clone());
+    extend_json_array(&mut host["CapAdd"], flags.cap_add.clone());
+    extend_json_array(&mut host["CapDrop"], flags.cap_drop.clone());
     let (binds, anonymous): (Vec<String>, Vec<String>) =
         flags.volume.iter().cloned().partition(|text| text.contains(':'));
-    extend_list(&mut host["Binds"], resolve_bind_sources(binds)?);
+    extend_json_array(&mut host["Binds"], resolve_bind_sources(binds)?);
     for target in anonymous {
         if let Value::Array(mounts) = &mut host["Mounts"] {
             mounts.push(json!({"Type": "volume", "Target": target}));
         }
     }
-    publish(body, flags)?;
+    apply_publish_flags(body, flags)?;
     if !flags.use_aliases {
         let endpoints = body["NetworkingConfig"]["EndpointsConfig"].as_object_mut();
         for (_, endpoint) in endpoints.into_iter().flatten() {
@@ -183,12 +183,12 @@ fn apply_run_flags(body: &mut Value, flags: &Run, tty: bool) -> anyhow::Result<(
 }
 
 /// Adds the `--publish` ports to the request. The service's own ports are kept only with `--service-ports`.
-fn publish(body: &mut Value, flags: &Run) -> anyhow::Result<()> {
+fn apply_publish_flags(body: &mut Value, flags: &RunFlags) -> anyhow::Result<()> {
     if !flags.service_ports {
         body["HostConfig"]["PortBindings"] = json!({});
     }
     for text in &flags.publish {
-        for port in parse::publish(text)? {
+        for port in parse::parse_port_mappings(text)? {
             let binding = json!({"HostIp": port.host_ip, "HostPort": port.host_port});
             body["ExposedPorts"][&port.container] = json!({});
             let bindings = &mut body["HostConfig"]["PortBindings"][&port.container];
@@ -202,7 +202,7 @@ fn publish(body: &mut Value, flags: &Run) -> anyhow::Result<()> {
 }
 
 /// Splits a command line into words like a shell.
-fn parse_words(line: &str) -> anyhow::Result<Value> {
+fn split_shell_words(line: &str) -> anyhow::Result<Value> {
     let words = shlex::split(line).ok_or_else(|| anyhow!("--entrypoint: a quote is opened and never closed"))?;
     Ok(words.into())
 }
@@ -217,7 +217,7 @@ fn resolve_bind_sources(binds: Vec<String>) -> anyhow::Result<Vec<String>> {
     Ok(binds.into_iter().map(one).collect())
 }
 
-fn extend_list(list: &mut Value, more: Vec<String>) {
+fn extend_json_array(list: &mut Value, more: Vec<String>) {
     let items = more.into_iter().map(Value::from);
     match list {
         Value::Array(list) => list.extend(items),
@@ -226,7 +226,7 @@ fn extend_list(list: &mut Value, more: Vec<String>) {
 }
 
 /// Generates the random suffix for a one-off container's name.
-fn slug() -> anyhow::Result<String> {
+fn random_name_suffix() -> anyhow::Result<String> {
     let mut bytes = [0; SLUG_BYTES];
     std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).context("/dev/urandom")?;
     Ok(hex::encode(bytes))
@@ -235,13 +235,13 @@ fn slug() -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::{Skep, Verb, compose};
+    use crate::flags::{SkepCli, TopLevelCommand, compose};
 
-    fn flags(words: &[&str]) -> Run {
+    fn flags(words: &[&str]) -> RunFlags {
         let words = ["skep", "compose", "run"].iter().chain(words);
-        match Skep::read(words).unwrap().verb {
-            Verb::Compose(flags) => match flags.verb {
-                compose::Verb::Run(flags) => *flags,
+        match SkepCli::parse_command_line(words).unwrap().verb {
+            TopLevelCommand::Compose(flags) => match flags.verb {
+                compose::ComposeCommand::Run(flags) => *flags,
                 other => panic!("{other:?}"),
             },
             other => panic!("{other:?}"),

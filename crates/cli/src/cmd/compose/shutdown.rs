@@ -1,32 +1,43 @@
 //! Stops and removes a project's containers, dependents first.
 
 use super::observed_state::ProjectContainer;
-use super::{Context, body, hooks, order, requests};
-use crate::{Failure, Outcome};
+use super::{ProjectContext, container_requests, create_request, dependency_order, hooks};
+use crate::{CommandError, CommandResult};
 use futures_util::future::try_join_all;
 
 /// Stops containers, dependents first.
-pub(super) async fn stop_all(context: &Context<'_>, containers: &[ProjectContainer], timeout: Option<i64>) -> Outcome {
-    for wave in order::stop_order(&order::needs(context, containers), containers) {
+pub(super) async fn stop_containers(
+    context: &ProjectContext<'_>,
+    containers: &[ProjectContainer],
+    timeout: Option<i64>,
+) -> CommandResult {
+    for wave in dependency_order::group_in_stop_order(
+        &dependency_order::build_dependency_graph(context, containers),
+        containers,
+    ) {
         let running = wave.into_iter().filter(|one| one.is_running());
-        try_join_all(running.map(|one| hooks::stop(context, &one.service, &one.id, &one.name, timeout))).await?;
+        try_join_all(running.map(|one| hooks::stop_with_hooks(context, &one.service, &one.id, &one.name, timeout)))
+            .await?;
     }
     Ok(())
 }
 
 /// Stops and removes containers, dependents first.
 pub(super) async fn stop_and_remove(
-    context: &Context<'_>,
+    context: &ProjectContext<'_>,
     containers: &[ProjectContainer],
     timeout: Option<i64>,
     volumes: bool,
-) -> Outcome {
-    for wave in order::stop_order(&order::needs(context, containers), containers) {
+) -> CommandResult {
+    for wave in dependency_order::group_in_stop_order(
+        &dependency_order::build_dependency_graph(context, containers),
+        containers,
+    ) {
         try_join_all(wave.into_iter().map(|one| async move {
             if one.is_running() {
-                hooks::stop(context, &one.service, &one.id, &one.name, timeout).await?;
+                hooks::stop_with_hooks(context, &one.service, &one.id, &one.name, timeout).await?;
             }
-            requests::remove(context.client, &one.id, &one.name, volumes).await?;
+            container_requests::remove_container(context.client, &one.id, &one.name, volumes).await?;
             if volumes { remove_anonymous_volumes(context, one).await } else { Ok(()) }
         }))
         .await?;
@@ -36,15 +47,15 @@ pub(super) async fn stop_and_remove(
 
 /// Removes a container's anonymous volumes one by one. Removing the container is not enough: volumes taken over from a
 /// replaced container are mounted by name, so the daemon keeps them as it does named volumes.
-async fn remove_anonymous_volumes(context: &Context<'_>, one: &ProjectContainer) -> Outcome {
+async fn remove_anonymous_volumes(context: &ProjectContext<'_>, one: &ProjectContainer) -> CommandResult {
     for mount in &one.row.mounts {
         let name = &mount.name;
-        if mount.kind != "volume" || !body::is_anonymous_volume(name) {
+        if mount.kind != "volume" || !create_request::is_anonymous_volume(name) {
             continue;
         }
         match context.client.delete(&format!("/volumes/{name}")).await {
             // Already removed with the container, or in use by another one.
-            Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
+            Err(CommandError::Api(error)) if matches!(error.status, 404 | 409) => {}
             other => {
                 other?;
             }

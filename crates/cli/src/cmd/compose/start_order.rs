@@ -2,32 +2,39 @@
 
 use super::observed_state::ProjectContainer;
 use super::progress::report_status;
-use super::{Context, hooks, order, wait_conditions};
-use crate::{Failure, Outcome};
+use super::{ProjectContext, dependency_order, hooks, wait_conditions};
+use crate::{CommandError, CommandResult};
 use futures_util::future::try_join_all;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-pub(super) async fn containers_of(context: &Context<'_>, chosen: &BTreeSet<String>) -> Outcome<Vec<ProjectContainer>> {
-    let seen = context.seen().await?;
+pub(super) async fn list_service_containers(
+    context: &ProjectContext<'_>,
+    chosen: &BTreeSet<String>,
+) -> CommandResult<Vec<ProjectContainer>> {
+    let seen = context.list_containers().await?;
     Ok(seen.into_iter().filter(|one| !one.one_off && chosen.contains(&one.service)).collect())
 }
 
 /// Starts services in dependency order. If `wait` is set, each service is started only once the conditions on its
 /// dependencies are met.
-pub(super) async fn start_services(context: &Context<'_>, chosen: &BTreeSet<String>, wait: bool) -> Outcome {
-    let mut needs = order::service_dependencies(context.services());
+pub(super) async fn start_services(
+    context: &ProjectContext<'_>,
+    chosen: &BTreeSet<String>,
+    wait: bool,
+) -> CommandResult {
+    let mut needs = dependency_order::service_dependencies(context.services());
     if context.loaded.files.is_none() {
-        needs = order::container_dependencies(&context.seen().await?);
+        needs = dependency_order::container_dependencies(&context.list_containers().await?);
     }
     needs.retain(|key, _| chosen.contains(key));
-    for wave in order::dependency_levels(&needs) {
+    for wave in dependency_order::group_by_dependency_depth(&needs) {
         try_join_all(wave.iter().map(|key| start_service(context, key, wait))).await?;
     }
     Ok(())
 }
 
-async fn start_service(context: &Context<'_>, key: &str, wait: bool) -> Outcome {
+async fn start_service(context: &ProjectContext<'_>, key: &str, wait: bool) -> CommandResult {
     let containers = context.selected_containers(&[key.to_owned()]).await?;
     if containers.iter().all(ProjectContainer::is_running) {
         for one in &containers {
@@ -49,7 +56,7 @@ async fn start_service(context: &Context<'_>, key: &str, wait: bool) -> Outcome 
             hooks::run_post_start(context, one).await?;
         }
         report_status("Container", &one.name, "Started");
-        Ok::<(), Failure>(())
+        Ok::<(), CommandError>(())
     }))
     .await
     .map(drop)

@@ -1,20 +1,20 @@
 //! `compose up`, `create`, `scale` and `start`: create a project from its files and run it.
 
-use super::converge::{Options, converge_project};
+use super::converge::{ConvergeOptions, converge_project};
 use super::observed_state::ProjectContainer;
-use super::start_order::{containers_of, start_services};
-use super::{Context, attached, plan, progress, wait_conditions, watch};
-use crate::Outcome;
-use crate::flags::compose::{ConvergeFlags, Create, Scale, Start, Up};
+use super::start_order::{list_service_containers, start_services};
+use super::{ProjectContext, attached_mode, container_plan, progress, wait_conditions, watch};
+use crate::CommandResult;
+use crate::flags::compose::{ComposeCreateFlags, ConvergeFlags, ScaleFlags, StartFlags, UpFlags};
 use anyhow::anyhow;
 use futures_util::future::try_join_all;
-use skep_compose::{Condition, Dependency};
+use skep_compose::{Dependency, DependsOnCondition};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
+pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlags) -> CommandResult {
     let begin = chrono::Utc::now();
-    let options = Options {
+    let options = ConvergeOptions {
         named: flags.services.clone(),
         no_deps: flags.no_deps,
         recreate_deps: flags.always_recreate_deps,
@@ -41,16 +41,17 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
     if flags.detach {
         return Ok(());
     }
-    progress::pause();
-    let containers = containers_of(context, &chosen).await?;
-    let shown = containers.iter().filter(|one| shows_output(context, &flags, one)).map(|one| one.id.clone()).collect();
+    progress::end_live_display();
+    let containers = list_service_containers(context, &chosen).await?;
+    let shown =
+        containers.iter().filter(|one| should_show_output(context, &flags, one)).map(|one| one.id.clone()).collect();
     let first_end = match (&flags.exit_code_from, flags.abort_on_container_failure) {
-        (Some(_), _) => attached::OnExit::StopsAll,
-        (None, true) => attached::OnExit::StopsAllIfItFailed,
-        (None, false) if flags.abort_on_container_exit => attached::OnExit::StopsAll,
-        (None, false) => attached::OnExit::IsSaid,
+        (Some(_), _) => attached_mode::ContainerExitPolicy::StopsAll,
+        (None, true) => attached_mode::ContainerExitPolicy::StopsAllIfItFailed,
+        (None, false) if flags.abort_on_container_exit => attached_mode::ContainerExitPolicy::StopsAll,
+        (None, false) => attached_mode::ContainerExitPolicy::IsSaid,
     };
-    let follow = attached::FollowOptions {
+    let follow = attached_mode::FollowOptions {
         since: format!("{}.{:09}", begin.timestamp(), begin.timestamp_subsec_nanos()),
         timestamps: flags.timestamps,
         prefix: !flags.no_log_prefix,
@@ -61,18 +62,18 @@ pub(super) async fn up(context: &Context<'_>, flags: Up) -> Outcome {
         timeout: flags.timeout,
     };
     if !flags.watch {
-        return attached::follow_all(context, &containers, &follow).await;
+        return attached_mode::follow_containers(context, &containers, &follow).await;
     }
     let rules = watch::WatchOptions { services: flags.services, quiet: flags.making.quiet_build, prune: true };
     tokio::select! {
-        ended = attached::follow_all(context, &containers, &follow) => ended,
+        ended = attached_mode::follow_containers(context, &containers, &follow) => ended,
         ended = watch::watch_loop(context, &rules) => ended,
     }
 }
 
 /// Whether `up` shows a container's output, based on the named services, the attach flags and the service's `attach`
 /// setting.
-fn shows_output(context: &Context<'_>, flags: &Up, one: &ProjectContainer) -> bool {
+fn should_show_output(context: &ProjectContext<'_>, flags: &UpFlags, one: &ProjectContainer) -> bool {
     let is_named = flags.services.is_empty() || flags.services.contains(&one.service) || flags.attach_dependencies;
     let is_wanted = if flags.attach.is_empty() { is_named } else { flags.attach.contains(&one.service) };
     is_wanted
@@ -80,34 +81,39 @@ fn shows_output(context: &Context<'_>, flags: &Up, one: &ProjectContainer) -> bo
         && context.service(&one.service).is_none_or(|service| service.attach)
 }
 
-async fn wait_for_services(context: &Context<'_>, chosen: &BTreeSet<String>, seconds: Option<u64>) -> Outcome {
+async fn wait_for_services(
+    context: &ProjectContext<'_>,
+    chosen: &BTreeSet<String>,
+    seconds: Option<u64>,
+) -> CommandResult {
     let until = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
-    let containers = containers_of(context, chosen).await?;
+    let containers = list_service_containers(context, chosen).await?;
     let all = containers
         .iter()
-        .map(|one| wait_conditions::wait_for_container(context.client, one, wait_goal(context, one), until));
+        .map(|one| wait_conditions::wait_for_container(context.client, one, choose_wait_goal(context, one), until));
     try_join_all(all).await.map(drop)
 }
 
 /// Returns the state that `up --wait` waits for in a container. Normally the container must be running, and healthy if
 /// it has a health check. If another service depends on it with `service_completed_successfully`, it must exit
 /// successfully instead.
-fn wait_goal(context: &Context<'_>, one: &ProjectContainer) -> wait_conditions::WaitGoal {
-    let ends =
-        |dependency: &Dependency| dependency.service == one.service && dependency.condition == Condition::Completed;
+fn choose_wait_goal(context: &ProjectContext<'_>, one: &ProjectContainer) -> wait_conditions::WaitGoal {
+    let ends = |dependency: &Dependency| {
+        dependency.service == one.service && dependency.condition == DependsOnCondition::Completed
+    };
     let awaited = context.services().iter().any(|service| service.depends_on.iter().any(ends));
     if awaited { wait_conditions::WaitGoal::Completed } else { wait_conditions::WaitGoal::Ready }
 }
 
-pub(super) async fn create(context: &Context<'_>, flags: Create) -> Outcome {
-    let options = Options { named: flags.services, making: flags.making, ..Options::default() };
+pub(super) async fn create_containers(context: &ProjectContext<'_>, flags: ComposeCreateFlags) -> CommandResult {
+    let options = ConvergeOptions { named: flags.services, making: flags.making, ..ConvergeOptions::default() };
     converge_project(context, &options).await.map(drop)
 }
 
-pub(super) async fn scale(context: &Context<'_>, flags: Scale) -> Outcome {
-    let named: Vec<String> = plan::parse_scales(&flags.numbers)?.into_keys().collect();
+pub(super) async fn scale_services(context: &ProjectContext<'_>, flags: ScaleFlags) -> CommandResult {
+    let named: Vec<String> = container_plan::parse_scale_flags(&flags.numbers)?.into_keys().collect();
     let making = ConvergeFlags { scale: flags.numbers, ..ConvergeFlags::default() };
-    let options = Options { named, no_deps: flags.no_deps, making, ..Options::default() };
+    let options = ConvergeOptions { named, no_deps: flags.no_deps, making, ..ConvergeOptions::default() };
     let chosen = converge_project(context, &options).await?;
     if context.is_dry_run() {
         return Ok(());
@@ -116,7 +122,7 @@ pub(super) async fn scale(context: &Context<'_>, flags: Scale) -> Outcome {
 }
 
 /// `compose start`: starts existing containers that are not running.
-pub(super) async fn start(context: &Context<'_>, flags: &Start) -> Outcome {
+pub(super) async fn start_containers(context: &ProjectContext<'_>, flags: &StartFlags) -> CommandResult {
     let containers = context.selected_containers(&flags.services).await?;
     let without = flags.services.iter().find(|name| !containers.iter().any(|one| one.service == **name));
     if let Some(name) = without {

@@ -1,12 +1,12 @@
 //! Waits for containers to meet `depends_on` and `--wait` conditions.
 
-use super::Context;
+use super::ProjectContext;
 use super::observed_state::ProjectContainer;
 use super::progress::{self, print_message};
-use crate::{Client, Outcome};
+use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::container::ContainerState;
-use skep_compose::{Condition, Dependency};
+use skep_compose::{Dependency, DependsOnCondition};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,13 +31,13 @@ enum WaitStatus {
 ///
 /// # Errors
 /// A required dependency can no longer meet its condition.
-pub(super) async fn wait_for_dependencies(context: &Context<'_>, dependencies: &[Dependency]) -> Outcome {
+pub(super) async fn wait_for_dependencies(context: &ProjectContext<'_>, dependencies: &[Dependency]) -> CommandResult {
     for dependency in dependencies {
         let goal = match dependency.condition {
             // The dependency was started in an earlier wave, so there is nothing to wait for.
-            Condition::Started => continue,
-            Condition::Healthy => WaitGoal::Healthy,
-            Condition::Completed => WaitGoal::Completed,
+            DependsOnCondition::Started => continue,
+            DependsOnCondition::Healthy => WaitGoal::Healthy,
+            DependsOnCondition::Completed => WaitGoal::Completed,
         };
         let containers = context.selected_containers(std::slice::from_ref(&dependency.service)).await?;
         let all = containers.iter().map(|one| wait_for_container(context.client, one, goal, None));
@@ -65,10 +65,10 @@ pub(super) async fn wait_for_container(
     one: &ProjectContainer,
     goal: WaitGoal,
     until: Option<Instant>,
-) -> Outcome {
+) -> CommandResult {
     progress::report_status("Container", &one.name, "Waiting");
     loop {
-        let state = client.container(&one.id).await?.state;
+        let state = client.inspect_container(&one.id).await?.state;
         match evaluate_goal(&state, &one.name, goal) {
             WaitStatus::Reached => break,
             WaitStatus::Failed(reason) => {
@@ -115,11 +115,11 @@ fn evaluate_goal(state: &ContainerState, name: &str, goal: WaitGoal) -> WaitStat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::{Value, json};
 
     fn check(state: Value, goal: WaitGoal, expect: &str) {
-        let found = match evaluate_goal(&typed(state), "c", goal) {
+        let found = match evaluate_goal(&decode_test_json(state), "c", goal) {
             WaitStatus::Reached => "reached".into(),
             WaitStatus::Wait => "wait".into(),
             WaitStatus::Failed(reason) => reason,

@@ -1,20 +1,20 @@
 //! `compose watch`: watches source files, and syncs, restarts or rebuilds services when they change.
 
-use super::changes::{self, Rule, WatchActions};
-use super::converge::{Options, converge_project};
+use super::converge::{ConvergeOptions, converge_project};
+use super::dependency_order::{self, check_services_supported};
 use super::observed_state::ProjectContainer;
-use super::order::{self, check_supported};
 use super::progress::print_message;
-use super::{Context, hooks, lifecycle, start_order};
-use crate::cell::text;
-use crate::client::{Payload, encode_segment};
-use crate::flags::compose::{ConvergeFlags, Restart, Watch};
-use crate::pack::Pack;
-use crate::{Failure, Outcome};
+use super::watch_rules::{self, ParsedWatchRule, WatchActions};
+use super::{ProjectContext, hooks, lifecycle, start_order};
+use crate::client::{RequestPayload, encode_path_segment};
+use crate::flags::compose::{ConvergeFlags, RestartFlags, WatchFlags};
+use crate::table_cell::format_cell;
+use crate::tar_packer::TarSource;
+use crate::{CommandError, CommandResult};
 use anyhow::{Context as _, anyhow};
 use hyper::Method;
 use notify::{Event, EventKind, RecursiveMode, Watcher};
-use skep_compose::{Hook, LocalService};
+use skep_compose::{LifecycleHook, LocalService};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,17 +35,17 @@ pub(super) struct WatchOptions {
     pub(super) prune: bool,
 }
 
-pub(super) async fn watch(context: &Context<'_>, flags: &Watch) -> Outcome {
+pub(super) async fn watch_project(context: &ProjectContext<'_>, flags: &WatchFlags) -> CommandResult {
     let rules = WatchOptions { services: flags.services.clone(), quiet: flags.quiet, prune: flags.prune };
     let services = watched_services(context, &rules.services)?;
-    check_supported(&services)?;
+    check_services_supported(&services)?;
     if !flags.no_up {
         let making = ConvergeFlags { build: true, quiet_build: flags.quiet, ..ConvergeFlags::default() };
-        let options = Options { named: flags.services.clone(), making, ..Options::default() };
+        let options = ConvergeOptions { named: flags.services.clone(), making, ..ConvergeOptions::default() };
         let chosen = converge_project(context, &options).await?;
         start_order::start_services(context, &chosen, true).await?;
     }
-    super::progress::pause();
+    super::progress::end_live_display();
     watch_loop(context, &rules).await
 }
 
@@ -54,8 +54,8 @@ pub(super) fn no_watch_rules_error() -> anyhow::Error {
     anyhow!("none of the selected services is configured for watch: give one a 'develop' section with 'watch'")
 }
 
-fn watched_services<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::Result<Vec<&'a LocalService>> {
-    let chosen = order::select_services(context.services(), named, false)?;
+fn watched_services<'a>(context: &'a ProjectContext<'_>, named: &[String]) -> anyhow::Result<Vec<&'a LocalService>> {
+    let chosen = dependency_order::select_services(context.services(), named, false)?;
     let services = context.services().iter().filter(|one| chosen.contains(&one.key) && !one.watch.is_empty());
     let services: Vec<&LocalService> = services.collect();
     if services.is_empty() { Err(no_watch_rules_error()) } else { Ok(services) }
@@ -66,10 +66,10 @@ fn watched_services<'a>(context: &'a Context<'_>, named: &[String]) -> anyhow::R
 ///
 /// # Errors
 /// The files cannot be watched.
-pub(super) async fn watch_loop(context: &Context<'_>, flags: &WatchOptions) -> Outcome {
+pub(super) async fn watch_loop(context: &ProjectContext<'_>, flags: &WatchOptions) -> CommandResult {
     let mut rules = Vec::new();
     for service in watched_services(context, &flags.services)? {
-        rules.extend(changes::parse_rules(service, &read_dockerignore(service)?)?);
+        rules.extend(watch_rules::parse_rules(service, &read_dockerignore(service)?)?);
     }
     let (sender, mut events) = mpsc::unbounded_channel();
     let mut watcher = notify::recommended_watcher(move |event| {
@@ -91,9 +91,9 @@ pub(super) async fn watch_loop(context: &Context<'_>, flags: &WatchOptions) -> O
     handle_changes(context, flags, &rules, &first).await;
     while let Some(event) = events.recv().await {
         let mut changed = BTreeSet::new();
-        record_event(event, &rules, &mut changed);
+        record_changed_paths(event, &rules, &mut changed);
         while let Ok(Some(event)) = tokio::time::timeout(DEBOUNCE, events.recv()).await {
-            record_event(event, &rules, &mut changed);
+            record_changed_paths(event, &rules, &mut changed);
         }
         handle_changes(context, flags, &rules, &changed).await;
     }
@@ -111,7 +111,7 @@ fn read_dockerignore(service: &LocalService) -> anyhow::Result<String> {
     }
 }
 
-fn record_event(event: notify::Result<Event>, rules: &[Rule], changed: &mut BTreeSet<PathBuf>) {
+fn record_changed_paths(event: notify::Result<Event>, rules: &[ParsedWatchRule], changed: &mut BTreeSet<PathBuf>) {
     match event {
         // The kernel's event queue overflowed, so anything may have changed.
         Ok(event) if event.need_rescan() => changed.extend(rules.iter().map(|rule| rule.watch.path.clone())),
@@ -121,22 +121,27 @@ fn record_event(event: notify::Result<Event>, rules: &[Rule], changed: &mut BTre
     }
 }
 
-async fn handle_changes(context: &Context<'_>, flags: &WatchOptions, rules: &[Rule], changed: &BTreeSet<PathBuf>) {
+async fn handle_changes(
+    context: &ProjectContext<'_>,
+    flags: &WatchOptions,
+    rules: &[ParsedWatchRule],
+    changed: &BTreeSet<PathBuf>,
+) {
     let mut files = BTreeSet::new();
     for path in changed {
-        add_files(path, &mut files, DEPTH_MAX);
+        collect_files_recursively(path, &mut files, DEPTH_MAX);
     }
-    for (service, work) in changes::actions_for_changes(rules, &files) {
+    for (service, work) in watch_rules::actions_for_changes(rules, &files) {
         if let Err(failure) = apply_actions(context, flags, &service, &work).await {
             print_message(&format!("WARNING: watch: service {service}: {failure}"));
         }
-        super::progress::pause();
+        super::progress::end_live_display();
     }
 }
 
 /// Adds `path` to `files`, recursing into directories. The scan is needed because files can appear in a new directory
 /// before the watcher covers it.
-fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
+fn collect_files_recursively(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
     let is_directory = path.symlink_metadata().is_ok_and(|seen| seen.is_dir());
     if !is_directory {
         files.insert(path.to_owned());
@@ -144,14 +149,19 @@ fn add_files(path: &Path, files: &mut BTreeSet<PathBuf>, depth: usize) {
     }
     // A directory that has since been removed has nothing to copy.
     for entry in std::fs::read_dir(path).into_iter().flatten().flatten().filter(|_| depth > 0) {
-        add_files(&entry.path(), files, depth - 1);
+        collect_files_recursively(&entry.path(), files, depth - 1);
     }
 }
 
-async fn apply_actions(context: &Context<'_>, flags: &WatchOptions, service: &str, work: &WatchActions) -> Outcome {
+async fn apply_actions(
+    context: &ProjectContext<'_>,
+    flags: &WatchOptions,
+    service: &str,
+    work: &WatchActions,
+) -> CommandResult {
     if work.rebuild {
         print_message(&format!("Rebuilding service \"{service}\" after changes were detected..."));
-        return rebuild(context, flags, service).await;
+        return rebuild_service(context, flags, service).await;
     }
     let mut containers = context.selected_containers(&[service.to_owned()]).await?;
     containers.retain(ProjectContainer::is_running);
@@ -163,57 +173,58 @@ async fn apply_actions(context: &Context<'_>, flags: &WatchOptions, service: &st
     }
     for hook in &work.exec {
         for one in &containers {
-            hooks::run(context.client, &one.id, &one.name, hook).await?;
+            hooks::run_hook(context.client, &one.id, &one.name, hook).await?;
         }
     }
     if work.restart {
-        let restart = Restart { no_deps: true, timeout: None, services: vec![service.to_owned()] };
-        lifecycle::restart(context, &restart).await?;
+        let restart = RestartFlags { no_deps: true, timeout: None, services: vec![service.to_owned()] };
+        lifecycle::restart_services(context, &restart).await?;
         print_message(&format!("service \"{service}\" restarted"));
     }
     Ok(())
 }
 
 /// Copies changed files into a container, and removes deleted files from it.
-async fn sync_files(context: &Context<'_>, one: &ProjectContainer, work: &WatchActions) -> Outcome {
+async fn sync_files(context: &ProjectContext<'_>, one: &ProjectContainer, work: &WatchActions) -> CommandResult {
     let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
     if !gone.is_empty() {
         let places = gone.into_iter().map(|(_, place)| place.clone());
         let command = ["rm", "-rf", "--"].map(str::to_owned).into_iter().chain(places).collect();
-        let hook = Hook { command, user: "0".into(), ..Hook::default() };
-        hooks::run(context.client, &one.id, &one.name, &hook).await?;
+        let hook = LifecycleHook { command, user: "0".into(), ..LifecycleHook::default() };
+        hooks::run_hook(context.client, &one.id, &one.name, &hook).await?;
     }
-    let mut packs = present.into_iter().map(|(source, place)| Pack {
+    let mut packs = present.into_iter().map(|(source, place)| TarSource {
         source: source.clone(),
         name: Some(place.trim_start_matches('/').into()),
-        ..Pack::default()
+        ..TarSource::default()
     });
     let Some(first) = packs.next() else { return Ok(()) };
-    let (reader, packing) = Pack { also: packs.collect(), ..first }.start();
-    let payload = Payload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
-    let path = format!("/containers/{}/archive?path=%2F", encode_segment(&one.id));
-    packing.explain(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
+    let (reader, packing) = TarSource { also: packs.collect(), ..first }.start_packing();
+    let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
+    let path = format!("/containers/{}/archive?path=%2F", encode_path_segment(&one.id));
+    packing.prefer_packing_error(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
 }
 
-async fn rebuild(context: &Context<'_>, flags: &WatchOptions, service: &str) -> Outcome {
+async fn rebuild_service(context: &ProjectContext<'_>, flags: &WatchOptions, service: &str) -> CommandResult {
     let before = context.selected_containers(&[service.to_owned()]).await?;
     let making = ConvergeFlags { build: true, quiet_build: flags.quiet, ..ConvergeFlags::default() };
-    let options = Options { named: vec![service.to_owned()], no_deps: true, making, ..Options::default() };
+    let options =
+        ConvergeOptions { named: vec![service.to_owned()], no_deps: true, making, ..ConvergeOptions::default() };
     let chosen = converge_project(context, &options).await?;
     start_order::start_services(context, &chosen, false).await?;
     print_message(&format!("service \"{service}\" successfully built"));
     let images: BTreeSet<String> = before.into_iter().map(|one| one.image_id).filter(|_| flags.prune).collect();
     for id in images {
-        let image = match context.client.get(&format!("/images/{}/json", encode_segment(&id))).await {
-            Err(Failure::Api(error)) if error.status == 404 => continue,
+        let image = match context.client.get(&format!("/images/{}/json", encode_path_segment(&id))).await {
+            Err(CommandError::Api(error)) if error.status == 404 => continue,
             other => other?,
         };
-        if image["RepoTags"].as_array().into_iter().flatten().map(text).next().is_some() {
+        if image["RepoTags"].as_array().into_iter().flatten().map(format_cell).next().is_some() {
             continue;
         }
-        match context.client.delete(&format!("/images/{}", encode_segment(&id))).await {
+        match context.client.delete(&format!("/images/{}", encode_path_segment(&id))).await {
             // The image is still in use or already removed.
-            Err(Failure::Api(error)) if matches!(error.status, 404 | 409) => {}
+            Err(CommandError::Api(error)) if matches!(error.status, 404 | 409) => {}
             other => {
                 other?;
             }

@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 
 /// A container ID file, which is removed on drop unless an ID was written.
-pub(crate) struct IdFile {
+pub(crate) struct ContainerIdFile {
     path: String,
     file: Option<File>,
 }
 
-impl IdFile {
+impl ContainerIdFile {
     /// Creates the file exclusively before the container exists, so that two commands cannot use the same file.
     ///
     /// # Errors
@@ -35,7 +35,7 @@ impl IdFile {
     }
 }
 
-impl Drop for IdFile {
+impl Drop for ContainerIdFile {
     fn drop(&mut self) {
         if self.file.is_some() {
             // Errors cannot be reported from `drop`, and a leftover empty file still means "no container".
@@ -52,9 +52,9 @@ mod tests {
     fn a_file_is_for_one_container() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("cid").to_string_lossy().into_owned();
-        drop(IdFile::create(&path).unwrap());
-        IdFile::create(&path).unwrap().write("abc").unwrap();
-        let error = IdFile::create(&path).err().unwrap().to_string();
+        drop(ContainerIdFile::create(&path).unwrap());
+        ContainerIdFile::create(&path).unwrap().write("abc").unwrap();
+        let error = ContainerIdFile::create(&path).err().unwrap().to_string();
         assert!(error.starts_with("container ID file found"), "{error}");
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "abc");
     }

@@ -1,10 +1,10 @@
 //! `cp`: copies files between a container and the host as a tar stream.
 
-use super::copy_paths::{Target, split_container_path, unpack_target};
-use crate::client::{Payload, encode_segment, query};
-use crate::flags::container_files::Cp;
-use crate::pack::{Pack, PackProgress};
-use crate::{Client, Failure, Outcome, stream};
+use super::copy_paths::{DestinationKind, resolve_unpack_target, split_container_path};
+use crate::client::{RequestPayload, build_query_string, encode_path_segment};
+use crate::flags::container_files::CpFlags;
+use crate::tar_packer::{TarProgress, TarSource};
+use crate::{Client, CommandError, CommandResult, stream};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +24,7 @@ const MODE_LINK: u64 = 1 << 27;
 /// Maximum number of symlinks followed inside a container.
 const SYMLINKS_MAX: usize = 8;
 
-pub(crate) async fn cp(client: &Client, flags: &Cp) -> Outcome {
+pub(crate) async fn copy_files(client: &Client, flags: &CpFlags) -> CommandResult {
     match (split_container_path(&flags.source), split_container_path(&flags.destination)) {
         ((Some(_), _), (Some(_), _)) => Err(anyhow!("copying between containers is not supported").into()),
         ((None, _), (None, _)) => Err(anyhow!("must specify at least one container source").into()),
@@ -33,32 +33,45 @@ pub(crate) async fn cp(client: &Client, flags: &Cp) -> Outcome {
     }
 }
 
-async fn copy_from_container(client: &Client, flags: &Cp, container: &str, path: &str, target: &str) -> Outcome {
+async fn copy_from_container(
+    client: &Client,
+    flags: &CpFlags,
+    container: &str,
+    path: &str,
+    target: &str,
+) -> CommandResult {
     let mut path = path.to_owned();
     if flags.follow_link {
         path = follow_symlinks(client, container, &path).await?.0;
     }
-    let response = archive(client, Method::GET, container, &path, false, Payload::Empty).await?;
+    let response = send_archive_request(client, Method::GET, container, &path, false, RequestPayload::Empty).await?;
     let is_directory = parse_file_mode(response.headers())? & MODE_DIR != 0;
     if target == "-" {
         return stream::print_body(response).await;
     }
-    let landing = unpack_target(&path, is_directory, target, local_target(target)).map_err(Failure::from)?;
+    let landing = resolve_unpack_target(&path, is_directory, target, local_destination_kind(target))
+        .map_err(CommandError::from)?;
     let directory = PathBuf::from(&landing.directory);
     let keep_owner = flags.archive;
-    let unpacking = move |reader: &mut dyn Read| unpack(reader, &directory, landing.rename, keep_owner);
-    let bytes = stream::read_blocking(response, unpacking).await?;
-    report_copied(flags, bytes, target);
+    let unpacking = move |reader: &mut dyn Read| unpack_with_rename(reader, &directory, landing.rename, keep_owner);
+    let bytes = stream::read_body_on_thread(response, unpacking).await?;
+    print_copy_summary(flags, bytes, target);
     Ok(())
 }
 
-async fn copy_to_container(client: &Client, flags: &Cp, path: &str, container: &str, target: &str) -> Outcome {
+async fn copy_to_container(
+    client: &Client,
+    flags: &CpFlags,
+    path: &str,
+    container: &str,
+    target: &str,
+) -> CommandResult {
     let (target, state) = resolve_destination(client, container, target).await?;
     let body: Box<dyn tokio::io::AsyncRead + Send + Sync + Unpin>;
     let directory;
-    let mut packing = PackProgress::default();
+    let mut packing = TarProgress::default();
     if path == "-" {
-        if state != Target::Directory {
+        if state != DestinationKind::Directory {
             return Err(anyhow!("destination \"{container}:{target}\" must be a directory").into());
         }
         body = Box::new(tokio::io::stdin());
@@ -67,63 +80,66 @@ async fn copy_to_container(client: &Client, flags: &Cp, path: &str, container: &
         let source = if flags.follow_link { std::fs::canonicalize(path) } else { Ok(PathBuf::from(path)) };
         let source = source.with_context(|| format!("lstat {path}"))?;
         let seen = std::fs::symlink_metadata(&source).with_context(|| format!("lstat {path}"))?;
-        let landing = unpack_target(path, seen.is_dir(), &target, state).map_err(Failure::from)?;
+        let landing = resolve_unpack_target(path, seen.is_dir(), &target, state).map_err(CommandError::from)?;
         directory = landing.directory.clone();
         let name = landing.rename.unwrap_or_else(|| base_name(path));
-        let (packed, progress) = Pack { source, name: Some(name.into()), ..Pack::default() }.start();
+        let (packed, progress) = TarSource { source, name: Some(name.into()), ..TarSource::default() }.start_packing();
         body = Box::new(packed);
         packing = progress;
     }
-    let payload = Payload::Stream { reader: body, content_type: "application/x-tar" };
-    packing.explain(archive(client, Method::PUT, container, &directory, flags.archive, payload).await)?;
-    report_copied(flags, packing.bytes(), &format!("{container}:{target}"));
+    let payload = RequestPayload::Stream { reader: body, content_type: "application/x-tar" };
+    packing.prefer_packing_error(
+        send_archive_request(client, Method::PUT, container, &directory, flags.archive, payload).await,
+    )?;
+    print_copy_summary(flags, packing.bytes_packed(), &format!("{container}:{target}"));
     Ok(())
 }
 
-fn report_copied(flags: &Cp, bytes: u64, target: &str) {
+fn print_copy_summary(flags: &CpFlags, bytes: u64, target: &str) {
     if !flags.quiet && flags.source != "-" {
         eprintln!("Successfully copied {} to {target}", size::format_decimal(bytes as f64));
     }
 }
 
-async fn archive(
+async fn send_archive_request(
     client: &Client,
     method: Method,
     container: &str,
     path: &str,
     as_user: bool,
-    payload: Payload,
-) -> Outcome<hyper::Response<hyper::body::Incoming>> {
+    payload: RequestPayload,
+) -> CommandResult<hyper::Response<hyper::body::Incoming>> {
     let overwrite = if method == Method::PUT { "true" } else { "" };
-    let options = query(&[
+    let options = build_query_string(&[
         ("path", path),
         ("noOverwriteDirNonDir", overwrite),
         ("copyUIDGID", if as_user { "true" } else { "" }),
     ]);
-    client.send(method, &format!("/containers/{}/archive{options}", encode_segment(container)), &[], payload).await
+    client.send(method, &format!("/containers/{}/archive{options}", encode_path_segment(container)), &[], payload).await
 }
 
 /// Resolves a copy's destination path inside the container. Returns the resolved path, and whether it is a file, a
 /// directory or missing.
-async fn resolve_destination(client: &Client, container: &str, path: &str) -> Outcome<(String, Target)> {
+async fn resolve_destination(client: &Client, container: &str, path: &str) -> CommandResult<(String, DestinationKind)> {
     match follow_symlinks(client, container, path).await {
-        Ok((path, true)) => Ok((path, Target::Directory)),
-        Ok((path, false)) => Ok((path, Target::File)),
+        Ok((path, true)) => Ok((path, DestinationKind::Directory)),
+        Ok((path, false)) => Ok((path, DestinationKind::File)),
         // A HEAD response has no body, so only the status is available.
-        Err(Failure::Api(error)) if error.status == 404 => {
+        Err(CommandError::Api(error)) if error.status == 404 => {
             // Check whether the path or the container itself is missing.
-            client.get(&format!("/containers/{}/json", encode_segment(container))).await?;
-            Ok((path.to_owned(), Target::Nothing))
+            client.get(&format!("/containers/{}/json", encode_path_segment(container))).await?;
+            Ok((path.to_owned(), DestinationKind::Nothing))
         }
         Err(failure) => Err(failure),
     }
 }
 
 /// Follows symlinks in a container. Returns the final path and whether it is a directory.
-async fn follow_symlinks(client: &Client, container: &str, path: &str) -> Outcome<(String, bool)> {
+async fn follow_symlinks(client: &Client, container: &str, path: &str) -> CommandResult<(String, bool)> {
     let mut path = path.to_owned();
     for _ in 0..SYMLINKS_MAX {
-        let response = archive(client, Method::HEAD, container, &path, false, Payload::Empty).await?;
+        let response =
+            send_archive_request(client, Method::HEAD, container, &path, false, RequestPayload::Empty).await?;
         let seen = parse_stat_header(response.headers())?;
         let mode = seen["mode"].as_u64().unwrap_or(0);
         if mode & MODE_LINK == 0 {
@@ -147,11 +163,11 @@ fn parse_file_mode(headers: &hyper::HeaderMap) -> anyhow::Result<u64> {
     Ok(parse_stat_header(headers)?["mode"].as_u64().unwrap_or(0))
 }
 
-fn local_target(path: &str) -> Target {
+fn local_destination_kind(path: &str) -> DestinationKind {
     match std::fs::metadata(path) {
-        Ok(seen) if seen.is_dir() => Target::Directory,
-        Ok(_) => Target::File,
-        Err(_) => Target::Nothing,
+        Ok(seen) if seen.is_dir() => DestinationKind::Directory,
+        Ok(_) => DestinationKind::File,
+        Err(_) => DestinationKind::Nothing,
     }
 }
 
@@ -161,20 +177,25 @@ fn base_name(path: &str) -> String {
 }
 
 /// Unpacks an archive into `directory`. If `rename` is set, it replaces the name of the top-level entry.
-fn unpack(reader: &mut dyn Read, directory: &Path, rename: Option<String>, keep_owner: bool) -> anyhow::Result<()> {
-    let Some(name) = rename else { return extract(reader, directory, keep_owner) };
+fn unpack_with_rename(
+    reader: &mut dyn Read,
+    directory: &Path,
+    rename: Option<String>,
+    keep_owner: bool,
+) -> anyhow::Result<()> {
+    let Some(name) = rename else { return extract_tar(reader, directory, keep_owner) };
     let (renamed, writer) = std::io::pipe()?;
     std::thread::scope(|scope| {
         let extracting =
-            scope.spawn(|| extract(BufReader::with_capacity(PIPE_BUFFER_BYTES, renamed), directory, keep_owner));
-        let result = rename_entries(reader, BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer), &name);
+            scope.spawn(|| extract_tar(BufReader::with_capacity(PIPE_BUFFER_BYTES, renamed), directory, keep_owner));
+        let result = rename_tar_entries(reader, BufWriter::with_capacity(PIPE_BUFFER_BYTES, writer), &name);
         let extracted = extracting.join().map_err(|_| anyhow!("the archive could not be read"))?;
         extracted.and(result)
     })
 }
 
 /// Extracts a tar archive into `directory`. The tar crate skips entries that would escape the directory.
-pub(crate) fn extract(reader: impl Read, directory: &Path, keep_owner: bool) -> anyhow::Result<()> {
+pub(crate) fn extract_tar(reader: impl Read, directory: &Path, keep_owner: bool) -> anyhow::Result<()> {
     let mut archive = tar::Archive::new(reader);
     archive.set_preserve_permissions(true);
     archive.set_preserve_ownerships(keep_owner);
@@ -215,15 +236,15 @@ fn create_special_file(entry: &tar::Entry<'_, impl Read>, directory: &Path, kind
 }
 
 /// Rewrites an archive with its top-level entry renamed to `name`, adjusting hard link targets too.
-fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) -> anyhow::Result<()> {
+fn rename_tar_entries(reader: impl Read, writer: impl std::io::Write, name: &str) -> anyhow::Result<()> {
     let mut archive = tar::Archive::new(reader);
     let mut renamed = tar::Builder::new(writer);
     // The first entry is the top-level one. Its name is empty for a directory's contents and for the root directory.
     let mut topmost = None;
     for entry in archive.entries()? {
         let mut entry = entry?;
-        let topmost = *topmost.get_or_insert(normal_components(&entry.path()?).count());
-        let path = replace_top_level(name, &entry.path()?, topmost);
+        let topmost = *topmost.get_or_insert(normal_path_components(&entry.path()?).count());
+        let path = replace_leading_components(name, &entry.path()?, topmost);
         if path == Path::new(".") {
             continue;
         }
@@ -231,7 +252,7 @@ fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) ->
         let link = entry.link_name()?.map(std::borrow::Cow::into_owned);
         match (header.entry_type(), link) {
             (tar::EntryType::Link, Some(link)) => {
-                renamed.append_link(&mut header, path, replace_top_level(name, &link, topmost))?;
+                renamed.append_link(&mut header, path, replace_leading_components(name, &link, topmost))?;
             }
             (tar::EntryType::Symlink, Some(link)) => renamed.append_link(&mut header, path, link)?,
             _ => renamed.append_data(&mut header, path, &mut entry)?,
@@ -240,13 +261,13 @@ fn rename_entries(reader: impl Read, writer: impl std::io::Write, name: &str) ->
     Ok(renamed.finish()?)
 }
 
-fn normal_components(path: &Path) -> impl Iterator<Item = Component<'_>> {
+fn normal_path_components(path: &Path) -> impl Iterator<Item = Component<'_>> {
     path.components().filter(|part| !matches!(part, Component::CurDir | Component::RootDir))
 }
 
 /// Replaces the first `topmost` components of `path` with `name`.
-fn replace_top_level(name: &str, path: &Path, topmost: usize) -> PathBuf {
-    normal_components(path).skip(topmost).fold(PathBuf::from(name), |path, part| path.join(part))
+fn replace_leading_components(name: &str, path: &Path, topmost: usize) -> PathBuf {
+    normal_path_components(path).skip(topmost).fold(PathBuf::from(name), |path, part| path.join(part))
 }
 
 #[cfg(test)]
@@ -274,7 +295,7 @@ mod tests {
     fn what_is_copied_gets_the_destinations_name() {
         let check = |names: &[&str], name: &str, expect: &[&str]| {
             let mut renamed = Vec::new();
-            rename_entries(&*archive(names), &mut renamed, name).unwrap();
+            rename_tar_entries(&*archive(names), &mut renamed, name).unwrap();
             let mut renamed = tar::Archive::new(&*renamed);
             let entries = renamed.entries().unwrap();
             let found: Vec<String> =
@@ -298,7 +319,7 @@ mod tests {
         header.set_size(0);
         header.set_mtime(1);
         archive.append_data(&mut header, "deep/pipe", std::io::empty()).unwrap();
-        extract(&*archive.into_inner().unwrap(), directory.path(), false).unwrap();
+        extract_tar(&*archive.into_inner().unwrap(), directory.path(), false).unwrap();
         let made = std::fs::metadata(directory.path().join("deep/pipe")).unwrap();
         assert!(std::os::unix::fs::FileTypeExt::is_fifo(&made.file_type()));
         assert_eq!(made.mode() & 0o777, 0o620);

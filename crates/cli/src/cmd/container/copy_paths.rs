@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// The kind of file at the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum DestinationKind {
     Nothing,
     File,
     Directory,
@@ -26,7 +26,7 @@ pub(super) enum DestinationError {
     NoSuchDirectory,
 }
 
-impl From<DestinationError> for crate::Failure {
+impl From<DestinationError> for crate::CommandError {
     fn from(incompatibility: DestinationError) -> Self {
         Self::Other(incompatibility.into())
     }
@@ -47,11 +47,11 @@ pub(super) fn split_container_path(text: &str) -> (Option<&str>, &str) {
 ///
 /// # Errors
 /// A directory would replace a file, or a file is copied into a directory that does not exist.
-pub(super) fn unpack_target(
+pub(super) fn resolve_unpack_target(
     source: &str,
     is_directory: bool,
     target: &str,
-    there: Target,
+    there: DestinationKind,
 ) -> Result<UnpackTarget, DestinationError> {
     // `dir/.` means the directory's contents. The root directory is treated the same way, as it has no name.
     let content_only = source == "." || source.ends_with("/.") || source.trim_end_matches('/').is_empty();
@@ -66,14 +66,14 @@ pub(super) fn unpack_target(
     let name =
         |path: &str| Path::new(path.trim_end_matches('/')).file_name().map(|name| name.to_string_lossy().into_owned());
     match (there, is_directory) {
-        (Target::Directory, true) if content_only => {
+        (DestinationKind::Directory, true) if content_only => {
             Ok(UnpackTarget { directory: target.to_owned(), rename: Some(".".to_owned()) })
         }
-        (Target::Directory, _) => Ok(UnpackTarget { directory: target.to_owned(), rename: None }),
-        (Target::File, true) => Err(DestinationError::DirectoryOverFile),
-        (Target::File, false) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
-        (Target::Nothing, false) if target.ends_with('/') => Err(DestinationError::NoSuchDirectory),
-        (Target::Nothing, _) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
+        (DestinationKind::Directory, _) => Ok(UnpackTarget { directory: target.to_owned(), rename: None }),
+        (DestinationKind::File, true) => Err(DestinationError::DirectoryOverFile),
+        (DestinationKind::File, false) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
+        (DestinationKind::Nothing, false) if target.ends_with('/') => Err(DestinationError::NoSuchDirectory),
+        (DestinationKind::Nothing, _) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
     }
 }
 
@@ -95,24 +95,24 @@ mod tests {
         let check = |source: &str,
                      is_directory: bool,
                      target: &str,
-                     there: Target,
+                     there: DestinationKind,
                      expect: Result<(&str, Option<&str>), DestinationError>| {
             let expect = expect.map(|(directory, rename)| UnpackTarget {
                 directory: directory.into(),
                 rename: rename.map(Into::into),
             });
-            assert_eq!(unpack_target(source, is_directory, target, there), expect, "{source} to {target}");
+            assert_eq!(resolve_unpack_target(source, is_directory, target, there), expect, "{source} to {target}");
         };
-        check("/a/f", false, "/t", Target::Directory, Ok(("/t", None)));
-        check("/a/f", false, "/t/g", Target::File, Ok(("/t", Some("g"))));
-        check("/a/f", false, "g", Target::Nothing, Ok((".", Some("g"))));
-        check("/a/f", false, "/g", Target::Nothing, Ok(("/", Some("g"))));
-        check("/a/f", false, "/t/none/", Target::Nothing, Err(DestinationError::NoSuchDirectory));
-        check("/a", true, "/t", Target::Directory, Ok(("/t", None)));
-        check("/a/.", true, "/t", Target::Directory, Ok(("/t", Some("."))));
-        check("/", true, "/t", Target::Directory, Ok(("/t", Some("."))));
-        check("/a", true, "/t/b", Target::Nothing, Ok(("/t", Some("b"))));
-        check("/a/.", true, "/t/b", Target::Nothing, Ok(("/t", Some("b"))));
-        check("/a", true, "/t/b", Target::File, Err(DestinationError::DirectoryOverFile));
+        check("/a/f", false, "/t", DestinationKind::Directory, Ok(("/t", None)));
+        check("/a/f", false, "/t/g", DestinationKind::File, Ok(("/t", Some("g"))));
+        check("/a/f", false, "g", DestinationKind::Nothing, Ok((".", Some("g"))));
+        check("/a/f", false, "/g", DestinationKind::Nothing, Ok(("/", Some("g"))));
+        check("/a/f", false, "/t/none/", DestinationKind::Nothing, Err(DestinationError::NoSuchDirectory));
+        check("/a", true, "/t", DestinationKind::Directory, Ok(("/t", None)));
+        check("/a/.", true, "/t", DestinationKind::Directory, Ok(("/t", Some("."))));
+        check("/", true, "/t", DestinationKind::Directory, Ok(("/t", Some("."))));
+        check("/a", true, "/t/b", DestinationKind::Nothing, Ok(("/t", Some("b"))));
+        check("/a/.", true, "/t/b", DestinationKind::Nothing, Ok(("/t", Some("b"))));
+        check("/a", true, "/t/b", DestinationKind::File, Err(DestinationError::DirectoryOverFile));
     }
 }

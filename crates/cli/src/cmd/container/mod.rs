@@ -3,59 +3,62 @@
 mod cidfile;
 pub(crate) mod copy;
 mod copy_paths;
-pub(crate) mod create;
-pub(crate) mod files;
-mod ports;
-pub(crate) mod process;
-pub(crate) mod resources;
+pub(crate) mod create_request;
+pub(crate) mod filesystem_commands;
+mod port_format;
+pub(crate) mod run_and_attach;
+pub(crate) mod stats_and_update;
 
-use super::for_each;
 use super::inspect::{CONTAINER, inspect_with_query};
-use crate::client::{encode_filters, encode_segment, query};
-use crate::flags::container::{Container, Kill, Logs, Port, Ps, Rename, Rm, Stop, Top};
-use crate::format::{Listing, effective_format, format_labels, table_with_min_width};
-use crate::template::Format;
-use crate::{Client, Failure, Outcome, humanize, raw_format, stream};
+use super::run_for_each_name;
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
+use crate::flags::container::{
+    ContainerCommand, KillFlags, LogsFlags, PortFlags, PsFlags, RenameFlags, RmFlags, StopFlags, TopFlags,
+};
+use crate::format::{PrintableList, effective_format, format_labels, render_table_with_min_width};
+use crate::template::FormatTemplate;
+use crate::{Client, CommandError, CommandResult, humanize, raw_format, stream};
 use anyhow::anyhow;
 use chrono::Utc;
-use ports::ports;
+use port_format::format_ports;
 use serde_json::{Value, json};
-use skep_api_types::container::{ContainerSummary, Processes, WaitResponse};
+use skep_api_types::container::{ContainerSummary, TopResponse, WaitResponse};
 use skep_api_types::mount::MountPoint;
 use skep_units::size;
 use std::fmt::Write as _;
 
-pub(crate) async fn dispatch(client: &Client, verb: Container) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: ContainerCommand) -> CommandResult {
     match verb {
-        Container::Attach(flags) => process::attach(client, &flags).await,
-        Container::Commit(flags) => files::commit(client, &flags).await,
-        Container::Cp(flags) => copy::cp(client, &flags).await,
-        Container::Diff(flags) => files::diff(client, &flags).await,
-        Container::Export(flags) => files::export(client, &flags).await,
-        Container::Stats(flags) => resources::stats(client, &flags).await,
-        Container::Update(flags) => resources::update(client, &flags).await,
-        Container::Create(flags) => process::create(client, *flags).await,
-        Container::Exec(flags) => process::exec(client, flags).await,
-        Container::Inspect(flags) => {
+        ContainerCommand::Attach(flags) => run_and_attach::attach_to_container(client, &flags).await,
+        ContainerCommand::Commit(flags) => filesystem_commands::commit_container(client, &flags).await,
+        ContainerCommand::Cp(flags) => copy::copy_files(client, &flags).await,
+        ContainerCommand::Diff(flags) => filesystem_commands::print_filesystem_changes(client, &flags).await,
+        ContainerCommand::Export(flags) => filesystem_commands::export_filesystem(client, &flags).await,
+        ContainerCommand::Stats(flags) => stats_and_update::show_stats(client, &flags).await,
+        ContainerCommand::Update(flags) => stats_and_update::update_containers(client, &flags).await,
+        ContainerCommand::Create(flags) => run_and_attach::create_and_print_id(client, *flags).await,
+        ContainerCommand::Exec(flags) => run_and_attach::exec_in_container(client, flags).await,
+        ContainerCommand::Inspect(flags) => {
             inspect_with_query(client, &flags.inspect, &CONTAINER, if flags.size { "size=1" } else { "" }).await
         }
-        Container::Kill(flags) => kill(client, &flags).await,
-        Container::Logs(flags) => logs(client, &flags).await,
-        Container::Ls(flags) => list(client, &flags).await,
-        Container::Pause(names) => apply_to_each(client, &names.names, "pause").await,
-        Container::Port(flags) => port(client, &flags).await,
-        Container::Prune(flags) => {
-            super::system::prune_kind(client, "containers", &flags, "This will remove all stopped containers.").await
+        ContainerCommand::Kill(flags) => kill(client, &flags).await,
+        ContainerCommand::Logs(flags) => show_logs(client, &flags).await,
+        ContainerCommand::Ls(flags) => list(client, &flags).await,
+        ContainerCommand::Pause(names) => apply_to_containers(client, &names.names, "pause").await,
+        ContainerCommand::Port(flags) => print_port_mappings(client, &flags).await,
+        ContainerCommand::Prune(flags) => {
+            super::system::confirm_and_prune(client, "containers", &flags, "This will remove all stopped containers.")
+                .await
         }
-        Container::Rename(flags) => rename(client, &flags).await,
-        Container::Restart(flags) => stop(client, &flags, "restart").await,
-        Container::Rm(flags) => remove(client, &flags).await,
-        Container::Run(flags) => process::run(client, *flags).await,
-        Container::Start(flags) => process::start(client, &flags).await,
-        Container::Stop(flags) => stop(client, &flags, "stop").await,
-        Container::Top(flags) => top(client, &flags).await,
-        Container::Unpause(names) => apply_to_each(client, &names.names, "unpause").await,
-        Container::Wait(names) => wait(client, &names.names).await,
+        ContainerCommand::Rename(flags) => rename(client, &flags).await,
+        ContainerCommand::Restart(flags) => stop_or_restart(client, &flags, "restart").await,
+        ContainerCommand::Rm(flags) => remove(client, &flags).await,
+        ContainerCommand::Run(flags) => run_and_attach::run_container(client, *flags).await,
+        ContainerCommand::Start(flags) => run_and_attach::start_containers(client, &flags).await,
+        ContainerCommand::Stop(flags) => stop_or_restart(client, &flags, "stop").await,
+        ContainerCommand::Top(flags) => list_processes(client, &flags).await,
+        ContainerCommand::Unpause(names) => apply_to_containers(client, &names.names, "unpause").await,
+        ContainerCommand::Wait(names) => wait(client, &names.names).await,
     }
 }
 
@@ -69,7 +72,7 @@ const COLUMNS: [(&str, &str); 7] = [
     ("Names", "NAMES"),
 ];
 
-pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
+pub(crate) async fn list(client: &Client, flags: &PsFlags) -> CommandResult {
     let formats = if flags.size { raw_format::CONTAINERS_WITH_SIZE } else { raw_format::CONTAINERS };
     let is_own = !matches!(flags.list.format.trim(), "" | "table" | "raw");
     let format = if flags.list.quiet && is_own {
@@ -79,35 +82,35 @@ pub(crate) async fn list(client: &Client, flags: &Ps) -> Outcome {
         effective_format(&flags.list.format, &formats, flags.list.quiet)
     };
     // Only request sizes if they are shown, because the daemon must walk the files to compute them.
-    let size = flags.size || shows_size(&format)?;
+    let size = flags.size || template_uses_size(&format)?;
     let limit = if flags.latest { 1 } else { flags.last.max(0) };
-    let path = query(&[
+    let path = build_query_string(&[
         ("all", if flags.all { "1" } else { "" }),
         ("limit", &if limit > 0 { limit.to_string() } else { String::new() }),
         ("size", if size { "1" } else { "" }),
         ("filters", &encode_filters(&flags.list.filter)?),
     ]);
-    let containers: Vec<ContainerSummary> = client.get_as(&format!("/containers/json{path}")).await?;
-    let rows = containers.iter().map(|container| row(container, flags.list.no_trunc)).collect();
+    let containers: Vec<ContainerSummary> = client.get_decoded(&format!("/containers/json{path}")).await?;
+    let rows = containers.iter().map(|container| container_row(container, flags.list.no_trunc)).collect();
     let mut columns = COLUMNS.to_vec();
     if flags.size {
         columns.push(("Size", "SIZE"));
     }
-    Listing { columns: &columns, rows, id: "ID", formats }.print(&format, flags.list.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats }.print(&format, flags.list.quiet)
 }
 
 /// Whether a format template uses the `Size` field.
 ///
 /// # Errors
 /// The template is malformed.
-fn shows_size(format: &str) -> anyhow::Result<bool> {
+fn template_uses_size(format: &str) -> anyhow::Result<bool> {
     match format {
         "" | "table" | "raw" | "json" => Ok(false),
-        template => Ok(Format::of_list(template)?.shows("Size")),
+        template => Ok(FormatTemplate::parse_for_list(template)?.uses_field("Size")),
     }
 }
 
-pub(crate) fn row(container: &ContainerSummary, no_trunc: bool) -> Value {
+pub(crate) fn container_row(container: &ContainerSummary, no_trunc: bool) -> Value {
     let names: Vec<&str> = container.names.iter().map(|name| name.trim_start_matches('/')).collect();
     let command =
         if no_trunc { container.command.clone() } else { humanize::truncate_with_ellipsis(&container.command, 20) };
@@ -122,11 +125,11 @@ pub(crate) fn row(container: &ContainerSummary, no_trunc: bool) -> Value {
         "ID": if no_trunc { container.id.clone() } else { humanize::short_id(&container.id) },
         "Image": container.image,
         "Command": format!("\"{command}\""),
-        "CreatedAt": humanize::go_time_of_seconds(container.created),
+        "CreatedAt": humanize::unix_seconds_to_go_time(container.created),
         "RunningFor": humanize::format_unix_time_ago(container.created, Utc::now()),
         "Status": container.status,
         "State": container.state,
-        "Ports": ports(&container.ports),
+        "Ports": format_ports(&container.ports),
         "Names": names.join(","),
         "Labels": format_labels(&container.labels),
         "Label": container.labels,
@@ -139,30 +142,34 @@ pub(crate) fn row(container: &ContainerSummary, no_trunc: bool) -> Value {
 }
 
 /// Applies a parameterless action, such as `pause`, to each named container.
-pub(crate) async fn apply_to_each(client: &Client, names: &[String], verb: &str) -> Outcome {
-    for_each(names, |name| async move {
-        client.post(&format!("/containers/{}/{verb}", encode_segment(name)), Value::Null).await?;
+pub(crate) async fn apply_to_containers(client: &Client, names: &[String], verb: &str) -> CommandResult {
+    run_for_each_name(names, |name| async move {
+        client.post(&format!("/containers/{}/{verb}", encode_path_segment(name)), Value::Null).await?;
         Ok(Some(name.to_owned()))
     })
     .await
 }
 
-pub(crate) async fn stop(client: &Client, flags: &Stop, verb: &str) -> Outcome {
+pub(crate) async fn stop_or_restart(client: &Client, flags: &StopFlags, verb: &str) -> CommandResult {
     let time = flags.time.map(|t| t.to_string()).unwrap_or_default();
-    let options = query(&[("t", &time), ("signal", &flags.signal)]);
+    let options = build_query_string(&[("t", &time), ("signal", &flags.signal)]);
     let options = &options;
-    for_each(&flags.names, |name| async move {
-        client.post(&format!("/containers/{}/{verb}{options}", encode_segment(name)), Value::Null).await?;
+    run_for_each_name(&flags.names, |name| async move {
+        client.post(&format!("/containers/{}/{verb}{options}", encode_path_segment(name)), Value::Null).await?;
         Ok(Some(name.to_owned()))
     })
     .await
 }
 
-pub(crate) async fn kill(client: &Client, flags: &Kill) -> Outcome {
-    for_each(&flags.names, |name| async move {
+pub(crate) async fn kill(client: &Client, flags: &KillFlags) -> CommandResult {
+    run_for_each_name(&flags.names, |name| async move {
         client
             .post(
-                &format!("/containers/{}/kill{}", encode_segment(name), query(&[("signal", &flags.signal)])),
+                &format!(
+                    "/containers/{}/kill{}",
+                    encode_path_segment(name),
+                    build_query_string(&[("signal", &flags.signal)])
+                ),
                 Value::Null,
             )
             .await?;
@@ -171,16 +178,16 @@ pub(crate) async fn kill(client: &Client, flags: &Kill) -> Outcome {
     .await
 }
 
-pub(crate) async fn remove(client: &Client, flags: &Rm) -> Outcome {
+pub(crate) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
     if flags.link {
         return Err(anyhow!("--link: legacy links are not supported; use a network of your own").into());
     }
     let one = |on: bool| if on { "1" } else { "" };
-    for_each(&flags.names, |name| async move {
-        let options = query(&[("force", one(flags.force)), ("v", one(flags.volumes))]);
-        match client.delete(&format!("/containers/{}{options}", encode_segment(name))).await {
+    run_for_each_name(&flags.names, |name| async move {
+        let options = build_query_string(&[("force", one(flags.force)), ("v", one(flags.volumes))]);
+        match client.delete(&format!("/containers/{}{options}", encode_path_segment(name))).await {
             // As in Docker, `rm -f` of a missing container prints the error but succeeds.
-            Err(Failure::Api(error)) if flags.force && error.status == 404 => {
+            Err(CommandError::Api(error)) if flags.force && error.status == 404 => {
                 eprintln!("{error}");
                 Ok(None)
             }
@@ -190,26 +197,29 @@ pub(crate) async fn remove(client: &Client, flags: &Rm) -> Outcome {
     .await
 }
 
-pub(crate) async fn rename(client: &Client, flags: &Rename) -> Outcome {
-    let path =
-        format!("/containers/{}/rename{}", encode_segment(&flags.container), query(&[("name", &flags.new_name)]));
+pub(crate) async fn rename(client: &Client, flags: &RenameFlags) -> CommandResult {
+    let path = format!(
+        "/containers/{}/rename{}",
+        encode_path_segment(&flags.container),
+        build_query_string(&[("name", &flags.new_name)])
+    );
     client.post(&path, Value::Null).await.map(drop)
 }
 
-pub(crate) async fn wait(client: &Client, names: &[String]) -> Outcome {
-    for_each(names, |name| async move {
+pub(crate) async fn wait(client: &Client, names: &[String]) -> CommandResult {
+    run_for_each_name(names, |name| async move {
         let response: WaitResponse =
-            client.post_as(&format!("/containers/{}/wait", encode_segment(name)), Value::Null).await?;
+            client.post_decoded(&format!("/containers/{}/wait", encode_path_segment(name)), Value::Null).await?;
         Ok(response.status_code.map(|code| code.to_string()))
     })
     .await
 }
 
-pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
-    let container = client.container(&flags.container).await?;
+pub(crate) async fn show_logs(client: &Client, flags: &LogsFlags) -> CommandResult {
+    let container = client.inspect_container(&flags.container).await?;
     let now = Utc::now();
     let one = |on: bool| if on { "1" } else { "" };
-    let options = query(&[
+    let options = build_query_string(&[
         ("stdout", "1"),
         ("stderr", "1"),
         ("follow", one(flags.follow)),
@@ -220,13 +230,14 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         ("until", &super::system::parse_time_argument(&flags.until, now)?),
     ]);
     let response =
-        stream::get_stream(client, &format!("/containers/{}/logs{options}", encode_segment(&flags.container))).await?;
+        stream::get_stream(client, &format!("/containers/{}/logs{options}", encode_path_segment(&flags.container)))
+            .await?;
     let multiplexed = !container.config.tty;
     stream::copy_output(stream::body_reader(response), multiplexed).await
 }
 
-pub(crate) async fn port(client: &Client, flags: &Port) -> Outcome {
-    let container = client.container(&flags.container).await?;
+pub(crate) async fn print_port_mappings(client: &Client, flags: &PortFlags) -> CommandResult {
+    let container = client.inspect_container(&flags.container).await?;
     let wanted = flags.port.as_ref().map(|p| if p.contains('/') { p.clone() } else { format!("{p}/tcp") });
     let mut lines = String::new();
     for (port, bindings) in &container.network_settings.ports {
@@ -255,10 +266,10 @@ pub(crate) async fn port(client: &Client, flags: &Port) -> Outcome {
 /// Columns of `top` are at least this wide, as in docker.
 const TOP_WIDTH_MIN: usize = 20;
 
-pub(crate) async fn top(client: &Client, flags: &Top) -> Outcome {
-    let options = query(&[("ps_args", &flags.options.join(" "))]);
-    let top: Processes =
-        client.get_as(&format!("/containers/{}/top{options}", encode_segment(&flags.container))).await?;
-    print!("{}", table_with_min_width(&top.titles, &top.processes, TOP_WIDTH_MIN));
+pub(crate) async fn list_processes(client: &Client, flags: &TopFlags) -> CommandResult {
+    let options = build_query_string(&[("ps_args", &flags.options.join(" "))]);
+    let top: TopResponse =
+        client.get_decoded(&format!("/containers/{}/top{options}", encode_path_segment(&flags.container))).await?;
+    print!("{}", render_table_with_min_width(&top.titles, &top.processes, TOP_WIDTH_MIN));
     Ok(())
 }

@@ -1,63 +1,66 @@
 //! The `image` subcommands.
 
-mod swarm;
+mod swarm_images;
 
+use super::image_platform::{check_image_platforms, platform_to_json};
 use super::inspect::{IMAGE, inspect_with_query};
-use super::platform::{check_platform, platform};
-use super::registry;
-use crate::cell::text;
-use crate::client::{Payload, add_parameter, encode_filters, encode_segment, query};
-use crate::flags::image::{History, Image, Images, Import, Load, Rmi, Save, Tag};
-use crate::format::Listing;
+use super::pull_push;
+use crate::client::{RequestPayload, append_query_parameter, build_query_string, encode_filters, encode_path_segment};
+use crate::flags::image::{
+    HistoryFlags, ImageCommand, ImageListFlags, ImportFlags, LoadFlags, RmiFlags, SaveFlags, TagFlags,
+};
+use crate::format::PrintableList;
 use crate::response::decode;
-use crate::{Client, Outcome, humanize, raw_format, stream};
+use crate::table_cell::format_cell;
+use crate::{Client, CommandResult, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use chrono::Utc;
 use hyper::Method;
 use serde_json::{Value, json};
-use skep_api_types::image::{HistoryEntry, ImageSummary, Removal};
+use skep_api_types::image::{HistoryEntry, ImageDeleteEntry, ImageSummary};
 use skep_units::size;
 use std::slice;
 use tokio::io::AsyncRead;
 
-pub(crate) async fn dispatch(client: &Client, verb: Image) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: ImageCommand) -> CommandResult {
     match verb {
-        Image::Build(flags) => super::build::build(client, *flags).await,
-        Image::History(flags) => history(client, &flags).await,
-        Image::Import(flags) => import(client, flags).await,
-        Image::Inspect(flags) => {
-            let platform = query(&[("platform", &platform(&flags.platform))]);
+        ImageCommand::Build(flags) => super::build::build_image(client, *flags).await,
+        ImageCommand::History(flags) => show_history(client, &flags).await,
+        ImageCommand::Import(flags) => import(client, flags).await,
+        ImageCommand::Inspect(flags) => {
+            let platform = build_query_string(&[("platform", &platform_to_json(&flags.platform))]);
             inspect_with_query(client, &flags.inspect, &IMAGE, platform.trim_start_matches('?')).await
         }
-        Image::Load(flags) => load(client, &flags).await,
-        Image::Ls(flags) => list(client, &flags).await,
-        Image::Prune(flags) => {
+        ImageCommand::Load(flags) => load(client, &flags).await,
+        ImageCommand::Ls(flags) => list(client, &flags).await,
+        ImageCommand::Prune(flags) => {
             let warning = if flags.all {
                 "This will remove all images without at least one container associated to them."
             } else {
                 "This will remove all dangling images."
             };
-            super::system::prune_kind(client, "images", &flags, warning).await
+            super::system::confirm_and_prune(client, "images", &flags, warning).await
         }
-        Image::Pull(flags) => registry::pull(client, &flags).await,
-        Image::Push(flags) => registry::push(client, &flags).await,
-        Image::Rm(flags) => remove(client, &flags).await,
-        Image::Save(flags) => save(client, &flags).await,
-        Image::Tag(flags) => tag(client, &flags).await,
+        ImageCommand::Pull(flags) => pull_push::pull(client, &flags).await,
+        ImageCommand::Push(flags) => pull_push::push(client, &flags).await,
+        ImageCommand::Rm(flags) => remove(client, &flags).await,
+        ImageCommand::Save(flags) => save(client, &flags).await,
+        ImageCommand::Tag(flags) => tag(client, &flags).await,
     }
 }
 
-pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
+pub(crate) async fn list(client: &Client, flags: &ImageListFlags) -> CommandResult {
     if flags.tree {
         return Err(anyhow!("--tree is not supported: an image here is for one platform").into());
     }
     if flags.swarm {
-        return swarm::list(client, flags).await;
+        return swarm_images::list_swarm_images(client, flags).await;
     }
     let mut given = flags.list.filter.clone();
     given.extend(flags.repository.iter().map(|name| format!("reference={name}")));
-    let options = query(&[("all", if flags.all { "1" } else { "" }), ("filters", &encode_filters(&given)?)]);
-    let images: Vec<ImageSummary> = client.get_as(&format!("/images/json{options}")).await?;
+    let options =
+        build_query_string(&[("all", if flags.all { "1" } else { "" }), ("filters", &encode_filters(&given)?)]);
+    let images: Vec<ImageSummary> = client.get_decoded(&format!("/images/json{options}")).await?;
     let rows = images.iter().flat_map(|image| image_rows(image, flags)).collect();
     let mut columns = vec![
         ("Repository", "REPOSITORY"),
@@ -70,11 +73,11 @@ pub(crate) async fn list(client: &Client, flags: &Images) -> Outcome {
         columns.insert(2, ("Digest", "DIGEST"));
     }
     let formats = if flags.digests { raw_format::IMAGES_WITH_DIGEST } else { raw_format::IMAGES };
-    Listing { columns: &columns, rows, id: "ID", formats }.print(&flags.list.format, flags.list.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats }.print(&flags.list.format, flags.list.quiet)
 }
 
 /// Builds one row per tag of an image, or a single `<none>` row if it is untagged.
-fn image_rows(image: &ImageSummary, flags: &Images) -> Vec<Value> {
+fn image_rows(image: &ImageSummary, flags: &ImageListFlags) -> Vec<Value> {
     let id = &image.id;
     let tags = &image.repo_tags;
     let digests = &image.repo_digests;
@@ -88,9 +91,9 @@ fn image_rows(image: &ImageSummary, flags: &Images) -> Vec<Value> {
             "Tag": tag,
             "Digest": digest_of(repository),
             "CreatedSince": humanize::format_unix_time_ago(image.created, Utc::now()),
-            "CreatedAt": humanize::go_time_of_seconds(image.created),
+            "CreatedAt": humanize::unix_seconds_to_go_time(image.created),
             "Size": size::format_decimal(image.size as f64),
-            "VirtualSize": size::format_precise(image.size as f64),
+            "VirtualSize": size::format_decimal_precise(image.size as f64),
             "Containers": "N/A", "SharedSize": "N/A", "UniqueSize": "N/A",
         })
     };
@@ -107,11 +110,11 @@ fn image_rows(image: &ImageSummary, flags: &Images) -> Vec<Value> {
     named
 }
 
-pub(crate) async fn history(client: &Client, flags: &History) -> Outcome {
-    check_platform(client, slice::from_ref(&flags.image), &flags.platform).await?;
-    let platform = query(&[("platform", &platform(&flags.platform))]);
+pub(crate) async fn show_history(client: &Client, flags: &HistoryFlags) -> CommandResult {
+    check_image_platforms(client, slice::from_ref(&flags.image), &flags.platform).await?;
+    let platform = build_query_string(&[("platform", &platform_to_json(&flags.platform))]);
     let entries: Vec<HistoryEntry> =
-        client.get_as(&format!("/images/{}/history{platform}", encode_segment(&flags.image))).await?;
+        client.get_decoded(&format!("/images/{}/history{platform}", encode_path_segment(&flags.image))).await?;
     let now = Utc::now();
     let shorten = |text: String, width| {
         if flags.no_trunc { text } else { humanize::truncate_with_ellipsis(&text.replace(['\t', '\n'], " "), width) }
@@ -123,7 +126,7 @@ pub(crate) async fn history(client: &Client, flags: &History) -> Outcome {
         json!({
             "ID": if flags.no_trunc || id == "<missing>" { id } else { humanize::short_id(&id) },
             "CreatedSince": humanize::format_unix_time_ago(created, now),
-            "CreatedAt": humanize::rfc3339_of_seconds(created),
+            "CreatedAt": humanize::unix_seconds_to_rfc3339(created),
             "CreatedBy": shorten(entry.created_by, 45),
             "Size": if flags.human { size::format_decimal(size) } else { size.to_string() },
             "Comment": entry.comment,
@@ -131,12 +134,12 @@ pub(crate) async fn history(client: &Client, flags: &History) -> Outcome {
     });
     let created = if flags.human { ("CreatedSince", "CREATED") } else { ("CreatedAt", "CREATED AT") };
     let columns = [("ID", "IMAGE"), created, ("CreatedBy", "CREATED BY"), ("Size", "SIZE"), ("Comment", "COMMENT")];
-    Listing { columns: &columns, rows: rows.collect(), id: "ID", formats: raw_format::NONE }
+    PrintableList { columns: &columns, rows: rows.collect(), id: "ID", formats: raw_format::NONE }
         .print(&flags.format, flags.quiet)
 }
 
-pub(crate) async fn import(client: &Client, flags: Import) -> Outcome {
-    let reader = open_input(Some(flags.file.as_str()).filter(|f| *f != "-")).await?;
+pub(crate) async fn import(client: &Client, flags: ImportFlags) -> CommandResult {
+    let reader = open_file_or_stdin(Some(flags.file.as_str()).filter(|f| *f != "-")).await?;
     let (repository, tag) = match &flags.reference {
         Some(reference) => {
             let last = reference.rsplit('/').next().unwrap_or(reference);
@@ -148,7 +151,7 @@ pub(crate) async fn import(client: &Client, flags: Import) -> Outcome {
         }
         None => Default::default(),
     };
-    let mut options = query(&[
+    let mut options = build_query_string(&[
         ("fromSrc", "-"),
         ("repo", &repository),
         ("tag", &tag),
@@ -156,35 +159,38 @@ pub(crate) async fn import(client: &Client, flags: Import) -> Outcome {
         ("platform", &flags.platform),
     ]);
     for change in &flags.change {
-        add_parameter(&mut options, "changes", change);
+        append_query_parameter(&mut options, "changes", change);
     }
-    let payload = Payload::Stream { reader, content_type: "application/x-tar" };
+    let payload = RequestPayload::Stream { reader, content_type: "application/x-tar" };
     let response = client.send(Method::POST, &format!("/images/create{options}"), &[], payload).await?;
     stream::for_each_json_line(response, |line| {
         stream::check_progress_error(&line)?;
-        println!("{}", text(&line["status"]));
+        println!("{}", format_cell(&line["status"]));
         Ok(())
     })
     .await
 }
 
-pub(crate) async fn load(client: &Client, flags: &Load) -> Outcome {
-    let reader = open_input(flags.input.as_deref()).await?;
-    let options = query(&[("quiet", if flags.quiet { "1" } else { "0" }), ("platform", &platform(&flags.platform))]);
-    let payload = Payload::Stream { reader, content_type: "application/x-tar" };
+pub(crate) async fn load(client: &Client, flags: &LoadFlags) -> CommandResult {
+    let reader = open_file_or_stdin(flags.input.as_deref()).await?;
+    let options = build_query_string(&[
+        ("quiet", if flags.quiet { "1" } else { "0" }),
+        ("platform", &platform_to_json(&flags.platform)),
+    ]);
+    let payload = RequestPayload::Stream { reader, content_type: "application/x-tar" };
     let response = client.send(Method::POST, &format!("/images/load{options}"), &[], payload).await?;
-    let mut progress = registry::Progress::new(flags.quiet, false);
+    let mut progress = pull_push::TransferProgress::new(flags.quiet, false);
     stream::for_each_json_line(response, |line| match line["stream"].as_str() {
         Some(text) => {
             print!("{text}");
             Ok(())
         }
-        None => progress.show(&line),
+        None => progress.show_message(&line),
     })
     .await
 }
 
-async fn open_input(path: Option<&str>) -> anyhow::Result<Box<dyn AsyncRead + Send + Sync + Unpin>> {
+async fn open_file_or_stdin(path: Option<&str>) -> anyhow::Result<Box<dyn AsyncRead + Send + Sync + Unpin>> {
     Ok(match path {
         Some(path) => Box::new(tokio::fs::File::open(path).await.with_context(|| format!("open {path}"))?),
         None if crate::terminal::input_is_terminal() => {
@@ -194,26 +200,27 @@ async fn open_input(path: Option<&str>) -> anyhow::Result<Box<dyn AsyncRead + Se
     })
 }
 
-pub(crate) async fn save(client: &Client, flags: &Save) -> Outcome {
+pub(crate) async fn save(client: &Client, flags: &SaveFlags) -> CommandResult {
     if flags.output.is_none() && crate::terminal::output_is_terminal() {
         return Err(anyhow!("cowardly refusing to save to a terminal. Use the -o flag or redirect").into());
     }
-    check_platform(client, &flags.images, &flags.platform).await?;
-    let names: Vec<String> = flags.images.iter().map(|name| query(&[("names", name)]).replacen('?', "", 1)).collect();
+    check_image_platforms(client, &flags.images, &flags.platform).await?;
+    let names: Vec<String> =
+        flags.images.iter().map(|name| build_query_string(&[("names", name)]).replacen('?', "", 1)).collect();
     let response = stream::get_stream(client, &format!("/images/get?{}", names.join("&"))).await?;
     match &flags.output {
         None => stream::print_body(response).await,
-        Some(path) => stream::save(response, path).await,
+        Some(path) => stream::save_body_to_file(response, path).await,
     }
 }
 
-pub(crate) async fn remove(client: &Client, flags: &Rmi) -> Outcome {
+pub(crate) async fn remove(client: &Client, flags: &RmiFlags) -> CommandResult {
     let one = |on: bool| if on { "1" } else { "" };
-    check_platform(client, &flags.images, &flags.platform).await?;
-    super::for_each(&flags.images, |name| async move {
-        let options = query(&[("force", one(flags.force)), ("noprune", one(flags.no_prune))]);
-        let removals: Vec<Removal> =
-            decode(&client.delete(&format!("/images/{}{options}", encode_segment(name))).await?)?;
+    check_image_platforms(client, &flags.images, &flags.platform).await?;
+    super::run_for_each_name(&flags.images, |name| async move {
+        let options = build_query_string(&[("force", one(flags.force)), ("noprune", one(flags.no_prune))]);
+        let removals: Vec<ImageDeleteEntry> =
+            decode(&client.delete(&format!("/images/{}{options}", encode_path_segment(name))).await?)?;
         let mut lines = Vec::new();
         for removal in removals {
             lines.extend(removal.untagged.map(|name| format!("Untagged: {name}")));
@@ -224,42 +231,42 @@ pub(crate) async fn remove(client: &Client, flags: &Rmi) -> Outcome {
     .await
 }
 
-pub(crate) async fn tag(client: &Client, flags: &Tag) -> Outcome {
+pub(crate) async fn tag(client: &Client, flags: &TagFlags) -> CommandResult {
     let (repository, tag) = match flags.target.rsplit_once(':') {
         Some((repository, tag)) if !tag.contains('/') => (repository, tag),
         _ => (flags.target.as_str(), ""),
     };
-    let options = query(&[("repo", repository), ("tag", tag)]);
-    client.post(&format!("/images/{}/tag{options}", encode_segment(&flags.source)), Value::Null).await.map(drop)
+    let options = build_query_string(&[("repo", repository), ("tag", tag)]);
+    client.post(&format!("/images/{}/tag{options}", encode_path_segment(&flags.source)), Value::Null).await.map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
 
-    fn flags(words: &[&str]) -> Images {
+    fn flags(words: &[&str]) -> ImageListFlags {
         let words = ["skep", "images"].iter().chain(words);
-        match crate::flags::Skep::read(words).unwrap().verb {
-            crate::flags::Verb::Images(flags) => flags,
+        match crate::flags::SkepCli::parse_command_line(words).unwrap().verb {
+            crate::flags::TopLevelCommand::Images(flags) => flags,
             _ => panic!("images"),
         }
     }
 
     #[test]
     fn a_platform_has_a_name_for_each_part() {
-        assert_eq!(platform("linux/arm64/v8"), r#"{"architecture":"arm64","os":"linux","variant":"v8"}"#);
-        assert_eq!(platform("linux"), r#"{"os":"linux"}"#);
+        assert_eq!(platform_to_json("linux/arm64/v8"), r#"{"architecture":"arm64","os":"linux","variant":"v8"}"#);
+        assert_eq!(platform_to_json("linux"), r#"{"os":"linux"}"#);
     }
 
     #[test]
     fn an_image_has_a_row_for_each_name() {
         let image = json!({"Id": "sha256:0123456789abcdef", "RepoTags": ["a:1", "127.0.0.1:5000/b:2"], "RepoDigests": ["a@sha256:99"], "Size": 1000, "Created": 1});
-        let found = image_rows(&typed(image), &flags(&[]));
+        let found = image_rows(&decode_test_json(image), &flags(&[]));
         assert_eq!(found.len(), 2);
         assert_eq!((&found[1]["Repository"], &found[1]["Tag"]), (&json!("127.0.0.1:5000/b"), &json!("2")));
         assert_eq!(found[0]["Digest"], "sha256:99");
         let nameless = json!({"Id": "sha256:0123456789abcdef", "RepoTags": []});
-        assert_eq!(image_rows(&typed(nameless), &flags(&[]))[0]["Repository"], "<none>");
+        assert_eq!(image_rows(&decode_test_json(nameless), &flags(&[]))[0]["Repository"], "<none>");
     }
 }

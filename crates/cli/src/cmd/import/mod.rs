@@ -1,11 +1,11 @@
 //! Imports from Docker through its API: a swarm into this daemon's swarm, or a single host into this engine.
 //!
-//! `swarm_plan` and `machine_plan` compare two listings and plan the import without I/O. `swarm` and `machine` query
+//! `swarm_plan` and `docker_host_plan` compare two listings and plan the import without I/O. `swarm` and `machine` query
 //! both daemons and execute the plan. Docker's objects are never changed, and the import removes the helpers that it
 //! creates there.
 
-mod machine;
-mod machine_plan;
+mod docker_host;
+mod docker_host_plan;
 mod plan;
 #[cfg(test)]
 mod plan_tests;
@@ -13,12 +13,12 @@ mod secret_reader;
 mod swarm;
 mod swarm_plan;
 
-pub(crate) use machine::import as import_machine;
-pub(crate) use swarm::import as import_swarm;
+pub(crate) use docker_host::import_docker_host as import_machine;
+pub(crate) use swarm::import_docker_swarm as import_swarm;
 
-use crate::{Client, Failure, Outcome};
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
-use plan::Plan;
+use plan::ImportPlan;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -28,7 +28,7 @@ const HELPER_NAME: &str = "skep-import";
 const INTERRUPTED: i32 = 128 + 2;
 
 /// Connects to the Docker daemon at `socket` and negotiates the API version.
-async fn connect_to_docker(socket: &str) -> Outcome<Client> {
+async fn connect_to_docker(socket: &str) -> CommandResult<Client> {
     let host = if socket.contains("://") { socket.to_owned() } else { format!("unix://{socket}") };
     Client::new(Some(&host), None)?.negotiate_docker_version().await
 }
@@ -39,8 +39,8 @@ fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
 
 /// Prints the plan and asks for confirmation. Returns `false` for an empty plan or a dry run, and fails if the user
 /// declines.
-fn confirm_plan(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
-    print!("{}", plan.page());
+fn confirm_plan(plan: &ImportPlan, yes: bool, dry_run: bool) -> CommandResult<bool> {
+    print!("{}", plan.render());
     if plan.steps.is_empty() {
         println!("Nothing is missing here.");
         return Ok(false);
@@ -49,18 +49,18 @@ fn confirm_plan(plan: &Plan, yes: bool, dry_run: bool) -> Outcome<bool> {
         return Ok(!dry_run);
     }
     print!("\nGo on? [y/N] ");
-    crate::output::flush()?;
+    crate::output::flush_stdout()?;
     let mut response = String::new();
     std::io::stdin().read_line(&mut response)?;
     if response.trim().eq_ignore_ascii_case("y") {
         return Ok(true);
     }
     println!("Nothing was changed. -y goes on without a question.");
-    Err(Failure::Code(1))
+    Err(CommandError::Code(1))
 }
 
 /// Prints the outcome of a step, and returns whether it succeeded.
-fn report_step(kind: &str, name: &str, outcome: Outcome<()>) -> bool {
+fn print_step_outcome(kind: &str, name: &str, outcome: CommandResult<()>) -> bool {
     match &outcome {
         Ok(()) => println!("made {kind} {name}"),
         Err(failure) => eprintln!("{kind} {name}: {failure}"),
@@ -69,7 +69,7 @@ fn report_step(kind: &str, name: &str, outcome: Outcome<()>) -> bool {
 }
 
 /// Fails with the import's final error message if `failed`, the number of failed steps, is not zero.
-fn check_failures(failed: usize) -> Outcome {
+fn ensure_no_failed_steps(failed: usize) -> CommandResult {
     match failed {
         0 => Ok(()),
         count => Err(anyhow!("{count} could not be made: run the same again when the reasons are gone").into()),
@@ -79,11 +79,11 @@ fn check_failures(failed: usize) -> Outcome {
 /// Runs `make` to create temporary objects, then `work`, and finally `undo` to remove the objects, even after SIGINT,
 /// SIGTERM or SIGHUP. Signals are deferred until `make` has finished, so that an object cannot be created after its
 /// cleanup.
-async fn with_cleanup<T>(
-    make: impl Future<Output = Outcome>,
-    work: impl Future<Output = Outcome<T>>,
-    undo: impl AsyncFnOnce() -> Outcome,
-) -> Outcome<T> {
+async fn run_with_cleanup<T>(
+    make: impl Future<Output = CommandResult>,
+    work: impl Future<Output = CommandResult<T>>,
+    undo: impl AsyncFnOnce() -> CommandResult,
+) -> CommandResult<T> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -91,9 +91,9 @@ async fn with_cleanup<T>(
         Err(failure) => Err(failure),
         Ok(()) => tokio::select! {
             outcome = work => outcome,
-            _ = interrupt.recv() => Err(Failure::Code(INTERRUPTED)),
-            _ = terminate.recv() => Err(Failure::Code(INTERRUPTED)),
-            _ = hangup.recv() => Err(Failure::Code(INTERRUPTED)),
+            _ = interrupt.recv() => Err(CommandError::Code(INTERRUPTED)),
+            _ = terminate.recv() => Err(CommandError::Code(INTERRUPTED)),
+            _ = hangup.recv() => Err(CommandError::Code(INTERRUPTED)),
         },
     };
     match (outcome, undo().await) {

@@ -1,6 +1,6 @@
 //! The import plan, shared by swarm and host imports: what to create and what to skip. Does no I/O.
 
-use crate::cmd::stack::json_diff::{Line, diff_fields};
+use crate::cmd::stack::json_diff::{DiffLine, diff_fields};
 use serde_json::Value;
 
 /// Maximum number of differing fields that are listed per object.
@@ -8,7 +8,7 @@ const LISTED_FIELDS_MAX: usize = 4;
 
 /// An object to create on this daemon.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Step {
+pub(super) struct ImportStep {
     /// The object type as Docker names it, such as `network` or `service`.
     pub(super) kind: &'static str,
     pub(super) name: String,
@@ -20,9 +20,9 @@ pub(super) struct Step {
 
 /// The objects found in Docker, grouped by what the import does with them.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(super) struct Plan {
+pub(super) struct ImportPlan {
     /// The objects to create, in dependency order.
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<ImportStep>,
     /// Docker's objects that already exist in skep with the same settings.
     pub(super) same: Vec<String>,
     /// Docker's objects that already exist in skep with different settings. The import leaves them unchanged.
@@ -31,22 +31,22 @@ pub(super) struct Plan {
     pub(super) left: Vec<String>,
 }
 
-impl Plan {
-    pub(super) fn make(&mut self, kind: &'static str, name: &str, note: impl Into<String>, body: Value) {
-        self.steps.push(Step { kind, name: name.to_owned(), note: note.into(), body });
+impl ImportPlan {
+    pub(super) fn add_create_step(&mut self, kind: &'static str, name: &str, note: impl Into<String>, body: Value) {
+        self.steps.push(ImportStep { kind, name: name.to_owned(), note: note.into(), body });
     }
 
     /// Compares skep's version of an object (`here`) with Docker's (`there`), and records in the plan whether they are
     /// identical. Both must be in the same JSON format.
-    pub(super) fn compare(&mut self, kind: &str, name: &str, here: &Value, there: &Value) {
+    pub(super) fn compare_existing_object(&mut self, kind: &str, name: &str, here: &Value, there: &Value) {
         let lines = diff_fields(here, there);
         if lines.is_empty() {
             self.same.push(format!("{kind} {name}"));
             return;
         }
         // List only field names, because values may be long or secret.
-        let path = |line: &Line| {
-            let (Line::Removed(text) | Line::Added(text)) = line;
+        let path = |line: &DiffLine| {
+            let (DiffLine::Removed(text) | DiffLine::Added(text)) = line;
             text.split(':').next().unwrap_or_default().to_owned()
         };
         let mut paths: Vec<String> = lines.iter().map(path).collect();
@@ -60,7 +60,7 @@ impl Plan {
     }
 
     /// Renders the plan for the user to review.
-    pub(super) fn page(&self) -> String {
+    pub(super) fn render(&self) -> String {
         let mut page = String::new();
         let mut list = |title: &str, lines: Vec<String>| {
             if !lines.is_empty() {
@@ -68,7 +68,7 @@ impl Plan {
                 lines.iter().for_each(|line| page.push_str(&format!("  {line}\n")));
             }
         };
-        let step = |step: &Step| {
+        let step = |step: &ImportStep| {
             let note = if step.note.is_empty() { String::new() } else { format!(" ({})", step.note) };
             format!("{} {}{note}", step.kind, step.name)
         };
@@ -87,12 +87,17 @@ mod tests {
 
     #[test]
     fn what_differs_is_named_without_its_values() {
-        let mut plan = Plan::default();
-        plan.compare("service", "web", &json!({"A": {"Env": ["K=secret"]}}), &json!({"A": {"Env": ["K=other"]}}));
-        plan.compare("config", "c", &json!({"A": 1}), &json!({"A": 1}));
+        let mut plan = ImportPlan::default();
+        plan.compare_existing_object(
+            "service",
+            "web",
+            &json!({"A": {"Env": ["K=secret"]}}),
+            &json!({"A": {"Env": ["K=other"]}}),
+        );
+        plan.compare_existing_object("config", "c", &json!({"A": 1}), &json!({"A": 1}));
         assert_eq!(plan.differing, ["service web: A.Env"]);
         assert_eq!(plan.same, ["config c"]);
-        plan.make("network", "back", "", json!({}));
-        assert!(plan.page().starts_with("To be made here:\n  network back\nHere already, and equal:\n  config c\n"));
+        plan.add_create_step("network", "back", "", json!({}));
+        assert!(plan.render().starts_with("To be made here:\n  network back\nHere already, and equal:\n  config c\n"));
     }
 }

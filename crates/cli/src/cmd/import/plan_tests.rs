@@ -1,22 +1,22 @@
 //! Tests of the objects that an import creates, keeps or only reports.
 
-use super::plan::Plan;
-use super::{machine_plan, swarm_plan};
-use crate::response::typed;
+use super::plan::ImportPlan;
+use super::{docker_host_plan, swarm_plan};
+use crate::response::decode_test_json;
 use serde_json::{Value, json};
 
-fn made(plan: &Plan) -> Vec<String> {
+fn made(plan: &ImportPlan) -> Vec<String> {
     plan.steps.iter().map(|step| format!("{} {}", step.kind, step.name)).collect()
 }
 
-fn shop() -> swarm_plan::ObjectInventory {
+fn shop() -> swarm_plan::SwarmInventory {
     let service = json!({"Spec": {"Name": "shop_web", "Labels": {"com.docker.stack.namespace": "shop"},
         "Mode": {"Replicated": {"Replicas": 2}},
         "TaskTemplate": {"ForceUpdate": 3, "Networks": [{"Target": "n1"}],
             "ContainerSpec": {"Image": "web:1", "Secrets": [{"SecretID": "s1", "SecretName": "key"}],
                 "Mounts": [{"Type": "bind", "Source": "/srv"}, {"Type": "volume", "Source": "data"}]}}}});
-    swarm_plan::ObjectInventory {
-        networks: typed(json!([
+    swarm_plan::SwarmInventory {
+        networks: decode_test_json(json!([
             {"Id": "n1", "Name": "back", "Scope": "swarm", "Driver": "overlay", "Options": {
                 "com.docker.network.driver.overlay.vxlanid_list": "4097", "encrypted": ""},
              "IPAM": {"Config": [{"Subnet": "10.0.1.0/24"}]}},
@@ -27,20 +27,20 @@ fn shop() -> swarm_plan::ObjectInventory {
             {"ID": "s1", "Spec": {"Name": "key", "Labels": {"a": "b"}}},
             {"ID": "s2", "Spec": {"Name": "template", "Templating": {"Name": "golang"}}}]),
         services: json!([service, {"Spec": {"Name": "migrate", "Mode": {"ReplicatedJob": {"TotalCompletions": 1}}}}]),
-        nodes: typed(json!([
+        nodes: decode_test_json(json!([
             {"ID": "d1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": {"disk": "ssd"}}},
             {"ID": "d2", "Description": {"Hostname": "h2"}, "Spec": {"Labels": {"disk": "hdd"}}}])),
     }
 }
 
-fn empty_swarm() -> swarm_plan::ObjectInventory {
-    let nodes = typed(json!([{"ID": "k1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": null}}]));
-    swarm_plan::ObjectInventory { nodes, ..swarm_plan::ObjectInventory::default() }
+fn empty_swarm() -> swarm_plan::SwarmInventory {
+    let nodes = decode_test_json(json!([{"ID": "k1", "Description": {"Hostname": "h1"}, "Spec": {"Labels": null}}]));
+    swarm_plan::SwarmInventory { nodes, ..swarm_plan::SwarmInventory::default() }
 }
 
 #[test]
 fn a_whole_swarm_is_made_in_the_order_in_which_it_is_needed() {
-    let plan = swarm_plan::plan(&shop(), &empty_swarm());
+    let plan = swarm_plan::plan_swarm_import(&shop(), &empty_swarm());
     assert_eq!(made(&plan), ["network back", "config conf", "secret key", "labels of node h1", "service shop_web"]);
     let network = &plan.steps[0].body;
     assert_eq!(network["Options"], json!({"encrypted": ""}), "Docker's own identifier stays there");
@@ -60,23 +60,23 @@ fn what_is_there_is_left_alone_and_named_where_it_differs() {
     here.networks[0].id = "other".into();
     here.services[0]["Spec"]["TaskTemplate"]["Networks"][0]["Target"] = "other".into();
     here.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Secrets"][0]["SecretID"] = "another".into();
-    let plan = swarm_plan::plan(&shop(), &here);
+    let plan = swarm_plan::plan_swarm_import(&shop(), &here);
     assert_eq!((made(&plan), &plan.differing), (vec![], &vec![]), "other ids are no difference");
     here.services[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"] = "web:2".into();
     here.configs[0]["Spec"]["Data"] = "Yg==".into();
-    let plan = swarm_plan::plan(&shop(), &here);
+    let plan = swarm_plan::plan_swarm_import(&shop(), &here);
     assert_eq!(plan.differing, ["config conf: Data", "service shop_web: TaskTemplate.ContainerSpec.Image"]);
 }
 
 #[test]
 fn a_subnet_that_is_taken_here_is_not_asked_for() {
     let mut here = empty_swarm();
-    here.networks = typed(json!([{"Name": "x", "IPAM": {"Config": [{"Subnet": "10.0.0.0/16"}]}}]));
-    let plan = swarm_plan::plan(&shop(), &here);
+    here.networks = decode_test_json(json!([{"Name": "x", "IPAM": {"Config": [{"Subnet": "10.0.0.0/16"}]}}]));
+    let plan = swarm_plan::plan_swarm_import(&shop(), &here);
     assert!(plan.steps[0].body["IPAM"].is_null() && plan.steps[0].note.contains("another subnet"), "{plan:?}");
 }
 
-fn machine() -> machine_plan::ObjectInventory {
+fn machine() -> docker_host_plan::HostInventory {
     let id = "0123456789abcdef";
     let container = |name: &str, more: Value| {
         let mut container = json!({"Id": id, "Name": format!("/{name}"), "Image": "sha256:1", "State": {"Running": true},
@@ -89,11 +89,13 @@ fn machine() -> machine_plan::ObjectInventory {
         }
         container
     };
-    machine_plan::ObjectInventory {
-        images: typed(json!([{"Id": "sha256:1", "RepoTags": ["web:1", "web:latest"], "Size": 1}, {"Id": "sha256:2"}])),
-        volumes: typed(json!([{"Name": "data", "Driver": "local"}, {"Name": "far", "Driver": "rexray"},
+    docker_host_plan::HostInventory {
+        images: decode_test_json(
+            json!([{"Id": "sha256:1", "RepoTags": ["web:1", "web:latest"], "Size": 1}, {"Id": "sha256:2"}]),
+        ),
+        volumes: decode_test_json(json!([{"Name": "data", "Driver": "local"}, {"Name": "far", "Driver": "rexray"},
             {"Name": "0".repeat(64), "Driver": "local"}])),
-        networks: typed(json!([{"Name": "shop_default", "Scope": "local", "Driver": "bridge"},
+        networks: decode_test_json(json!([{"Name": "shop_default", "Scope": "local", "Driver": "bridge"},
             {"Name": "bridge", "Scope": "local", "Driver": "bridge"}])),
         containers: vec![
             container("shares", json!({"Id": "2", "HostConfig": {"NetworkMode": format!("container:{id}")}})),
@@ -105,7 +107,7 @@ fn machine() -> machine_plan::ObjectInventory {
 
 #[test]
 fn a_machine_is_made_again_without_what_is_dockers_alone() {
-    let plan = machine_plan::plan(&machine(), &machine_plan::ObjectInventory::default());
+    let plan = docker_host_plan::plan_host_import(&machine(), &docker_host_plan::HostInventory::default());
     let expect = ["image web:1", "network shop_default", "volume data", "container web", "container shares"];
     assert_eq!(made(&plan), expect);
     let web = &plan.steps[3].body;
@@ -115,17 +117,17 @@ fn a_machine_is_made_again_without_what_is_dockers_alone() {
     let shares = &plan.steps[4].body;
     assert_eq!((&shares["HostConfig"]["NetworkMode"], &shares["Hostname"]), (&json!("container:web"), &Value::Null));
     assert!(plan.left[0].contains("volume far"), "{:?}", plan.left);
-    assert_eq!(made(&machine_plan::plan(&machine(), &machine())), [""; 0]);
+    assert_eq!(made(&docker_host_plan::plan_host_import(&machine(), &machine())), [""; 0]);
 }
 
 #[test]
 fn a_volume_that_a_service_made_here_still_gets_its_data() {
     let sized = |bytes: u64| {
         let mut machine = machine();
-        machine.volumes[0].usage_data = typed(json!({ "Size": bytes }));
+        machine.volumes[0].usage_data = decode_test_json(json!({ "Size": bytes }));
         machine
     };
-    assert_eq!(made(&machine_plan::plan(&sized(7), &sized(0))), ["data of volume data"]);
-    let plan = machine_plan::plan(&sized(7), &sized(5));
+    assert_eq!(made(&docker_host_plan::plan_host_import(&sized(7), &sized(0))), ["data of volume data"]);
+    let plan = docker_host_plan::plan_host_import(&sized(7), &sized(5));
     assert_eq!((made(&plan), plan.differing), (vec![], vec!["volume data: 5B here, 7B there".to_owned()]));
 }

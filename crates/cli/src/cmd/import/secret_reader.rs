@@ -1,11 +1,11 @@
 //! Reads the data of Docker's secrets, which its API never returns. A temporary service mounts all of them, and an exec
 //! in its task prints each one over the attached connection. The data never appears in a log, file or argument.
 
-use super::{HELPER_NAME, array_items, with_cleanup};
-use crate::cell::text;
-use crate::client::{encode_filters, encode_segment, query};
+use super::{HELPER_NAME, array_items, run_with_cleanup};
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::stream::FrameReader;
-use crate::{Client, Failure, Outcome};
+use crate::table_cell::format_cell;
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -30,9 +30,9 @@ pub(super) async fn read_secrets(
     node: &str,
     image: &str,
     secrets: &[(String, String)],
-) -> Outcome<BTreeMap<String, Vec<u8>>> {
+) -> CommandResult<BTreeMap<String, Vec<u8>>> {
     remove_reader_services(docker).await?;
-    let had_image = docker.get(&format!("/images/{}/json", encode_segment(image))).await.is_ok();
+    let had_image = docker.get(&format!("/images/{}/json", encode_path_segment(image))).await.is_ok();
     let references: Vec<Value> = secrets
         .iter()
         .enumerate()
@@ -54,11 +54,14 @@ pub(super) async fn read_secrets(
         let container = wait_for_container(docker, image).await?;
         let mut found = BTreeMap::new();
         for (number, (_, name)) in secrets.iter().enumerate() {
-            found.insert(name.clone(), read_file(docker, &container, &format!("/run/secrets/{number}")).await?);
+            found.insert(
+                name.clone(),
+                read_container_file(docker, &container, &format!("/run/secrets/{number}")).await?,
+            );
         }
         Ok(found)
     };
-    with_cleanup(make, read, async || {
+    run_with_cleanup(make, read, async || {
         remove_reader_services(docker).await?;
         if had_image { Ok(()) } else { remove_image(docker, image).await }
     })
@@ -67,16 +70,16 @@ pub(super) async fn read_secrets(
 
 /// Removes the temporary services that read Docker's secrets, including those left by killed imports, and waits until
 /// their containers are gone.
-async fn remove_reader_services(docker: &Client) -> Outcome {
-    let label = query(&[("filters", &encode_filters(&[format!("label={LABEL}")])?)]);
+async fn remove_reader_services(docker: &Client) -> CommandResult {
+    let label = build_query_string(&[("filters", &encode_filters(&[format!("label={LABEL}")])?)]);
     let begin = Instant::now();
     loop {
         let services = docker.get(&format!("/services{label}")).await?;
         for service in array_items(&services) {
-            docker.delete(&format!("/services/{}", encode_segment(&text(&service["ID"])))).await?;
+            docker.delete(&format!("/services/{}", encode_path_segment(&format_cell(&service["ID"])))).await?;
         }
         let given = [format!("label=com.docker.swarm.service.name={HELPER_NAME}")];
-        let options = query(&[("all", "1"), ("filters", &encode_filters(&given)?)]);
+        let options = build_query_string(&[("all", "1"), ("filters", &encode_filters(&given)?)]);
         let containers = docker.get(&format!("/containers/json{options}")).await?;
         if array_items(&services).next().is_none() && array_items(&containers).next().is_none() {
             return Ok(());
@@ -90,27 +93,27 @@ async fn remove_reader_services(docker: &Client) -> Outcome {
     }
 }
 
-async fn remove_image(docker: &Client, image: &str) -> Outcome {
-    match docker.delete(&format!("/images/{}", encode_segment(image))).await {
-        Err(Failure::Api(error)) if error.status == 404 => Ok(()),
+async fn remove_image(docker: &Client, image: &str) -> CommandResult {
+    match docker.delete(&format!("/images/{}", encode_path_segment(image))).await {
+        Err(CommandError::Api(error)) if error.status == 404 => Ok(()),
         outcome => outcome.map(drop),
     }
 }
 
 /// Waits until the temporary task that reads the secrets is running, and returns its container ID.
-async fn wait_for_container(docker: &Client, image: &str) -> Outcome<String> {
-    let options = query(&[("filters", &encode_filters(&[format!("service={HELPER_NAME}")])?)]);
+async fn wait_for_container(docker: &Client, image: &str) -> CommandResult<String> {
+    let options = build_query_string(&[("filters", &encode_filters(&[format!("service={HELPER_NAME}")])?)]);
     let begin = Instant::now();
     loop {
         let tasks = docker.get(&format!("/tasks{options}")).await?;
         let status = array_items(&tasks).next().map(|task| task["Status"].clone()).unwrap_or_default();
-        let state = text(&status["State"]);
+        let state = format_cell(&status["State"]);
         if state == "running" {
-            return Ok(text(&status["ContainerStatus"]["ContainerID"]));
+            return Ok(format_cell(&status["ContainerStatus"]["ContainerID"]));
         }
         let is_over = matches!(state.as_str(), "failed" | "rejected" | "complete" | "shutdown" | "orphaned");
         if is_over || begin.elapsed() > START_TIMEOUT {
-            let reason = text(&status["Err"]);
+            let reason = format_cell(&status["Err"]);
             return Err(anyhow!(
                 "the task that reads secrets on Docker's side is {state}: {reason}. It needs the image {image} on \
                  the node of that socket (--reader-image names another one with 'sleep' and 'cat'), and that node \
@@ -123,14 +126,15 @@ async fn wait_for_container(docker: &Client, image: &str) -> Outcome<String> {
 }
 
 /// Reads a file in a container by running `cat` in it.
-async fn read_file(docker: &Client, container: &str, path: &str) -> Outcome<Vec<u8>> {
+async fn read_container_file(docker: &Client, container: &str, path: &str) -> CommandResult<Vec<u8>> {
     let body = json!({"AttachStdout": true, "AttachStderr": true, "Cmd": ["cat", path]});
-    let exec = text(&docker.post(&format!("/containers/{container}/exec"), body).await?["Id"]);
-    let (stream, _) = docker.hijack(&format!("/exec/{exec}/start"), json!({"Detach": false, "Tty": false})).await?;
+    let exec = format_cell(&docker.post(&format!("/containers/{container}/exec"), body).await?["Id"]);
+    let (stream, _) =
+        docker.post_and_hijack(&format!("/exec/{exec}/start"), json!({"Detach": false, "Tty": false})).await?;
     let mut frames = FrameReader::new(stream);
     let mut content = Vec::new();
     let mut complaint = Vec::new();
-    while let Some((stream, bytes)) = frames.next().await? {
+    while let Some((stream, bytes)) = frames.next_frame().await? {
         let to = if stream == 1 { &mut content } else { &mut complaint };
         to.extend_from_slice(&bytes);
         if to.len() > SECRET_BYTES_MAX {

@@ -1,9 +1,9 @@
 //! Plans a swarm import by comparing the objects of two swarms. Does no I/O.
 
 use super::array_items;
-use super::plan::Plan;
-use crate::cell::text;
-use crate::cmd::stack::compare::{comparable, without_empty_fields};
+use super::plan::ImportPlan;
+use crate::cmd::stack::spec_comparison::{normalize_spec, without_empty_fields};
+use crate::table_cell::format_cell;
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use skep_api_types::network::Network;
@@ -17,7 +17,7 @@ const LOG_DRIVERS: [&str; 7] = ["json-file", "local", "syslog", "journald", "gel
 
 /// A swarm's objects, as the API lists them.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ObjectInventory {
+pub(super) struct SwarmInventory {
     pub(super) networks: Vec<Network>,
     pub(super) configs: Value,
     pub(super) secrets: Value,
@@ -26,8 +26,8 @@ pub(super) struct ObjectInventory {
 }
 
 /// Plans which objects of Docker's swarm (`there`) to create in this swarm (`here`), dependencies first.
-pub(super) fn plan(there: &ObjectInventory, here: &ObjectInventory) -> Plan {
-    let mut plan = Plan::default();
+pub(super) fn plan_swarm_import(there: &SwarmInventory, here: &SwarmInventory) -> ImportPlan {
+    let mut plan = ImportPlan::default();
     plan_networks(&mut plan, there, here);
     plan_configs(&mut plan, there, here);
     plan_secrets(&mut plan, there, here);
@@ -37,17 +37,17 @@ pub(super) fn plan(there: &ObjectInventory, here: &ObjectInventory) -> Plan {
 }
 
 fn spec_name(object: &Value) -> String {
-    text(&object["Spec"]["Name"])
+    format_cell(&object["Spec"]["Name"])
 }
 
 fn index_by_name(objects: &Value) -> BTreeMap<String, &Value> {
     array_items(objects).map(|object| (spec_name(object), object)).collect()
 }
 
-fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+fn plan_networks(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present: BTreeMap<String, &Network> =
         here.networks.iter().map(|network| (network.name.clone(), network)).collect();
-    let taken: Vec<IpNet> = here.networks.iter().flat_map(subnets).collect();
+    let taken: Vec<IpNet> = here.networks.iter().flat_map(network_subnets).collect();
     for network in there.networks.iter().filter(|network| network.scope == "swarm" && !network.ingress) {
         let name = network.name.clone();
         if network.driver != "overlay" {
@@ -56,13 +56,13 @@ fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventor
             continue;
         }
         if let Some(old) = present.get(&name) {
-            plan.compare("network", &name, &network_spec(old), &network_spec(network));
+            plan.compare_existing_object("network", &name, &network_spec(old), &network_spec(network));
             continue;
         }
         let mut body = network_spec(network);
         body["Name"] = name.clone().into();
         let overlaps = |subnet: &IpNet| taken.iter().any(|other| other.contains(subnet) || subnet.contains(other));
-        let clash = subnets(network).into_iter().find(overlaps);
+        let clash = network_subnets(network).into_iter().find(overlaps);
         let note = match clash {
             Some(subnet) => format!("{subnet} is in use here: it gets another subnet"),
             None => {
@@ -70,11 +70,11 @@ fn plan_networks(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventor
                 String::new()
             }
         };
-        plan.make("network", &name, note, body);
+        plan.add_create_step("network", &name, note, body);
     }
 }
 
-fn subnets(network: &Network) -> Vec<IpNet> {
+fn network_subnets(network: &Network) -> Vec<IpNet> {
     network.ipam.config.iter().filter_map(|config| config.subnet.parse().ok()).collect()
 }
 
@@ -89,47 +89,52 @@ fn network_spec(network: &Network) -> Value {
     })
 }
 
-fn plan_configs(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+fn plan_configs(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present = index_by_name(&here.configs);
     for config in array_items(&there.configs) {
         let name = spec_name(config);
         match present.get(&name) {
-            Some(old) => plan.compare(
+            Some(old) => plan.compare_existing_object(
                 "config",
                 &name,
                 &without_empty_fields(&old["Spec"]),
                 &without_empty_fields(&config["Spec"]),
             ),
-            None => plan.make("config", &name, "", config["Spec"].clone()),
+            None => plan.add_create_step("config", &name, "", config["Spec"].clone()),
         }
     }
 }
 
 /// Plans which secrets to import. Their data cannot be compared, because neither API returns it. It is read later,
 /// through a temporary task that mounts the secrets.
-fn plan_secrets(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+fn plan_secrets(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present = index_by_name(&here.secrets);
     for secret in array_items(&there.secrets) {
         let name = spec_name(secret);
         let spec = &secret["Spec"];
         if let Some(old) = present.get(&name) {
-            plan.compare("secret", &name, &without_empty_fields(&old["Spec"]), &without_empty_fields(spec));
+            plan.compare_existing_object(
+                "secret",
+                &name,
+                &without_empty_fields(&old["Spec"]),
+                &without_empty_fields(spec),
+            );
         } else if !spec["Driver"].is_null() {
-            let driver = text(&spec["Driver"]["Name"]);
+            let driver = format_cell(&spec["Driver"]["Name"]);
             plan.left.push(format!("secret {name}: the driver {driver} keeps it, not Docker"));
         } else if !spec["Templating"].is_null() {
             let how = format!("skep secret create --template-driver golang {name} FILE");
             plan.left
                 .push(format!("secret {name}: it is a template, and tasks can only read the rendered result: {how}"));
         } else {
-            plan.make("secret", &name, "a task on Docker's side reads it", spec.clone());
+            plan.add_create_step("secret", &name, "a task on Docker's side reads it", spec.clone());
         }
     }
 }
 
 /// Plans which node labels to copy from Docker's swarm, so that placement constraints keep working. Labels are copied
 /// to the node with the same hostname.
-fn plan_node_labels(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+fn plan_node_labels(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     for node in there.nodes.iter().filter(|node| !node.spec.labels.is_empty()) {
         let labels = &node.spec.labels;
         let name = &node.description.hostname;
@@ -142,18 +147,18 @@ fn plan_node_labels(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInven
         let missing: BTreeMap<_, _> = labels.iter().filter(|(key, _)| !present.contains_key(*key)).collect();
         let kept: BTreeMap<_, _> = present.iter().filter(|(key, _)| labels.contains_key(*key)).collect();
         if missing.is_empty() {
-            plan.compare("labels of node", name, &json!(kept), &json!(labels));
+            plan.compare_existing_object("labels of node", name, &json!(kept), &json!(labels));
         } else {
-            plan.make("labels of node", name, shown.join(", "), json!({"ID": own.id, "Labels": missing}));
+            plan.add_create_step("labels of node", name, shown.join(", "), json!({"ID": own.id, "Labels": missing}));
         }
     }
 }
 
-fn plan_services(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventory) {
+fn plan_services(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present = index_by_name(&here.services);
     for service in array_items(&there.services) {
         let name = spec_name(service);
-        let spec = portable_spec(&service["Spec"], &there.networks);
+        let spec = make_spec_portable(&service["Spec"], &there.networks);
         if !spec["TaskTemplate"]["PluginSpec"].is_null() {
             plan.left.push(format!("service {name}: it installs a plugin: skep plugin install"));
             continue;
@@ -164,18 +169,18 @@ fn plan_services(plan: &mut Plan, there: &ObjectInventory, here: &ObjectInventor
         }
         match present.get(&name) {
             Some(old) => {
-                let old = comparable(&portable_spec(&old["Spec"], &here.networks));
-                plan.compare("service", &name, &old, &comparable(&spec));
+                let old = normalize_spec(&make_spec_portable(&old["Spec"], &here.networks));
+                plan.compare_existing_object("service", &name, &old, &normalize_spec(&spec));
             }
             None => {
                 plan.left.extend(migration_notes(&name, &spec));
-                plan.make("service", &name, describe_tasks(&spec), spec);
+                plan.add_create_step("service", &name, describe_task_count(&spec), spec);
             }
         }
     }
 }
 
-fn describe_tasks(spec: &Value) -> String {
+fn describe_task_count(spec: &Value) -> String {
     match spec["Mode"]["Replicated"]["Replicas"].as_u64() {
         Some(1) => "1 task".into(),
         Some(count) => format!("{count} tasks"),
@@ -184,7 +189,7 @@ fn describe_tasks(spec: &Value) -> String {
 }
 
 /// Makes a service spec portable between swarms: replaces object IDs with names and removes `ForceUpdate`.
-fn portable_spec(spec: &Value, networks: &[Network]) -> Value {
+fn make_spec_portable(spec: &Value, networks: &[Network]) -> Value {
     let mut spec = spec.clone();
     let task = &mut spec["TaskTemplate"];
     if let Some(task) = task.as_object_mut() {
@@ -219,8 +224,8 @@ fn migration_notes(name: &str, spec: &Value) -> Vec<String> {
     let mut lines = Vec::new();
     let task = &spec["TaskTemplate"];
     for mount in array_items(&task["ContainerSpec"]["Mounts"]) {
-        let source = text(&mount["Source"]);
-        let driver = text(&mount["VolumeOptions"]["DriverConfig"]["Name"]);
+        let source = format_cell(&mount["Source"]);
+        let driver = format_cell(&mount["VolumeOptions"]["DriverConfig"]["Name"]);
         match mount["Type"].as_str() {
             Some("bind") => lines.push(format!("service {name}: {source} has to be there on the nodes")),
             Some("volume") if !matches!(driver.as_str(), "" | "local") => {
@@ -233,13 +238,13 @@ fn migration_notes(name: &str, spec: &Value) -> Vec<String> {
             _ => {}
         }
     }
-    for constraint in array_items(&task["Placement"]["Constraints"]).map(text) {
+    for constraint in array_items(&task["Placement"]["Constraints"]).map(format_cell) {
         if constraint.trim_start().to_ascii_lowercase().starts_with("node.id") {
             let how = format!("skep service update --constraint-rm \"{constraint}\" {name}");
             lines.push(format!("service {name}: the node of its constraint {constraint} has another id here: {how}"));
         }
     }
-    let log = text(&task["LogDriver"]["Name"]);
+    let log = format_cell(&task["LogDriver"]["Name"]);
     if !log.is_empty() && !LOG_DRIVERS.contains(&log.as_str()) {
         lines.push(format!("service {name}: there is no log driver {log}: skep service update --log-driver"));
     }

@@ -1,34 +1,34 @@
 //! The `network` subcommands.
 
-mod trace;
+mod packet_trace;
 
 use super::inspect::{NETWORK, inspect_with_query};
-use super::remove_each;
-use crate::client::error_hints::reword_message;
-use crate::client::{encode_filters, encode_segment, query};
+use super::remove_named_objects;
+use crate::client::error_hints::reword_daemon_error;
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::network::{Connect, Network as Verb, NetworkCreate, VerifyFlags};
-use crate::format::{Listing, format_labels};
-use crate::{Client, Outcome, humanize, parse, raw_format};
+use crate::flags::network::{ConnectFlags, NetworkCommand, NetworkCreateFlags, VerifyFlags};
+use crate::format::{PrintableList, format_labels};
+use crate::{Client, CommandResult, humanize, parse, raw_format};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
-use skep_api_types::network::{Network, NetworkCreated, Verification};
+use skep_api_types::network::{Network, NetworkCreated, NetworkVerifyResponse};
 
-pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: NetworkCommand) -> CommandResult {
     match verb {
-        Verb::Connect(flags) => connect(client, &flags).await,
-        Verb::Create(flags) => create_network(client, &flags).await,
-        Verb::Disconnect(flags) => {
+        NetworkCommand::Connect(flags) => connect_container(client, &flags).await,
+        NetworkCommand::Create(flags) => create_network(client, &flags).await,
+        NetworkCommand::Disconnect(flags) => {
             let body = json!({"Container": flags.container, "Force": flags.force});
-            client.post(&format!("/networks/{}/disconnect", encode_segment(&flags.network)), body).await.map(drop)
+            client.post(&format!("/networks/{}/disconnect", encode_path_segment(&flags.network)), body).await.map(drop)
         }
-        Verb::Inspect(flags) => {
+        NetworkCommand::Inspect(flags) => {
             let options = if flags.verbose { "verbose=true" } else { "" };
             inspect_with_query(client, &flags.inspect, &NETWORK, options).await
         }
-        Verb::Ls(flags) => list_networks(client, &flags).await,
-        Verb::Prune(flags) => {
-            super::system::prune_kind(
+        NetworkCommand::Ls(flags) => list_networks(client, &flags).await,
+        NetworkCommand::Prune(flags) => {
+            super::system::confirm_and_prune(
                 client,
                 "networks",
                 &flags,
@@ -36,17 +36,18 @@ pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
             )
             .await
         }
-        Verb::Rm(flags) => remove_each(client, &flags, "networks").await,
-        Verb::Trace(flags) => trace::trace(client, &flags).await,
-        Verb::Verify(flags) => verify(client, &flags).await,
+        NetworkCommand::Rm(flags) => remove_named_objects(client, &flags, "networks").await,
+        NetworkCommand::Trace(flags) => packet_trace::trace_service_packets(client, &flags).await,
+        NetworkCommand::Verify(flags) => verify_network_state(client, &flags).await,
     }
 }
 
 /// `network verify`: prints each difference between the kernel's network state and the desired state, and fails if
 /// there are any.
-async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
-    let options = query(&[("all", if flags.all_nodes { "1" } else { "" })]);
-    let verification = client.get_with_json::<Verification>(&format!("/skep/networks/verify{options}")).await?;
+async fn verify_network_state(client: &Client, flags: &VerifyFlags) -> CommandResult {
+    let options = build_query_string(&[("all", if flags.all_nodes { "1" } else { "" })]);
+    let verification =
+        client.get_decoded_with_json::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;
     let lines = format_verification(&verification);
     if flags.format == "json" {
         println!("{}", verification.json());
@@ -62,32 +63,33 @@ async fn verify(client: &Client, flags: &VerifyFlags) -> Outcome {
 
 /// Formats the result of `network verify` for one node or all nodes. Each line is paired with `false` if it reports a
 /// problem, and with `true` otherwise.
-fn format_verification(verification: &Verification) -> Vec<(String, bool)> {
+fn format_verification(verification: &NetworkVerifyResponse) -> Vec<(String, bool)> {
     let Some(nodes) = &verification.nodes else { return format_node_verification(verification, "") };
     nodes.iter().flat_map(|node| format_node_verification(node, &format!("{}: ", node.hostname))).collect()
 }
 
-fn format_node_verification(node: &Verification, prefix: &str) -> Vec<(String, bool)> {
+fn format_node_verification(node: &NetworkVerifyResponse, prefix: &str) -> Vec<(String, bool)> {
     if let Some(error) = &node.error {
-        return vec![(format!("{prefix}{}", reword_message(error)), false)];
+        return vec![(format!("{prefix}{}", reword_daemon_error(error)), false)];
     }
     let mut lines: Vec<(String, bool)> =
         node.differences.iter().map(|line| (format!("{prefix}{line}"), false)).collect();
     lines.extend(node.failing.iter().map(|line| (format!("{prefix}failing: {line}"), false)));
     if lines.is_empty() {
-        let Verification { generation, repairs, .. } = node;
+        let NetworkVerifyResponse { generation, repairs, .. } = node;
         lines.push((format!("{prefix}as wanted (generation {generation}, {repairs} repairs)"), true));
     }
     lines
 }
 
-async fn list_networks(client: &Client, flags: &ListFlags) -> Outcome {
-    let mut networks: Vec<Network> =
-        client.get_as(&format!("/networks{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+async fn list_networks(client: &Client, flags: &ListFlags) -> CommandResult {
+    let mut networks: Vec<Network> = client
+        .get_decoded(&format!("/networks{}", build_query_string(&[("filters", &encode_filters(&flags.filter)?)])))
+        .await?;
     networks.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = networks.iter().map(|network| network_row(network, flags.no_trunc)).collect();
     let columns = [("ID", "NETWORK ID"), ("Name", "NAME"), ("Driver", "DRIVER"), ("Scope", "SCOPE")];
-    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NETWORKS }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NETWORKS }.print(&flags.format, flags.quiet)
 }
 
 fn network_row(network: &Network, no_trunc: bool) -> Value {
@@ -96,14 +98,14 @@ fn network_row(network: &Network, no_trunc: bool) -> Value {
         "Name": network.name, "Driver": network.driver, "Scope": network.scope,
         "Internal": network.internal.to_string(),
         "IPv4": network.enable_ipv4.unwrap_or(true).to_string(), "IPv6": network.enable_ipv6.to_string(),
-        "CreatedAt": humanize::go_time(&network.created),
+        "CreatedAt": humanize::format_go_time(&network.created),
         "Labels": format_labels(network.labels.iter().flatten()), "Label": network.labels,
     })
 }
 
-async fn create_network(client: &Client, flags: &NetworkCreate) -> Outcome {
-    let body = network_body(flags)?;
-    let created: NetworkCreated = client.post_as("/networks/create", body).await?;
+async fn create_network(client: &Client, flags: &NetworkCreateFlags) -> CommandResult {
+    let body = build_create_body(flags)?;
+    let created: NetworkCreated = client.post_decoded("/networks/create", body).await?;
     if !created.warning.is_empty() {
         eprintln!("WARNING: {}", created.warning);
     }
@@ -111,7 +113,7 @@ async fn create_network(client: &Client, flags: &NetworkCreate) -> Outcome {
     Ok(())
 }
 
-fn network_body(flags: &NetworkCreate) -> anyhow::Result<Value> {
+fn build_create_body(flags: &NetworkCreateFlags) -> anyhow::Result<Value> {
     let contains = |subnet: &str, address: &str| {
         let address = address.split('/').next().unwrap_or_default();
         match (subnet.parse::<ipnet::IpNet>(), address.parse::<std::net::IpAddr>()) {
@@ -143,8 +145,8 @@ fn network_body(flags: &NetworkCreate) -> anyhow::Result<Value> {
     }
     let mut body = json!({
         "Name": flags.name, "Driver": flags.driver, "Internal": flags.internal, "Attachable": flags.attachable,
-        "Ingress": flags.ingress, "EnableIPv4": flags.ipv4, "EnableIPv6": flags.ipv6, "Labels": parse::labels(&flags.label)?, "Options": parse::options(&flags.opt),
-        "IPAM": {"Driver": flags.ipam_driver, "Options": parse::options(&flags.ipam_opt), "Config": config},
+        "Ingress": flags.ingress, "EnableIPv4": flags.ipv4, "EnableIPv6": flags.ipv6, "Labels": parse::parse_labels(&flags.label)?, "Options": parse::key_values_to_json(&flags.opt),
+        "IPAM": {"Driver": flags.ipam_driver, "Options": parse::key_values_to_json(&flags.ipam_opt), "Config": config},
     });
     if flags.config_only {
         body["ConfigOnly"] = true.into();
@@ -158,7 +160,7 @@ fn network_body(flags: &NetworkCreate) -> anyhow::Result<Value> {
     Ok(body)
 }
 
-async fn connect(client: &Client, flags: &Connect) -> Outcome {
+async fn connect_container(client: &Client, flags: &ConnectFlags) -> CommandResult {
     let mut ipam = json!({});
     if !flags.ip.is_empty() {
         ipam["IPv4Address"] = flags.ip.clone().into();
@@ -171,19 +173,19 @@ async fn connect(client: &Client, flags: &Connect) -> Outcome {
     }
     let endpoint = json!({
         "GwPriority": flags.gw_priority,
-        "Aliases": flags.alias, "Links": flags.link, "DriverOpts": parse::options(&flags.driver_opt), "IPAMConfig": ipam,
+        "Aliases": flags.alias, "Links": flags.link, "DriverOpts": parse::key_values_to_json(&flags.driver_opt), "IPAMConfig": ipam,
     });
     let body = json!({"Container": flags.container, "EndpointConfig": endpoint});
-    client.post(&format!("/networks/{}/connect", encode_segment(&flags.network)), body).await.map(drop)
+    client.post(&format!("/networks/{}/connect", encode_path_segment(&flags.network)), body).await.map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
 
     fn check(response: &Value, expect: &[(&str, bool)]) {
-        let lines = format_verification(&typed(response.clone()));
+        let lines = format_verification(&decode_test_json(response.clone()));
         let lines: Vec<(&str, bool)> = lines.iter().map(|(line, fine)| (line.as_str(), *fine)).collect();
         assert_eq!(lines, expect);
     }

@@ -1,15 +1,15 @@
 //! The `node` subcommands.
 
-mod pretty;
+mod inspect_pretty;
 
 use super::conflict_retry::retry_on_conflict;
-use super::inspect::{NODE, inspect_kind};
-use super::{for_each, task};
-use crate::client::{encode_filters, encode_segment, query};
+use super::inspect::{NODE, inspect_objects_of_kind};
+use super::{run_for_each_name, task_table};
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::swarm::{Node as Verb, NodePs, NodeUpdate};
-use crate::format::{Listing, effective_format};
-use crate::{Client, Outcome, raw_format};
+use crate::flags::swarm::{NodeCommand, NodePsFlags, NodeUpdateFlags};
+use crate::format::{PrintableList, effective_format};
+use crate::{Client, CommandResult, raw_format};
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
 use skep_api_types::node::Node;
@@ -19,45 +19,47 @@ use skep_api_types::swarm::TlsInfo;
 const TABLE: &str = "table {{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t\
                      {{.ManagerStatus}}\t{{.EngineVersion}}";
 
-pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: NodeCommand) -> CommandResult {
     match verb {
-        Verb::Demote(names) => change_role(client, &names.names, "worker").await,
-        Verb::Promote(names) => change_role(client, &names.names, "manager").await,
-        Verb::Inspect(flags) if flags.pretty => {
-            for name in &resolve_self(client, flags.names).await? {
-                print!("{}", pretty::format_node(&fetch_node(client, name).await?));
+        NodeCommand::Demote(names) => change_role(client, &names.names, "worker").await,
+        NodeCommand::Promote(names) => change_role(client, &names.names, "manager").await,
+        NodeCommand::Inspect(flags) if flags.pretty => {
+            for name in &resolve_self_to_node_id(client, flags.names).await? {
+                print!("{}", inspect_pretty::format_node(&fetch_node(client, name).await?));
             }
             Ok(())
         }
-        Verb::Inspect(flags) => {
-            inspect_kind(client, &resolve_self(client, flags.names).await?, &flags.format, &NODE).await
+        NodeCommand::Inspect(flags) => {
+            inspect_objects_of_kind(client, &resolve_self_to_node_id(client, flags.names).await?, &flags.format, &NODE)
+                .await
         }
-        Verb::Ls(flags) => list(client, &flags).await,
-        Verb::Ps(flags) => list_tasks(client, flags).await,
-        Verb::Rm(flags) => {
-            super::volume::data_loss::confirm_node_removal(client, &flags.names, flags.force).await?;
-            let force = query(&[("force", if flags.force { "1" } else { "" })]);
+        NodeCommand::Ls(flags) => list(client, &flags).await,
+        NodeCommand::Ps(flags) => list_tasks(client, flags).await,
+        NodeCommand::Rm(flags) => {
+            super::volume::data_loss_warnings::confirm_node_removal(client, &flags.names, flags.force).await?;
+            let force = build_query_string(&[("force", if flags.force { "1" } else { "" })]);
             let force = &force;
-            for_each(&flags.names, |name| async move {
-                client.delete(&format!("/nodes/{}{force}", encode_segment(name))).await?;
+            run_for_each_name(&flags.names, |name| async move {
+                client.delete(&format!("/nodes/{}{force}", encode_path_segment(name))).await?;
                 Ok(Some(name.to_owned()))
             })
             .await
         }
-        Verb::Update(flags) => update(client, &flags).await,
+        NodeCommand::Update(flags) => update(client, &flags).await,
     }
 }
 
-async fn fetch_node(client: &Client, name: &str) -> Outcome<Node> {
-    client.get_as(&format!("/nodes/{}", encode_segment(name))).await
+async fn fetch_node(client: &Client, name: &str) -> CommandResult<Node> {
+    client.get_decoded(&format!("/nodes/{}", encode_path_segment(name))).await
 }
 
-async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let mut nodes: Vec<Node> =
-        client.get_as(&format!("/nodes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
-    let swarm = client.info().await?.swarm;
+async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
+    let mut nodes: Vec<Node> = client
+        .get_decoded(&format!("/nodes{}", build_query_string(&[("filters", &encode_filters(&flags.filter)?)])))
+        .await?;
+    let swarm = client.fetch_system_info().await?.swarm;
     let swarm_tls = swarm.cluster.map(|cluster| cluster.tls_info).unwrap_or_default();
-    nodes.sort_by(|a, b| task::natural_cmp(&a.description.hostname, &b.description.hostname));
+    nodes.sort_by(|a, b| task_table::natural_cmp(&a.description.hostname, &b.description.hostname));
     let rows = nodes.iter().map(|node| node_row(node, &swarm.node_id, &swarm_tls)).collect();
     let columns = [
         ("ID", "ID"),
@@ -71,21 +73,21 @@ async fn list(client: &Client, flags: &ListFlags) -> Outcome {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
-    Listing { columns: &columns, rows, id: "ID", formats: raw_format::NODES }.print(&format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NODES }.print(&format, flags.quiet)
 }
 
 fn node_row(node: &Node, own_id: &str, swarm_tls: &TlsInfo) -> Value {
     let manager_status = match &node.manager_status {
         Some(status) if status.leader => "Leader".to_owned(),
-        Some(status) => task::capitalize(&status.reachability),
+        Some(status) => task_table::capitalize(&status.reachability),
         None => String::new(),
     };
     json!({
         "ID": node.id,
         "Self": node.id == own_id,
         "Hostname": node.description.hostname,
-        "Status": task::capitalize(&node.status.state),
-        "Availability": task::capitalize(&node.spec.availability),
+        "Status": task_table::capitalize(&node.status.state),
+        "Availability": task_table::capitalize(&node.spec.availability),
         "ManagerStatus": manager_status,
         "EngineVersion": node.description.engine.engine_version,
         "TLSStatus": tls_status(&node.description.tls_info, swarm_tls),
@@ -104,33 +106,40 @@ fn tls_status(node: &TlsInfo, swarm: &TlsInfo) -> &'static str {
 }
 
 /// Replaces `self` in a list of node names with the current node's ID.
-async fn resolve_self(client: &Client, mut names: Vec<String>) -> Outcome<Vec<String>> {
+async fn resolve_self_to_node_id(client: &Client, mut names: Vec<String>) -> CommandResult<Vec<String>> {
     for name in names.iter_mut().filter(|name| *name == "self") {
-        *name = client.info().await?.swarm.node_id;
+        *name = client.fetch_system_info().await?.swarm.node_id;
     }
     Ok(names)
 }
 
-async fn list_tasks(client: &Client, flags: NodePs) -> Outcome {
+async fn list_tasks(client: &Client, flags: NodePsFlags) -> CommandResult {
     let names = if flags.nodes.is_empty() { vec!["self".to_owned()] } else { flags.nodes };
-    task::print_tasks_of(client, &resolve_self(client, names).await?, "node", &flags.list, !flags.no_resolve).await
+    task_table::print_service_or_node_tasks(
+        client,
+        &resolve_self_to_node_id(client, names).await?,
+        "node",
+        &flags.list,
+        !flags.no_resolve,
+    )
+    .await
 }
 
 /// Updates a node's spec with a read-modify-write. Nothing is written if `edit` fails.
-async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> Outcome {
+async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> CommandResult {
     let edit = &edit;
     retry_on_conflict(|| async move {
-        let node = client.get_with_json::<Node>(&format!("/nodes/{}", encode_segment(name))).await?;
+        let node = client.get_decoded_with_json::<Node>(&format!("/nodes/{}", encode_path_segment(name))).await?;
         let mut spec = node.spec_json().clone();
         edit(&mut spec)?;
-        let version = query(&[("version", &node.meta.version.index.to_string())]);
-        client.post(&format!("/nodes/{}/update{version}", encode_segment(&node.id)), spec).await.map(drop)
+        let version = build_query_string(&[("version", &node.meta.version.index.to_string())]);
+        client.post(&format!("/nodes/{}/update{version}", encode_path_segment(&node.id)), spec).await.map(drop)
     })
     .await
 }
 
-async fn change_role(client: &Client, names: &[String], role: &str) -> Outcome {
-    for_each(names, |name| async move {
+async fn change_role(client: &Client, names: &[String], role: &str) -> CommandResult {
+    run_for_each_name(names, |name| async move {
         if fetch_node(client, name).await?.spec.role == role {
             return Ok(Some(format!("Node {name} is already a {role}.")));
         }
@@ -147,16 +156,16 @@ async fn change_role(client: &Client, names: &[String], role: &str) -> Outcome {
     .await
 }
 
-async fn update(client: &Client, flags: &NodeUpdate) -> Outcome {
-    update_spec(client, &flags.node, |spec| edit(spec, flags)).await?;
+async fn update(client: &Client, flags: &NodeUpdateFlags) -> CommandResult {
+    update_spec(client, &flags.node, |spec| apply_update_flags(spec, flags)).await?;
     if flags.availability.as_deref().is_some_and(|availability| availability.eq_ignore_ascii_case("drain")) {
-        super::volume::copies::warn_of_blocked_drain(client, &flags.node).await?;
+        super::volume::swarm_volumes::warn_of_blocked_drain(client, &flags.node).await?;
     }
     println!("{}", flags.node);
     Ok(())
 }
 
-fn edit(spec: &mut Value, flags: &NodeUpdate) -> Result<()> {
+fn apply_update_flags(spec: &mut Value, flags: &NodeUpdateFlags) -> Result<()> {
     if let Some(availability) = &flags.availability {
         spec["Availability"] = availability.clone().into();
     }
@@ -182,7 +191,7 @@ mod tests {
     #[tokio::test]
     async fn a_change_of_one_field_is_made_again_when_another_wrote() {
         let refusals = std::sync::atomic::AtomicUsize::new(2);
-        let (client, seen) = crate::fake_daemon::daemon(move |request| {
+        let (client, seen) = crate::fake_daemon::start_fake_daemon(move |request| {
             let again = || refusals.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
             match request.starts_with("POST") && again() {
                 true => (500, "", json!({"message": "rpc error: update out of sequence"}).to_string()),
@@ -196,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_label_that_is_not_there_stops_the_whole_update() {
-        let flags = |label: &str| NodeUpdate {
+        let flags = |label: &str| NodeUpdateFlags {
             availability: Some("drain".into()),
             label_add: vec!["b=2".into()],
             label_rm: vec![label.into()],
@@ -204,8 +213,8 @@ mod tests {
             node: "n1".into(),
         };
         let mut spec = json!({"Labels": {"a": "1"}, "Availability": "active"});
-        assert!(edit(&mut spec.clone(), &flags("nosuch")).is_err());
-        edit(&mut spec, &flags("a")).unwrap();
+        assert!(apply_update_flags(&mut spec.clone(), &flags("nosuch")).is_err());
+        apply_update_flags(&mut spec, &flags("a")).unwrap();
         assert_eq!(spec, json!({"Labels": {"b": "2"}, "Availability": "drain"}));
     }
 }

@@ -1,9 +1,9 @@
 //! `service logs`: prints each line prefixed with the name of its task.
 
-use super::response::fetch_service;
-use crate::client::{encode_segment, query};
-use crate::flags::service::Logs;
-use crate::{Client, Failure, Outcome, output, stream};
+use super::api_requests::fetch_service;
+use crate::client::{build_query_string, encode_path_segment};
+use crate::flags::service::LogsFlags;
+use crate::{Client, CommandError, CommandResult, output, stream};
 use chrono::Utc;
 use serde::de::DeserializeOwned;
 use skep_api_types::node::Node;
@@ -20,10 +20,10 @@ const ERROR_STREAM: u8 = 3;
 const TASK: &str = "com.docker.swarm.task.id";
 const NODE: &str = "com.docker.swarm.node.id";
 
-pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
+pub(crate) async fn show_logs(client: &Client, flags: &LogsFlags) -> CommandResult {
     let one = |on: bool| if on { "1" } else { "" };
     let since = crate::cmd::system::parse_time_argument(&flags.since, Utc::now())?;
-    let options = query(&[
+    let options = build_query_string(&[
         ("stdout", "1"),
         ("stderr", "1"),
         ("follow", one(flags.follow)),
@@ -32,10 +32,10 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
         ("tail", &flags.tail),
         ("since", &since),
     ]);
-    let name = encode_segment(&flags.name);
+    let name = encode_path_segment(&flags.name);
     let (kind, tty) = match fetch_service(client, &flags.name).await {
-        Err(Failure::Api(error)) if error.status == 404 => {
-            ("tasks", client.get_as::<Task>(&format!("/tasks/{name}")).await?.spec.has_tty())
+        Err(CommandError::Api(error)) if error.status == 404 => {
+            ("tasks", client.get_decoded::<Task>(&format!("/tasks/{name}")).await?.spec.has_tty())
         }
         service => ("services", service?.spec.task_template.has_tty()),
     };
@@ -47,14 +47,14 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
     let mut names =
         NameResolver { client, flags, services: BTreeMap::new(), tasks: BTreeMap::new(), nodes: BTreeMap::new() };
     let mut frames = stream::FrameReader::new(reader);
-    while let Some((number, line)) = frames.next().await? {
+    while let Some((number, line)) = frames.next_frame().await? {
         if number == ERROR_STREAM {
             // The available logs were printed. This message explains why the rest is missing.
-            output::write_stream(number, &[&line[..], b"\n"].concat())?;
+            output::write_stdout_or_stderr(number, &[&line[..], b"\n"].concat())?;
             continue;
         }
-        let line = names.line(&line).await?;
-        output::write_stream(number, &line)?;
+        let line = names.format_log_line(&line).await?;
+        output::write_stdout_or_stderr(number, &line)?;
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ pub(crate) async fn logs(client: &Client, flags: &Logs) -> Outcome {
 /// Resolves IDs to names, caching each result.
 struct NameResolver<'a> {
     client: &'a Client,
-    flags: &'a Logs,
+    flags: &'a LogsFlags,
     services: BTreeMap<String, String>,
     tasks: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
@@ -70,7 +70,7 @@ struct NameResolver<'a> {
 
 impl NameResolver<'_> {
     /// Rewrites a log line from `[time ]details text` to `[time ]web.1.id@node    | text`.
-    async fn line(&mut self, line: &[u8]) -> Outcome<Vec<u8>> {
+    async fn format_log_line(&mut self, line: &[u8]) -> CommandResult<Vec<u8>> {
         let mut rest = line;
         let mut out = Vec::with_capacity(line.len() + 64);
         if self.flags.timestamps {
@@ -81,57 +81,58 @@ impl NameResolver<'_> {
         }
         let (details, written) = split_first_word(rest);
         let details = String::from_utf8_lossy(details);
-        let details = parse_details(&details);
+        let details = parse_log_details(&details);
         let detail = |key: &str| details.get(key).map_or("", String::as_str);
-        let prefix = self.prefix(detail(TASK), detail(NODE), detail(SERVICE_ID_LABEL)).await?;
+        let prefix = self.format_line_prefix(detail(TASK), detail(NODE), detail(SERVICE_ID_LABEL)).await?;
         out.extend_from_slice(format!("{prefix}    | ").as_bytes());
         if self.flags.details {
-            out.extend_from_slice(format!("{} ", format_other_details(&details)).as_bytes());
+            out.extend_from_slice(format!("{} ", format_extra_log_details(&details)).as_bytes());
         }
         out.extend_from_slice(written);
         Ok(out)
     }
 
-    async fn prefix(&mut self, task: &str, node: &str, service: &str) -> Outcome<String> {
+    async fn format_line_prefix(&mut self, task: &str, node: &str, service: &str) -> CommandResult<String> {
         let id = if self.flags.no_trunc { task } else { task.get(..SHORT_ID_LENGTH).unwrap_or(task) };
         let id = if self.flags.no_task_ids { String::new() } else { format!(".{id}") };
-        let slot = self.slot(task).await?;
+        let slot = self.task_slot(task).await?;
         let (service, node) = if self.flags.no_resolve {
             (service.to_owned(), node.to_owned())
         } else {
-            (self.service(service).await?, self.node(node).await?)
+            (self.service_name(service).await?, self.node_name(node).await?)
         };
         Ok(format!("{service}.{slot}{id}@{node}"))
     }
 
-    async fn slot(&mut self, task: &str) -> Outcome<String> {
+    async fn task_slot(&mut self, task: &str) -> CommandResult<String> {
         let name = |task: Task| if task.slot > 0 { task.slot.to_string() } else { task.node_id };
-        cached_name(self.client, &mut self.tasks, "tasks", task, name).await
+        look_up_name_cached(self.client, &mut self.tasks, "tasks", task, name).await
     }
 
-    async fn service(&mut self, service: &str) -> Outcome<String> {
-        cached_name(self.client, &mut self.services, "services", service, |service: Service| service.spec.name).await
+    async fn service_name(&mut self, service: &str) -> CommandResult<String> {
+        look_up_name_cached(self.client, &mut self.services, "services", service, |service: Service| service.spec.name)
+            .await
     }
 
-    async fn node(&mut self, node: &str) -> Outcome<String> {
-        cached_name(self.client, &mut self.nodes, "nodes", node, |node: Node| node.description.hostname).await
+    async fn node_name(&mut self, node: &str) -> CommandResult<String> {
+        look_up_name_cached(self.client, &mut self.nodes, "nodes", node, |node: Node| node.description.hostname).await
     }
 }
 
-async fn cached_name<T: DeserializeOwned + Default>(
+async fn look_up_name_cached<T: DeserializeOwned + Default>(
     client: &Client,
     known: &mut BTreeMap<String, String>,
     kind: &str,
     id: &str,
     name: impl Fn(T) -> String,
-) -> Outcome<String> {
+) -> CommandResult<String> {
     if let Some(name) = known.get(id) {
         return Ok(name.clone());
     }
     // Use the ID as the name of an object that no longer exists.
-    let name = match client.get_as(&format!("/{kind}/{}", encode_segment(id))).await {
+    let name = match client.get_decoded(&format!("/{kind}/{}", encode_path_segment(id))).await {
         Ok(object) => name(object),
-        Err(Failure::Api(error)) if error.status == 404 => id.to_owned(),
+        Err(CommandError::Api(error)) if error.status == 404 => id.to_owned(),
         Err(failure) => return Err(failure),
     };
     known.insert(id.to_owned(), name.clone());
@@ -146,12 +147,12 @@ fn split_first_word(line: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-fn parse_details(text: &str) -> BTreeMap<&str, String> {
+fn parse_log_details(text: &str) -> BTreeMap<&str, String> {
     text.split(',').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key, value.to_owned())).collect()
 }
 
 /// Formats a line's log details, except for the task, node and service IDs.
-fn format_other_details(details: &BTreeMap<&str, String>) -> String {
+fn format_extra_log_details(details: &BTreeMap<&str, String>) -> String {
     let other_details = details.iter().filter(|(key, _)| ![TASK, NODE, SERVICE_ID_LABEL].contains(key));
     other_details.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
@@ -164,8 +165,8 @@ mod tests {
     fn lines_are_taken_apart() {
         assert_eq!(split_first_word(b"a=b,c=d two words\n"), (&b"a=b,c=d"[..], &b"two words\n"[..]));
         assert_eq!(split_first_word(b"alone"), (&b"alone"[..], &b""[..]));
-        assert_eq!(parse_details("a=b,c=d")["c"], "d");
-        assert!(parse_details("").is_empty());
-        assert_eq!(format_other_details(&parse_details("b=2,com.docker.swarm.task.id=t,a=1")), "a=1,b=2");
+        assert_eq!(parse_log_details("a=b,c=d")["c"], "d");
+        assert!(parse_log_details("").is_empty());
+        assert_eq!(format_extra_log_details(&parse_log_details("b=2,com.docker.swarm.task.id=t,a=1")), "a=1,b=2");
     }
 }

@@ -1,114 +1,116 @@
 //! The `service` subcommands.
 
+pub(crate) mod api_requests;
 mod backup;
-mod extensions;
+mod extension_labels;
+mod inspect_pretty;
+mod job_runs;
 mod logs;
-mod orchestrate;
-mod pretty;
 pub(crate) mod progress;
-pub(crate) mod response;
-mod runs;
+mod rebalance_and_why;
 mod scale;
-pub(crate) mod spec;
+pub(crate) mod spec_from_flags;
 mod update;
 
 use super::conflict_retry::retry_on_conflict;
-use super::inspect::{SERVICE, inspect_kind};
-use super::{for_each, task};
-use crate::cell::text;
-use crate::client::{Payload, encode_filters, encode_segment, query};
+use super::inspect::{SERVICE, inspect_objects_of_kind};
+use super::{run_for_each_name, task_table};
+use crate::client::{RequestPayload, build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::service::{Create, Rollback, Service as Verb};
+use crate::flags::service::{RollbackOrRunFlags, ServiceCommand, ServiceCreateFlags};
 use crate::flags::service_settings::ConvergenceFlags;
-use crate::flags::service_update::Update;
-use crate::format::Listing;
+use crate::flags::service_update::ServiceUpdateFlags;
+use crate::format::PrintableList;
 use crate::response::decode;
-use crate::{Client, Failure, Outcome, humanize, raw_format};
+use crate::table_cell::format_cell;
+use crate::{Client, CommandError, CommandResult, humanize, raw_format};
+use api_requests::{fetch_spec, post_service_spec, service_mode_name};
 use hyper::Method;
-use progress::converge;
-use response::{fetch_spec, mode, post_spec};
+use progress::wait_until_converged;
 use serde_json::{Value, json};
-use skep_api_types::image::{BuiltImage, Distribution, ImagePlatform};
+use skep_api_types::image::{BuiltImage, DistributionInspect, ImagePlatform};
 use skep_api_types::service::{PortConfig, Service, ServiceStatus};
 
-pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandResult {
     match verb {
-        Verb::Backup(flags) => backup::run(client, &flags).await,
-        Verb::Create(flags) => create(client, &flags).await,
-        Verb::Inspect(flags) if flags.pretty => {
+        ServiceCommand::Backup(flags) => backup::back_up_service(client, &flags).await,
+        ServiceCommand::Create(flags) => create(client, &flags).await,
+        ServiceCommand::Inspect(flags) if flags.pretty => {
             for name in &flags.names {
-                let path = format!("/services/{}?insertDefaults=true", encode_segment(name));
-                let service: Box<Service> = client.get_as(&path).await?;
-                pretty::print(client, &service).await?;
+                let path = format!("/services/{}?insertDefaults=true", encode_path_segment(name));
+                let service: Box<Service> = client.get_decoded(&path).await?;
+                inspect_pretty::print_service(client, &service).await?;
             }
             Ok(())
         }
-        Verb::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &SERVICE).await,
-        Verb::Logs(flags) => logs::logs(client, &flags).await,
-        Verb::Ls(flags) => list(client, &flags).await,
-        Verb::Ps(mut flags) => {
+        ServiceCommand::Inspect(flags) => inspect_objects_of_kind(client, &flags.names, &flags.format, &SERVICE).await,
+        ServiceCommand::Logs(flags) => logs::show_logs(client, &flags).await,
+        ServiceCommand::Ls(flags) => list(client, &flags).await,
+        ServiceCommand::Ps(mut flags) => {
             // Only `service ps -q` prints full IDs. `node ps` and `stack ps` truncate them.
             flags.list.no_trunc |= flags.list.quiet;
-            task::print_tasks_of(client, &flags.services, "service", &flags.list, !flags.no_resolve).await
+            task_table::print_service_or_node_tasks(client, &flags.services, "service", &flags.list, !flags.no_resolve)
+                .await
         }
-        Verb::Rebalance(flags) => orchestrate::rebalance(client, &flags).await,
-        Verb::Rm(names) => {
-            for_each(&names.names, |name| async move {
-                client.delete(&format!("/services/{}", encode_segment(name))).await?;
+        ServiceCommand::Rebalance(flags) => rebalance_and_why::rebalance_services(client, &flags).await,
+        ServiceCommand::Rm(names) => {
+            run_for_each_name(&names.names, |name| async move {
+                client.delete(&format!("/services/{}", encode_path_segment(name))).await?;
                 Ok(Some(name.to_owned()))
             })
             .await
         }
-        Verb::Rollback(flags) => rollback(client, &flags).await,
-        Verb::Run(flags) => runs::run(client, &flags).await,
-        Verb::Runs(flags) => runs::list(client, &flags).await,
-        Verb::Restart(flags) => scale::restart(client, &flags).await,
-        Verb::Scale(flags) => scale::scale(client, &flags).await,
-        Verb::Start(flags) => scale::start(client, &flags).await,
-        Verb::Stop(flags) => scale::stop(client, &flags).await,
-        Verb::Update(flags) => update(client, &flags).await,
-        Verb::Why(flags) => orchestrate::why(client, &flags).await,
+        ServiceCommand::Rollback(flags) => rollback(client, &flags).await,
+        ServiceCommand::Run(flags) => job_runs::run_job(client, &flags).await,
+        ServiceCommand::Runs(flags) => job_runs::list_job_runs(client, &flags).await,
+        ServiceCommand::Restart(flags) => scale::restart_services(client, &flags).await,
+        ServiceCommand::Scale(flags) => scale::scale(client, &flags).await,
+        ServiceCommand::Start(flags) => scale::start_services(client, &flags).await,
+        ServiceCommand::Stop(flags) => scale::stop_services(client, &flags).await,
+        ServiceCommand::Update(flags) => update(client, &flags).await,
+        ServiceCommand::Why(flags) => rebalance_and_why::explain_service_state(client, &flags).await,
     }
 }
 
-async fn create(client: &Client, flags: &Create) -> Outcome {
-    let mut spec = spec::build_spec(flags)?;
+async fn create(client: &Client, flags: &ServiceCreateFlags) -> CommandResult {
+    let mut spec = spec_from_flags::build_spec(flags)?;
     for (kind, field, given) in [("secret", "Secrets", &flags.secret), ("config", "Configs", &flags.config)] {
         let mut references = Vec::new();
         for text in given {
-            references.push(spec::resolve_file_reference(client, text, kind).await?);
+            references.push(spec_from_flags::resolve_secret_or_config(client, text, kind).await?);
         }
         spec["TaskTemplate"]["ContainerSpec"][field] = references.into();
     }
     if !flags.no_resolve_image {
         pin_image_digest(client, &mut spec).await?;
     }
-    let headers = registry_auth(&spec, flags.with_registry_auth);
-    let id = post_spec(client, "/services/create", &headers, spec).await?.id;
+    let headers = registry_auth_header(&spec, flags.with_registry_auth);
+    let id = post_service_spec(client, "/services/create", &headers, spec).await?.id;
     println!("{id}");
     wait_for_convergence(client, &id, &flags.convergence).await
 }
 
-fn image_of(spec: &Value) -> String {
-    text(&spec["TaskTemplate"]["ContainerSpec"]["Image"])
+fn spec_image_name(spec: &Value) -> String {
+    format_cell(&spec["TaskTemplate"]["ContainerSpec"]["Image"])
 }
 
 /// Returns the header with the credentials that nodes use to pull the image. Empty unless `wanted` is set.
-fn registry_auth(spec: &Value, wanted: bool) -> Vec<(&'static str, String)> {
-    if wanted { super::registry::auth_header(&image_of(spec)) } else { Vec::new() }
+fn registry_auth_header(spec: &Value, wanted: bool) -> Vec<(&'static str, String)> {
+    if wanted { super::pull_push::auth_header(&spec_image_name(spec)) } else { Vec::new() }
 }
 
 /// Pins the spec's image to its registry digest, so that all nodes run the same image.
-pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outcome {
-    let image = super::registry::with_default_tag(&image_of(spec));
+pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> CommandResult {
+    let image = super::pull_push::with_default_tag(&spec_image_name(spec));
     if image.contains('@') {
         return Ok(());
     }
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image.clone().into();
-    let path = format!("/distribution/{}/json", image.split('/').map(encode_segment).collect::<Vec<_>>().join("/"));
-    match client.request_json(Method::GET, &path, &super::registry::auth_header(&image), Payload::Empty).await {
+    let path =
+        format!("/distribution/{}/json", image.split('/').map(encode_path_segment).collect::<Vec<_>>().join("/"));
+    match client.request_json(Method::GET, &path, &super::pull_push::auth_header(&image), RequestPayload::Empty).await {
         Ok(response) => {
-            let distribution: Distribution = decode(&response)?;
+            let distribution: DistributionInspect = decode(&response)?;
             let digest = &distribution.descriptor.digest;
             spec["TaskTemplate"]["ContainerSpec"]["Image"] = format!("{image}@{digest}").into();
             let platforms = image_platforms(&distribution);
@@ -117,9 +119,9 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
             }
         }
         // The image was built on a node, so the managers pin it by its content.
-        Err(Failure::Api(_))
+        Err(CommandError::Api(_))
             if find_built_image(client, &image, "").await.is_ok_and(|built| built.image_id.is_some()) => {}
-        Err(Failure::Api(_)) => eprintln!(
+        Err(CommandError::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
         ),
         Err(failure) => return Err(failure),
@@ -131,17 +133,20 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Outco
 /// ID and the worker that built it. The result is empty if the daemon lacks this endpoint, as Docker does.
 ///
 /// If `service` names an existing service, the daemon chooses the image that an update of that service would use.
-pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> Outcome<BuiltImage> {
-    match client.get_as(&format!("/skep/images/pin{}", query(&[("image", image), ("service", service)]))).await {
+pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> CommandResult<BuiltImage> {
+    match client
+        .get_decoded(&format!("/skep/images/pin{}", build_query_string(&[("image", image), ("service", service)])))
+        .await
+    {
         // Docker and older versions lack this endpoint, and a proxy in front of the daemon may refuse it.
-        Err(Failure::Api(error)) if error.status < 500 || error.status == 501 => Ok(BuiltImage::default()),
+        Err(CommandError::Api(error)) if error.status < 500 || error.status == 501 => Ok(BuiltImage::default()),
         response => response,
     }
 }
 
 /// Returns the platforms that an image supports, which restrict the nodes that its tasks can run on. As in Docker, the
 /// architecture `arm` is left empty so that it matches any node, because nodes name ARM variants inconsistently.
-fn image_platforms(distribution: &Distribution) -> Vec<Value> {
+fn image_platforms(distribution: &DistributionInspect) -> Vec<Value> {
     let to_json = |platform: &ImagePlatform| {
         let architecture = if platform.architecture == "arm" { "" } else { &platform.architecture };
         json!({"Architecture": architecture, "OS": platform.os})
@@ -149,11 +154,11 @@ fn image_platforms(distribution: &Distribution) -> Vec<Value> {
     distribution.platforms.iter().map(to_json).collect()
 }
 
-async fn wait_for_convergence(client: &Client, id: &str, convergence: &ConvergenceFlags) -> Outcome {
-    if convergence.detach { Ok(()) } else { converge(client, id, convergence.quiet).await }
+async fn wait_for_convergence(client: &Client, id: &str, convergence: &ConvergenceFlags) -> CommandResult {
+    if convergence.detach { Ok(()) } else { wait_until_converged(client, id, convergence.quiet).await }
 }
 
-async fn update(client: &Client, flags: &Update) -> Outcome {
+async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {
     let id = retry_on_conflict(|| async {
         let (id, version, mut spec) = fetch_spec(client, &flags.service).await?;
         update::apply_update_flags(client, &mut spec, flags).await?;
@@ -162,10 +167,10 @@ async fn update(client: &Client, flags: &Update) -> Outcome {
         }
         let rollback = if flags.rollback { "previous" } else { "" };
         let resolve = if flags.image.is_some() && !flags.no_resolve_image { "1" } else { "" };
-        let options = query(&[("version", &version), ("rollback", rollback), ("resolveImage", resolve)]);
+        let options = build_query_string(&[("version", &version), ("rollback", rollback), ("resolveImage", resolve)]);
         let path = format!("/services/{id}/update{options}");
-        let headers = registry_auth(&spec, flags.with_registry_auth);
-        post_spec(client, &path, &headers, spec).await?;
+        let headers = registry_auth_header(&spec, flags.with_registry_auth);
+        post_service_spec(client, &path, &headers, spec).await?;
         Ok(id)
     })
     .await?;
@@ -173,25 +178,26 @@ async fn update(client: &Client, flags: &Update) -> Outcome {
     wait_for_convergence(client, &id, &flags.convergence).await
 }
 
-async fn rollback(client: &Client, flags: &Rollback) -> Outcome {
+async fn rollback(client: &Client, flags: &RollbackOrRunFlags) -> CommandResult {
     let (id, version, spec) = fetch_spec(client, &flags.service).await?;
-    let path = format!("/services/{id}/update{}", query(&[("version", &version), ("rollback", "previous")]));
-    post_spec(client, &path, &[], spec).await?;
+    let path =
+        format!("/services/{id}/update{}", build_query_string(&[("version", &version), ("rollback", "previous")]));
+    post_service_spec(client, &path, &[], spec).await?;
     println!("{}", flags.service);
     wait_for_convergence(client, &id, &flags.convergence).await
 }
 
-async fn list(client: &Client, flags: &ListFlags) -> Outcome {
-    let options = query(&[("status", "true"), ("filters", &encode_filters(&flags.filter)?)]);
-    print(client.get_as(&format!("/services{options}")).await?, flags)
+async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
+    let options = build_query_string(&[("status", "true"), ("filters", &encode_filters(&flags.filter)?)]);
+    print_services(client.get_decoded(&format!("/services{options}")).await?, flags)
 }
 
 /// Prints services sorted by name, for `service ls` and `stack services`.
 ///
 /// # Errors
 /// The format template is malformed.
-pub(crate) fn print(mut services: Vec<Service>, flags: &ListFlags) -> Outcome {
-    services.sort_by(|a, b| task::natural_cmp(&a.spec.name, &b.spec.name));
+pub(crate) fn print_services(mut services: Vec<Service>, flags: &ListFlags) -> CommandResult {
+    services.sort_by(|a, b| task_table::natural_cmp(&a.spec.name, &b.spec.name));
     let rows = services.iter().map(|service| service_row(service, flags.no_trunc)).collect();
     let columns = [
         ("ID", "ID"),
@@ -201,17 +207,17 @@ pub(crate) fn print(mut services: Vec<Service>, flags: &ListFlags) -> Outcome {
         ("Image", "IMAGE"),
         ("Ports", "PORTS"),
     ];
-    Listing { columns: &columns, rows, id: "ID", formats: raw_format::SERVICES }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::SERVICES }.print(&flags.format, flags.quiet)
 }
 
 fn service_row(service: &Service, no_trunc: bool) -> Value {
     let spec = &service.spec;
     let id = if no_trunc { service.id.clone() } else { humanize::short_id(&service.id) };
     let image = spec.task_template.image().split('@').next().unwrap_or_default();
-    let mut published = extensions::format_routes(spec);
-    published.extend(Some(ports(&service.endpoint.ports)).filter(|ports| !ports.is_empty()));
+    let mut published = extension_labels::format_https_routes(spec);
+    published.extend(Some(format_ingress_ports(&service.endpoint.ports)).filter(|ports| !ports.is_empty()));
     json!({
-        "ID": id, "Name": spec.name, "Mode": mode(&spec.mode), "Replicas": format_replicas(service), "Image": image,
+        "ID": id, "Name": spec.name, "Mode": service_mode_name(&spec.mode), "Replicas": format_replicas(service), "Image": image,
         "Ports": published.join(", "),
     })
 }
@@ -237,16 +243,16 @@ fn format_replicas(service: &Service) -> String {
 
 /// Formats the ports published by the routing mesh, merging consecutive ones into ranges such as
 /// `*:8080-8082->80-82/tcp`.
-fn ports(list: &[PortConfig]) -> String {
-    struct Run {
+fn format_ingress_ports(list: &[PortConfig]) -> String {
+    struct PortRange {
         protocol: String,
         published: (u64, u64),
         target: (u64, u64),
     }
-    impl Run {
+    impl PortRange {
         /// Whether a port mapping can be appended to this range. It must have the same protocol and the next published
         /// port. The target ports must either be consecutive too, or all be the same port.
-        fn is_extended_by(&self, protocol: &str, published: u64, target: u64) -> bool {
+        fn can_extend_with(&self, protocol: &str, published: u64, target: u64) -> bool {
             let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
             let stays = self.target == (target, target);
             self.protocol == protocol && published == self.published.1 + 1 && (moves_along || stays)
@@ -256,14 +262,14 @@ fn ports(list: &[PortConfig]) -> String {
     let ingress = list.iter().filter(|port| port.publish_mode != "host");
     let mut ports: Vec<_> = ingress.map(port).collect();
     ports.sort();
-    let mut runs: Vec<Run> = Vec::new();
+    let mut runs: Vec<PortRange> = Vec::new();
     for (protocol, published, target) in ports {
         match runs.last_mut() {
-            Some(run) if run.is_extended_by(&protocol, published, target) => {
+            Some(run) if run.can_extend_with(&protocol, published, target) => {
                 run.published.1 = published;
                 run.target.1 = target;
             }
-            _ => runs.push(Run { protocol, published: (published, published), target: (target, target) }),
+            _ => runs.push(PortRange { protocol, published: (published, published), target: (target, target) }),
         }
     }
     let range = |(first, last): (u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
@@ -274,26 +280,31 @@ fn ports(list: &[PortConfig]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
 
     #[test]
     fn a_row_shows_mode_replicas_and_ports() {
         let service = json!({"ID": "0123456789abcdef", "Spec": {"Name": "web", "Mode": {"Replicated": {"Replicas": 3}},
             "TaskTemplate": {"ContainerSpec": {"Image": "whoami:latest@sha256:1"}}}, "ServiceStatus": {"RunningTasks": 2, "DesiredTasks": 3},
             "Endpoint": {"Ports": [{"PublishedPort": 8080, "TargetPort": 80, "Protocol": "tcp", "PublishMode": "ingress"}]}});
-        let row = service_row(&typed(service), false);
+        let row = service_row(&decode_test_json(service), false);
         assert_eq!(
             (&row["Replicas"], &row["Ports"], &row["Image"]),
             (&json!("2/3"), &json!("*:8080->80/tcp"), &json!("whoami:latest"))
         );
-        assert_eq!(mode(&typed(json!({"Global": {}}))), "global");
+        assert_eq!(service_mode_name(&decode_test_json(json!({"Global": {}}))), "global");
     }
 
     #[test]
     fn ports_in_a_row_are_shown_as_a_range() {
         let check = |published: &[&str], expect: &str| {
             let given: Vec<String> = published.iter().map(|&text| text.to_owned()).collect();
-            assert_eq!(ports(&typed::<Vec<PortConfig>>(spec::ports(&given).unwrap().into())), expect);
+            assert_eq!(
+                format_ingress_ports(&decode_test_json::<Vec<PortConfig>>(
+                    spec_from_flags::parse_published_ports(&given).unwrap().into()
+                )),
+                expect
+            );
         };
         check(&["8082:82", "8080-8081:80-81"], "*:8080-8082->80-82/tcp");
         check(&["80:80", "81:80", "82:81", "83:82/udp"], "*:80-81->80/tcp, *:82->81/tcp, *:83->82/udp");
@@ -307,7 +318,10 @@ mod tests {
                    "ServiceStatus": {"RunningTasks": 1, "DesiredTasks": 2, "CompletedTasks": 3}})
         };
         let job = service(json!({"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 5}}));
-        assert_eq!(service_row(&typed(job), false)["Replicas"], "1/2 (3/5 completed)");
-        assert_eq!(service_row(&typed(service(json!({"GlobalJob": {}}))), false)["Replicas"], "1/2 (3/5 completed)");
+        assert_eq!(service_row(&decode_test_json(job), false)["Replicas"], "1/2 (3/5 completed)");
+        assert_eq!(
+            service_row(&decode_test_json(service(json!({"GlobalJob": {}}))), false)["Replicas"],
+            "1/2 (3/5 completed)"
+        );
     }
 }

@@ -1,8 +1,8 @@
 //! Shows a service's convergence, with one bar per task, until all tasks are running and stable.
 
-use super::response::fetch_service;
-use crate::client::{encode_filters, query};
-use crate::{Client, Outcome, terminal};
+use super::api_requests::fetch_service;
+use crate::client::{build_query_string, encode_filters};
+use crate::{Client, CommandResult, terminal};
 use anyhow::anyhow;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use skep_api_types::service::{RestartPolicy, Service};
@@ -49,7 +49,7 @@ pub(crate) struct ServiceProgress {
 ///
 /// # Errors
 /// The update was paused or rolled back, a task failed permanently, or the daemon returns an error.
-pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome {
+pub(crate) async fn wait_until_converged(client: &Client, id: &str, quiet: bool) -> CommandResult {
     let live = !quiet && terminal::output_is_terminal();
     let display = live.then(ProgressDisplay::new);
     let mut stable_since: Option<Instant> = None;
@@ -66,11 +66,11 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
         if let Some(message) = &progress.ended {
             return Err(anyhow!("service {}: {message}", service.spec.name).into());
         }
-        let line = progress.line();
+        let line = progress.format_summary();
         // Print the reason explicitly, since there are no bars to show it without a terminal.
         let wait = progress.wait.clone().filter(|_| !quiet && last_wait != progress.wait);
         match (&display, wait) {
-            (Some(display), Some(wait)) => display.verify(&wait),
+            (Some(display), Some(wait)) => display.show_stability_countdown(&wait),
             (None, Some(wait)) => eprintln!("{wait}"),
             (_, None) => {}
         }
@@ -84,7 +84,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
         // A completed job needs no monitoring period.
         if progress.is_job && progress.wanted > 0 && progress.has_converged() {
             match &display {
-                Some(display) => display.verify("job complete"),
+                Some(display) => display.show_stability_countdown("job complete"),
                 None if !quiet => println!("job complete"),
                 None => {}
             }
@@ -95,7 +95,7 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
             let monitor = monitor_period(&service);
             if since.elapsed() >= monitor && !progress.updating {
                 if let Some(display) = &display {
-                    display.verify("verify: Service converged");
+                    display.show_stability_countdown("verify: Service converged");
                 } else if !quiet {
                     println!("verify: Service converged");
                 }
@@ -103,7 +103,9 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
             }
             if let Some(display) = &display {
                 let left = monitor.saturating_sub(since.elapsed()).as_secs() + 1;
-                display.verify(&format!("verify: Waiting {left} seconds to verify that tasks are stable..."));
+                display.show_stability_countdown(&format!(
+                    "verify: Waiting {left} seconds to verify that tasks are stable..."
+                ));
             }
         } else {
             stable_since = None;
@@ -116,10 +118,11 @@ pub(crate) async fn converge(client: &Client, id: &str, quiet: bool) -> Outcome 
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn fetch_progress(client: &Client, name: &str) -> Outcome<(Box<Service>, ServiceProgress)> {
+pub(crate) async fn fetch_progress(client: &Client, name: &str) -> CommandResult<(Box<Service>, ServiceProgress)> {
     let service = fetch_service(client, name).await?;
     let filters = encode_filters(&[format!("service={}", service.id), UP_TO_DATE.to_owned()])?;
-    let tasks: Vec<Task> = client.get_as(&format!("/tasks{}", query(&[("filters", &filters)]))).await?;
+    let tasks: Vec<Task> =
+        client.get_decoded(&format!("/tasks{}", build_query_string(&[("filters", &filters)]))).await?;
     let progress = compute_progress(&service, tasks.iter());
     Ok((service, progress))
 }
@@ -133,17 +136,17 @@ pub(crate) fn monitor_period(service: &Service) -> Duration {
 }
 
 impl ServiceProgress {
-    pub(crate) fn done(&self) -> usize {
+    pub(crate) fn converged_slot_count(&self) -> usize {
         if self.is_job { self.over } else { self.running + self.over }
     }
 
     pub(crate) fn has_converged(&self) -> bool {
-        self.done() >= self.wanted
+        self.converged_slot_count() >= self.wanted
     }
 
-    fn line(&self) -> String {
+    fn format_summary(&self) -> String {
         match self.is_job {
-            false => format!("overall progress: {} out of {} tasks", self.done(), self.wanted),
+            false => format!("overall progress: {} out of {} tasks", self.converged_slot_count(), self.wanted),
             true if self.wanted == 0 => "job progress: waiting for tasks".into(),
             true => {
                 let active = self.slots.len() - self.over;
@@ -161,7 +164,8 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
     let run_of = |task: &Task| task.job_iteration.as_ref().map_or(0, |iteration| iteration.index);
     let is_job = current_run.is_some();
     // Pick one task per slot: a job's completed task, else the one meant to run, else the newest.
-    let weight = |task: &'a Task| (is_job && task.status.state == "complete", is_desired(task), &task.meta.created_at);
+    let weight =
+        |task: &'a Task| (is_job && task.status.state == "complete", is_desired_active(task), &task.meta.created_at);
     let mut slots: BTreeMap<String, &Task> = BTreeMap::new();
     let mut completed = BTreeSet::new();
     let mut newest_error: Option<&Task> = None;
@@ -170,7 +174,7 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
         if task.status.state == "complete" {
             completed.insert(slot.clone());
         }
-        if is_desired(task) || has_exited_for_good(service, task) {
+        if is_desired_active(task) || has_exited_permanently(service, task) {
             let known = slots.entry(slot).or_insert(task);
             if weight(task) > weight(known) {
                 *known = task;
@@ -183,8 +187,8 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
         }
     }
     let count = |is: &dyn Fn(&Task) -> bool| slots.values().filter(|task| is(task)).count();
-    let is_over = |task: &Task| task.status.state == "complete" && (is_job || !is_desired(task));
-    let failed = count(&|task| !is_desired(task) && !is_over(task)) > 0;
+    let is_over = |task: &Task| task.status.state == "complete" && (is_job || !is_desired_active(task));
+    let failed = count(&|task| !is_desired_active(task) && !is_over(task)) > 0;
     let replicas = mode.replicated.as_ref().and_then(|replicated| replicated.replicas);
     let number = replicas.or_else(|| mode.replicated_job.as_ref()?.total_completions);
     let updating = matches!(service.update_state(), "updating" | "rollback_started");
@@ -192,7 +196,10 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
     // During an update, the swarm's failure policy decides what a failed task means.
     let given_up = (failed && !updating).then(|| error.clone().unwrap_or_else(|| "its task failed".into()));
     let shown = |Task { status, .. }: &Task| {
-        (position(&status.state), if status.err.is_empty() { status.state.clone() } else { status.err.clone() })
+        (
+            task_state_to_bar_position(&status.state),
+            if status.err.is_empty() { status.state.clone() } else { status.err.clone() },
+        )
     };
     ServiceProgress {
         wanted: number.map_or(slots.len(), |number| usize::try_from(number).unwrap_or(usize::MAX)),
@@ -229,14 +236,14 @@ pub(crate) fn stopped_update_message(service: &Service) -> Option<String> {
 }
 
 /// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
-fn is_desired(task: &Task) -> bool {
+fn is_desired_active(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
 }
 
 /// Whether a task's exit may be final: it completed successfully, or it failed under a restart policy that limits
 /// restarts. The caller must still check that no newer task has replaced it.
-fn has_exited_for_good(service: &Service, task: &Task) -> bool {
-    let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(limits_restarts);
+fn has_exited_permanently(service: &Service, task: &Task) -> bool {
+    let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(has_restart_limit);
     match task.status.state.as_str() {
         "complete" => task.desired_state != "remove",
         "failed" | "rejected" => limited && task.desired_state == "shutdown",
@@ -246,14 +253,14 @@ fn has_exited_for_good(service: &Service, task: &Task) -> bool {
 
 /// Whether a restart policy eventually stops restarting a task. A policy with a time window never does, because
 /// attempts older than the window are not counted.
-fn limits_restarts(policy: &RestartPolicy) -> bool {
+fn has_restart_limit(policy: &RestartPolicy) -> bool {
     let has_max_attempts = policy.max_attempts.is_some_and(|attempts| attempts > 0);
     let has_window = policy.window.is_some_and(|window| window > 0);
     policy.condition == "none" || (has_max_attempts && !has_window)
 }
 
 /// Maps a task state to a bar position: 1 for `new` up to 9 for `running`, and 10 for a job's `complete`.
-fn position(state: &str) -> u64 {
+fn task_state_to_bar_position(state: &str) -> u64 {
     let order = [
         "new",
         "allocated",
@@ -323,7 +330,7 @@ impl ProgressDisplay {
         }
     }
 
-    fn verify(&self, line: &str) {
+    fn show_stability_countdown(&self, line: &str) {
         set_message_if_changed(&self.verify, line);
     }
 }
@@ -341,11 +348,11 @@ impl Drop for ProgressDisplay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::{Value, json};
 
     fn check(service: &Value, tasks: Value) -> ServiceProgress {
-        compute_progress(&typed(service.clone()), typed::<Vec<Task>>(tasks).iter())
+        compute_progress(&decode_test_json(service.clone()), decode_test_json::<Vec<Task>>(tasks).iter())
     }
 
     fn replicated(replicas: u64, policy: Value) -> Value {
@@ -377,7 +384,7 @@ mod tests {
         ]);
         let progress = check(&service, tasks);
         assert_eq!((progress.wanted, progress.over, progress.is_job, progress.has_converged()), (3, 1, true, false));
-        assert_eq!(progress.line(), "job progress: 1 out of 3 complete, 1 active");
+        assert_eq!(progress.format_summary(), "job progress: 1 out of 3 complete, 1 active");
     }
 
     #[test]
@@ -418,7 +425,7 @@ mod tests {
         assert!(check(&service, both).partial, "the update may still get to other nodes");
         let job = json!({"Spec": {"Mode": {"GlobalJob": {}}}, "JobStatus": {"JobIteration": {}}});
         let progress = check(&job, json!([task("a", "complete"), task("b", "running")]));
-        assert_eq!((progress.wanted, progress.done()), (2, 1));
+        assert_eq!((progress.wanted, progress.converged_slot_count()), (2, 1));
     }
 
     #[test]

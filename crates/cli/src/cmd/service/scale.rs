@@ -1,14 +1,14 @@
 //! `service scale`, `stop`, `start` and `restart`: change the number of tasks or replace them.
 
-use super::progress::converge;
-use super::response::{fetch_spec, post_spec};
-use super::update::{replace_tasks, set_replicas};
-use crate::client::query;
+use super::api_requests::{fetch_spec, post_service_spec};
+use super::progress::wait_until_converged;
+use super::update::{increment_force_update, set_replicas};
+use crate::client::build_query_string;
 use crate::cmd::conflict_retry::retry_on_conflict;
-use crate::cmd::for_each;
-use crate::flags::service::{Scale, Services};
+use crate::cmd::run_for_each_name;
+use crate::flags::service::{ScaleFlags, ServiceNamesFlags};
 use crate::flags::service_settings::ConvergenceFlags;
-use crate::{Client, Outcome};
+use crate::{Client, CommandResult};
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -16,7 +16,7 @@ use std::cell::RefCell;
 /// The label that stores a stopped service's replica count, which `start` restores.
 const STOPPED_REPLICAS: &str = "skep.stopped-replicas";
 
-pub(crate) async fn scale(client: &Client, flags: &Scale) -> Outcome {
+pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult {
     if let Some(target) = flags.targets.iter().find(|target| !target.contains('=')) {
         return Err(anyhow!("invalid scale specifier '{target}'. See 'skep service scale --help'.").into());
     }
@@ -33,25 +33,25 @@ pub(crate) async fn scale(client: &Client, flags: &Scale) -> Outcome {
     .await
 }
 
-pub(crate) async fn restart(client: &Client, flags: &Services) -> Outcome {
+pub(crate) async fn restart_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
     update_services(client, &flags.services, &flags.convergence, |name, spec| {
-        replace_tasks(spec);
+        increment_force_update(spec);
         Ok(name.to_owned())
     })
     .await
 }
 
-pub(crate) async fn stop(client: &Client, flags: &Services) -> Outcome {
+pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
     update_services(client, &flags.services, &flags.convergence, |name, spec| {
-        apply_stop(name, spec)?;
+        scale_spec_to_zero(name, spec)?;
         Ok(name.to_owned())
     })
     .await
 }
 
-pub(crate) async fn start(client: &Client, flags: &Services) -> Outcome {
+pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
     update_services(client, &flags.services, &flags.convergence, |name, spec| {
-        apply_start(name, spec)?;
+        restore_replica_count(name, spec)?;
         Ok(name.to_owned())
     })
     .await
@@ -67,15 +67,21 @@ async fn update_services(
     given: &[String],
     convergence: &ConvergenceFlags,
     edit: impl Fn(&str, &mut Value) -> Result<String>,
-) -> Outcome {
+) -> CommandResult {
     let changed = RefCell::new(Vec::new());
     let list = &changed;
     let edit = &edit;
-    let all_changed = for_each(given, |text| async move {
+    let all_changed = run_for_each_name(given, |text| async move {
         let (id, line) = retry_on_conflict(|| async move {
             let (id, version, mut spec) = fetch_spec(client, text.split('=').next().unwrap_or(text)).await?;
             let line = edit(text, &mut spec)?;
-            post_spec(client, &format!("/services/{id}/update{}", query(&[("version", &version)])), &[], spec).await?;
+            post_service_spec(
+                client,
+                &format!("/services/{id}/update{}", build_query_string(&[("version", &version)])),
+                &[],
+                spec,
+            )
+            .await?;
             Ok((id, line))
         })
         .await?;
@@ -87,12 +93,14 @@ async fn update_services(
         return all_changed;
     }
     let changed = changed.into_inner();
-    let all_converged =
-        for_each(&changed, |id| async move { converge(client, id, convergence.quiet).await.map(|()| None) }).await;
+    let all_converged = run_for_each_name(&changed, |id| async move {
+        wait_until_converged(client, id, convergence.quiet).await.map(|()| None)
+    })
+    .await;
     all_changed.and(all_converged)
 }
 
-fn replicas(name: &str, spec: &Value) -> Result<u64> {
+fn replica_count(name: &str, spec: &Value) -> Result<u64> {
     if spec["Mode"]["Replicated"].is_null() {
         bail!(
             "{name}: only replicated services can be stopped and started. A global service runs wherever its constraints let it: add one that no node meets, as in 'skep service update --constraint-add node.hostname==none {name}'. A job ends by itself"
@@ -103,8 +111,8 @@ fn replicas(name: &str, spec: &Value) -> Result<u64> {
 
 /// Scales a spec to zero and stores the previous replica count in a label. An already stopped service is left
 /// unchanged.
-fn apply_stop(name: &str, spec: &mut Value) -> Result<()> {
-    let count = replicas(name, spec)?;
+fn scale_spec_to_zero(name: &str, spec: &mut Value) -> Result<()> {
+    let count = replica_count(name, spec)?;
     if count > 0 {
         if !spec["Labels"].is_object() {
             spec["Labels"] = json!({});
@@ -116,8 +124,8 @@ fn apply_stop(name: &str, spec: &mut Value) -> Result<()> {
 }
 
 /// Restores the replica count stored by `stop`, unless the service has been scaled up since.
-fn apply_start(name: &str, spec: &mut Value) -> Result<()> {
-    let count = replicas(name, spec)?;
+fn restore_replica_count(name: &str, spec: &mut Value) -> Result<()> {
+    let count = replica_count(name, spec)?;
     let remembered = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(STOPPED_REPLICAS));
     if count > 0 {
         return Ok(());
@@ -135,11 +143,11 @@ fn apply_start(name: &str, spec: &mut Value) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Failure, fake_daemon};
+    use crate::{CommandError, fake_daemon};
 
     #[tokio::test]
     async fn a_service_that_is_missing_keeps_no_other_from_being_scaled() {
-        let (client, seen) = fake_daemon::daemon(|request| match request {
+        let (client, seen) = fake_daemon::start_fake_daemon(|request| match request {
             "GET /services/nosuch" => (404, "", json!({"message": "service nosuch not found"}).to_string()),
             get if get.starts_with("GET /services/") => {
                 let id = get.trim_start_matches("GET /services/");
@@ -150,8 +158,8 @@ mod tests {
             _ => (200, "", "{}".to_owned()),
         });
         let targets = ["a=5", "nosuch=1", "b=x", "c=3"].map(str::to_owned).to_vec();
-        let result = scale(&client, &Scale { detach: true, targets }).await;
-        assert!(matches!(result, Err(Failure::Code(1))), "{result:?}");
+        let result = scale(&client, &ScaleFlags { detach: true, targets }).await;
+        assert!(matches!(result, Err(CommandError::Code(1))), "{result:?}");
         let seen = seen.lock().unwrap();
         let changed: Vec<&str> = seen.iter().filter_map(|request| request.strip_prefix("POST ")).collect();
         assert_eq!(changed, ["/services/a/update?version=7", "/services/c/update?version=7"]);
@@ -161,14 +169,14 @@ mod tests {
     fn a_stopped_service_starts_with_the_replicas_it_had() {
         let before = json!({"Labels": {"a": "b"}, "Mode": {"Replicated": {"Replicas": 3}}});
         let mut spec = before.clone();
-        apply_stop("web", &mut spec).unwrap();
+        scale_spec_to_zero("web", &mut spec).unwrap();
         let expect = json!({"Labels": {"a": "b", STOPPED_REPLICAS: "3"}, "Mode": {"Replicated": {"Replicas": 0}}});
         assert_eq!(spec, expect);
-        apply_stop("web", &mut spec).unwrap();
+        scale_spec_to_zero("web", &mut spec).unwrap();
         assert_eq!(spec, expect, "stopping twice forgets nothing");
-        apply_start("web", &mut spec).unwrap();
+        restore_replica_count("web", &mut spec).unwrap();
         assert_eq!(spec, before);
-        apply_start("web", &mut spec).unwrap();
+        restore_replica_count("web", &mut spec).unwrap();
         assert_eq!(spec, before, "what runs is left alone");
     }
 
@@ -176,8 +184,8 @@ mod tests {
     fn what_cannot_be_stopped_or_started_says_what_to_do() {
         let error = |result: Result<()>| result.unwrap_err().to_string();
         let mut global = json!({"Mode": {"Global": {}}});
-        assert!(error(apply_stop("agent", &mut global)).contains("--constraint-add"));
+        assert!(error(scale_spec_to_zero("agent", &mut global)).contains("--constraint-add"));
         let mut empty = json!({"Labels": null, "Mode": {"Replicated": {"Replicas": 0}}});
-        assert!(error(apply_start("web", &mut empty)).contains("skep service scale web=N"));
+        assert!(error(restore_replica_count("web", &mut empty)).contains("skep service scale web=N"));
     }
 }

@@ -1,13 +1,13 @@
 //! `service update`: applies the add and remove flags to an existing spec. Its only I/O is looking up objects by name.
 
-use super::spec::{
-    apply, change_map, parse_extra_host, parse_generic_resources, parse_network, parse_preferences, ports,
-    resolve_file_reference, split_words,
+use super::spec_from_flags::{
+    apply_common_flags, edit_json_map, extra_host_to_hosts_line, parse_generic_resources, parse_network,
+    parse_placement_preferences, parse_published_ports, resolve_secret_or_config, split_shell_words,
 };
-use crate::cell::text;
-use crate::client::encode_segment;
-use crate::flags::service_update::Update;
-use crate::{Client, Outcome, parse};
+use crate::client::encode_path_segment;
+use crate::flags::service_update::ServiceUpdateFlags;
+use crate::table_cell::format_cell;
+use crate::{Client, CommandResult, parse};
 use anyhow::anyhow;
 use serde_json::Value;
 
@@ -15,8 +15,8 @@ use serde_json::Value;
 ///
 /// # Errors
 /// A value is malformed, or a named object does not exist.
-pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags: &Update) -> Outcome {
-    apply(spec, &flags.common)?;
+pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags: &ServiceUpdateFlags) -> CommandResult {
+    apply_common_flags(spec, &flags.common)?;
     if let Some(replicas) = flags.replicas {
         set_replicas(spec, replicas)
             .ok_or_else(|| anyhow!("replicas can only be used with replicated or replicated-job mode"))?;
@@ -27,33 +27,33 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
         }
         spec["Mode"]["ReplicatedJob"]["MaxConcurrent"] = limit.into();
     }
-    change_map(&mut spec["Labels"], &flags.label_add, &flags.label_rm);
-    super::extensions::change_routes(spec, &flags.publish_add, &flags.publish_rm)?;
+    edit_json_map(&mut spec["Labels"], &flags.label_add, &flags.label_rm);
+    super::extension_labels::update_https_routes(spec, &flags.publish_add, &flags.publish_rm)?;
     if flags.force {
-        replace_tasks(spec);
+        increment_force_update(spec);
     }
     let task = &mut spec["TaskTemplate"];
     if let Some(image) = &flags.image {
         task["ContainerSpec"]["Image"] = image.clone().into();
     }
     if let Some(args) = &flags.args {
-        task["ContainerSpec"]["Args"] = split_words(args).into();
+        task["ContainerSpec"]["Args"] = split_shell_words(args).into();
     }
     update_container_spec(&mut task["ContainerSpec"], flags)?;
-    flags.constraint_add.iter().try_for_each(|text| parse::check_constraint(text))?;
-    change_string_list(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
-    let preference = |entry: &Value| format!("spread={}", text(&entry["Spread"]["SpreadDescriptor"]));
-    change_list(
+    flags.constraint_add.iter().try_for_each(|text| parse::validate_placement_constraint(text))?;
+    edit_string_list(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
+    let preference = |entry: &Value| format!("spread={}", format_cell(&entry["Spread"]["SpreadDescriptor"]));
+    edit_json_list(
         &mut task["Placement"]["Preferences"],
-        parse_preferences(&flags.placement_pref_add)?,
+        parse_placement_preferences(&flags.placement_pref_add)?,
         &flags.placement_pref_rm,
         preference,
     );
-    change_list(
+    edit_json_list(
         &mut task["Resources"]["Reservations"]["GenericResources"],
         parse_generic_resources(&flags.generic_resource_add)?,
         &flags.generic_resource_rm,
-        |entry| text(&entry["DiscreteResourceSpec"]["Kind"]),
+        |entry| format_cell(&entry["DiscreteResourceSpec"]["Kind"]),
     );
     for (kind, list, name, add, remove) in [
         ("secret", "Secrets", "SecretName", &flags.secret_add, &flags.secret_rm),
@@ -61,9 +61,9 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
     ] {
         let mut added = Vec::new();
         for given in add {
-            added.push(resolve_file_reference(client, given, kind).await?);
+            added.push(resolve_secret_or_config(client, given, kind).await?);
         }
-        change_list(&mut task["ContainerSpec"][list], added, remove, |entry| text(&entry[name]));
+        edit_json_list(&mut task["ContainerSpec"][list], added, remove, |entry| format_cell(&entry[name]));
     }
     update_networks(client, &mut task["Networks"], flags).await?;
     update_published_ports(&mut spec["EndpointSpec"]["Ports"], flags)?;
@@ -72,43 +72,44 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
 
 /// Applies `--publish-add` and `--publish-rm`. A target port can be published more than once, and removing it removes
 /// all its entries.
-fn update_published_ports(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
-    let target = |port: &Value| format!("{}/{}", port["TargetPort"], text(&port["Protocol"]));
-    let removed: Vec<String> = ports(&flags.publish_rm)?.iter().map(target).collect();
-    change_list(list, Vec::new(), &removed, target);
-    let whole = |port: &Value| format!("{}:{}:{}", port["PublishedPort"], target(port), text(&port["PublishMode"]));
-    change_list(list, ports(&flags.publish_add)?, &[], whole);
+fn update_published_ports(list: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
+    let target = |port: &Value| format!("{}/{}", port["TargetPort"], format_cell(&port["Protocol"]));
+    let removed: Vec<String> = parse_published_ports(&flags.publish_rm)?.iter().map(target).collect();
+    edit_json_list(list, Vec::new(), &removed, target);
+    let whole =
+        |port: &Value| format!("{}:{}:{}", port["PublishedPort"], target(port), format_cell(&port["PublishMode"]));
+    edit_json_list(list, parse_published_ports(&flags.publish_add)?, &[], whole);
     Ok(())
 }
 
 /// Applies the add and remove flags for the container spec's lists and maps.
-fn update_container_spec(spec: &mut Value, flags: &Update) -> anyhow::Result<()> {
-    change_map(&mut spec["Labels"], &flags.container_label_add, &flags.container_label_rm);
-    change_map(&mut spec["Sysctls"], &flags.sysctl_add, &flags.sysctl_rm);
-    let environment = parse::environment(&flags.env_add, &[])?.into_iter().map(Value::from).collect();
-    let variable = |entry: &Value| text(entry).split('=').next().unwrap_or_default().to_owned();
-    change_list(&mut spec["Env"], environment, &flags.env_rm, variable);
-    let mounts = flags.mount_add.iter().map(|m| parse::mount(m)).collect::<anyhow::Result<_>>()?;
-    change_list(&mut spec["Mounts"], mounts, &flags.mount_rm, |mount| text(&mount["Target"]));
-    let ulimits = flags.ulimit_add.iter().map(|u| parse::ulimit(u)).collect::<anyhow::Result<_>>()?;
-    change_list(&mut spec["Ulimits"], ulimits, &flags.ulimit_rm, |limit| text(&limit["Name"]));
-    change_string_list(&mut spec["Groups"], &flags.group_add, &flags.group_rm);
+fn update_container_spec(spec: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
+    edit_json_map(&mut spec["Labels"], &flags.container_label_add, &flags.container_label_rm);
+    edit_json_map(&mut spec["Sysctls"], &flags.sysctl_add, &flags.sysctl_rm);
+    let environment = parse::collect_env_vars(&flags.env_add, &[])?.into_iter().map(Value::from).collect();
+    let variable = |entry: &Value| format_cell(entry).split('=').next().unwrap_or_default().to_owned();
+    edit_json_list(&mut spec["Env"], environment, &flags.env_rm, variable);
+    let mounts = flags.mount_add.iter().map(|m| parse::parse_mount_flag(m)).collect::<anyhow::Result<_>>()?;
+    edit_json_list(&mut spec["Mounts"], mounts, &flags.mount_rm, |mount| format_cell(&mount["Target"]));
+    let ulimits = flags.ulimit_add.iter().map(|u| parse::parse_ulimit(u)).collect::<anyhow::Result<_>>()?;
+    edit_json_list(&mut spec["Ulimits"], ulimits, &flags.ulimit_rm, |limit| format_cell(&limit["Name"]));
+    edit_string_list(&mut spec["Groups"], &flags.group_add, &flags.group_rm);
     for (field, add, remove) in [
         ("Nameservers", &flags.dns_add, &flags.dns_rm),
         ("Options", &flags.dns_option_add, &flags.dns_option_rm),
         ("Search", &flags.dns_search_add, &flags.dns_search_rm),
     ] {
         if !(add.is_empty() && remove.is_empty()) {
-            change_string_list(&mut spec["DNSConfig"][field], add, remove);
+            edit_string_list(&mut spec["DNSConfig"][field], add, remove);
         }
     }
     update_capabilities(spec, flags);
-    update_hosts(&mut spec["Hosts"], flags)
+    update_extra_hosts(&mut spec["Hosts"], flags)
 }
 
 /// Applies `--cap-add` and `--cap-drop` to a container spec. An added capability is removed from the spec's drop list,
 /// and vice versa. A capability given to both flags is added.
-fn update_capabilities(spec: &mut Value, flags: &Update) {
+fn update_capabilities(spec: &mut Value, flags: &ServiceUpdateFlags) {
     let name = |given: &str| {
         let name = given.to_ascii_uppercase();
         if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
@@ -119,24 +120,25 @@ fn update_capabilities(spec: &mut Value, flags: &Update) {
     drop.retain(|dropped| !add.contains(dropped));
     for (field, add, remove) in [("CapabilityAdd", &add, &drop), ("CapabilityDrop", &drop, &add)] {
         let add = add.iter().cloned().map(Value::from).collect();
-        change_list(&mut spec[field], add, remove, |entry| name(&text(entry)));
+        edit_json_list(&mut spec[field], add, remove, |entry| name(&format_cell(entry)));
     }
 }
 
 /// Applies `--host-add` and `--host-rm`. Entries are stored as `IP name`, and removed by `name:IP` or by name alone.
-fn update_hosts(list: &mut Value, flags: &Update) -> anyhow::Result<()> {
+fn update_extra_hosts(list: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
     let is_removed = |entry: &String| {
         let (ip, name) = entry.split_once(' ').unwrap_or((entry, ""));
         flags.host_rm.iter().any(|given| given == name || *given == format!("{name}:{ip}"))
     };
-    let removed: Vec<String> = list.as_array().into_iter().flatten().map(text).filter(is_removed).collect();
-    let added = flags.host_add.iter().map(|given| parse_extra_host(given)).collect::<anyhow::Result<Vec<_>>>()?;
-    change_string_list(list, &added, &removed);
+    let removed: Vec<String> = list.as_array().into_iter().flatten().map(format_cell).filter(is_removed).collect();
+    let added =
+        flags.host_add.iter().map(|given| extra_host_to_hosts_line(given)).collect::<anyhow::Result<Vec<_>>>()?;
+    edit_string_list(list, &added, &removed);
     Ok(())
 }
 
 /// Forces all tasks to be replaced, by incrementing `ForceUpdate`.
-pub(super) fn replace_tasks(spec: &mut Value) {
+pub(super) fn increment_force_update(spec: &mut Value) {
     let forced = &mut spec["TaskTemplate"]["ForceUpdate"];
     *forced = (forced.as_u64().unwrap_or(0) + 1).into();
 }
@@ -153,13 +155,13 @@ pub(crate) fn set_replicas(spec: &mut Value, count: u64) -> Option<()> {
 }
 
 /// Adds and removes entries in a JSON list of strings.
-fn change_string_list(list: &mut Value, add: &[String], remove: &[String]) {
-    change_list(list, add.iter().cloned().map(Value::from).collect(), remove, text);
+fn edit_string_list(list: &mut Value, add: &[String], remove: &[String]) {
+    edit_json_list(list, add.iter().cloned().map(Value::from).collect(), remove, format_cell);
 }
 
 /// Edits a JSON list whose entries are identified by the function `key`. Deletes the entries whose key is in `remove`,
 /// then appends the entries in `add`, which replace any with the same key.
-fn change_list(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl Fn(&Value) -> String) {
+fn edit_json_list(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl Fn(&Value) -> String) {
     if add.is_empty() && remove.is_empty() {
         return;
     }
@@ -172,37 +174,40 @@ fn change_list(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl F
     *list = entries.into();
 }
 
-async fn update_networks(client: &Client, list: &mut Value, flags: &Update) -> Outcome {
+async fn update_networks(client: &Client, list: &mut Value, flags: &ServiceUpdateFlags) -> CommandResult {
     let mut removed = Vec::new();
     for name in &flags.network_rm {
         // Stored targets are ids.
-        removed.push(text(&client.get(&format!("/networks/{}", encode_segment(name))).await?["Id"]));
+        removed.push(format_cell(&client.get(&format!("/networks/{}", encode_path_segment(name))).await?["Id"]));
         removed.push(name.clone());
     }
     let added = flags.network_add.iter().map(|n| parse_network(n)).collect::<anyhow::Result<_>>()?;
-    change_list(list, added, &removed, |entry| text(&entry["Target"]));
+    edit_json_list(list, added, &removed, |entry| format_cell(&entry["Target"]));
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::service::Service;
-    use crate::flags::{Skep, Verb};
+    use crate::flags::service::ServiceCommand;
+    use crate::flags::{SkepCli, TopLevelCommand};
     use serde_json::json;
 
     #[test]
     fn lists_replace_by_key() {
         let mut list = json!(["A=1", "B=2"]);
-        let key = |entry: &Value| text(entry).split('=').next().unwrap_or_default().to_owned();
-        change_list(&mut list, vec!["A=3".into()], &["B".to_owned()], key);
+        let key = |entry: &Value| format_cell(entry).split('=').next().unwrap_or_default().to_owned();
+        edit_json_list(&mut list, vec!["A=3".into()], &["B".to_owned()], key);
         assert_eq!(list, json!(["A=3"]));
     }
 
     /// Checks how flags change a container spec.
     fn check(flags: &[&str], mut spec: Value, expect: &Value) {
         let words = ["skep", "service", "update"].iter().chain(flags).chain(&["web"]);
-        let Verb::Service(Service::Update(parsed)) = Skep::read(words).unwrap().verb else { panic!("{flags:?}") };
+        let TopLevelCommand::Service(ServiceCommand::Update(parsed)) = SkepCli::parse_command_line(words).unwrap().verb
+        else {
+            panic!("{flags:?}")
+        };
         update_container_spec(&mut spec, &parsed).unwrap();
         spec.as_object_mut().unwrap().retain(|_, value| !value.is_null());
         assert_eq!(&spec, expect, "{flags:?}");
@@ -238,9 +243,15 @@ mod tests {
     #[test]
     fn a_target_port_can_be_published_twice_and_is_withdrawn_as_a_whole() {
         let check = |flags: &[&str], before: &[&str], expect: &[&str]| {
-            let all = |given: &[&str]| ports(&given.iter().map(|&p| p.to_owned()).collect::<Vec<_>>()).unwrap();
+            let all = |given: &[&str]| {
+                parse_published_ports(&given.iter().map(|&p| p.to_owned()).collect::<Vec<_>>()).unwrap()
+            };
             let words = ["skep", "service", "update"].iter().chain(flags).chain(&["web"]);
-            let Verb::Service(Service::Update(parsed)) = Skep::read(words).unwrap().verb else { panic!("{flags:?}") };
+            let TopLevelCommand::Service(ServiceCommand::Update(parsed)) =
+                SkepCli::parse_command_line(words).unwrap().verb
+            else {
+                panic!("{flags:?}")
+            };
             let mut list = all(before).into();
             update_published_ports(&mut list, &parsed).unwrap();
             assert_eq!(list, Value::from(all(expect)), "{flags:?}");
@@ -254,8 +265,8 @@ mod tests {
     #[test]
     fn maps_add_and_remove() {
         let mut map = Value::Null;
-        change_map(&mut map, &["a=b".to_owned()], &[]);
-        change_map(&mut map, &["c=d".to_owned()], &["a".to_owned()]);
+        edit_json_map(&mut map, &["a=b".to_owned()], &[]);
+        edit_json_map(&mut map, &["c=d".to_owned()], &["a".to_owned()]);
         assert_eq!(map, json!({"c": "d"}));
     }
 }

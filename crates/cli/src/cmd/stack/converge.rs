@@ -1,12 +1,12 @@
 //! Waits until a deployed stack has converged, showing its progress.
 
-use super::objects;
+use super::list_objects;
 use crate::cmd::service::progress::{ServiceProgress, UP_TO_DATE, compute_progress, monitor_period};
-use crate::{Client, Outcome};
+use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::service::Service as ApiService;
 use skep_api_types::task::Task;
-use skep_compose::Service;
+use skep_compose::StackService;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -17,12 +17,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// An update was paused or rolled back, a task failed permanently, or the daemon returns an error.
-pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], quiet: bool) -> Outcome {
+pub(super) async fn wait_for_stack(
+    client: &Client,
+    stack: &str,
+    deployed: &[StackService],
+    quiet: bool,
+) -> CommandResult {
     let mut last_printed: BTreeMap<String, String> = BTreeMap::new();
     let mut stable_since: Option<Instant> = None;
     loop {
-        let services: Vec<ApiService> = objects::list(client, "services", stack, &[]).await?;
-        let tasks: Vec<Task> = objects::list(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
+        let services: Vec<ApiService> = list_objects::list_stack_objects(client, "services", stack, &[]).await?;
+        let tasks: Vec<Task> =
+            list_objects::list_stack_objects(client, "tasks", stack, &[UP_TO_DATE.to_owned()]).await?;
         let mut reached = true;
         let mut updating = false;
         let mut monitor = Duration::ZERO;
@@ -36,7 +42,7 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
             if let Some(message) = &progress.ended {
                 return Err(anyhow!("service {name}: {message}").into());
             }
-            let line = format!("{name}: {}", line(&progress));
+            let line = format!("{name}: {}", format_progress_line(&progress));
             if !quiet && last_printed.get(&name) != Some(&line) {
                 println!("{line}");
             }
@@ -58,7 +64,7 @@ pub(super) async fn stack(client: &Client, stack: &str, deployed: &[Service], qu
     }
 }
 
-fn line(progress: &ServiceProgress) -> String {
+fn format_progress_line(progress: &ServiceProgress) -> String {
     let what = if progress.is_job { "tasks completed" } else { "tasks" };
     let updating = if progress.updating { ", updating" } else { "" };
     let error = progress
@@ -68,13 +74,13 @@ fn line(progress: &ServiceProgress) -> String {
         .filter(|_| !progress.has_converged())
         .map(|error| format!(" ({error})"))
         .unwrap_or_default();
-    format!("{} out of {} {what}{updating}{error}", progress.done(), progress.wanted)
+    format!("{} out of {} {what}{updating}{error}", progress.converged_slot_count(), progress.wanted)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
     #[test]
@@ -82,7 +88,10 @@ mod tests {
         let service = json!({"Spec": {"Mode": {"Replicated": {"Replicas": 2}}}, "UpdateStatus": {"State": "updating"}});
         let task = |slot: u64, state: &str, error: &str| json!({"Slot": slot, "DesiredState": "running", "Status": {"State": state, "Err": error}});
         let shown = |tasks: &[serde_json::Value]| {
-            line(&compute_progress(&typed(service.clone()), typed::<Vec<Task>>(json!(tasks)).iter()))
+            format_progress_line(&compute_progress(
+                &decode_test_json(service.clone()),
+                decode_test_json::<Vec<Task>>(json!(tasks)).iter(),
+            ))
         };
         let one = task(1, "running", "");
         assert_eq!(shown(&[one.clone(), task(2, "pending", "why")]), "1 out of 2 tasks, updating (why)");

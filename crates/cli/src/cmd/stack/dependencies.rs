@@ -1,9 +1,9 @@
 //! Implements `depends_on` for stacks: a service is deployed only after its dependencies meet their conditions.
 
 use crate::cmd::service::progress::{self, ServiceProgress};
-use crate::{Client, Outcome};
+use crate::{Client, CommandResult};
 use anyhow::anyhow;
-use skep_compose::{Condition, Dependency, Service};
+use skep_compose::{Dependency, DependsOnCondition, StackService};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -12,7 +12,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// A required dependency failed, or the daemon returns an error.
-pub(super) async fn wait(client: &Client, service: &Service, all: &[Service], quiet: bool) -> Outcome {
+pub(super) async fn wait_for_dependencies(
+    client: &Client,
+    service: &StackService,
+    all: &[StackService],
+    quiet: bool,
+) -> CommandResult {
     for dependency in &service.depends_on {
         let Some(needed) = all.iter().find(|other| other.key == dependency.service) else { continue };
         match wait_for_dependency(client, service, needed, dependency, quiet).await {
@@ -25,16 +30,16 @@ pub(super) async fn wait(client: &Client, service: &Service, all: &[Service], qu
 
 async fn wait_for_dependency(
     client: &Client,
-    service: &Service,
-    needed: &Service,
+    service: &StackService,
+    needed: &StackService,
     dependency: &Dependency,
     quiet: bool,
-) -> Outcome {
+) -> CommandResult {
     let goal = match dependency.condition {
-        Condition::Completed => "to complete",
-        Condition::Healthy => "to be healthy",
-        Condition::Started if needed.has_health_check => "to be healthy",
-        Condition::Started => "to run",
+        DependsOnCondition::Completed => "to complete",
+        DependsOnCondition::Healthy => "to be healthy",
+        DependsOnCondition::Started if needed.has_health_check => "to be healthy",
+        DependsOnCondition::Started => "to run",
     };
     let mut last_printed = String::new();
     loop {
@@ -66,13 +71,13 @@ enum DependencyStatus {
 
 /// Decides whether a dependency meets `condition`. Health needs no separate query, because a task with a health check
 /// only becomes RUNNING once the check passes.
-fn evaluate_condition(progress: &ServiceProgress, condition: Condition) -> DependencyStatus {
+fn evaluate_condition(progress: &ServiceProgress, condition: DependsOnCondition) -> DependencyStatus {
     let (have, failed) = match condition {
-        Condition::Completed => (progress.completed, None),
-        Condition::Healthy if progress.over > 0 && !progress.is_job => {
+        DependsOnCondition::Completed => (progress.completed, None),
+        DependsOnCondition::Healthy if progress.over > 0 && !progress.is_job => {
             (progress.running, Some("its task ended".to_owned()))
         }
-        Condition::Started | Condition::Healthy => (progress.done(), None),
+        DependsOnCondition::Started | DependsOnCondition::Healthy => (progress.converged_slot_count(), None),
     };
     if let Some(reason) = progress.ended.clone().or(failed) {
         return DependencyStatus::Failed(reason);
@@ -88,7 +93,7 @@ fn evaluate_condition(progress: &ServiceProgress, condition: Condition) -> Depen
 mod tests {
     use super::*;
     use crate::cmd::service::progress::compute_progress;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::{Value, json};
     use skep_api_types::task::Task;
 
@@ -102,10 +107,13 @@ mod tests {
         json!({"Spec": {"Mode": {"Replicated": {"Replicas": replicas}}, "TaskTemplate": task}})
     }
 
-    fn check(service: &Value, tasks: &[Value], condition: Condition, expect: DependencyStatus) {
+    fn check(service: &Value, tasks: &[Value], condition: DependsOnCondition, expect: DependencyStatus) {
         assert_eq!(
             evaluate_condition(
-                &compute_progress(&typed(service.clone()), typed::<Vec<Task>>(json!(tasks)).iter()),
+                &compute_progress(
+                    &decode_test_json(service.clone()),
+                    decode_test_json::<Vec<Task>>(json!(tasks)).iter()
+                ),
                 condition
             ),
             expect,
@@ -120,49 +128,54 @@ mod tests {
     #[test]
     fn all_replicas_must_run() {
         let two = replicated(2, "any");
-        check(&two, &[task(1, "running", ""), task(2, "starting", "")], Condition::Healthy, wait("(1/2)"));
+        check(&two, &[task(1, "running", ""), task(2, "starting", "")], DependsOnCondition::Healthy, wait("(1/2)"));
         let all = [task(1, "running", ""), task(2, "failed", "x"), task(2, "running", "")];
-        check(&two, &all, Condition::Started, DependencyStatus::Reached);
-        check(&replicated(0, "any"), &[], Condition::Started, DependencyStatus::Reached);
+        check(&two, &all, DependsOnCondition::Started, DependencyStatus::Reached);
+        check(&replicated(0, "any"), &[], DependsOnCondition::Started, DependencyStatus::Reached);
     }
 
     #[test]
     fn errors_show_and_failures_without_restart_end_the_wait() {
         let bad = [task(1, "rejected", "No such image: x")];
-        check(&replicated(1, "any"), &bad, Condition::Started, wait("(0/1): No such image: x"));
-        check(&replicated(1, "none"), &bad, Condition::Completed, DependencyStatus::Failed("No such image: x".into()));
+        check(&replicated(1, "any"), &bad, DependsOnCondition::Started, wait("(0/1): No such image: x"));
+        check(
+            &replicated(1, "none"),
+            &bad,
+            DependsOnCondition::Completed,
+            DependencyStatus::Failed("No such image: x".into()),
+        );
         let mut paused = replicated(1, "any");
         paused["UpdateStatus"] = json!({"State": "paused", "Message": "update paused"});
-        check(&paused, &[], Condition::Started, DependencyStatus::Failed("update paused".into()));
+        check(&paused, &[], DependsOnCondition::Started, DependencyStatus::Failed("update paused".into()));
     }
 
     #[test]
     fn a_task_that_ended_was_started_and_is_not_healthy() {
         let once = replicated(1, "none");
         let ended = [task(1, "complete", "")];
-        check(&once, &ended, Condition::Completed, DependencyStatus::Reached);
-        check(&once, &ended, Condition::Started, DependencyStatus::Reached);
-        check(&once, &ended, Condition::Healthy, DependencyStatus::Failed("its task ended".into()));
+        check(&once, &ended, DependsOnCondition::Completed, DependencyStatus::Reached);
+        check(&once, &ended, DependsOnCondition::Started, DependencyStatus::Reached);
+        check(&once, &ended, DependsOnCondition::Healthy, DependencyStatus::Failed("its task ended".into()));
         // The task counts as completed even if it keeps being restarted.
         let again = [task(1, "complete", ""), task(1, "ready", "")];
-        check(&replicated(1, "any"), &again, Condition::Completed, DependencyStatus::Reached);
+        check(&replicated(1, "any"), &again, DependsOnCondition::Completed, DependencyStatus::Reached);
     }
 
     #[test]
     fn jobs_count_completions_on_every_node() {
         let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 2}}}, "JobStatus": {}});
         let tasks = [task(0, "complete", ""), task(1, "complete", "")];
-        check(&job, &tasks, Condition::Completed, DependencyStatus::Reached);
-        check(&job, &tasks, Condition::Started, DependencyStatus::Reached);
+        check(&job, &tasks, DependsOnCondition::Completed, DependencyStatus::Reached);
+        check(&job, &tasks, DependsOnCondition::Started, DependencyStatus::Reached);
         let everywhere = json!({"Spec": {"Mode": {"GlobalJob": {}}}, "JobStatus": {}});
         let on =
             |node: &str, state: &str| json!({"NodeID": node, "DesiredState": "complete", "Status": {"State": state}});
-        check(&everywhere, &[], Condition::Completed, wait("(0/0)"));
-        check(&everywhere, &[on("a", "complete"), on("b", "running")], Condition::Completed, wait("(1/2)"));
+        check(&everywhere, &[], DependsOnCondition::Completed, wait("(0/0)"));
+        check(&everywhere, &[on("a", "complete"), on("b", "running")], DependsOnCondition::Completed, wait("(1/2)"));
         check(
             &everywhere,
             &[on("a", "complete"), on("b", "complete")],
-            Condition::Completed,
+            DependsOnCondition::Completed,
             DependencyStatus::Reached,
         );
     }

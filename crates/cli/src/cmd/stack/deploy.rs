@@ -1,15 +1,18 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
-use super::objects::StoredService;
-use super::resolve::{network_ids, resolve_spec};
-use super::{compare, converge, dependencies, diff, files, objects, remove, validate_stack_name, volume_conflicts};
-use crate::cell::text;
-use crate::client::{Payload, encode_segment, query};
+use super::list_objects::StoredService;
+use super::resolve_spec::{fetch_network_ids, resolve_spec};
+use super::{
+    compose_files, converge, dependencies, diff, list_objects, remove, spec_comparison, validate_stack_name,
+    volume_conflicts,
+};
+use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
 use crate::cmd::service::progress::stopped_update_message;
-use crate::cmd::{print_warnings, registry};
-use crate::flags::stack::Deploy;
-use crate::{Client, Failure, Outcome, parse};
+use crate::cmd::{print_warnings, pull_push};
+use crate::flags::stack::DeployFlags;
+use crate::table_cell::format_cell;
+use crate::{Client, CommandError, CommandResult, parse};
 use anyhow::anyhow;
 use http_body_util::BodyExt;
 use hyper::Method;
@@ -17,7 +20,7 @@ use serde_json::Value;
 use skep_api_types::network::Network;
 use skep_api_types::secret::SecretOrConfig;
 use skep_api_types::service::{Service as ApiService, ServiceResponse};
-use skep_compose::{FileObject, Service, Stack};
+use skep_compose::{SecretOrConfigSpec, Stack, StackService};
 
 type HttpResponse = hyper::Response<hyper::body::Incoming>;
 
@@ -26,44 +29,46 @@ const UPDATE_ATTEMPTS: usize = 10;
 /// The predefined networks that exist on every node.
 const NODE_LOCAL: [&str; 4] = ["bridge", "default", "host", "none"];
 
-pub(super) async fn deploy(client: &Client, flags: &Deploy) -> Outcome {
+pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResult {
     let name = validate_stack_name(&flags.stack)?;
     if !matches!(flags.resolve_image.as_str(), "always" | "changed" | "never") {
         return Err(anyhow!("Invalid option {} for flag --resolve-image", flags.resolve_image).into());
     }
-    let stack = files::load(&flags.files, true)?.to_stack(name, &files::LocalFiles).map_err(anyhow::Error::from)?;
+    let stack = compose_files::load_compose_files(&flags.files, true)?
+        .to_stack(name, &compose_files::LocalFileReader)
+        .map_err(anyhow::Error::from)?;
     if flags.diff {
-        check_external(client, &stack).await?;
+        check_external_networks(client, &stack).await?;
         return diff::print_diff(client, flags, name, &stack).await;
     }
-    volume_conflicts::check_compose_project(client, name, &stack).await?;
+    volume_conflicts::check_compose_volume_conflict(client, name, &stack).await?;
     if flags.prune {
-        prune(client, name, &stack).await?;
+        prune_services(client, name, &stack).await?;
     } else {
         volume_conflicts::check_renamed_services(client, name, &stack).await?;
     }
-    check_external(client, &stack).await?;
+    check_external_networks(client, &stack).await?;
     create_networks(client, name, &stack).await?;
-    deploy_file_objects(client, "secret", &stack.secrets).await?;
-    deploy_file_objects(client, "config", &stack.configs).await?;
+    deploy_secrets_or_configs(client, "secret", &stack.secrets).await?;
+    deploy_secrets_or_configs(client, "config", &stack.configs).await?;
     deploy_services(client, flags, name, &stack).await?;
-    if flags.detach { Ok(()) } else { converge::stack(client, name, &stack.services, flags.quiet).await }
+    if flags.detach { Ok(()) } else { converge::wait_for_stack(client, name, &stack.services, flags.quiet).await }
 }
 
-async fn prune(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let mut old = objects::ids_by_name(client, "services", name).await?;
+async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {
+    let mut old = list_objects::fetch_ids_by_name(client, "services", name).await?;
     old.retain(|name, _| !stack.services.iter().any(|service| service.name == *name));
-    if remove::remove_all(client, "service", &old).await {
+    if remove::remove_objects_of_kind(client, "service", &old).await {
         return Err(anyhow!("failed to prune the stack's services").into());
     }
     Ok(())
 }
 
-async fn check_external(client: &Client, stack: &Stack) -> Outcome {
+async fn check_external_networks(client: &Client, stack: &Stack) -> CommandResult {
     for network in stack.external_networks.iter().filter(|name| !NODE_LOCAL.contains(&name.as_str())) {
-        let scope = match client.get_as::<Network>(&format!("/networks/{}", encode_segment(network))).await {
+        let scope = match client.get_decoded::<Network>(&format!("/networks/{}", encode_path_segment(network))).await {
             Ok(found) => found.scope,
-            Err(Failure::Api(error)) if error.status == 404 => {
+            Err(CommandError::Api(error)) if error.status == 404 => {
                 let text = "You need to create a swarm-scoped network before the stack can be deployed";
                 return Err(
                     anyhow!("network \"{network}\" is declared as external, but could not be found. {text}").into()
@@ -79,8 +84,8 @@ async fn check_external(client: &Client, stack: &Stack) -> Outcome {
     Ok(())
 }
 
-async fn create_networks(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = objects::ids_by_name(client, "networks", name).await?;
+async fn create_networks(client: &Client, name: &str, stack: &Stack) -> CommandResult {
+    let present = list_objects::fetch_ids_by_name(client, "networks", name).await?;
     for (network, body) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         println!("Creating network {network}");
         let mut body = body.clone();
@@ -92,13 +97,13 @@ async fn create_networks(client: &Client, name: &str, stack: &Stack) -> Outcome 
 }
 
 /// Creates secrets or configs, and updates the labels and data of existing ones.
-async fn deploy_file_objects(client: &Client, kind: &str, wanted: &[FileObject]) -> Outcome {
+async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[SecretOrConfigSpec]) -> CommandResult {
     for object in wanted {
-        let path = format!("/{kind}s/{}", encode_segment(&object.name));
-        match client.get_with_json::<SecretOrConfig>(&path).await {
+        let path = format!("/{kind}s/{}", encode_path_segment(&object.name));
+        match client.get_decoded_with_json::<SecretOrConfig>(&path).await {
             Ok(present) if present.spec.name == object.name => {
-                let same =
-                    compare::without_empty_fields(present.spec_json()) == compare::without_empty_fields(&object.body);
+                let same = spec_comparison::without_empty_fields(present.spec_json())
+                    == spec_comparison::without_empty_fields(&object.body);
                 // Always send secrets, because only the daemon can compare their data. If it differs, the services that
                 // use the secret are restarted.
                 if kind == "secret" || !same {
@@ -107,7 +112,7 @@ async fn deploy_file_objects(client: &Client, kind: &str, wanted: &[FileObject])
                     }
                     let version = present.meta.version.index.to_string();
                     let id = &present.id;
-                    let path = format!("/{kind}s/{id}/update{}", query(&[("version", &version)]));
+                    let path = format!("/{kind}s/{id}/update{}", build_query_string(&[("version", &version)]));
                     let updated = client.post(&path, object.body.clone()).await;
                     with_error_context(updated, || format!("failed to update {kind} {}", object.name))?;
                 }
@@ -115,7 +120,7 @@ async fn deploy_file_objects(client: &Client, kind: &str, wanted: &[FileObject])
             }
             // The name only matched a prefix of another object's ID.
             Ok(_) => {}
-            Err(Failure::Api(error)) if error.status == 404 => {}
+            Err(CommandError::Api(error)) if error.status == 404 => {}
             Err(failure) => return Err(failure),
         }
         println!("Creating {kind} {}", object.name);
@@ -125,27 +130,30 @@ async fn deploy_file_objects(client: &Client, kind: &str, wanted: &[FileObject])
     Ok(())
 }
 
-async fn deploy_services(client: &Client, flags: &Deploy, name: &str, stack: &Stack) -> Outcome {
-    let present = objects::services_by_name(client, name).await?;
-    let networks = network_ids(client).await?;
+async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack: &Stack) -> CommandResult {
+    let present = list_objects::fetch_services_by_name(client, name).await?;
+    let networks = fetch_network_ids(client).await?;
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
         let spec = resolve_spec(client, flags, wanted, old, &[]).await?;
-        let auth = if flags.with_registry_auth { registry::credentials(&wanted.image) } else { None };
+        let auth = if flags.with_registry_auth { pull_push::encoded_registry_credentials(&wanted.image) } else { None };
         if flags.with_registry_auth && auth.is_none() {
             eprintln!("No credentials are stored for the registry of {}: nodes pull it without", wanted.image);
         }
         if let Some(old) = old {
-            let same = compare::specs_are_equal(old.spec_json(), &compare::with_network_ids(&spec, &networks));
+            let same = spec_comparison::specs_are_equal(
+                old.spec_json(),
+                &spec_comparison::replace_network_names_with_ids(&spec, &networks),
+            );
             if same
                 && !needs_forced_update(old, auth.is_some())
-                && super::resolve::find_rebuilt_image(client, flags, old, &spec).await?.is_none()
+                && super::resolve_spec::find_rebuilt_image(client, flags, old, &spec).await?.is_none()
             {
                 println!("Service {} (id: {}) is up to date", wanted.name, old.id);
                 continue;
             }
         }
-        dependencies::wait(client, wanted, &stack.services, flags.quiet).await?;
+        dependencies::wait_for_dependencies(client, wanted, &stack.services, flags.quiet).await?;
         deploy_service(client, wanted, old, spec, auth).await?;
     }
     Ok(())
@@ -160,13 +168,13 @@ fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
 
 async fn deploy_service(
     client: &Client,
-    wanted: &Service,
+    wanted: &StackService,
     old: Option<&StoredService>,
     spec: Value,
     auth: Option<String>,
-) -> Outcome {
-    for text in spec["TaskTemplate"]["Placement"]["Constraints"].as_array().into_iter().flatten().map(text) {
-        if let Err(error) = parse::check_constraint(&text) {
+) -> CommandResult {
+    for text in spec["TaskTemplate"]["Placement"]["Constraints"].as_array().into_iter().flatten().map(format_cell) {
+        if let Err(error) = parse::validate_placement_constraint(&text) {
             eprintln!("WARNING: service {}: {error}", wanted.name);
         }
     }
@@ -174,12 +182,12 @@ async fn deploy_service(
     let reply = match old {
         Some(old) => {
             println!("Updating service {} (id: {})", wanted.name, old.id);
-            let sent = update(client, old, spec, &headers).await;
+            let sent = update_service_with_retry(client, old, spec, &headers).await;
             with_error_context(sent, || format!("failed to update service {}", wanted.name))?
         }
         None => {
             println!("Creating service {}", wanted.name);
-            let sent = client.send(Method::POST, "/services/create", &headers, Payload::Json(spec)).await;
+            let sent = client.send(Method::POST, "/services/create", &headers, RequestPayload::Json(spec)).await;
             with_error_context(sent, || format!("failed to create service {}", wanted.name))?
         }
     };
@@ -192,33 +200,33 @@ async fn deploy_service(
 
 /// Updates a service, retrying on version conflicts. These occur because a rolling update writes its progress to the
 /// service. Each retry sends the compose file's spec again, which overrides any concurrent change.
-async fn update(
+async fn update_service_with_retry(
     client: &Client,
     old: &ApiService,
     mut spec: Value,
     headers: &[(&str, String)],
-) -> Outcome<HttpResponse> {
+) -> CommandResult<HttpResponse> {
     let id = &old.id;
     let mut version = old.meta.version.index.to_string();
     for _ in 1..UPDATE_ATTEMPTS {
-        let path = format!("/services/{id}/update{}", query(&[("version", &version)]));
-        match client.send(Method::POST, &path, headers, Payload::Json(spec.clone())).await {
-            Err(Failure::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) => {
-                let present: ApiService = client.get_as(&format!("/services/{id}")).await?;
+        let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
+        match client.send(Method::POST, &path, headers, RequestPayload::Json(spec.clone())).await {
+            Err(CommandError::Api(error)) if error.message.contains(OUT_OF_SEQUENCE) => {
+                let present: ApiService = client.get_decoded(&format!("/services/{id}")).await?;
                 version = present.meta.version.index.to_string();
                 spec["TaskTemplate"]["ForceUpdate"] = present.spec.task_template.force_update.into();
             }
             other => return other,
         }
     }
-    let path = format!("/services/{id}/update{}", query(&[("version", &version)]));
-    client.send(Method::POST, &path, headers, Payload::Json(spec)).await
+    let path = format!("/services/{id}/update{}", build_query_string(&[("version", &version)]));
+    client.send(Method::POST, &path, headers, RequestPayload::Json(spec)).await
 }
 
 /// Prefixes a daemon error with the text that `doing` returns, which describes the failed operation.
-fn with_error_context<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> Outcome<T> {
+fn with_error_context<T>(result: CommandResult<T>, doing: impl FnOnce() -> String) -> CommandResult<T> {
     result.map_err(|failure| match failure {
-        Failure::Api(error) => Failure::Other(anyhow::Error::from(error).context(doing())),
+        CommandError::Api(error) => CommandError::Other(anyhow::Error::from(error).context(doing())),
         other => other,
     })
 }
@@ -227,23 +235,23 @@ fn with_error_context<T>(result: Outcome<T>, doing: impl FnOnce() -> String) -> 
 mod tests {
     use super::*;
     use crate::client::ApiError;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
     #[test]
     fn a_refusal_says_what_was_being_done() {
-        let refused: Outcome = Err(ApiError { status: 400, message: "no".into() }.into());
+        let refused: CommandResult = Err(ApiError { status: 400, message: "no".into() }.into());
         let said = with_error_context(refused, || "failed to create service a".into()).unwrap_err().to_string();
         assert_eq!(said, "failed to create service a: Error response from daemon: no");
     }
 
     #[test]
     fn an_unchanged_service_is_sent_for_a_stopped_update_or_credentials() {
-        let update = |state: &str| typed::<ApiService>(json!({"UpdateStatus": {"State": state}}));
+        let update = |state: &str| decode_test_json::<ApiService>(json!({"UpdateStatus": {"State": state}}));
         assert!(
             needs_forced_update(&update("paused"), false) && needs_forced_update(&update("rollback_completed"), false)
         );
         assert!(!needs_forced_update(&update("completed"), false) && needs_forced_update(&update("completed"), true));
-        assert!(!needs_forced_update(&typed(json!({"JobStatus": {}})), true));
+        assert!(!needs_forced_update(&decode_test_json(json!({"JobStatus": {}})), true));
     }
 }

@@ -1,57 +1,59 @@
 //! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
-use super::json_diff::{self, Line};
-use super::{compare, objects, resolve};
-use crate::client::encode_segment;
+use super::json_diff::{self, DiffLine};
+use super::{list_objects, resolve_spec, spec_comparison};
+use crate::client::encode_path_segment;
 use crate::cmd::service::progress::stopped_update_message;
-use crate::flags::stack::Deploy;
-use crate::{Client, Failure, Outcome};
+use crate::flags::stack::DeployFlags;
+use crate::{Client, CommandError, CommandResult};
 use console::style;
 use serde_json::Value;
 use skep_api_types::secret::SecretOrConfig;
-use skep_compose::{FileObject, Stack};
+use skep_compose::{SecretOrConfigSpec, Stack};
 use std::collections::BTreeMap;
 
-pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stack: &Stack) -> Outcome {
+pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str, stack: &Stack) -> CommandResult {
     let mut changes = 0;
-    let mut print = |title: String, lines: Vec<Line>| {
+    let mut print = |title: String, lines: Vec<DiffLine>| {
         changes += 1;
         println!("{title}");
         for line in lines {
             match line {
-                Line::Removed(text) => println!("{}", style(format!("  - {text}")).red()),
-                Line::Added(text) => println!("{}", style(format!("  + {text}")).green()),
+                DiffLine::Removed(text) => println!("{}", style(format!("  - {text}")).red()),
+                DiffLine::Added(text) => println!("{}", style(format!("  + {text}")).green()),
             }
         }
     };
-    let present = objects::ids_by_name(client, "networks", name).await?;
+    let present = list_objects::fetch_ids_by_name(client, "networks", name).await?;
     for (network, _) in stack.networks.iter().filter(|(network, _)| !present.contains_key(network)) {
         print(format!("Network {network} would be created"), Vec::new());
     }
     for (kind, wanted) in [("secret", &stack.secrets), ("config", &stack.configs)] {
         for object in wanted {
-            if let Some((title, lines)) = diff_file_object(client, kind, object).await? {
+            if let Some((title, lines)) = diff_secret_or_config(client, kind, object).await? {
                 print(title, lines);
             }
         }
     }
-    let present = objects::services_by_name(client, name).await?;
-    let networks = resolve::network_ids(client).await?;
+    let present = list_objects::fetch_services_by_name(client, name).await?;
+    let networks = resolve_spec::fetch_network_ids(client).await?;
     let names: BTreeMap<String, String> = networks.into_iter().map(|(name, id)| (id, name)).collect();
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
-        let to_come: Vec<&FileObject> = stack.secrets.iter().chain(&stack.configs).collect();
-        let spec = resolve::resolve_spec(client, flags, wanted, old, &to_come).await?;
+        let to_come: Vec<&SecretOrConfigSpec> = stack.secrets.iter().chain(&stack.configs).collect();
+        let spec = resolve_spec::resolve_spec(client, flags, wanted, old, &to_come).await?;
         let Some(old) = old else {
             print(format!("Service {} would be created", wanted.name), Vec::new());
             continue;
         };
-        let comparable = |spec: &Value| compare::comparable(&compare::with_network_ids(spec, &names));
+        let comparable = |spec: &Value| {
+            spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, &names))
+        };
         let mut lines = json_diff::diff_fields(&comparable(old.spec_json()), &comparable(&spec));
-        if let Some(built) = resolve::find_rebuilt_image(client, flags, old, &spec).await? {
+        if let Some(built) = resolve_spec::find_rebuilt_image(client, flags, old, &spec).await? {
             lines.extend([
-                Line::Removed(format!("ImageID: {}", old.image_id().unwrap_or_default())),
-                Line::Added(format!("ImageID: {built}")),
+                DiffLine::Removed(format!("ImageID: {}", old.pinned_image_id().unwrap_or_default())),
+                DiffLine::Added(format!("ImageID: {built}")),
             ]);
         }
         if !lines.is_empty() {
@@ -75,25 +77,32 @@ pub(super) async fn print_diff(client: &Client, flags: &Deploy, name: &str, stac
 }
 
 /// Describes how a deployment would change a secret or config.
-async fn diff_file_object(client: &Client, kind: &str, wanted: &FileObject) -> Outcome<Option<(String, Vec<Line>)>> {
+async fn diff_secret_or_config(
+    client: &Client,
+    kind: &str,
+    wanted: &SecretOrConfigSpec,
+) -> CommandResult<Option<(String, Vec<DiffLine>)>> {
     let name = &wanted.name;
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);
-    let present = match client.get_with_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_segment(name))).await {
+    let present = match client
+        .get_decoded_with_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name)))
+        .await
+    {
         Ok(present) if present.spec.name == *name => present,
         // The name only matched a prefix of another object's ID.
         Ok(_) => return Ok(Some((title("would be created"), Vec::new()))),
-        Err(Failure::Api(error)) if error.status == 404 => {
+        Err(CommandError::Api(error)) if error.status == 404 => {
             return Ok(Some((title("would be created"), Vec::new())));
         }
         Err(failure) => return Err(failure),
     };
-    let mut old = compare::without_empty_fields(present.spec_json());
-    let mut new = compare::without_empty_fields(&wanted.body);
+    let mut old = spec_comparison::without_empty_fields(present.spec_json());
+    let mut new = spec_comparison::without_empty_fields(&wanted.body);
     let data = [&mut old, &mut new].map(|spec| spec.as_object_mut().and_then(|fields| fields.remove("Data")));
     let [before, after] = data.map(Option::unwrap_or_default);
     let mut lines = json_diff::diff_fields(&old, &new);
     if kind == "config" {
-        lines.extend(json_diff::diff_content(&before, &after));
+        lines.extend(json_diff::diff_config_content(&before, &after));
     }
     Ok((!lines.is_empty()).then(|| (title("would be updated"), lines)))
 }

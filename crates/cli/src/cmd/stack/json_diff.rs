@@ -7,19 +7,19 @@ use std::collections::BTreeSet;
 
 /// A removed or added line of a diff.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Line {
+pub(crate) enum DiffLine {
     Removed(String),
     Added(String),
 }
 
 /// Lists the differences from `old` to `new`, one line per value, prefixed with the field's path.
-pub(crate) fn diff_fields(old: &Value, new: &Value) -> Vec<Line> {
+pub(crate) fn diff_fields(old: &Value, new: &Value) -> Vec<DiffLine> {
     let mut lines = Vec::new();
     diff_values("", old, new, &mut lines);
     lines
 }
 
-fn diff_values(path: &str, old: &Value, new: &Value, lines: &mut Vec<Line>) {
+fn diff_values(path: &str, old: &Value, new: &Value, lines: &mut Vec<DiffLine>) {
     match (old, new) {
         (old, new) if old == new => {}
         (Value::Object(_) | Value::Null, Value::Object(_)) | (Value::Object(_), Value::Null) => {
@@ -35,14 +35,17 @@ fn diff_values(path: &str, old: &Value, new: &Value, lines: &mut Vec<Line>) {
             let gone = multiset_difference(old, new);
             let come = multiset_difference(new, old);
             // If only the order differs, show both lists: order matters for commands and name servers.
-            let (gone, come) =
-                if gone.is_empty() && come.is_empty() { (wrap_list(old), wrap_list(new)) } else { (gone, come) };
-            lines.extend(gone.iter().map(|item| Line::Removed(line(path, item))));
-            lines.extend(come.iter().map(|item| Line::Added(line(path, item))));
+            let (gone, come) = if gone.is_empty() && come.is_empty() {
+                (wrap_list_as_one_value(old), wrap_list_as_one_value(new))
+            } else {
+                (gone, come)
+            };
+            lines.extend(gone.iter().map(|item| DiffLine::Removed(format_field_line(path, item))));
+            lines.extend(come.iter().map(|item| DiffLine::Added(format_field_line(path, item))));
         }
         (old, new) => {
-            lines.extend((!old.is_null()).then(|| Line::Removed(line(path, old))));
-            lines.extend((!new.is_null()).then(|| Line::Added(line(path, new))));
+            lines.extend((!old.is_null()).then(|| DiffLine::Removed(format_field_line(path, old))));
+            lines.extend((!new.is_null()).then(|| DiffLine::Added(format_field_line(path, new))));
         }
     }
 }
@@ -52,7 +55,7 @@ fn array_items(value: &Value) -> &[Value] {
 }
 
 /// Wraps a list in a single JSON value, so that it is compared as a whole instead of item by item.
-fn wrap_list(items: &[Value]) -> Vec<Value> {
+fn wrap_list_as_one_value(items: &[Value]) -> Vec<Value> {
     vec![items.to_vec().into()]
 }
 
@@ -70,20 +73,20 @@ fn multiset_difference(items: &[Value], others: &[Value]) -> Vec<Value> {
     items.iter().filter(is_new).cloned().collect()
 }
 
-fn line(path: &str, value: &Value) -> String {
+fn format_field_line(path: &str, value: &Value) -> String {
     match value {
-        Value::String(text) => format!("{path}: {}", escape_controls(text)),
+        Value::String(text) => format!("{path}: {}", escape_control_chars(text)),
         other => format!("{path}: {other}"),
     }
 }
 
 /// Escapes text that contains control characters, so that it cannot affect the terminal.
-fn escape_controls(text: &str) -> String {
+fn escape_control_chars(text: &str) -> String {
     if text.chars().any(char::is_control) { Value::from(text).to_string() } else { text.to_owned() }
 }
 
 /// Diffs two base64-encoded config contents by line. For binary content, only the sizes are shown.
-pub(super) fn diff_content(old: &Value, new: &Value) -> Vec<Line> {
+pub(super) fn diff_config_content(old: &Value, new: &Value) -> Vec<DiffLine> {
     let read = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
     let old = read(old);
     let new = read(new);
@@ -91,14 +94,17 @@ pub(super) fn diff_content(old: &Value, new: &Value) -> Vec<Line> {
         return Vec::new();
     }
     let (Ok(before), Ok(after)) = (std::str::from_utf8(&old), std::str::from_utf8(&new)) else {
-        return vec![Line::Removed(format!("{} bytes", old.len())), Line::Added(format!("{} bytes", new.len()))];
+        return vec![
+            DiffLine::Removed(format!("{} bytes", old.len())),
+            DiffLine::Added(format!("{} bytes", new.len())),
+        ];
     };
     let changes = similar::TextDiff::from_lines(before, after);
     let line = |change: similar::Change<&str>| {
-        let text = escape_controls(change.value().trim_end_matches(['\r', '\n']));
+        let text = escape_control_chars(change.value().trim_end_matches(['\r', '\n']));
         match change.tag() {
-            similar::ChangeTag::Delete => Some(Line::Removed(text)),
-            similar::ChangeTag::Insert => Some(Line::Added(text)),
+            similar::ChangeTag::Delete => Some(DiffLine::Removed(text)),
+            similar::ChangeTag::Insert => Some(DiffLine::Added(text)),
             similar::ChangeTag::Equal => None,
         }
     };
@@ -110,10 +116,10 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn check(lines: Vec<Line>, expect: &[&str]) {
+    fn check(lines: Vec<DiffLine>, expect: &[&str]) {
         let text = |line| match line {
-            Line::Removed(text) => format!("-{text}"),
-            Line::Added(text) => format!("+{text}"),
+            DiffLine::Removed(text) => format!("-{text}"),
+            DiffLine::Added(text) => format!("+{text}"),
         };
         assert_eq!(lines.into_iter().map(text).collect::<Vec<_>>(), expect);
     }
@@ -146,8 +152,8 @@ mod tests {
     #[test]
     fn contents_are_compared_by_lines() {
         let data = |bytes: &[u8]| Value::from(STANDARD.encode(bytes));
-        check(diff_content(&data(b"a\nb\nc\n"), &data(b"a\nx\nc\n")), &["-b", "+x"]);
-        check(diff_content(&data(b"a\n"), &data(b"a\n")), &[]);
-        check(diff_content(&data(b"\xff"), &data(b"ab")), &["-1 bytes", "+2 bytes"]);
+        check(diff_config_content(&data(b"a\nb\nc\n"), &data(b"a\nx\nc\n")), &["-b", "+x"]);
+        check(diff_config_content(&data(b"a\n"), &data(b"a\n")), &[]);
+        check(diff_config_content(&data(b"\xff"), &data(b"ab")), &["-1 bytes", "+2 bytes"]);
     }
 }

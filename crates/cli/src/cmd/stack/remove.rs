@@ -1,9 +1,9 @@
 //! `stack rm`: removes all of a stack's objects, then waits until they are gone.
 
-use super::{objects, validate_stack_name};
-use crate::client::encode_segment;
-use crate::flags::stack::Rm;
-use crate::{Client, Failure, Outcome};
+use super::{list_objects, validate_stack_name};
+use crate::client::encode_path_segment;
+use crate::flags::stack::RmFlags;
+use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
 use serde::de::IgnoredAny;
 use skep_api_types::node::Node;
@@ -16,13 +16,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const KINDS: [(&str, &str); 4] =
     [("service", "services"), ("secret", "secrets"), ("config", "configs"), ("network", "networks")];
 
-pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
+pub(super) async fn remove(client: &Client, flags: &RmFlags) -> CommandResult {
     let mut failed = Vec::new();
     for name in &flags.stacks.names {
         let stack = validate_stack_name(name)?;
         let mut found = Vec::new();
         for (word, kind) in KINDS {
-            found.push((word, objects::ids_by_name(client, kind, stack).await?));
+            found.push((word, list_objects::fetch_ids_by_name(client, kind, stack).await?));
         }
         if found.iter().all(|(_, objects)| objects.is_empty()) {
             eprintln!("Nothing found in stack: {stack}");
@@ -30,7 +30,7 @@ pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
         }
         let mut refused = false;
         for (word, list) in &found {
-            refused |= remove_all(client, word, list).await;
+            refused |= remove_objects_of_kind(client, word, list).await;
         }
         if refused {
             failed.push(stack);
@@ -45,14 +45,18 @@ pub(super) async fn remove(client: &Client, flags: &Rm) -> Outcome {
 }
 
 /// Removes objects of one kind. Returns `true` if any removal failed.
-pub(super) async fn remove_all(client: &Client, word: &str, ids_by_name: &BTreeMap<String, String>) -> bool {
+pub(super) async fn remove_objects_of_kind(
+    client: &Client,
+    word: &str,
+    ids_by_name: &BTreeMap<String, String>,
+) -> bool {
     let mut refused = false;
     for (name, id) in ids_by_name {
         println!("Removing {word} {name}");
-        match client.delete(&format!("/{word}s/{}", encode_segment(id))).await {
+        match client.delete(&format!("/{word}s/{}", encode_path_segment(id))).await {
             Ok(_) => {}
             // Already removed or being removed.
-            Err(Failure::Api(error)) if error.status == 404 => {}
+            Err(CommandError::Api(error)) if error.status == 404 => {}
             Err(failure) => {
                 eprintln!("Failed to remove {word} {id}: {failure}");
                 refused = true;
@@ -63,16 +67,16 @@ pub(super) async fn remove_all(client: &Client, word: &str, ids_by_name: &BTreeM
 }
 
 /// Waits until the stack's tasks, services and networks are gone, since the daemon removes them asynchronously.
-async fn wait_until_removed(client: &Client, stack: &str) -> Outcome {
+async fn wait_until_removed(client: &Client, stack: &str) -> CommandResult {
     let mut last_printed = String::new();
     loop {
-        let tasks: Vec<Task> = objects::list(client, "tasks", stack, &[]).await?;
-        let nodes: Vec<Node> = if tasks.is_empty() { Vec::new() } else { client.get_as("/nodes").await? };
-        let lost = tasks_on_down_nodes(&tasks, &nodes);
+        let tasks: Vec<Task> = list_objects::list_stack_objects(client, "tasks", stack, &[]).await?;
+        let nodes: Vec<Node> = if tasks.is_empty() { Vec::new() } else { client.get_decoded("/nodes").await? };
+        let lost = count_tasks_on_down_nodes(&tasks, &nodes);
         let counts = [
             ("task", tasks.len() - lost.values().sum::<usize>()),
-            ("service", objects::list::<IgnoredAny>(client, "services", stack, &[]).await?.len()),
-            ("network", objects::list::<IgnoredAny>(client, "networks", stack, &[]).await?.len()),
+            ("service", list_objects::list_stack_objects::<IgnoredAny>(client, "services", stack, &[]).await?.len()),
+            ("network", list_objects::list_stack_objects::<IgnoredAny>(client, "networks", stack, &[]).await?.len()),
         ];
         let left: Vec<String> =
             counts.into_iter().filter(|(_, count)| *count > 0).map(|(word, count)| pluralize(count, word)).collect();
@@ -98,7 +102,7 @@ fn pluralize(count: usize, word: &str) -> String {
 
 /// Counts the tasks on each node that is down, keyed by hostname. The removal of these tasks cannot be confirmed,
 /// because their nodes cannot report it.
-fn tasks_on_down_nodes(tasks: &[Task], nodes: &[Node]) -> BTreeMap<String, usize> {
+fn count_tasks_on_down_nodes(tasks: &[Task], nodes: &[Node]) -> BTreeMap<String, usize> {
     let down = nodes.iter().filter(|node| node.status.state == "down");
     let count = |node: &Node| tasks.iter().filter(|task| task.node_id == node.id).count();
     down.map(|node| (node.description.hostname.clone(), count(node))).filter(|(_, count)| *count > 0).collect()
@@ -107,16 +111,16 @@ fn tasks_on_down_nodes(tasks: &[Task], nodes: &[Node]) -> BTreeMap<String, usize
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
     #[test]
     fn tasks_of_a_node_that_is_down_are_not_waited_for() {
         let node =
             |id: &str, state: &str| json!({"ID": id, "Description": {"Hostname": id}, "Status": {"State": state}});
-        let nodes: Vec<Node> = typed(json!([node("a", "ready"), node("b", "down"), node("c", "down")]));
-        let tasks =
-            [json!({"NodeID": "a"}), json!({"NodeID": "b"}), json!({"NodeID": "b"}), json!({})].map(typed::<Task>);
-        assert_eq!(tasks_on_down_nodes(&tasks, &nodes), BTreeMap::from([("b".to_owned(), 2)]));
+        let nodes: Vec<Node> = decode_test_json(json!([node("a", "ready"), node("b", "down"), node("c", "down")]));
+        let tasks = [json!({"NodeID": "a"}), json!({"NodeID": "b"}), json!({"NodeID": "b"}), json!({})]
+            .map(decode_test_json::<Task>);
+        assert_eq!(count_tasks_on_down_nodes(&tasks, &nodes), BTreeMap::from([("b".to_owned(), 2)]));
     }
 }

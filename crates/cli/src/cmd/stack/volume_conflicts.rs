@@ -1,20 +1,20 @@
 //! Rejects a stack deployment that would accidentally make two containers write to the same volume.
 
-use super::objects;
-use crate::client::{encode_filters, query};
+use super::list_objects;
+use crate::client::{build_query_string, encode_filters};
 use crate::response::decode;
-use crate::{Client, Outcome};
+use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use skep_api_types::container::ContainerSummary;
 use skep_api_types::mount::Mount;
 use skep_api_types::service::{ContainerSpec, ServiceSpec};
-use skep_compose::{Service, Stack};
+use skep_compose::{Stack, StackService};
 
 /// Rejects a stack whose volumes are in use by a compose project of the same name on this node.
-pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &Stack) -> Outcome {
+pub(super) async fn check_compose_volume_conflict(client: &Client, name: &str, stack: &Stack) -> CommandResult {
     let wanted = encode_filters(&[format!("label=com.docker.compose.project={name}")])?;
     let running: Vec<ContainerSummary> =
-        client.get_as(&format!("/containers/json{}", query(&[("filters", &wanted)]))).await?;
+        client.get_decoded(&format!("/containers/json{}", build_query_string(&[("filters", &wanted)]))).await?;
     let containers = stack.services.iter().filter_map(|service| decode_spec(service)?.task_template.container_spec);
     let sources = containers.flat_map(|container| container.mounts).map(|mount| mount.source);
     let volumes: Vec<String> = sources.filter(|source| !source.is_empty()).collect();
@@ -36,13 +36,13 @@ pub(super) async fn check_compose_project(client: &Client, name: &str, stack: &S
 /// Rejects a deployment that appears to rename a service without `--prune`, because the old and the new service would
 /// write to the same volume. A rename is assumed if a new service has the same image, command and volume as a service
 /// that is no longer in the compose file.
-pub(super) async fn check_renamed_services(client: &Client, name: &str, stack: &Stack) -> Outcome {
-    let present = objects::services_by_name(client, name).await?;
+pub(super) async fn check_renamed_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {
+    let present = list_objects::fetch_services_by_name(client, name).await?;
     let left_out = || present.iter().filter(|(name, _)| stack.services.iter().all(|service| service.name != **name));
     for new in stack.services.iter().filter(|service| !present.contains_key(&service.name)) {
         let Some(new_spec) = decode_spec(new) else { continue };
         if let Some((old, volume)) =
-            left_out().find_map(|(old, service)| Some((old, find_contested_volume(&service.spec, &new_spec)?)))
+            left_out().find_map(|(old, service)| Some((old, find_shared_writable_volume(&service.spec, &new_spec)?)))
         {
             return Err(anyhow!(
                 "service {} would write to volume {volume} beside service {old}, which is not in the file and runs the \
@@ -57,17 +57,17 @@ pub(super) async fn check_renamed_services(client: &Client, name: &str, stack: &
 }
 
 /// Decodes the spec of a service in the file. Returns `None` for a malformed spec, which the daemon will reject.
-fn decode_spec(service: &Service) -> Option<ServiceSpec> {
+fn decode_spec(service: &StackService) -> Option<ServiceSpec> {
     decode(&service.spec).ok()
 }
 
 /// Returns a named volume that both services mount read-write at the same path, provided that they run the same image
 /// repository and command. Returns `None` if the old service is scaled to zero, or if either service allows sharing its
 /// volumes.
-fn find_contested_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
+fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let before = old.task_template.container_spec.as_ref()?;
     let after = new.task_template.container_spec.as_ref()?;
-    let is_same_program = repository(&before.image) == repository(&after.image)
+    let is_same_program = strip_tag_and_digest(&before.image) == strip_tag_and_digest(&after.image)
         && before.command == after.command
         && before.args == after.args;
     let is_shared = |spec: &ServiceSpec| spec.labels.get("skep.volumes").is_some_and(|value| value.contains("shared"));
@@ -78,14 +78,14 @@ fn find_contested_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String>
     let is_common = |mount: &&Mount| {
         !mount.source.is_empty()
             && !mount.source.contains("{{.Service")
-            && written_volumes(before).any(|other| other.source == mount.source && other.target == mount.target)
+            && writable_volume_mounts(before).any(|other| other.source == mount.source && other.target == mount.target)
     };
-    written_volumes(after).find(is_common).map(|mount| mount.source.clone())
+    writable_volume_mounts(after).find(is_common).map(|mount| mount.source.clone())
 }
 
 /// Lists a container's read-write volume mounts. Volumes with a `device` driver option, such as NFS exports, are
 /// skipped.
-fn written_volumes(container: &ContainerSpec) -> impl Iterator<Item = &Mount> {
+fn writable_volume_mounts(container: &ContainerSpec) -> impl Iterator<Item = &Mount> {
     container.mounts.iter().filter(|mount| {
         let driver = mount.volume_options.as_ref().and_then(|options| options.driver_config.as_ref());
         let has_device = driver.is_some_and(|driver| driver.options.contains_key("device"));
@@ -94,7 +94,7 @@ fn written_volumes(container: &ContainerSpec) -> impl Iterator<Item = &Mount> {
 }
 
 /// Strips the tag and digest from an image reference.
-fn repository(image: &str) -> &str {
+fn strip_tag_and_digest(image: &str) -> &str {
     let name = image.split('@').next().unwrap_or(image);
     name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
 }
@@ -102,20 +102,23 @@ fn repository(image: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
     fn spec(image: &str, args: &[&str], is_read_only: bool) -> ServiceSpec {
         let mount = json!({"Type": "volume", "Source": "shop_data", "Target": "/data", "ReadOnly": is_read_only});
-        typed(json!({"TaskTemplate": {"ContainerSpec": {"Image": image, "Args": args, "Mounts": [mount]}}}))
+        decode_test_json(json!({"TaskTemplate": {"ContainerSpec": {"Image": image, "Args": args, "Mounts": [mount]}}}))
     }
 
     #[test]
     fn only_the_same_program_writing_to_the_same_volume_counts_as_renamed() {
         let old = spec("host:5000/postgres:16@sha256:0", &[], false);
-        assert_eq!(find_contested_volume(&old, &spec("host:5000/postgres", &[], false)).as_deref(), Some("shop_data"));
-        assert_eq!(find_contested_volume(&old, &spec("host:5000/postgres", &["pg_dump"], false)), None);
-        assert_eq!(find_contested_volume(&old, &spec("host:5000/postgres", &[], true)), None);
-        assert_eq!(find_contested_volume(&old, &spec("host:5000/exporter", &[], false)), None);
+        assert_eq!(
+            find_shared_writable_volume(&old, &spec("host:5000/postgres", &[], false)).as_deref(),
+            Some("shop_data")
+        );
+        assert_eq!(find_shared_writable_volume(&old, &spec("host:5000/postgres", &["pg_dump"], false)), None);
+        assert_eq!(find_shared_writable_volume(&old, &spec("host:5000/postgres", &[], true)), None);
+        assert_eq!(find_shared_writable_volume(&old, &spec("host:5000/exporter", &[], false)), None);
     }
 }

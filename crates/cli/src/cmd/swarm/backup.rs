@@ -1,11 +1,11 @@
 //! `swarm backup` and `swarm restore`: save the swarm's state to a file and restore it.
 
-use super::lock::prompt_secret;
-use crate::client::{Payload, query};
-use crate::cmd::secret_text::{read_old_passphrases, read_passphrase};
-use crate::flags::swarm::{Backup, Restore};
-use crate::output_file::OutputFile;
-use crate::{Client, Outcome, terminal};
+use super::unlock::prompt_secret;
+use crate::client::{RequestPayload, build_query_string};
+use crate::cmd::passphrase_file::{read_passphrase, read_passphrase_candidates};
+use crate::flags::swarm::{BackupFlags, RestoreFlags};
+use crate::output_file::AtomicOutputFile;
+use crate::{Client, CommandResult, terminal};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -22,14 +22,14 @@ const FILE_MODE: u32 = 0o600;
 /// The file name that means stdin or stdout.
 const STANDARD: &str = "-";
 
-pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
-    let is_output = is_stdio(&flags.file);
+pub(crate) async fn backup(client: &Client, flags: &BackupFlags) -> CommandResult {
+    let is_output = is_stdio_path(&flags.file);
     if is_output && terminal::output_is_terminal() {
         return Err(
             anyhow!("refusing to write a backup to a terminal: name a file, or redirect standard output").into()
         );
     }
-    let swarm: ClusterInfo = client.get_as("/swarm").await?;
+    let swarm: ClusterInfo = client.get_decoded("/swarm").await?;
     let is_locked = swarm.spec.encryption_config.auto_lock_managers;
     let passphrase = match &flags.passphrase_file {
         Some(path) => Some(read_passphrase(path)?),
@@ -37,26 +37,26 @@ pub(crate) async fn backup(client: &Client, flags: &Backup) -> Outcome {
         None => Some(prompt_passphrase("Enter a passphrase for the backup: ", "the backup").await?),
     };
     let headers: Vec<(&str, String)> = passphrase.iter().map(|text| (SECRET_HEADER, BASE64.encode(text))).collect();
-    let response = client.send(Method::POST, "/swarm/backup", &headers, Payload::Empty).await?;
+    let response = client.send(Method::POST, "/swarm/backup", &headers, RequestPayload::Empty).await?;
     let bytes = response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     let with = if passphrase.is_some() { "the passphrase" } else { "the swarm's unlock key" };
     let place = if is_output { "standard output".to_owned() } else { flags.file.display().to_string() };
     let said = format!("Swarm {} written to {place} ({} bytes, sealed with {with}).", swarm.id, bytes.len());
     if is_output {
-        crate::output::write_stream(1, &bytes)?;
+        crate::output::write_stdout_or_stderr(1, &bytes)?;
         eprintln!("{said}");
         return Ok(());
     }
-    let mut output = OutputFile::create(&flags.file, FILE_MODE).await?;
+    let mut output = AtomicOutputFile::create(&flags.file, FILE_MODE).await?;
     output.file.write_all(&bytes).await.with_context(|| place)?;
     output.finish(true).await?;
     println!("{said}");
     Ok(())
 }
 
-pub(crate) async fn restore(client: &Client, flags: &Restore) -> Outcome {
+pub(crate) async fn restore(client: &Client, flags: &RestoreFlags) -> CommandResult {
     let mut secrets = match &flags.passphrase_file {
-        Some(path) => read_old_passphrases(path)?,
+        Some(path) => read_passphrase_candidates(path)?,
         None => vec![prompt_passphrase("Enter the backup's passphrase or unlock key: ", "the backup").await?],
     };
     let last = secrets.pop().context("a passphrase is needed")?;
@@ -70,25 +70,32 @@ pub(crate) async fn restore(client: &Client, flags: &Restore) -> Outcome {
     print_restore_message(&id)
 }
 
-fn print_restore_message(id: &str) -> Outcome {
+fn print_restore_message(id: &str) -> CommandResult {
     println!("Swarm restored: current node ({id}) is its only manager.");
     println!("Other managers of before are not members any more: let them leave, and join again.");
     Ok(())
 }
 
 /// Restores the swarm with one passphrase or unlock key, and returns the node ID.
-async fn restore_with_secret(client: &Client, flags: &Restore, backup: &Bytes, secret: &str) -> Outcome<String> {
+async fn restore_with_secret(
+    client: &Client,
+    flags: &RestoreFlags,
+    backup: &Bytes,
+    secret: &str,
+) -> CommandResult<String> {
     let path = format!(
         "/swarm/restore{}",
-        query(&[
+        build_query_string(&[
             ("listenAddr", &flags.listen_addr),
             ("advertiseAddr", &flags.advertise_addr),
             ("dataPathAddr", &flags.data_path_addr),
         ])
     );
     let headers = [(SECRET_HEADER, BASE64.encode(secret))];
-    let payload =
-        Payload::Stream { reader: Box::new(Cursor::new(backup.clone())), content_type: "application/octet-stream" };
+    let payload = RequestPayload::Stream {
+        reader: Box::new(Cursor::new(backup.clone())),
+        content_type: "application/octet-stream",
+    };
     let response = client.send(Method::POST, &path, &headers, payload).await?;
     let bytes = response.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
     Ok(serde_json::from_slice(&bytes)?)
@@ -103,13 +110,13 @@ async fn prompt_passphrase(prompt: &'static str, what: &str) -> anyhow::Result<S
     response.map_err(|error| anyhow!("{error}: {what} needs a passphrase, which --passphrase-file FILE reads"))
 }
 
-fn is_stdio(path: &Path) -> bool {
+fn is_stdio_path(path: &Path) -> bool {
     path.as_os_str() == STANDARD
 }
 
 fn read_file(path: &Path) -> std::io::Result<Bytes> {
     let mut bytes = Vec::new();
-    if is_stdio(path) {
+    if is_stdio_path(path) {
         std::io::stdin().lock().read_to_end(&mut bytes)?;
     } else {
         std::fs::File::open(path)?.read_to_end(&mut bytes)?;

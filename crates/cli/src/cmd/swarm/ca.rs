@@ -1,8 +1,8 @@
 //! `swarm ca`: shows the swarm's root certificate, or rotates it and shows the nodes' progress.
 
-use crate::client::query;
-use crate::flags::swarm::Ca;
-use crate::{Client, Outcome, parse, terminal};
+use crate::client::build_query_string;
+use crate::flags::swarm::CaFlags;
+use crate::{Client, CommandResult, parse, terminal};
 use anyhow::{Context, anyhow};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
@@ -15,18 +15,18 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CERT_BYTES_MAX: u64 = 1024 * 1024;
 
-pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
-    let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
-    check(flags)?;
+pub(crate) async fn show_or_rotate_ca(client: &Client, flags: &CaFlags) -> CommandResult {
+    let swarm = client.get_decoded_with_json::<ClusterInfo>("/swarm").await?;
+    validate_ca_flags(flags)?;
     if !flags.rotate {
         return print_root_certificate(&swarm);
     }
     let mut spec = swarm.spec_json().clone();
     if let Some(expiry) = &flags.cert_expiry {
-        spec["CAConfig"]["NodeCertExpiry"] = parse::duration_ns(expiry)?.into();
+        spec["CAConfig"]["NodeCertExpiry"] = parse::parse_duration_ns(expiry)?.into();
     }
-    let cert = read(flags.ca_cert.as_deref())?;
-    let key = read(flags.ca_key.as_deref())?;
+    let cert = read_optional_file(flags.ca_cert.as_deref())?;
+    let key = read_optional_file(flags.ca_key.as_deref())?;
     if !flags.external_ca.is_empty() {
         let mut externals = parse_external_cas(&flags.external_ca)?;
         externals.iter_mut().for_each(|external| external["CACert"] = cert.clone().into());
@@ -38,7 +38,7 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
     spec["CAConfig"]["SigningCACert"] = cert.into();
     spec["CAConfig"]["SigningCAKey"] = key.into();
     let version = swarm.meta.version.index.to_string();
-    client.post(&format!("/swarm/update{}", query(&[("version", &version)])), spec).await?;
+    client.post(&format!("/swarm/update{}", build_query_string(&[("version", &version)])), spec).await?;
     if flags.detach {
         return Ok(());
     }
@@ -46,10 +46,10 @@ pub(crate) async fn run(client: &Client, flags: &Ca) -> Outcome {
     if flags.quiet {
         return Ok(());
     }
-    print_root_certificate(&client.get_as("/swarm").await?)
+    print_root_certificate(&client.get_decoded("/swarm").await?)
 }
 
-fn check(flags: &Ca) -> anyhow::Result<()> {
+fn validate_ca_flags(flags: &CaFlags) -> anyhow::Result<()> {
     let given = [
         ("ca-cert", flags.ca_cert.is_some()),
         ("ca-key", flags.ca_key.is_some()),
@@ -91,7 +91,9 @@ fn parse_external_ca(text: &str) -> anyhow::Result<Value> {
         match key.trim().to_ascii_lowercase().as_str() {
             "protocol" => protocol = value.to_ascii_lowercase(),
             "url" => value.clone_into(&mut url),
-            "cacert" => cert = read(Some(Path::new(value))).context("unable to read CA cert for external CA")?,
+            "cacert" => {
+                cert = read_optional_file(Some(Path::new(value))).context("unable to read CA cert for external CA")?
+            }
             _ => {
                 options.insert(key.trim().to_owned(), value.into());
             }
@@ -108,7 +110,7 @@ fn parse_external_ca(text: &str) -> anyhow::Result<Value> {
     Ok(json!({"Protocol": protocol, "URL": url, "Options": options, "CACert": cert}))
 }
 
-fn read(path: Option<&Path>) -> anyhow::Result<String> {
+fn read_optional_file(path: Option<&Path>) -> anyhow::Result<String> {
     let Some(path) = path else { return Ok(String::new()) };
     let size = std::fs::metadata(path).with_context(|| path.display().to_string())?.len();
     if size > CERT_BYTES_MAX {
@@ -117,7 +119,7 @@ fn read(path: Option<&Path>) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| path.display().to_string())
 }
 
-fn print_root_certificate(swarm: &ClusterInfo) -> Outcome {
+fn print_root_certificate(swarm: &ClusterInfo) -> CommandResult {
     let root = &swarm.tls_info.trust_root;
     if root.is_empty() {
         return Err(anyhow!("No CA information available").into());
@@ -137,12 +139,12 @@ struct RotationProgress {
 }
 
 /// Waits until every node has a certificate from the new root CA and trusts only that root.
-async fn wait_for_rotation(client: &Client, quiet: bool) -> Outcome {
+async fn wait_for_rotation(client: &Client, quiet: bool) -> CommandResult {
     let mut display = (!quiet).then(RotationDisplay::new);
     loop {
-        let swarm: ClusterInfo = client.get_as("/swarm").await?;
-        let nodes: Vec<Node> = client.get_as("/nodes").await?;
-        let progress = rotation_progress(&swarm, &nodes);
+        let swarm: ClusterInfo = client.get_decoded("/swarm").await?;
+        let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
+        let progress = compute_rotation_progress(&swarm, &nodes);
         if let Some(display) = &mut display {
             display.show(&progress);
         }
@@ -153,7 +155,7 @@ async fn wait_for_rotation(client: &Client, quiet: bool) -> Outcome {
     }
 }
 
-fn rotation_progress(swarm: &ClusterInfo, nodes: &[Node]) -> RotationProgress {
+fn compute_rotation_progress(swarm: &ClusterInfo, nodes: &[Node]) -> RotationProgress {
     let desired = &swarm.tls_info;
     let count = |matches: &dyn Fn(&TlsInfo) -> bool| {
         nodes.iter().filter(|node| matches(&node.description.tls_info)).count() as u64
@@ -225,7 +227,7 @@ impl Drop for RotationDisplay {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
     #[test]
@@ -241,7 +243,10 @@ mod tests {
             json!({"Description": {"TLSInfo": info}})
         };
         let check = |swarm: &Value, nodes: &[Value], expect: (u64, u64, bool)| {
-            let progress = rotation_progress(&typed(swarm.clone()), &typed::<Vec<Node>>(json!(nodes)));
+            let progress = compute_rotation_progress(
+                &decode_test_json(swarm.clone()),
+                &decode_test_json::<Vec<Node>>(json!(nodes)),
+            );
             assert_eq!((progress.certs, progress.roots, progress.done), expect, "{nodes:?}");
         };
         check(&swarm(true), &[node("new", "old"), node("new", "k")], (1, 0, false));
@@ -252,14 +257,14 @@ mod tests {
 
     #[test]
     fn flags_that_do_not_fit_are_refused() {
-        use crate::flags::Skep;
+        use crate::flags::SkepCli;
         let check = |line: &str, expect: &str| {
             let words = format!("skep swarm ca {line}");
-            let parsed = Skep::read(words.split_whitespace()).unwrap();
-            let crate::flags::Verb::Swarm(crate::flags::swarm::Swarm::Ca(flags)) = parsed.verb else {
+            let parsed = SkepCli::parse_command_line(words.split_whitespace()).unwrap();
+            let crate::flags::TopLevelCommand::Swarm(crate::flags::swarm::SwarmCommand::Ca(flags)) = parsed.verb else {
                 panic!("{line}");
             };
-            let got = super::check(&flags).err().map(|error| error.to_string()).unwrap_or_default();
+            let got = super::validate_ca_flags(&flags).err().map(|error| error.to_string()).unwrap_or_default();
             assert!(got.starts_with(expect) && got.is_empty() == expect.is_empty(), "{line}: {got}");
         };
         check("", "");

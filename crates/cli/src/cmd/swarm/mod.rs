@@ -2,32 +2,35 @@
 
 mod backup;
 mod ca;
-pub(crate) mod lock;
+pub(crate) mod unlock;
 
-use crate::client::query;
-use crate::flags::swarm::{Address, Init, Join, JoinToken, Leave, Settings, Swarm, Update};
-use crate::{Client, Outcome, parse};
+use crate::client::build_query_string;
+use crate::flags::swarm::{
+    ChangeAddressFlags, InitFlags, JoinFlags, JoinTokenFlags, LeaveFlags, SwarmCommand, SwarmSettingsFlags,
+    SwarmUpdateFlags,
+};
+use crate::{Client, CommandResult, parse};
 use serde_json::{Value, json};
 use skep_api_types::swarm::ClusterInfo;
 
-pub(crate) async fn dispatch(client: &Client, verb: Swarm) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: SwarmCommand) -> CommandResult {
     match verb {
-        Swarm::Address(flags) => address(client, flags).await,
-        Swarm::Backup(flags) => backup::backup(client, &flags).await,
-        Swarm::Ca(flags) => ca::run(client, &flags).await,
-        Swarm::Import(flags) => super::import::import_swarm(client, &flags).await,
-        Swarm::Init(flags) => init(client, &flags).await,
-        Swarm::Join(flags) => join(client, &flags).await,
-        Swarm::JoinToken(flags) => join_token(client, &flags).await,
-        Swarm::Leave(flags) => leave(client, &flags).await,
-        Swarm::Restore(flags) => backup::restore(client, &flags).await,
-        Swarm::Unlock => lock::unlock(client).await,
-        Swarm::UnlockKey(flags) => lock::unlock_key(client, &flags).await,
-        Swarm::Update(flags) => update(client, &flags).await,
+        SwarmCommand::Address(flags) => change_node_address(client, flags).await,
+        SwarmCommand::Backup(flags) => backup::backup(client, &flags).await,
+        SwarmCommand::Ca(flags) => ca::show_or_rotate_ca(client, &flags).await,
+        SwarmCommand::Import(flags) => super::import::import_swarm(client, &flags).await,
+        SwarmCommand::Init(flags) => init(client, &flags).await,
+        SwarmCommand::Join(flags) => join(client, &flags).await,
+        SwarmCommand::JoinToken(flags) => show_or_rotate_join_token(client, &flags).await,
+        SwarmCommand::Leave(flags) => leave(client, &flags).await,
+        SwarmCommand::Restore(flags) => backup::restore(client, &flags).await,
+        SwarmCommand::Unlock => unlock::unlock_manager(client).await,
+        SwarmCommand::UnlockKey(flags) => unlock::show_or_rotate_unlock_key(client, &flags).await,
+        SwarmCommand::Update(flags) => update(client, &flags).await,
     }
 }
 
-async fn init(client: &Client, flags: &Init) -> Outcome {
+async fn init(client: &Client, flags: &InitFlags) -> CommandResult {
     let mut spec = json!({});
     apply_settings(&mut spec, &flags.settings)?;
     spec["EncryptionConfig"]["AutoLockManagers"] = flags.autolock.into();
@@ -43,25 +46,25 @@ async fn init(client: &Client, flags: &Init) -> Outcome {
         "AutoLockManagers": flags.autolock,
         "Spec": spec,
     });
-    let id: String = client.post_as("/swarm/init", body).await?;
+    let id: String = client.post_decoded("/swarm/init", body).await?;
     println!("Swarm initialized: current node ({id}) is now a manager.\n");
     print_join_command(client, "worker").await?;
     println!("To add a manager to this swarm, run 'skep swarm join-token manager' and follow the instructions.\n");
     if flags.autolock {
-        lock::print_key(&lock::fetch_unlock_key(client).await?);
+        unlock::print_unlock_key(&unlock::fetch_unlock_key(client).await?);
     }
     Ok(())
 }
 
-fn apply_settings(spec: &mut Value, settings: &Settings) -> anyhow::Result<()> {
+fn apply_settings(spec: &mut Value, settings: &SwarmSettingsFlags) -> anyhow::Result<()> {
     if !settings.external_ca.is_empty() {
         spec["CAConfig"]["ExternalCAs"] = ca::parse_external_cas(&settings.external_ca)?.into();
     }
     if let Some(expiry) = &settings.cert_expiry {
-        spec["CAConfig"]["NodeCertExpiry"] = parse::duration_ns(expiry)?.into();
+        spec["CAConfig"]["NodeCertExpiry"] = parse::parse_duration_ns(expiry)?.into();
     }
     if let Some(period) = &settings.dispatcher_heartbeat {
-        spec["Dispatcher"]["HeartbeatPeriod"] = parse::duration_ns(period)?.into();
+        spec["Dispatcher"]["HeartbeatPeriod"] = parse::parse_duration_ns(period)?.into();
     }
     if let Some(count) = settings.max_snapshots {
         spec["Raft"]["KeepOldSnapshots"] = count.into();
@@ -75,9 +78,9 @@ fn apply_settings(spec: &mut Value, settings: &Settings) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn print_join_command(client: &Client, role: &str) -> Outcome {
+async fn print_join_command(client: &Client, role: &str) -> CommandResult {
     let token = fetch_join_token(client, role).await?;
-    let swarm = client.info().await?.swarm;
+    let swarm = client.fetch_system_info().await?.swarm;
     let own = swarm.remote_managers.iter().flatten().find(|manager| manager.node_id == swarm.node_id);
     let address = own.map_or("", |manager| &manager.addr);
     println!(
@@ -86,12 +89,12 @@ async fn print_join_command(client: &Client, role: &str) -> Outcome {
     Ok(())
 }
 
-async fn fetch_join_token(client: &Client, role: &str) -> Outcome<String> {
-    let tokens = client.get_as::<ClusterInfo>("/swarm").await?.join_tokens.unwrap_or_default();
+async fn fetch_join_token(client: &Client, role: &str) -> CommandResult<String> {
+    let tokens = client.get_decoded::<ClusterInfo>("/swarm").await?.join_tokens.unwrap_or_default();
     Ok(if role == "manager" { tokens.manager } else { tokens.worker })
 }
 
-async fn join(client: &Client, flags: &Join) -> Outcome {
+async fn join(client: &Client, flags: &JoinFlags) -> CommandResult {
     let body = json!({
         "ListenAddr": flags.listen_addr,
         "AdvertiseAddr": flags.advertise_addr,
@@ -101,19 +104,19 @@ async fn join(client: &Client, flags: &Join) -> Outcome {
         "Availability": flags.availability,
     });
     client.post("/swarm/join", body).await?;
-    let role = if client.info().await?.swarm.control_available { "manager" } else { "worker" };
+    let role = if client.fetch_system_info().await?.swarm.control_available { "manager" } else { "worker" };
     println!("This node joined a swarm as a {role}.");
     Ok(())
 }
 
-async fn join_token(client: &Client, flags: &JoinToken) -> Outcome {
+async fn show_or_rotate_join_token(client: &Client, flags: &JoinTokenFlags) -> CommandResult {
     if flags.rotate {
-        let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
+        let swarm = client.get_decoded_with_json::<ClusterInfo>("/swarm").await?;
         let version = swarm.meta.version.index.to_string();
         let rotate = if flags.role == "manager" { "rotateManagerToken" } else { "rotateWorkerToken" };
         client
             .post(
-                &format!("/swarm/update{}", query(&[("version", &version), (rotate, "true")])),
+                &format!("/swarm/update{}", build_query_string(&[("version", &version), (rotate, "true")])),
                 swarm.spec_json().clone(),
             )
             .await?;
@@ -128,7 +131,7 @@ async fn join_token(client: &Client, flags: &JoinToken) -> Outcome {
     print_join_command(client, &flags.role).await
 }
 
-async fn address(client: &Client, flags: Address) -> Outcome {
+async fn change_node_address(client: &Client, flags: ChangeAddressFlags) -> CommandResult {
     let body = json!({
         "AdvertiseAddr": flags.advertise_addr.unwrap_or_default(),
         "DataPathAddr": flags.data_path_addr.unwrap_or_default(),
@@ -139,27 +142,30 @@ async fn address(client: &Client, flags: Address) -> Outcome {
     Ok(())
 }
 
-async fn leave(client: &Client, flags: &Leave) -> Outcome {
+async fn leave(client: &Client, flags: &LeaveFlags) -> CommandResult {
     client
-        .post(&format!("/swarm/leave{}", query(&[("force", if flags.force { "1" } else { "" })])), Value::Null)
+        .post(
+            &format!("/swarm/leave{}", build_query_string(&[("force", if flags.force { "1" } else { "" })])),
+            Value::Null,
+        )
         .await?;
     println!("Node left the swarm.");
     Ok(())
 }
 
-async fn update(client: &Client, flags: &Update) -> Outcome {
-    let swarm = client.get_with_json::<ClusterInfo>("/swarm").await?;
+async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
+    let swarm = client.get_decoded_with_json::<ClusterInfo>("/swarm").await?;
     let mut spec = swarm.spec_json().clone();
     apply_settings(&mut spec, &flags.settings)?;
     if let Some(autolock) = flags.autolock {
         spec["EncryptionConfig"]["AutoLockManagers"] = autolock.into();
     }
     let version = swarm.meta.version.index.to_string();
-    client.post(&format!("/swarm/update{}", query(&[("version", &version)])), spec).await?;
+    client.post(&format!("/swarm/update{}", build_query_string(&[("version", &version)])), spec).await?;
     println!("Swarm updated.");
     let was_locked = swarm.spec.encryption_config.auto_lock_managers;
     if flags.autolock == Some(true) && !was_locked {
-        lock::print_key(&lock::fetch_unlock_key(client).await?);
+        unlock::print_unlock_key(&unlock::fetch_unlock_key(client).await?);
     }
     Ok(())
 }

@@ -1,41 +1,41 @@
 //! The `system` subcommands.
 
-mod disk;
+mod disk_usage;
 
-use super::confirm;
-use crate::client::{encode_filters, query};
+use super::ask_confirmation;
+use crate::client::{build_query_string, encode_filters};
 use crate::flags::PruneFlags;
-use crate::flags::system::{Events, System, SystemPrune};
-use crate::format::template_failure;
+use crate::flags::system::{EventsFlags, SystemCommand, SystemPruneFlags};
+use crate::format::report_template_error;
 use crate::response::decode;
-use crate::template::Format;
-use crate::{Client, Outcome, parse, stream};
+use crate::template::FormatTemplate;
+use crate::{Client, CommandResult, parse, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Value, json};
-use skep_api_types::image::Removal;
+use skep_api_types::image::ImageDeleteEntry;
 use skep_api_types::node::Node;
 use skep_api_types::system::{Event, Info, PruneReport, SwarmInfo, VersionInfo};
 use skep_model::image::host_architecture;
 use skep_units::size;
 
-pub(crate) async fn dispatch(client: &Client, verb: System) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: SystemCommand) -> CommandResult {
     match verb {
-        System::DialStdio => client.dial_stdio().await,
-        System::Df(flags) => disk::usage(client, &flags).await,
-        System::Doctor(flags) => crate::doctor::run(client, &flags).await,
-        System::Events(flags) => events(client, &flags).await,
-        System::Info(flags) => info(client, &flags.format).await,
-        System::Prune(flags) => prune(client, &flags).await,
+        SystemCommand::DialStdio => client.dial_stdio().await,
+        SystemCommand::Df(flags) => disk_usage::show_disk_usage(client, &flags).await,
+        SystemCommand::Doctor(flags) => crate::doctor::run_doctor(client, &flags).await,
+        SystemCommand::Events(flags) => stream_events(client, &flags).await,
+        SystemCommand::Info(flags) => show_info(client, &flags.format).await,
+        SystemCommand::Prune(flags) => prune(client, &flags).await,
     }
 }
 
 /// Prints an object according to `--format`. `kind` is its Go type name for templates.
-fn print_formatted(kind: &str, value: &Value, format: &str) -> Outcome {
+fn print_formatted(kind: &str, value: &Value, format: &str) -> CommandResult {
     match format {
         "json" => println!("{value}"),
         template => {
-            let template = Format::parse(template).map_err(template_failure)?;
+            let template = FormatTemplate::parse(template).map_err(report_template_error)?;
             match template.render(kind, value) {
                 Ok(text) => println!("{text}"),
                 Err(error) => {
@@ -48,7 +48,7 @@ fn print_formatted(kind: &str, value: &Value, format: &str) -> Outcome {
     Ok(())
 }
 
-pub(crate) async fn version(client: &Client, format: &str) -> Outcome {
+pub(crate) async fn show_version(client: &Client, format: &str) -> CommandResult {
     let own = json!({
         "Version": env!("CARGO_PKG_VERSION"), "ApiVersion": "1.50", "DefaultAPIVersion": "1.50",
         "Os": std::env::consts::OS, "Arch": host_architecture(), "Context": "default",
@@ -73,10 +73,10 @@ pub(crate) async fn version(client: &Client, format: &str) -> Outcome {
     Ok(())
 }
 
-pub(crate) async fn info(client: &Client, format: &str) -> Outcome {
+pub(crate) async fn show_info(client: &Client, format: &str) -> CommandResult {
     let info = client.get("/info").await?;
     if !format.is_empty() {
-        return print_formatted("system.dockerInfo", &with_client_info(info), format);
+        return print_formatted("system.dockerInfo", &add_client_info(info), format);
     }
     print_info(&decode(&info)?);
     Ok(())
@@ -127,7 +127,7 @@ fn print_info(info: &Info) {
 }
 
 /// Adds the `ClientInfo` field to an `/info` response, for format templates.
-fn with_client_info(mut info: Value) -> Value {
+fn add_client_info(mut info: Value) -> Value {
     info["ClientInfo"] = json!({
         "Debug": false, "Context": "default", "Version": env!("CARGO_PKG_VERSION"), "Os": std::env::consts::OS,
         "Arch": host_architecture(), "Plugins": [], "Warnings": null,
@@ -164,7 +164,7 @@ pub(crate) fn parse_time_argument(given: &str, now: DateTime<Utc>) -> anyhow::Re
     if given.is_empty() || given.parse::<f64>().is_ok() {
         return Ok(given.to_owned());
     }
-    if let Ok(span) = parse::duration_ns(given) {
+    if let Ok(span) = parse::parse_duration_ns(given) {
         let at = now - chrono::Duration::nanoseconds(span);
         return Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()));
     }
@@ -173,9 +173,9 @@ pub(crate) fn parse_time_argument(given: &str, now: DateTime<Utc>) -> anyhow::Re
     Ok(format!("{}.{:09}", at.timestamp(), at.timestamp_subsec_nanos()))
 }
 
-pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
+pub(crate) async fn stream_events(client: &Client, flags: &EventsFlags) -> CommandResult {
     let now = Utc::now();
-    let options = query(&[
+    let options = build_query_string(&[
         ("since", &parse_time_argument(&flags.since, now)?),
         ("until", &parse_time_argument(&flags.until, now)?),
         ("filters", &encode_filters(&flags.filter)?),
@@ -183,11 +183,11 @@ pub(crate) async fn events(client: &Client, flags: &Events) -> Outcome {
     let format = match flags.format.as_str() {
         "" | "json" => None,
         template => {
-            let format = Format::parse(template).map_err(template_failure)?;
+            let format = FormatTemplate::parse(template).map_err(report_template_error)?;
             // Render an empty event, so that unknown fields fail now rather than at the first event. Ignore function
             // errors, which the empty event itself may cause.
             match format.render("events.Message", &json!({})) {
-                Err(error) if !error.to_string().contains("error calling") => return Err(template_failure(error)),
+                Err(error) if !error.to_string().contains("error calling") => return Err(report_template_error(error)),
                 _ => {}
             }
             Some(format)
@@ -215,8 +215,8 @@ fn format_event(event: &Event) -> String {
 }
 
 /// Prunes one kind of object, after asking for confirmation.
-pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, warning: &str) -> Outcome {
-    if !confirm(flags.force, warning) {
+pub(crate) async fn confirm_and_prune(client: &Client, kind: &str, flags: &PruneFlags, warning: &str) -> CommandResult {
+    if !ask_confirmation(flags.force, warning) {
         return Ok(());
     }
     let mut given = flags.filter.clone();
@@ -226,7 +226,10 @@ pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, 
         _ => {}
     }
     let report: PruneReport = client
-        .post_as(&format!("/{kind}/prune{}", query(&[("filters", &encode_filters(&given)?)])), Value::Null)
+        .post_decoded(
+            &format!("/{kind}/prune{}", build_query_string(&[("filters", &encode_filters(&given)?)])),
+            Value::Null,
+        )
         .await?;
     print_prune_report(&report);
     println!("Total reclaimed space: {}", size::format_decimal(report.space_reclaimed));
@@ -234,7 +237,7 @@ pub(crate) async fn prune_kind(client: &Client, kind: &str, flags: &PruneFlags, 
 }
 
 fn print_prune_report(report: &PruneReport) {
-    let images: Vec<String> = report.images_deleted.iter().map(format_removal).collect();
+    let images: Vec<String> = report.images_deleted.iter().map(format_removed_image).collect();
     for (title, lines) in [
         ("Deleted Containers:", &report.containers_deleted),
         ("Deleted Networks:", &report.networks_deleted),
@@ -248,13 +251,13 @@ fn print_prune_report(report: &PruneReport) {
     }
 }
 
-fn format_removal(removal: &Removal) -> String {
+fn format_removed_image(removal: &ImageDeleteEntry) -> String {
     let untagged = removal.untagged.iter().map(|name| format!("untagged: {name}"));
     let deleted = removal.deleted.iter().map(|id| format!("deleted: {id}"));
     untagged.chain(deleted).collect::<Vec<_>>().join("\n")
 }
 
-async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
+async fn prune(client: &Client, flags: &SystemPruneFlags) -> CommandResult {
     if flags.volumes && flags.filter.iter().any(|filter| filter.starts_with("until=")) {
         return Err(anyhow!("The \"until\" filter is not supported with \"--volumes\"").into());
     }
@@ -265,13 +268,13 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     let warning = format!(
         "This will remove{place}:\n  - all stopped containers\n  - all networks not used by at least one container{volumes}\n  - {images}\n  - unused build cache\n"
     );
-    if !confirm(flags.force, &warning) {
+    if !ask_confirmation(flags.force, &warning) {
         return Ok(());
     }
-    let given = query(&[("filters", &encode_filters(&flags.filter)?)]);
+    let given = build_query_string(&[("filters", &encode_filters(&flags.filter)?)]);
     let mut for_images = flags.filter.clone();
     for_images.push(format!("dangling={}", !flags.all));
-    let for_images = query(&[("filters", &encode_filters(&for_images)?)]);
+    let for_images = build_query_string(&[("filters", &encode_filters(&for_images)?)]);
     let mut kinds = vec![("containers", given.clone()), ("networks", given.clone()), ("images", for_images)];
     if flags.volumes {
         kinds.insert(2, ("volumes", given));
@@ -280,22 +283,22 @@ async fn prune(client: &Client, flags: &SystemPrune) -> Outcome {
     let ages: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("until=")).cloned().collect();
     if ages.len() == flags.filter.len() {
         let all = if flags.all { "1" } else { "" };
-        kinds.push(("build", query(&[("all", all), ("filters", &encode_filters(&ages)?)])));
+        kinds.push(("build", build_query_string(&[("all", all), ("filters", &encode_filters(&ages)?)])));
     }
     let (reclaimed, is_whole) = match flags.all_nodes {
-        true => prune_nodes(client, &kinds).await?,
-        false => (prune_kinds(client, "", &kinds).await?, true),
+        true => prune_on_all_nodes(client, &kinds).await?,
+        false => (prune_object_kinds(client, "", &kinds).await?, true),
     };
     println!("Total reclaimed space: {}", size::format_decimal(reclaimed));
-    if is_whole { Ok(()) } else { Err(crate::Failure::Code(1)) }
+    if is_whole { Ok(()) } else { Err(crate::CommandError::Code(1)) }
 }
 
 /// Sends one prune request for each entry of `kinds`, which pairs an object kind with its query string. `place` is the
 /// API path prefix that selects the node. Returns the bytes freed.
-async fn prune_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> Outcome<f64> {
+async fn prune_object_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> CommandResult<f64> {
     let mut reclaimed = 0.0;
     for (kind, options) in kinds {
-        let report: PruneReport = client.post_as(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
+        let report: PruneReport = client.post_decoded(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
         print_prune_report(&report);
         reclaimed += report.space_reclaimed;
     }
@@ -303,14 +306,14 @@ async fn prune_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> 
 }
 
 /// Prunes all nodes in turn, continuing after errors. Returns the bytes freed, and whether every node succeeded.
-async fn prune_nodes(client: &Client, kinds: &[(&str, String)]) -> Outcome<(f64, bool)> {
-    let mut nodes: Vec<Node> = client.get_as("/nodes").await?;
+async fn prune_on_all_nodes(client: &Client, kinds: &[(&str, String)]) -> CommandResult<(f64, bool)> {
+    let mut nodes: Vec<Node> = client.get_decoded("/nodes").await?;
     nodes.sort_by(|a, b| a.description.hostname.cmp(&b.description.hostname));
     let mut reclaimed = 0.0;
     let mut is_whole = true;
     for node in nodes {
         println!("Node {}:", node.description.hostname);
-        match prune_kinds(client, &format!("/skep/nodes/{}", node.id), kinds).await {
+        match prune_object_kinds(client, &format!("/skep/nodes/{}", node.id), kinds).await {
             Ok(bytes) => reclaimed += bytes,
             Err(failure) => {
                 eprintln!("{failure}");

@@ -2,14 +2,14 @@
 
 mod tables;
 
-use crate::client::query;
-use crate::terminal::{self, RawMode};
-use crate::{Client, Failure, Outcome, format, output};
+use crate::client::build_query_string;
+use crate::terminal::{self, RawModeGuard};
+use crate::{Client, CommandError, CommandResult, format, output};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use skep_console::Program;
+use skep_console::CliRunner;
 use std::io::{Write, stdin, stdout};
 use std::time::Duration;
-use tables::{Sample, Table};
+use tables::{DashboardSample, DashboardTable};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -23,13 +23,13 @@ const KEYS: &str = "tab or 1-3: table   up/down: row   l: logs   s: shell   q: q
 
 /// Guard that switches the terminal to the alternate screen and hides the cursor until dropped.
 struct AlternateScreen {
-    _raw: Option<RawMode>,
+    _raw: Option<RawModeGuard>,
 }
 
 impl AlternateScreen {
     fn enter() -> Self {
         draw_screen("\x1b[?1049h\x1b[?25l");
-        Self { _raw: RawMode::enter() }
+        Self { _raw: RawModeGuard::enter() }
     }
 }
 
@@ -44,8 +44,8 @@ fn draw_screen(text: &str) {
     let _ = stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush());
 }
 
-struct View {
-    tables: [Table; 3],
+struct DashboardView {
+    tables: [DashboardTable; 3],
     tab: usize,
     /// The ID of the selected row, so that the selection survives reordering.
     chosen: String,
@@ -53,16 +53,16 @@ struct View {
     error: String,
 }
 
-pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
+pub(super) async fn run_dashboard(client: &Client, program: &CliRunner) -> CommandResult {
     let first = fetch_sample(client).await?;
     tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
     let mut last = fetch_sample(client).await?;
     let tab = if !last.is_manager { 2 } else { 1 };
     let mut view =
-        View { tables: tables::build_tables(&first, &last), tab, chosen: String::new(), error: String::new() };
+        DashboardView { tables: tables::build_tables(&first, &last), tab, chosen: String::new(), error: String::new() };
     if !(terminal::input_is_terminal() && terminal::output_is_terminal()) {
         print!("{}", view.tables.map(|table| format_table(&table)).join("\n"));
-        return output::flush();
+        return output::flush_stdout();
     }
     let (sender, mut samples) = mpsc::channel(1);
     let client = client.clone();
@@ -95,8 +95,8 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
             },
             () = tokio::time::sleep(KEY_POLL_INTERVAL) => {}
         }
-        for key in read_keys()?.replace("\x1b[A", "k").replace("\x1b[B", "j").chars() {
-            let Some(command) = view.handle_key(key) else { return Ok(()) };
+        for key in read_key_presses()?.replace("\x1b[A", "k").replace("\x1b[B", "j").chars() {
+            let Some(command) = view.handle_key_press(key) else { return Ok(()) };
             if !command.is_empty() {
                 drop(screen);
                 let status =
@@ -113,21 +113,24 @@ pub(super) async fn run(client: &Client, program: &Program) -> Outcome {
     }
 }
 
-async fn fetch_sample(client: &Client) -> Outcome<Sample> {
-    let load = client.get_as("/skep/load").await?;
-    let nodes = match client.get_as("/nodes").await {
-        Err(Failure::Api(refusal)) if refusal.status == 503 => return Ok(Sample { load, ..Sample::default() }),
+async fn fetch_sample(client: &Client) -> CommandResult<DashboardSample> {
+    let load = client.get_decoded("/skep/load").await?;
+    let nodes = match client.get_decoded("/nodes").await {
+        Err(CommandError::Api(refusal)) if refusal.status == 503 => {
+            return Ok(DashboardSample { load, ..DashboardSample::default() });
+        }
         nodes => nodes?,
     };
-    let tasks_path = format!("/tasks{}", query(&[("filters", r#"{"desired-state":["ready","running","complete"]}"#)]));
-    let services = client.get_as("/services?status=true").await?;
-    let tasks = client.get_as(&tasks_path).await?;
-    Ok(Sample { load, is_manager: true, nodes, services, tasks })
+    let tasks_path =
+        format!("/tasks{}", build_query_string(&[("filters", r#"{"desired-state":["ready","running","complete"]}"#)]));
+    let services = client.get_decoded("/services?status=true").await?;
+    let tasks = client.get_decoded(&tasks_path).await?;
+    Ok(DashboardSample { load, is_manager: true, nodes, services, tasks })
 }
 
 /// Returns pending keyboard input without blocking. If the terminal has closed, returns `q` so that the dashboard
 /// quits.
-fn read_keys() -> std::io::Result<String> {
+fn read_key_presses() -> std::io::Result<String> {
     let input = stdin();
     let mut typed = [0; 64];
     if poll(&mut [PollFd::new(&input, PollFlags::IN)], Some(&Timespec::default())).unwrap_or(0) == 0 {
@@ -137,20 +140,20 @@ fn read_keys() -> std::io::Result<String> {
     Ok(if count == 0 { "q".into() } else { String::from_utf8_lossy(&typed[..count]).into_owned() })
 }
 
-fn format_table(table: &Table) -> String {
+fn format_table(table: &DashboardTable) -> String {
     let head: Vec<String> = table.head.iter().map(|title| (*title).to_owned()).collect();
-    format::table(&head, &table.rows.iter().map(|row| row.cells.clone()).collect::<Vec<_>>())
+    format::render_table(&head, &table.rows.iter().map(|row| row.cells.clone()).collect::<Vec<_>>())
 }
 
-impl View {
-    fn position(&self) -> usize {
+impl DashboardView {
+    fn selected_row_index(&self) -> usize {
         self.tables[self.tab].rows.iter().position(|row| row.id == self.chosen).unwrap_or(0)
     }
 
     /// Handles a key press in the dashboard. Returns `None` to quit. Otherwise returns the CLI arguments that open the
     /// selected row's logs or shell, or an empty list if the key runs no command.
-    fn handle_key(&mut self, key: char) -> Option<Vec<String>> {
-        let at = self.position();
+    fn handle_key_press(&mut self, key: char) -> Option<Vec<String>> {
+        let at = self.selected_row_index();
         let rows = &self.tables[self.tab].rows;
         let next = if key == 'j' { at + 1 } else { at.saturating_sub(1) };
         match (key, rows.get(at)) {
@@ -167,11 +170,11 @@ impl View {
 
     fn render_frame(&self, (height, width): (u16, u16)) -> String {
         let table = &self.tables[self.tab];
-        let at = self.position();
+        let at = self.selected_row_index();
         let styled = |style: &str, line: &str| {
             format!("\x1b[{style}m{}\x1b[0m", console::truncate_str(line, usize::from(width).saturating_sub(1), ""))
         };
-        let title = |(tab, table): (usize, &Table)| {
+        let title = |(tab, table): (usize, &DashboardTable)| {
             let problems = table.rows.iter().filter(|row| row.has_problem).count();
             let title = format!(
                 "{} {}{}",

@@ -1,8 +1,8 @@
 //! Builds the tables of `skep top`, computing usage rates from two consecutive samples. Rows that show a problem are
 //! sorted first. Does no I/O.
 
-use skep_api_types::load::{Load, NodeLoad};
 use skep_api_types::node::Node;
+use skep_api_types::resource_usage::{NodeLoad, ResourceUsageResponse};
 use skep_api_types::service::Service;
 use skep_api_types::task::Task;
 use skep_units::size;
@@ -14,27 +14,27 @@ const NEARLY_FULL: f64 = 0.9;
 /// The API responses for one refresh of the dashboard. Only managers can list swarm objects, so on other nodes this
 /// holds just the resource usage.
 #[derive(Default)]
-pub(super) struct Sample {
-    pub(super) load: Load,
+pub(super) struct DashboardSample {
+    pub(super) load: ResourceUsageResponse,
     pub(super) is_manager: bool,
     pub(super) nodes: Vec<Node>,
     pub(super) services: Vec<Service>,
     pub(super) tasks: Vec<Task>,
 }
 
-impl Sample {
-    fn node(&self, id: &str) -> Option<&Node> {
+impl DashboardSample {
+    fn find_node(&self, id: &str) -> Option<&Node> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
     /// Returns a node's resource usage, or zeros if this sample has no data for the node.
-    fn load_of(&self, node_id: &str) -> NodeLoad {
+    fn node_load(&self, node_id: &str) -> NodeLoad {
         self.load.nodes.iter().find(|load| load.id == node_id).cloned().unwrap_or_default()
     }
 }
 
 #[derive(Default)]
-pub(super) struct Row {
+pub(super) struct DashboardRow {
     pub(super) id: String,
     pub(super) cells: Vec<String>,
     pub(super) has_problem: bool,
@@ -44,10 +44,10 @@ pub(super) struct Row {
     pub(super) shell: Vec<String>,
 }
 
-pub(super) struct Table {
+pub(super) struct DashboardTable {
     pub(super) title: &'static str,
     pub(super) head: &'static [&'static str],
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<DashboardRow>,
 }
 
 /// A container's resource usage: CPU as a percentage of one core, and memory in bytes.
@@ -67,21 +67,21 @@ fn command_args(command: &str, last: &[&str]) -> Vec<String> {
     command.split(' ').chain(last.iter().copied()).map(str::to_owned).collect()
 }
 
-pub(super) fn build_tables(before: &Sample, now: &Sample) -> [Table; 3] {
+pub(super) fn build_tables(before: &DashboardSample, now: &DashboardSample) -> [DashboardTable; 3] {
     let loads = compute_usage(before, now);
     let tasks = if now.is_manager { task_rows(now, &loads) } else { container_rows(&loads) };
     let mut tables = [
-        Table {
+        DashboardTable {
             title: "Nodes",
             head: &["NODE", "ROLE", "STATE", "CPU", "MEMORY", "DISK", "TASKS", "VERSION"],
             rows: node_rows(before, now),
         },
-        Table {
+        DashboardTable {
             title: "Services",
             head: &["SERVICE", "REPLICAS", "CPU", "MEMORY", "TROUBLE"],
             rows: service_rows(now, &loads),
         },
-        Table { title: "Tasks", head: &["TASK", "NODE", "STATE", "CPU", "MEMORY", "TROUBLE"], rows: tasks },
+        DashboardTable { title: "Tasks", head: &["TASK", "NODE", "STATE", "CPU", "MEMORY", "TROUBLE"], rows: tasks },
     ];
     for table in &mut tables {
         // Compare whole percents, so that idle rows keep their order.
@@ -103,10 +103,10 @@ pub(super) fn build_tables(before: &Sample, now: &Sample) -> [Table; 3] {
 
 /// Computes each container's CPU and memory usage from two consecutive samples. The result is keyed by task ID when
 /// connected to a manager, and otherwise by container ID.
-fn compute_usage(before: &Sample, now: &Sample) -> BTreeMap<String, ResourceUsage> {
+fn compute_usage(before: &DashboardSample, now: &DashboardSample) -> BTreeMap<String, ResourceUsage> {
     let mut loads = BTreeMap::new();
     for node in &now.load.nodes {
-        let earlier = before.load_of(&node.id);
+        let earlier = before.node_load(&node.id);
         let elapsed_ns = (node.seconds - earlier.seconds) * 1e9;
         for container in &node.containers {
             let previous = earlier.containers.iter().find(|previous| previous.id == container.id);
@@ -124,13 +124,13 @@ fn compute_usage(before: &Sample, now: &Sample) -> BTreeMap<String, ResourceUsag
     loads
 }
 
-fn node_rows(before: &Sample, now: &Sample) -> Vec<Row> {
-    now.load.nodes.iter().map(|load| node_row(load, &before.load_of(&load.id), now.node(&load.id))).collect()
+fn node_rows(before: &DashboardSample, now: &DashboardSample) -> Vec<DashboardRow> {
+    now.load.nodes.iter().map(|load| node_row(load, &before.node_load(&load.id), now.find_node(&load.id))).collect()
 }
 
 /// Builds a node's dashboard row from its current and earlier resource usage. `node` is its swarm object, which is
 /// available only when connected to a manager.
-fn node_row(load: &NodeLoad, earlier: &NodeLoad, node: Option<&Node>) -> Row {
+fn node_row(load: &NodeLoad, earlier: &NodeLoad, node: Option<&Node>) -> DashboardRow {
     let has_failed = load.error.is_some();
     let cpu = percentage(load.busy_ticks - earlier.busy_ticks, load.ticks - earlier.ticks);
     let memory = percentage(load.memory, load.memory_limit);
@@ -149,18 +149,18 @@ fn node_row(load: &NodeLoad, earlier: &NodeLoad, node: Option<&Node>) -> Row {
     );
     cells.extend([load.containers.len().to_string(), node.description.engine.engine_version]);
     let has_problem = has_failed || memory.max(disk) > NEARLY_FULL;
-    Row { id: load.id.clone(), cells, has_problem, cpu: cpu * 100.0, ..Row::default() }
+    DashboardRow { id: load.id.clone(), cells, has_problem, cpu: cpu * 100.0, ..DashboardRow::default() }
 }
 
-fn usage_cells(load: &ResourceUsage) -> [String; 2] {
+fn format_usage_cells(load: &ResourceUsage) -> [String; 2] {
     [format!("{:.1}%", load.cpu), size::format_binary(load.memory)]
 }
 
-fn service_rows(now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
+fn service_rows(now: &DashboardSample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<DashboardRow> {
     now.services.iter().map(|service| service_row(service, &now.tasks, loads)).collect()
 }
 
-fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, ResourceUsage>) -> Row {
+fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, ResourceUsage>) -> DashboardRow {
     let tasks: Vec<&Task> = all_tasks.iter().filter(|task| task.service_id == service.id).collect();
     let mut sum = ResourceUsage::default();
     for load in tasks.iter().filter_map(|task| loads.get(&task.id)) {
@@ -170,10 +170,10 @@ fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, R
     let status = service.status.clone().unwrap_or_default();
     let replicas = format!("{}/{}", status.running_tasks, status.desired_tasks);
     let is_job = service.job_status.is_some() || service.schedule().is_some();
-    let problem = service_problem(service, &tasks).unwrap_or_default();
+    let problem = service_problem_message(service, &tasks).unwrap_or_default();
     let running = tasks.iter().find(|task| task.status.state == "running");
-    let [cpu, memory] = usage_cells(&sum);
-    Row {
+    let [cpu, memory] = format_usage_cells(&sum);
+    DashboardRow {
         id: service.id.clone(),
         cells: vec![service.spec.name.clone(), replicas, cpu, memory, problem.to_owned()],
         has_problem: !problem.is_empty() || (status.running_tasks < status.desired_tasks && !is_job),
@@ -185,7 +185,7 @@ fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, R
 
 /// Returns the error message to show in a service's dashboard row. This is the first that exists of: the reason why its
 /// update is paused, the error of a background job such as a backup, and the error of one of its tasks.
-fn service_problem<'a>(service: &'a Service, tasks: &[&'a Task]) -> Option<&'a str> {
+fn service_problem_message<'a>(service: &'a Service, tasks: &[&'a Task]) -> Option<&'a str> {
     if service.update_state().ends_with("paused") {
         return Some(service.update_message());
     }
@@ -194,19 +194,19 @@ fn service_problem<'a>(service: &'a Service, tasks: &[&'a Task]) -> Option<&'a s
     job_error.or_else(task_error).map(String::as_str)
 }
 
-fn task_rows(now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
+fn task_rows(now: &DashboardSample, loads: &BTreeMap<String, ResourceUsage>) -> Vec<DashboardRow> {
     now.tasks.iter().filter(|task| task.status.state != "complete").map(|task| task_row(task, now, loads)).collect()
 }
 
-fn task_row(task: &Task, now: &Sample, loads: &BTreeMap<String, ResourceUsage>) -> Row {
+fn task_row(task: &Task, now: &DashboardSample, loads: &BTreeMap<String, ResourceUsage>) -> DashboardRow {
     let load = loads.get(&task.id).cloned().unwrap_or_default();
-    let node = now.node(&task.node_id).map(|node| node.description.hostname.clone()).unwrap_or_default();
+    let node = now.find_node(&task.node_id).map(|node| node.description.hostname.clone()).unwrap_or_default();
     let service = now.services.iter().find(|service| service.id == task.service_id);
     let slot = if task.slot > 0 { task.slot.to_string() } else { node.clone() };
     let name = format!("{}.{slot}", service.map_or("", |service| &service.spec.name));
     let problem = if load.is_near_limit { "near its memory limit" } else { &task.status.err };
-    let [cpu, memory] = usage_cells(&load);
-    Row {
+    let [cpu, memory] = format_usage_cells(&load);
+    DashboardRow {
         id: task.id.clone(),
         cells: vec![name, node, task.status.state.clone(), cpu, memory, problem.to_owned()],
         has_problem: task.status.state != "running" || !problem.is_empty(),
@@ -216,11 +216,11 @@ fn task_row(task: &Task, now: &Sample, loads: &BTreeMap<String, ResourceUsage>) 
     }
 }
 
-fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
+fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<DashboardRow> {
     let row = |(id, load): (&String, &ResourceUsage)| {
-        let [cpu, memory] = usage_cells(load);
+        let [cpu, memory] = format_usage_cells(load);
         let trouble = if load.is_near_limit { "near its memory limit" } else { "" };
-        Row {
+        DashboardRow {
             id: id.clone(),
             cells: vec![load.name.clone(), String::new(), "running".into(), cpu, memory, trouble.into()],
             has_problem: load.is_near_limit,
@@ -235,20 +235,24 @@ fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<Row> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::response::typed;
+    use crate::response::decode_test_json;
     use serde_json::json;
 
-    fn sample(seconds: u64) -> Sample {
+    fn sample(seconds: u64) -> DashboardSample {
         let container = |task: &str, used: u64| json!({"ID": task, "TaskID": task, "CPUNanoseconds": used * seconds, "Memory": 1024});
         let task = |id: &str, state: &str| json!({"ID": id, "ServiceID": id, "Slot": 1, "NodeID": "n", "Status": {"State": state}});
         let service = |id: &str, running: u64| json!({"ID": id, "Spec": {"Name": format!("{id}\x1b[2J")}, "ServiceStatus": {"RunningTasks": running, "DesiredTasks": 1}});
         let up = json!({"ID": "n", "Hostname": "a", "Seconds": seconds, "Containers": [container("idle", 0), container("work", 500_000_000)]});
-        Sample {
-            load: typed(json!({"Nodes": [up, json!({"ID": "m", "Hostname": "b", "Error": "away"})]})),
+        DashboardSample {
+            load: decode_test_json(json!({"Nodes": [up, json!({"ID": "m", "Hostname": "b", "Error": "away"})]})),
             is_manager: true,
-            nodes: typed(json!([{"ID": "m", "Status": {"State": "down"}}])),
-            services: typed(json!([service("idle", 1), service("work", 1), service("stuck", 0)])),
-            tasks: typed(json!([task("idle", "running"), task("work", "running"), task("stuck", "pending")])),
+            nodes: decode_test_json(json!([{"ID": "m", "Status": {"State": "down"}}])),
+            services: decode_test_json(json!([service("idle", 1), service("work", 1), service("stuck", 0)])),
+            tasks: decode_test_json(json!([
+                task("idle", "running"),
+                task("work", "running"),
+                task("stuck", "pending")
+            ])),
         }
     }
 

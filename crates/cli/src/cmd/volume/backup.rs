@@ -1,18 +1,19 @@
 //! The `volume backup` and `volume restore` subcommands, which save a volume's content as a tar archive and load it
 //! back.
 
-use super::copies::{
-    Copy, copies_if_manager, current_copies, list_copies, make_current, missing_copy_error, resolve_copy,
+use super::swarm_volumes::{
+    VolumeCopyRow, current_volume_copies, list_volume_copies, missing_copy_error, resolve_volume_copy,
+    set_current_volume_copy, try_list_volume_copies,
 };
-use crate::client::{Payload, encode_segment, query};
-use crate::flags::network::{VolumeBackup, VolumeRestore};
-use crate::output_file::OutputFile;
-use crate::{Client, Failure, Outcome, stream, terminal};
+use crate::client::{RequestPayload, build_query_string, encode_path_segment};
+use crate::flags::network::{VolumeBackupFlags, VolumeRestoreFlags};
+use crate::output_file::AtomicOutputFile;
+use crate::{Client, CommandError, CommandResult, stream, terminal};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
-use skep_api_types::meta::ObjectId;
+use skep_api_types::object_metadata::ObjectId;
 use skep_api_types::volume::Volume;
 use tokio::io::AsyncRead;
 
@@ -25,7 +26,7 @@ struct VolumeLocation {
     path: String,
     node_id: String,
     /// The named volumes on all nodes of the swarm, or `None` if this node is not a manager.
-    swarm: Option<Vec<Copy>>,
+    swarm: Option<Vec<VolumeCopyRow>>,
     /// Whether this node is a worker, and therefore cannot look up which nodes hold the volume.
     is_worker: bool,
 }
@@ -33,20 +34,28 @@ struct VolumeLocation {
 impl VolumeLocation {
     /// Selects which node's copy of a volume to use. In order of preference: the copy on `node`, the copy that services
     /// use, the copy on this node, or the only copy in the swarm.
-    async fn find(client: &Client, volume: &str, node: Option<&String>) -> Outcome<Self> {
-        let own_id = client.info().await?.swarm.node_id;
-        let swarm = copies_if_manager(client).await?;
+    async fn find(client: &Client, volume: &str, node: Option<&String>) -> CommandResult<Self> {
+        let own_id = client.fetch_system_info().await?.swarm.node_id;
+        let swarm = try_list_volume_copies(client).await?;
         let node_id = match (node, &swarm) {
-            (Some(node), _) => client.get_as::<ObjectId>(&format!("/nodes/{}", encode_segment(node))).await?.id,
+            (Some(node), _) => {
+                client.get_decoded::<ObjectId>(&format!("/nodes/{}", encode_path_segment(node))).await?.id
+            }
             (None, None) => own_id.clone(),
-            (None, Some(all)) => default_node(client, all, volume, &own_id).await?,
+            (None, Some(all)) => choose_default_node(client, all, volume, &own_id).await?,
         };
-        let there = if node_id == own_id { String::new() } else { format!("/skep/nodes/{}", encode_segment(&node_id)) };
+        let there =
+            if node_id == own_id { String::new() } else { format!("/skep/nodes/{}", encode_path_segment(&node_id)) };
         let is_worker = swarm.is_none() && !own_id.is_empty();
-        Ok(Self { path: format!("{there}/skep/volumes/{}/backup", encode_segment(volume)), node_id, swarm, is_worker })
+        Ok(Self {
+            path: format!("{there}/skep/volumes/{}/backup", encode_path_segment(volume)),
+            node_id,
+            swarm,
+            is_worker,
+        })
     }
 
-    fn copy(&self, volume: &str) -> Option<&Copy> {
+    fn find_volume_copy(&self, volume: &str) -> Option<&VolumeCopyRow> {
         self.swarm
             .iter()
             .flatten()
@@ -54,14 +63,19 @@ impl VolumeLocation {
     }
 }
 
-async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str) -> Outcome<String> {
-    let current_copies = current_copies(all, volume);
+async fn choose_default_node(
+    client: &Client,
+    all: &[VolumeCopyRow],
+    volume: &str,
+    own_id: &str,
+) -> CommandResult<String> {
+    let current_copies = current_volume_copies(all, volume);
     let is_here = match current_copies.is_empty() {
-        true => client.get(&format!("/volumes/{}", encode_segment(volume))).await.is_ok(),
+        true => client.get(&format!("/volumes/{}", encode_path_segment(volume))).await.is_ok(),
         false => current_copies.iter().any(|copy| copy.is_current() && copy.node_id() == own_id),
     };
     if is_here && current_copies.len() > 1 {
-        let nodes: Vec<String> = current_copies.iter().map(|copy| copy.node()).collect();
+        let nodes: Vec<String> = current_copies.iter().map(|copy| copy.node_name()).collect();
         eprintln!(
             "WARNING: the nodes {} each have a volume {volume} of their own. This node's is taken; --node names another.",
             nodes.join(", ")
@@ -70,12 +84,12 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
     if is_here {
         return Ok(own_id.to_owned());
     }
-    match resolve_copy(all, volume, "--node")? {
+    match resolve_volume_copy(all, volume, "--node")? {
         None => Ok(own_id.to_owned()),
         Some(copy) if copy.is_reachable() => Ok(copy.node_id()),
         Some(copy) => Err(anyhow!(
             "volume {volume} is on node {}, which is down or has left the swarm: name another node with --node",
-            copy.node()
+            copy.node_name()
         )
         .into()),
     }
@@ -83,10 +97,10 @@ async fn default_node(client: &Client, all: &[Copy], volume: &str, own_id: &str)
 
 /// Refuses to back up a node's copy of a volume if services use a different copy, unless the user chose that node with
 /// `--node`.
-async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackup) -> Outcome {
+async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackupFlags) -> CommandResult {
     let volume = &flags.volume;
     if place.is_worker {
-        let status = client.get_as::<Volume>(&format!("/volumes/{}", encode_segment(volume))).await?.status;
+        let status = client.get_decoded::<Volume>(&format!("/volumes/{}", encode_path_segment(volume))).await?.status;
         if status.stale_since.is_some() {
             return Err(anyhow!(
                 "this node's copy of volume {volume} is stale: on a manager, skep volume backup takes the current \
@@ -107,18 +121,21 @@ async fn check_source(client: &Client, place: &VolumeLocation, flags: &VolumeBac
     if let Some(lost) = lost.filter(|_| flags.node.is_none()) {
         return Err(missing_copy_error(lost));
     }
-    let Some(copy) = place.copy(volume) else { return Ok(()) };
+    let Some(copy) = place.find_volume_copy(volume) else { return Ok(()) };
     if copy.is_stale() && flags.node.is_none() {
-        let node = copy.node();
+        let node = copy.node_name();
         return Err(
             anyhow!("the copy of volume {volume} on node {node} is stale: to back it up, give --node {node}").into()
         );
     }
     if copy.is_stale() {
-        eprintln!("WARNING: the copy of volume {volume} on node {} is stale: services do not use it.", copy.node());
+        eprintln!(
+            "WARNING: the copy of volume {volume} on node {} is stale: services do not use it.",
+            copy.node_name()
+        );
     }
     let services = copy.services();
-    let is_of_unit = |other: &&Copy| {
+    let is_of_unit = |other: &&VolumeCopyRow| {
         other.name() != *volume
             && other.node_id() == place.node_id
             && other.services().iter().any(|user| services.contains(user))
@@ -141,12 +158,17 @@ fn byte_progress_bar() -> ProgressBar {
     ProgressBar::no_length().with_style(style)
 }
 
-pub(super) async fn backup(client: &Client, flags: &VolumeBackup) -> Outcome {
+pub(super) async fn backup(client: &Client, flags: &VolumeBackupFlags) -> CommandResult {
     let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
-    check_source(client, &place, flags).await?;
-    download(client, &format!("{}{}", place.path, query(&[("command", &flags.command)])), flags).await?;
-    if let Some(id) = place.copy(&flags.volume).and_then(Copy::record_id) {
-        let path = format!("/skep/volumes/{}/backed-up{}", encode_segment(&flags.volume), query(&[("id", id)]));
+    check_backup_source(client, &place, flags).await?;
+    download_backup(client, &format!("{}{}", place.path, build_query_string(&[("command", &flags.command)])), flags)
+        .await?;
+    if let Some(id) = place.find_volume_copy(&flags.volume).and_then(VolumeCopyRow::record_id) {
+        let path = format!(
+            "/skep/volumes/{}/backed-up{}",
+            encode_path_segment(&flags.volume),
+            build_query_string(&[("id", id)])
+        );
         if let Err(failure) = client.post(&path, Value::Null).await {
             eprintln!("WARNING: the backup is complete, but the swarm has not noted its time: {failure}");
         }
@@ -154,20 +176,23 @@ pub(super) async fn backup(client: &Client, flags: &VolumeBackup) -> Outcome {
     Ok(())
 }
 
-async fn download(client: &Client, path: &str, flags: &VolumeBackup) -> Outcome {
+async fn download_backup(client: &Client, path: &str, flags: &VolumeBackupFlags) -> CommandResult {
     if flags.file == "-" {
         if terminal::output_is_terminal() {
             return Err(anyhow!("refusing to write a backup to a terminal: name a file, or redirect").into());
         }
         return stream::print_body(stream::get_stream(client, path).await?).await;
     }
-    let mut output = OutputFile::create(&flags.file, 0o600).await?;
-    stream::download(stream::get_stream(client, path).await?, byte_progress_bar().wrap_async_write(&mut output.file))
-        .await?;
+    let mut output = AtomicOutputFile::create(&flags.file, 0o600).await?;
+    stream::copy_body_to_writer(
+        stream::get_stream(client, path).await?,
+        byte_progress_bar().wrap_async_write(&mut output.file),
+    )
+    .await?;
     Ok(output.finish(true).await?)
 }
 
-pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
+pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> CommandResult {
     let reader: Box<dyn AsyncRead + Send + Sync + Unpin> = match flags.file.as_str() {
         "-" if terminal::input_is_terminal() => {
             return Err(anyhow!("standard input is a terminal: name a file, or redirect").into());
@@ -179,19 +204,20 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
         ),
     };
     let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
-    let path = format!("{}{}", place.path, query(&[("force", if flags.force { "1" } else { "" })]));
-    let response =
-        client.send(Method::PUT, &path, &[], Payload::Stream { reader, content_type: "application/x-tar" }).await?;
+    let path = format!("{}{}", place.path, build_query_string(&[("force", if flags.force { "1" } else { "" })]));
+    let response = client
+        .send(Method::PUT, &path, &[], RequestPayload::Stream { reader, content_type: "application/x-tar" })
+        .await?;
     if let Some(kept) = response.headers().get(REPLACED_HEADER).and_then(|name| name.to_str().ok()) {
         eprintln!("The previous content is kept as volume {kept} on the same node, until you remove it.");
     }
     // `--force` implies that the user expected an existing volume, so the name may be mistyped.
-    let is_named = |copy: &Copy| copy.name() == flags.volume;
+    let is_named = |copy: &VolumeCopyRow| copy.name() == flags.volume;
     if flags.force && place.swarm.as_ref().is_some_and(|all| !all.iter().any(is_named)) {
         eprintln!("WARNING: there was no volume {}, so it was created.", flags.volume);
     }
     if place.swarm.is_some() {
-        promote_restored_copy(client, &place, flags).await?;
+        make_restored_copy_current(client, &place, flags).await?;
     }
     println!("{}", flags.volume);
     Ok(())
@@ -199,28 +225,34 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestore) -> Outcome {
 
 /// After a restore, tells the swarm to use the restored volume if the volume that services used before is lost. If
 /// services still use a volume of that name on another node, only prints a warning.
-async fn promote_restored_copy(client: &Client, place: &VolumeLocation, flags: &VolumeRestore) -> Outcome {
+async fn make_restored_copy_current(
+    client: &Client,
+    place: &VolumeLocation,
+    flags: &VolumeRestoreFlags,
+) -> CommandResult {
     let volume = &flags.volume;
-    let all = list_copies(client).await?;
-    let named: Vec<&Copy> = all.iter().filter(|copy| copy.name() == *volume).collect();
+    let all = list_volume_copies(client).await?;
+    let named: Vec<&VolumeCopyRow> = all.iter().filter(|copy| copy.name() == *volume).collect();
     if named.iter().any(|copy| copy.is_current() && copy.node_id() == place.node_id) {
         return Ok(());
     }
-    let is_lost =
-        |copy: &&&Copy| copy.is_missing() || copy.is_abandoned() || (copy.is_current() && !copy.is_reachable());
+    let is_lost = |copy: &&&VolumeCopyRow| {
+        copy.is_missing() || copy.is_abandoned() || (copy.is_current() && !copy.is_reachable())
+    };
     let is_marked = named.iter().any(|copy| copy.is_stale() && copy.node_id() == place.node_id);
     match (named.iter().find(is_lost), named.iter().find(|copy| copy.is_current())) {
         (None, Some(current)) if flags.from.is_none() => eprintln!(
             "WARNING: services go on using the copy of volume {volume} on node {}. To change that, stop them and run \
              skep volume use {volume} {}",
-            current.node(),
+            current.node_name(),
             flags.node.as_deref().unwrap_or("NODE")
         ),
         (None, None) if !is_marked => {}
         _ => {
-            let not_chosen =
-                |failure: Failure| anyhow!("volume {volume} is restored, but services do not use it yet: {failure}");
-            make_current(client, volume, &place.node_id, flags.from.as_deref()).await.map_err(not_chosen)?;
+            let not_chosen = |failure: CommandError| {
+                anyhow!("volume {volume} is restored, but services do not use it yet: {failure}")
+            };
+            set_current_volume_copy(client, volume, &place.node_id, flags.from.as_deref()).await.map_err(not_chosen)?;
             eprintln!("The restored copy of volume {volume} is now the current one.");
         }
     }

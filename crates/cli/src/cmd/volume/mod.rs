@@ -1,41 +1,41 @@
 //! The `volume` subcommands.
 
 mod backup;
-pub(crate) mod copies;
-pub(crate) mod data_loss;
+pub(crate) mod data_loss_warnings;
+pub(crate) mod swarm_volumes;
 
-use super::inspect::{VOLUME, inspect_kind};
-use super::remove_each;
-use crate::client::{encode_filters, query};
+use super::inspect::{VOLUME, inspect_objects_of_kind};
+use super::remove_named_objects;
+use crate::client::{build_query_string, encode_filters};
 use crate::flags::ListFlags;
-use crate::flags::network::{Volume as Verb, VolumeCreate};
-use crate::format::{Listing, format_labels};
-use crate::{Client, Outcome, parse, raw_format};
+use crate::flags::network::{VolumeCommand, VolumeCreateFlags};
+use crate::format::{PrintableList, format_labels};
+use crate::{Client, CommandResult, parse, raw_format};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use skep_api_types::volume::{Volume, VolumeList};
 use skep_units::size;
 
-pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
+pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandResult {
     match verb {
-        Verb::Create(flags) => create_volume(client, &flags).await,
-        Verb::Inspect(flags) => inspect_kind(client, &flags.names, &flags.format, &VOLUME).await,
-        Verb::Ls(flags) if flags.swarm => copies::list(client, &flags.list).await,
-        Verb::Ls(flags) => list_volumes(client, &flags.list).await,
-        Verb::Backup(flags) => backup::backup(client, &flags).await,
-        Verb::Restore(flags) => backup::restore(client, &flags).await,
-        Verb::Move(flags) => copies::move_volume(client, &flags).await,
-        Verb::Use(flags) => copies::use_copy(client, &flags).await,
-        Verb::Abandon(flags) => copies::abandon(client, &flags).await,
-        Verb::Prune(flags) => {
-            let warning = data_loss::prune_warning(client, &flags).await?;
-            super::system::prune_kind(client, "volumes", &flags, &warning).await
+        VolumeCommand::Create(flags) => create_volume(client, &flags).await,
+        VolumeCommand::Inspect(flags) => inspect_objects_of_kind(client, &flags.names, &flags.format, &VOLUME).await,
+        VolumeCommand::Ls(flags) if flags.swarm => swarm_volumes::list_swarm_volumes(client, &flags.list).await,
+        VolumeCommand::Ls(flags) => list_volumes(client, &flags.list).await,
+        VolumeCommand::Backup(flags) => backup::backup(client, &flags).await,
+        VolumeCommand::Restore(flags) => backup::restore(client, &flags).await,
+        VolumeCommand::Move(flags) => swarm_volumes::move_volume(client, &flags).await,
+        VolumeCommand::Use(flags) => swarm_volumes::use_volume_copy(client, &flags).await,
+        VolumeCommand::Abandon(flags) => swarm_volumes::abandon_volumes(client, &flags).await,
+        VolumeCommand::Prune(flags) => {
+            let warning = data_loss_warnings::build_prune_warning(client, &flags).await?;
+            super::system::confirm_and_prune(client, "volumes", &flags, &warning).await
         }
-        Verb::Rm(flags) => {
-            data_loss::confirm_volume_removal(client, &flags).await?;
-            remove_each(client, &flags, "volumes").await
+        VolumeCommand::Rm(flags) => {
+            data_loss_warnings::confirm_volume_removal(client, &flags).await?;
+            remove_named_objects(client, &flags, "volumes").await
         }
-        Verb::Update(flags) => {
+        VolumeCommand::Update(flags) => {
             let to = flags.availability.map(|availability| format!(" to {availability}")).unwrap_or_default();
             Err(anyhow!("cannot change {}{to}: only cluster volumes (CSI) can change, and there are none", flags.name)
                 .into())
@@ -43,15 +43,16 @@ pub(crate) async fn dispatch(client: &Client, verb: Verb) -> Outcome {
     }
 }
 
-async fn create_volume(client: &Client, flags: &VolumeCreate) -> Outcome {
-    let body = json!({"Name": flags.name, "Driver": flags.driver, "DriverOpts": parse::options(&flags.opt), "Labels": parse::labels(&flags.label)?});
-    println!("{}", client.post_as::<Volume>("/volumes/create", body).await?.name);
+async fn create_volume(client: &Client, flags: &VolumeCreateFlags) -> CommandResult {
+    let body = json!({"Name": flags.name, "Driver": flags.driver, "DriverOpts": parse::key_values_to_json(&flags.opt), "Labels": parse::parse_labels(&flags.label)?});
+    println!("{}", client.post_decoded::<Volume>("/volumes/create", body).await?.name);
     Ok(())
 }
 
-async fn list_volumes(client: &Client, flags: &ListFlags) -> Outcome {
-    let list: VolumeList =
-        client.get_as(&format!("/volumes{}", query(&[("filters", &encode_filters(&flags.filter)?)]))).await?;
+async fn list_volumes(client: &Client, flags: &ListFlags) -> CommandResult {
+    let list: VolumeList = client
+        .get_decoded(&format!("/volumes{}", build_query_string(&[("filters", &encode_filters(&flags.filter)?)])))
+        .await?;
     show_volumes(list.volumes, &flags.format, flags.quiet)
 }
 
@@ -59,11 +60,11 @@ async fn list_volumes(client: &Client, flags: &ListFlags) -> Outcome {
 ///
 /// # Errors
 /// The format template is malformed.
-pub(crate) fn show_volumes(mut volumes: Vec<Volume>, format: &str, quiet: bool) -> Outcome {
+pub(crate) fn show_volumes(mut volumes: Vec<Volume>, format: &str, quiet: bool) -> CommandResult {
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = volumes.iter().map(volume_row).collect();
     let columns = [("Driver", "DRIVER"), ("Name", "VOLUME NAME")];
-    Listing { columns: &columns, rows, id: "Name", formats: raw_format::VOLUMES }.print(format, quiet)
+    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::VOLUMES }.print(format, quiet)
 }
 
 fn volume_row(volume: &Volume) -> Value {

@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct Build {
+pub(crate) struct ComposeBuildFlags {
     /// Set a build argument (repeatable)
     #[arg(long)]
     pub(crate) build_arg: Vec<String>,
@@ -99,7 +99,7 @@ pub(crate) struct ConvergeFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Create {
+pub(crate) struct ComposeCreateFlags {
     #[command(flatten)]
     pub(crate) making: ConvergeFlags,
     /// Services to create (default: all)
@@ -108,7 +108,7 @@ pub(crate) struct Create {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Up {
+pub(crate) struct UpFlags {
     #[command(flatten)]
     pub(crate) making: ConvergeFlags,
     /// Stop all containers when any container stops
@@ -174,7 +174,7 @@ pub(crate) struct Up {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Start {
+pub(crate) struct StartFlags {
     /// Wait until the services are running and healthy
     #[arg(long)]
     pub(crate) wait: bool,
@@ -187,7 +187,7 @@ pub(crate) struct Start {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Scale {
+pub(crate) struct ScaleFlags {
     /// Do not create or start dependencies
     #[arg(long)]
     pub(crate) no_deps: bool,
@@ -197,7 +197,7 @@ pub(crate) struct Scale {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Watch {
+pub(crate) struct WatchFlags {
     /// Do not build and start the services first
     #[arg(long)]
     pub(crate) no_up: bool,
@@ -213,7 +213,7 @@ pub(crate) struct Watch {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Pull {
+pub(crate) struct PullFlags {
     /// Continue if an image cannot be pulled
     #[arg(long)]
     pub(crate) ignore_pull_failures: bool,
@@ -241,7 +241,7 @@ pub(crate) struct Pull {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Push {
+pub(crate) struct PushFlags {
     /// Continue if an image cannot be pushed
     #[arg(long)]
     pub(crate) ignore_push_failures: bool,
@@ -257,7 +257,7 @@ pub(crate) struct Push {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Run {
+pub(crate) struct RunFlags {
     /// Build images first
     #[arg(long)]
     pub(crate) build: bool,

@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug)]
-pub(crate) struct Cp {
+pub(crate) struct CpFlags {
     /// Include containers created by the run command
     #[arg(long)]
     pub(crate) all: bool,
@@ -23,7 +23,7 @@ pub(crate) struct Cp {
 }
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct Down {
+pub(crate) struct DownFlags {
     /// Also remove containers of services that are not in the compose files (also COMPOSE_REMOVE_ORPHANS)
     #[arg(long)]
     pub(crate) remove_orphans: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Down {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Exec {
+pub(crate) struct ExecFlags {
     /// Run in the background
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -76,7 +76,7 @@ pub(crate) struct Exec {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Kill {
+pub(crate) struct KillFlags {
     /// Also remove containers of services that are not in the compose files (also COMPOSE_REMOVE_ORPHANS)
     #[arg(long)]
     pub(crate) remove_orphans: bool,
@@ -89,7 +89,7 @@ pub(crate) struct Kill {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Restart {
+pub(crate) struct RestartFlags {
     /// Do not restart dependent services
     #[arg(long)]
     pub(crate) no_deps: bool,
@@ -102,7 +102,7 @@ pub(crate) struct Restart {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Rm {
+pub(crate) struct RmFlags {
     /// Deprecated; has no effect
     #[arg(short, long, hide = true)]
     pub(crate) all: bool,
@@ -121,7 +121,7 @@ pub(crate) struct Rm {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Stop {
+pub(crate) struct StopFlags {
     /// Seconds to wait before sending SIGKILL
     #[arg(short, long)]
     pub(crate) timeout: Option<i64>,
@@ -131,7 +131,7 @@ pub(crate) struct Stop {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Wait {
+pub(crate) struct WaitFlags {
     /// Remove the project when the first container stops
     #[arg(long)]
     pub(crate) down_project: bool,

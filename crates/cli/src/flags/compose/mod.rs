@@ -2,28 +2,34 @@
 
 mod create;
 mod lifecycle;
-mod query;
+mod read_only_commands;
 #[cfg(test)]
 mod reference_tests;
 
 use clap::{Args, Subcommand};
-pub(crate) use create::{Build, ConvergeFlags, Create, Pull, Push, Run, Scale, Start, Up, Watch};
-pub(crate) use lifecycle::{Cp, Down, Exec, Kill, Restart, Rm, Stop, Wait};
-pub(crate) use query::{Attach, Commit, Config, Events, Export, Images, Logs, Ls, Port, Ps, Stats, Version, Volumes};
+pub(crate) use create::{
+    ComposeBuildFlags, ComposeCreateFlags, ConvergeFlags, PullFlags, PushFlags, RunFlags, ScaleFlags, StartFlags,
+    UpFlags, WatchFlags,
+};
+pub(crate) use lifecycle::{CpFlags, DownFlags, ExecFlags, KillFlags, RestartFlags, RmFlags, StopFlags, WaitFlags};
+pub(crate) use read_only_commands::{
+    AttachFlags, CommitFlags, ConfigFlags, EventsFlags, ExportFlags, ImagesFlags, LogsFlags, LsFlags, PortFlags,
+    PsFlags, StatsFlags, VersionFlags, VolumesFlags,
+};
 
 #[derive(Args, Debug)]
-pub(crate) struct Compose {
+pub(crate) struct ComposeFlags {
     #[command(flatten)]
-    pub(crate) files: Files,
+    pub(crate) files: ProjectFlags,
     #[command(flatten)]
     pub(crate) manner: OutputFlags,
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) verb: ComposeCommand,
 }
 
 /// Flags that select the compose project.
 #[derive(Args, Debug, Clone, Default)]
-pub(crate) struct Files {
+pub(crate) struct ProjectFlags {
     /// Compose file, or - for standard input (repeatable; later ones win)
     #[arg(short, long, value_name = "FILE")]
     pub(crate) file: Vec<String>,
@@ -71,85 +77,85 @@ pub(crate) struct OutputFlags {
 }
 
 #[derive(Subcommand, Debug)]
-pub(crate) enum Verb {
+pub(crate) enum ComposeCommand {
     /// Attach to a service's running container
-    Attach(Attach),
+    Attach(AttachFlags),
     /// Convert a project to another orchestrator's format (not supported)
     #[command(disable_help_flag = true)]
     Bridge(super::UnsupportedArgs),
     /// Build the services' images
-    Build(Build),
+    Build(ComposeBuildFlags),
     /// Create an image from the changes in a service's container
-    Commit(Commit),
+    Commit(CommitFlags),
     /// Print the resolved compose configuration
     #[command(visible_alias = "convert")]
-    Config(Config),
+    Config(ConfigFlags),
     /// Copy files between a service's container and the local filesystem
-    Cp(Cp),
+    Cp(CpFlags),
     /// Create containers without starting them
-    Create(Create),
+    Create(ComposeCreateFlags),
     /// Stop and remove containers and networks
-    Down(Down),
+    Down(DownFlags),
     /// Show events of the project's containers
-    Events(Events),
+    Events(EventsFlags),
     /// Run a command in a running container of a service
-    Exec(Exec),
+    Exec(ExecFlags),
     /// Write the filesystem of a service's container as a tar archive
-    Export(Export),
+    Export(ExportFlags),
     /// List the images that the containers use
-    Images(Images),
+    Images(ImagesFlags),
     /// Kill containers
-    Kill(Kill),
+    Kill(KillFlags),
     /// Show the containers' output
-    Logs(Logs),
+    Logs(LogsFlags),
     /// List projects
-    Ls(Ls),
+    Ls(LsFlags),
     /// Pause services
-    Pause(Services),
+    Pause(ServiceNamesFlags),
     /// Print the public port for a service's port
-    Port(Port),
+    Port(PortFlags),
     /// List containers
-    Ps(Ps),
+    Ps(PsFlags),
     /// Publish the compose files to a registry (not supported)
     #[command(disable_help_flag = true)]
     Publish(super::UnsupportedArgs),
     /// Download the services' images
-    Pull(Pull),
+    Pull(PullFlags),
     /// Upload the services' images
-    Push(Push),
+    Push(PushFlags),
     /// Restart services
-    Restart(Restart),
+    Restart(RestartFlags),
     /// Remove stopped containers
-    Rm(Rm),
+    Rm(RmFlags),
     /// Run a command in a new container of a service
-    Run(Box<Run>),
+    Run(Box<RunFlags>),
     /// Set the number of containers of services
-    Scale(Scale),
+    Scale(ScaleFlags),
     /// Start services
-    Start(Start),
+    Start(StartFlags),
     /// Show live resource usage of containers
-    Stats(Stats),
+    Stats(StatsFlags),
     /// Stop services
-    Stop(Stop),
+    Stop(StopFlags),
     /// Show the processes of services
-    Top(Services),
+    Top(ServiceNamesFlags),
     /// Unpause services
-    Unpause(Services),
+    Unpause(ServiceNamesFlags),
     /// Create and start the project's containers
-    Up(Box<Up>),
+    Up(Box<UpFlags>),
     /// Show the compose version
-    Version(Version),
+    Version(VersionFlags),
     /// List the project's volumes
-    Volumes(Volumes),
+    Volumes(VolumesFlags),
     /// Wait until a container of the services stops
-    Wait(Wait),
+    Wait(WaitFlags),
     /// Watch files, and sync, rebuild or restart services when they change
-    Watch(Watch),
+    Watch(WatchFlags),
 }
 
 /// A list of service names. Empty means all services.
 #[derive(Args, Debug)]
-pub(crate) struct Services {
+pub(crate) struct ServiceNamesFlags {
     /// Services to act on (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,

@@ -1,7 +1,7 @@
 //! Checks that every command and flag of docker compose 5 is accepted. In the tables, `f/file` denotes a flag with the
 //! short form `-f`.
 
-use crate::flags::Skep;
+use crate::flags::SkepCli;
 use clap::{Arg, Command};
 
 /// The commands and their flags as listed by `docker compose COMMAND --help`, without the global `--dry-run`.
@@ -76,7 +76,7 @@ fn has(command: &Command, flag: &str) -> bool {
 
 #[test]
 fn every_command_and_flag_of_the_reference_is_taken() {
-    let mut grammar = Skep::grammar();
+    let mut grammar = SkepCli::command_for_help();
     grammar.build();
     let compose = grammar.find_subcommand("compose").unwrap();
     let mut missing = Vec::new();
@@ -109,11 +109,11 @@ fn what_people_type_every_day_is_read() {
         "ps --orphans=false --format json",
     ] {
         let words = ["skep", "compose"].into_iter().chain(line.split_whitespace());
-        assert!(Skep::read(words).is_ok(), "{line}");
+        assert!(SkepCli::parse_command_line(words).is_ok(), "{line}");
     }
     // All arguments after the container's command belong to that command.
-    let crate::flags::Verb::Compose(flags) =
-        Skep::read("skep compose exec web tool --dry-run".split_whitespace()).unwrap().verb
+    let crate::flags::TopLevelCommand::Compose(flags) =
+        SkepCli::parse_command_line("skep compose exec web tool --dry-run".split_whitespace()).unwrap().verb
     else {
         panic!("compose")
     };

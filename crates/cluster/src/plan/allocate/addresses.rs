@@ -1,7 +1,7 @@
 //! Round-robin allocation of a network's addresses. A freed address is not reused immediately, because caches and
 //! connections may still refer to its previous holder.
 
-use crate::overlay::{Family, families, is_overlay};
+use crate::overlay_network::{IpFamily, is_overlay, network_ip_families};
 use crate::store::{AddressOwner, Store};
 use ipnet::IpNet;
 use skep_model::network::{IpamConfig, NetworkSpec};
@@ -16,13 +16,13 @@ pub(crate) fn find_overlapping_subnet(spec: &NetworkSpec, subnet: &IpNet) -> Opt
 }
 
 /// Whether `subnet` overlaps any subnet of the network.
-pub(crate) fn overlaps(spec: &NetworkSpec, subnet: &IpNet) -> bool {
+pub(crate) fn overlaps_network_subnets(spec: &NetworkSpec, subnet: &IpNet) -> bool {
     find_overlapping_subnet(spec, subnet).is_some()
 }
 
 /// Returns the first host address of a subnet, used as the default gateway.
-pub(crate) fn first_host(subnet: &IpNet) -> IpAddr {
-    u128_to_address(address_to_u128(subnet.network()).saturating_add(1), Family::of(subnet.addr()))
+pub(crate) fn first_host_address(subnet: &IpNet) -> IpAddr {
+    u128_to_address(address_to_u128(subnet.network()).saturating_add(1), IpFamily::from_address(subnet.addr()))
 }
 
 /// Number of free addresses at which a network counts as nearly full.
@@ -32,9 +32,9 @@ const FEW_ADDRESSES: u128 = 8;
 const RANGE_MAX: u128 = u32::MAX as u128 - 1;
 
 /// Whether any network is so full that nodes may be waiting for an address on it.
-pub(crate) fn any_is_nearly_full(store: &Store) -> bool {
+pub(crate) fn is_any_network_nearly_full(store: &Store) -> bool {
     store.networks().filter(|network| is_overlay(network)).any(|network| {
-        families(network).iter().any(|family| {
+        network_ip_families(network).iter().any(|family| {
             let hosts: u128 = address_ranges(&network.spec, *family).map(|range| range.count()).sum();
             hosts > 0 && is_pool_exhausted(store, network, *family, hosts.saturating_sub(FEW_ADDRESSES))
         })
@@ -42,10 +42,10 @@ pub(crate) fn any_is_nearly_full(store: &Store) -> bool {
 }
 
 /// Records `address` as the last one allocated in its family.
-pub(crate) fn record_last_address(network: &mut ClusterNetwork, address: IpAddr) {
-    match Family::of(address) {
-        Family::V4 => network.last_address = Some(address),
-        Family::V6 => network.last_address_ipv6 = Some(address),
+pub(crate) fn record_last_allocated_address(network: &mut ClusterNetwork, address: IpAddr) {
+    match IpFamily::from_address(address) {
+        IpFamily::V4 => network.last_address = Some(address),
+        IpFamily::V6 => network.last_address_ipv6 = Some(address),
     }
 }
 
@@ -53,29 +53,29 @@ pub(crate) fn record_last_address(network: &mut ClusterNetwork, address: IpAddr)
 ///
 /// # Errors
 /// The network is full.
-pub(crate) fn next_free_address(store: &Store, network: &ClusterNetwork, family: Family) -> Result<IpNet, String> {
-    let used = store.addresses(network.id.as_str());
+pub(crate) fn next_free_address(store: &Store, network: &ClusterNetwork, family: IpFamily) -> Result<IpNet, String> {
+    let used = store.allocated_addresses(network.id.as_str());
     let is_free = |number: &u128| {
         let address = u128_to_address(*number, family);
         // The last four bytes are the load balancer's mark, and zero means no mark.
-        let has_mark = family == Family::V4 || !number.is_multiple_of(1 << 32);
+        let has_mark = family == IpFamily::V4 || !number.is_multiple_of(1 << 32);
         has_mark
             && !used.is_some_and(|used| used.contains_key(&address) || has_fwmark_collision(used, address))
-            && !is_reserved(&network.spec, &address)
+            && !is_reserved_address(&network.spec, &address)
     };
     let ranges: Vec<AddressRange> = address_ranges(&network.spec, family).collect();
     let hosts: u128 = ranges.iter().map(AddressRange::count).sum();
     let full = || no_free_address_message(&network.spec, family, hosts);
     // Holders are never outside the ranges, so a full network needs no search.
-    let gateways = network.spec.ipam.iter().filter(|config| gateway_is_host(config, family)).count() as u128;
+    let gateways = network.spec.ipam.iter().filter(|config| is_gateway_in_host_range(config, family)).count() as u128;
     if is_pool_exhausted(store, network, family, hosts.saturating_sub(gateways)) {
         return Err(full());
     }
     let last = match family {
-        Family::V4 => network.last_address,
-        Family::V6 => network.last_address_ipv6,
+        IpFamily::V4 => network.last_address,
+        IpFamily::V6 => network.last_address_ipv6,
     };
-    let last = last.filter(|last| Family::of(*last) == family).map_or(0, address_to_u128);
+    let last = last.filter(|last| IpFamily::from_address(*last) == family).map_or(0, address_to_u128);
     // Search after the last allocated address first, then wrap around.
     let behind = ranges
         .iter()
@@ -92,7 +92,11 @@ pub(crate) fn next_free_address(store: &Store, network: &ClusterNetwork, family:
 ///
 /// # Errors
 /// The address is in use, reserved or outside the network's subnets.
-pub(crate) fn claim(store: &Store, network: &ClusterNetwork, address: IpAddr) -> Result<IpNet, String> {
+pub(crate) fn validate_static_address(
+    store: &Store,
+    network: &ClusterNetwork,
+    address: IpAddr,
+) -> Result<IpNet, String> {
     let spec = &network.spec;
     let mut subnets = spec.ipam.iter().filter_map(|config| config.subnet);
     let Some(subnet) = subnets.find(|subnet| subnet.contains(&address)) else {
@@ -100,9 +104,9 @@ pub(crate) fn claim(store: &Store, network: &ClusterNetwork, address: IpAddr) ->
         return Err(format!("invalid config for network {}: {text}", spec.name));
     };
     let is_edge = [subnet.network(), subnet.broadcast()].contains(&address);
-    let used = store.addresses(network.id.as_str());
+    let used = store.allocated_addresses(network.id.as_str());
     let used = used.is_some_and(|used| used.contains_key(&address) || has_fwmark_collision(used, address));
-    let free = !is_edge && !used && !is_reserved(spec, &address);
+    let free = !is_edge && !used && !is_reserved_address(spec, &address);
     free.then(|| IpNet::new(address, subnet.prefix_len()).ok()).flatten().ok_or_else(|| "Address already in use".into())
 }
 
@@ -117,10 +121,10 @@ fn has_fwmark_collision(used: &BTreeMap<IpAddr, AddressOwner>, address: IpAddr) 
 }
 
 /// Builds the "no free address" message. The family is mentioned only for IPv6.
-fn no_free_address_message(spec: &NetworkSpec, family: Family, hosts: u128) -> String {
+fn no_free_address_message(spec: &NetworkSpec, family: IpFamily, hosts: u128) -> String {
     match family {
-        Family::V4 => format!("network {} has no free address ({hosts} of {hosts})", spec.name),
-        Family::V6 => {
+        IpFamily::V4 => format!("network {} has no free address ({hosts} of {hosts})", spec.name),
+        IpFamily::V6 => {
             let subnets = spec.ipam.iter().filter_map(|config| config.subnet).filter(|net| net.addr().is_ipv6());
             let subnets: Vec<String> = subnets.map(|net| net.to_string()).collect();
             format!("network {} has no free IPv6 address in {} ({hosts} of {hosts})", spec.name, subnets.join(", "))
@@ -129,23 +133,26 @@ fn no_free_address_message(spec: &NetworkSpec, family: Family, hosts: u128) -> S
 }
 
 /// Whether the network's addresses of this family are all in use, given that it has `room` allocatable addresses.
-fn is_pool_exhausted(store: &Store, network: &ClusterNetwork, family: Family, room: u128) -> bool {
-    let Some(used) = store.addresses(network.id.as_str()) else { return room == 0 };
+fn is_pool_exhausted(store: &Store, network: &ClusterNetwork, family: IpFamily, room: u128) -> bool {
+    let Some(used) = store.allocated_addresses(network.id.as_str()) else { return room == 0 };
     if (used.len() as u128) < room {
         return false;
     }
-    let count =
-        |used: &BTreeMap<IpAddr, AddressOwner>| used.keys().filter(|address| Family::of(**address) == family).count();
+    let count = |used: &BTreeMap<IpAddr, AddressOwner>| {
+        used.keys().filter(|address| IpFamily::from_address(**address) == family).count()
+    };
     !network.spec.enable_ipv6 || count(used) as u128 >= room
 }
 
 /// Whether the gateway's address lies in the allocatable range.
-fn gateway_is_host(config: &IpamConfig, family: Family) -> bool {
-    let Some(gateway) = config.gateway.filter(|gateway| Family::of(*gateway) == family) else { return false };
-    host_range(config, family).is_some_and(|range| (range.low..=range.high).contains(&address_to_u128(gateway)))
+fn is_gateway_in_host_range(config: &IpamConfig, family: IpFamily) -> bool {
+    let Some(gateway) = config.gateway.filter(|gateway| IpFamily::from_address(*gateway) == family) else {
+        return false;
+    };
+    allocatable_range(config, family).is_some_and(|range| (range.low..=range.high).contains(&address_to_u128(gateway)))
 }
 
-fn is_reserved(spec: &NetworkSpec, address: &IpAddr) -> bool {
+fn is_reserved_address(spec: &NetworkSpec, address: &IpAddr) -> bool {
     spec.ipam.iter().any(|config| {
         config.gateway.as_ref() == Some(address) || config.aux_addresses.values().any(|reserved| reserved == address)
     })
@@ -166,19 +173,19 @@ impl AddressRange {
     }
 }
 
-fn address_ranges(spec: &NetworkSpec, family: Family) -> impl Iterator<Item = AddressRange> + '_ {
-    spec.ipam.iter().filter_map(move |config| host_range(config, family))
+fn address_ranges(spec: &NetworkSpec, family: IpFamily) -> impl Iterator<Item = AddressRange> + '_ {
+    spec.ipam.iter().filter_map(move |config| allocatable_range(config, family))
 }
 
-fn host_range(config: &IpamConfig, family: Family) -> Option<AddressRange> {
-    let subnet = config.subnet.filter(|subnet| Family::of(subnet.addr()) == family)?;
+fn allocatable_range(config: &IpamConfig, family: IpFamily) -> Option<AddressRange> {
+    let subnet = config.subnet.filter(|subnet| IpFamily::from_address(subnet.addr()) == family)?;
     let last = address_to_u128(subnet.broadcast());
     let (mut low, mut high) = match family {
-        Family::V4 => (address_to_u128(subnet.network()).checked_add(1)?, last.checked_sub(1)?),
+        IpFamily::V4 => (address_to_u128(subnet.network()).checked_add(1)?, last.checked_sub(1)?),
         // The first address is the subnet-router anycast address, and IPv6 has no broadcast.
-        Family::V6 => (address_to_u128(subnet.network()).checked_add(1)?, last),
+        IpFamily::V6 => (address_to_u128(subnet.network()).checked_add(1)?, last),
     };
-    if let Some(range) = config.ip_range.filter(|range| Family::of(range.addr()) == family) {
+    if let Some(range) = config.ip_range.filter(|range| IpFamily::from_address(range.addr()) == family) {
         low = low.max(address_to_u128(range.network()));
         high = high.min(address_to_u128(range.broadcast()));
     }
@@ -193,10 +200,10 @@ fn address_to_u128(address: IpAddr) -> u128 {
     }
 }
 
-fn u128_to_address(number: u128, family: Family) -> IpAddr {
+fn u128_to_address(number: u128, family: IpFamily) -> IpAddr {
     match family {
         // Numbers from an IPv4 range always fit.
-        Family::V4 => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
-        Family::V6 => Ipv6Addr::from(number).into(),
+        IpFamily::V4 => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
+        IpFamily::V6 => Ipv6Addr::from(number).into(),
     }
 }

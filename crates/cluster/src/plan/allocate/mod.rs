@@ -7,14 +7,15 @@ mod services;
 mod tasks;
 
 pub(crate) use addresses::{
-    any_is_nearly_full, claim, find_overlapping_subnet, first_host, next_free_address, record_last_address,
+    find_overlapping_subnet, first_host_address, is_any_network_nearly_full, next_free_address,
+    record_last_allocated_address, validate_static_address,
 };
 pub(crate) use networks::{
-    VNI_MIN, VNI_OPTION, find_free_subnet, find_free_subnet_ipv6, has_family, is_allocated, networks,
-    parse_requested_vni,
+    VNI_MIN, VNI_OPTION, allocate_networks, find_free_subnet, find_free_subnet_ipv6, has_subnet_of_family,
+    is_network_allocated, parse_requested_vni,
 };
-pub(crate) use services::services;
-pub(crate) use tasks::{nodes, tasks};
+pub(crate) use services::allocate_service_endpoints;
+pub(crate) use tasks::{allocate_node_addresses, allocate_task_addresses};
 
 #[cfg(test)]
 mod tests;

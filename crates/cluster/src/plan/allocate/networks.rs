@@ -1,14 +1,14 @@
 //! Subnets and VXLAN identifiers for new networks.
 
-use super::addresses::{first_host, overlaps};
-use crate::overlay::{Family, is_overlay};
-use crate::plan::draft::Draft;
+use super::addresses::{first_host_address, overlaps_network_subnets};
+use crate::overlay_network::{IpFamily, is_overlay};
+use crate::plan::draft_plan::DraftPlan;
 use crate::store::Store;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use skep_model::hash::fnv1a;
+use skep_model::fnv_hash::fnv1a;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::service::ClusterNetwork;
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
@@ -19,31 +19,33 @@ const VNI_MAX: u32 = (1 << 24) - 1;
 /// The network option that sets the VNI.
 pub(crate) const VNI_OPTION: &str = "com.docker.network.driver.overlay.vxlanid_list";
 
-pub(crate) fn networks(draft: &mut Draft<'_>) {
-    let new = |network: &&Arc<ClusterNetwork>| is_overlay(network) && !network.pending_delete && !is_allocated(network);
+pub(crate) fn allocate_networks(draft: &mut DraftPlan<'_>) {
+    let new = |network: &&Arc<ClusterNetwork>| {
+        is_overlay(network) && !network.pending_delete && !is_network_allocated(network)
+    };
     let waiting: Vec<Arc<ClusterNetwork>> = draft.store.networks().filter(new).cloned().collect();
     for network in waiting {
-        match allocate(&draft.store, &network) {
+        match allocate_subnets_and_vni(&draft.store, &network) {
             Ok(allocated) => draft.edit_network(network.id.as_str(), |network| *network = allocated),
             Err(reason) => draft.record_wait_reason(|| format!("network {}: {reason}", network.spec.name)),
         }
     }
 }
 
-pub(crate) fn is_allocated(network: &ClusterNetwork) -> bool {
+pub(crate) fn is_network_allocated(network: &ClusterNetwork) -> bool {
     let subnets = &network.spec.ipam;
     network.vni != 0
-        && has_family(&network.spec, Family::V4)
-        && (!network.spec.enable_ipv6 || has_family(&network.spec, Family::V6))
+        && has_subnet_of_family(&network.spec, IpFamily::V4)
+        && (!network.spec.enable_ipv6 || has_subnet_of_family(&network.spec, IpFamily::V6))
         && subnets.iter().all(|config| config.subnet.is_some() && config.gateway.is_some())
 }
 
 /// Whether a network has a subnet of that family.
-pub(crate) fn has_family(spec: &NetworkSpec, family: Family) -> bool {
-    spec.ipam.iter().any(|config| config.subnet.is_some_and(|subnet| Family::of(subnet.addr()) == family))
+pub(crate) fn has_subnet_of_family(spec: &NetworkSpec, family: IpFamily) -> bool {
+    spec.ipam.iter().any(|config| config.subnet.is_some_and(|subnet| IpFamily::from_address(subnet.addr()) == family))
 }
 
-fn allocate(store: &Store, network: &ClusterNetwork) -> Result<ClusterNetwork, String> {
+fn allocate_subnets_and_vni(store: &Store, network: &ClusterNetwork) -> Result<ClusterNetwork, String> {
     let mut network = network.clone();
     if network.vni == 0 {
         network.vni = find_free_vni(store, &network)?;
@@ -53,20 +55,20 @@ fn allocate(store: &Store, network: &ClusterNetwork) -> Result<ClusterNetwork, S
         ip_range: None,
         gateway: None,
         aux_addresses: Default::default(),
-        unknown: Unknown::NONE,
+        unknown: UnknownFields::NONE,
     };
     let spec = &mut network.spec;
-    if !has_family(spec, Family::V4) && spec.ipam.iter().all(|config| config.subnet.is_some()) {
+    if !has_subnet_of_family(spec, IpFamily::V4) && spec.ipam.iter().all(|config| config.subnet.is_some()) {
         spec.ipam.insert(0, open(None));
     }
     for config in spec.ipam.iter_mut().filter(|config| config.subnet.is_none()) {
         config.subnet = Some(IpNet::V4(find_free_subnet(store)?));
     }
-    if spec.enable_ipv6 && !has_family(spec, Family::V6) {
+    if spec.enable_ipv6 && !has_subnet_of_family(spec, IpFamily::V6) {
         spec.ipam.push(open(Some(IpNet::V6(find_free_subnet_ipv6(store)?))));
     }
     for config in spec.ipam.iter_mut().filter(|config| config.gateway.is_none()) {
-        config.gateway = config.subnet.as_ref().map(first_host);
+        config.gateway = config.subnet.as_ref().map(first_host_address);
     }
     Ok(network)
 }
@@ -75,7 +77,9 @@ fn find_free_vni(store: &Store, network: &ClusterNetwork) -> Result<u32, String>
     if let Some(wanted) = network.spec.options.get(VNI_OPTION) {
         return parse_requested_vni(store, wanted);
     }
-    (VNI_MIN..=VNI_MAX).find(|vni| store.vni_holder(*vni).is_none()).ok_or_else(|| "no free VXLAN identifier".into())
+    (VNI_MIN..=VNI_MAX)
+        .find(|vni| store.network_id_by_vni(*vni).is_none())
+        .ok_or_else(|| "no free VXLAN identifier".into())
 }
 
 /// Parses the VNI option and checks that the identifier is free.
@@ -83,7 +87,7 @@ pub(crate) fn parse_requested_vni(store: &Store, wanted: &str) -> Result<u32, St
     let vni = wanted.split(',').next().and_then(|text| text.trim().parse::<u32>().ok());
     let vni = vni.filter(|vni| (1..=VNI_MAX).contains(vni));
     let vni = vni.ok_or_else(|| format!("{VNI_OPTION} {wanted} is not a VXLAN identifier"))?;
-    match store.vni_holder(vni) {
+    match store.network_id_by_vni(vni) {
         Some(holder) => Err(format!("VXLAN identifier {vni} is used by network {holder}")),
         None => Ok(vni),
     }
@@ -99,7 +103,7 @@ pub(crate) fn find_free_subnet(store: &Store) -> Result<Ipv4Net, String> {
     });
     let mut free = pools.flatten().filter(|subnet| {
         let subnet = IpNet::V4(*subnet);
-        !store.networks().any(|network| overlaps(&network.spec, &subnet))
+        !store.networks().any(|network| overlaps_network_subnets(&network.spec, &subnet))
     });
     let first = free.next().ok_or("could not find an available, non-overlapping IPv4 address pool")?;
     let sites: BTreeSet<IpNet> = store.nodes().flat_map(|node| node.description.subnets.iter().copied()).collect();
@@ -123,7 +127,9 @@ pub(crate) fn find_free_subnet_ipv6(store: &Store) -> Result<Ipv6Net, String> {
     let range = unique_local_prefix(cluster.id.as_str());
     let number = |number: u16| Ipv6Addr::from(range | u128::from(number) << 64);
     let mut subnets = (0..=u16::MAX).filter_map(|n| Ipv6Net::new(number(n), SUBNET_LENGTH_IPV6).ok());
-    let is_free = |subnet: &Ipv6Net| !store.networks().any(|network| overlaps(&network.spec, &IpNet::V6(*subnet)));
+    let is_free = |subnet: &Ipv6Net| {
+        !store.networks().any(|network| overlaps_network_subnets(&network.spec, &IpNet::V6(*subnet)))
+    };
     subnets.find(is_free).ok_or_else(|| {
         let range = Ipv6Addr::from(range);
         format!("could not find an available, non-overlapping IPv6 address pool in {range}/48")

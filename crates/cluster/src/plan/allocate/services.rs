@@ -1,13 +1,13 @@
 //! Virtual addresses and published ports of services.
 
-use super::addresses::{next_free_address, record_last_address};
-use super::networks::is_allocated;
-use crate::overlay::{Family, families, is_overlay};
-use crate::plan::draft::Draft;
+use super::addresses::{next_free_address, record_last_allocated_address};
+use super::networks::is_network_allocated;
+use crate::overlay_network::{IpFamily, is_overlay, network_ip_families};
+use crate::plan::draft_plan::DraftPlan;
 use crate::store::Store;
 use skep_model::network::Protocol;
 use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, Service, ServiceEndpoint, VirtualIp};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use std::sync::Arc;
 /// Range from which published ports are allocated if the user specifies none.
 const DYNAMIC_PORTS: RangeInclusive<u16> = 30_000..=32_767;
 
-pub(crate) fn services(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
+pub(crate) fn allocate_service_endpoints(draft: &mut DraftPlan<'_>, ids: &BTreeSet<String>) {
     for id in ids {
         let Some(service) = draft.store.service(id).cloned() else { continue };
-        if service.pending_delete || unallocated_reason(&draft.store, &service).is_none() {
+        if service.pending_delete || pending_allocation_reason(&draft.store, &service).is_none() {
             continue;
         }
-        match endpoint(&draft.store, &service) {
+        match allocate_endpoint(&draft.store, &service) {
             Ok(endpoint) => {
                 for vip in &endpoint.virtual_ips {
                     if !service.endpoint.virtual_ips.contains(vip) {
                         draft.edit_network(vip.network.as_str(), |network| {
-                            record_last_address(network, vip.address.addr())
+                            record_last_allocated_address(network, vip.address.addr())
                         });
                     }
                 }
@@ -38,35 +38,43 @@ pub(crate) fn services(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
 }
 
 /// Returns why the service's VIPs or ports are not allocated yet, or `None` if they are. Its tasks wait until then.
-pub(super) fn unallocated_reason(store: &Store, service: &Service) -> Option<String> {
+pub(super) fn pending_allocation_reason(store: &Store, service: &Service) -> Option<String> {
     let endpoint = &service.endpoint;
-    let have: BTreeSet<(&str, Family)> =
-        endpoint.virtual_ips.iter().map(|vip| (vip.network.as_str(), Family::of(vip.address.addr()))).collect();
-    let networks = networks_with_vip(store, service);
-    let want: BTreeSet<(&str, Family)> = networks
+    let have: BTreeSet<(&str, IpFamily)> = endpoint
+        .virtual_ips
         .iter()
-        .flat_map(|network| families(network).iter().map(|family| (network.id.as_str(), *family)))
+        .map(|vip| (vip.network.as_str(), IpFamily::from_address(vip.address.addr())))
+        .collect();
+    let networks = networks_needing_vip(store, service);
+    let want: BTreeSet<(&str, IpFamily)> = networks
+        .iter()
+        .flat_map(|network| network_ip_families(network).iter().map(|family| (network.id.as_str(), *family)))
         .collect();
     let ports_match =
         endpoint.spec == service.spec.endpoint && endpoint.ports.len() == service.spec.endpoint.ports.len();
     if have == want && ports_match {
         return None;
     }
-    Some(self::endpoint(store, service).err().unwrap_or_else(|| "addresses and ports are being allocated".into()))
+    Some(
+        self::allocate_endpoint(store, service)
+            .err()
+            .unwrap_or_else(|| "addresses and ports are being allocated".into()),
+    )
 }
 
 /// Returns the service's endpoint with all missing VIPs and published ports allocated. Existing allocations are kept.
-fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String> {
+fn allocate_endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String> {
     let mut endpoint = ServiceEndpoint { spec: service.spec.endpoint.clone(), ..ServiceEndpoint::default() };
-    for network in networks_with_vip(store, service) {
-        for family in families(&network) {
-            let is_it = |vip: &&VirtualIp| vip.network == network.id && Family::of(vip.address.addr()) == *family;
+    for network in networks_needing_vip(store, service) {
+        for family in network_ip_families(&network) {
+            let is_it =
+                |vip: &&VirtualIp| vip.network == network.id && IpFamily::from_address(vip.address.addr()) == *family;
             let vip = match service.endpoint.virtual_ips.iter().find(is_it) {
                 Some(vip) => vip.clone(),
-                None if is_allocated(&network) => VirtualIp {
+                None if is_network_allocated(&network) => VirtualIp {
                     network: network.id.clone(),
                     address: next_free_address(store, &network, *family)?,
-                    unknown: Unknown::NONE,
+                    unknown: UnknownFields::NONE,
                 },
                 None => return Err(format!("network {} has no subnet yet", network.spec.name)),
             };
@@ -74,7 +82,7 @@ fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String>
         }
     }
     for port in &service.spec.endpoint.ports {
-        let allocated = allocate_port(store, service, port, &endpoint.ports)?;
+        let allocated = allocate_published_port(store, service, port, &endpoint.ports)?;
         endpoint.ports.push(allocated);
     }
     Ok(endpoint)
@@ -82,7 +90,7 @@ fn endpoint(store: &Store, service: &Service) -> Result<ServiceEndpoint, String>
 
 /// Returns the networks on which a service needs a VIP: its overlays, plus the ingress network if it publishes ports
 /// there.
-fn networks_with_vip(store: &Store, service: &Service) -> Vec<Arc<ClusterNetwork>> {
+fn networks_needing_vip(store: &Store, service: &Service) -> Vec<Arc<ClusterNetwork>> {
     if service.spec.endpoint.mode != EndpointMode::Vip {
         return Vec::new();
     }
@@ -93,14 +101,14 @@ fn networks_with_vip(store: &Store, service: &Service) -> Vec<Arc<ClusterNetwork
 }
 
 /// Whether any service publishes the port in host mode.
-fn is_host_port(store: &Store, protocol: Protocol, number: u16) -> bool {
+fn is_published_in_host_mode(store: &Store, protocol: Protocol, number: u16) -> bool {
     let binds = |port: &PortConfig| {
         port.publish_mode == PublishMode::Host && port.protocol == protocol && port.published_port == number
     };
     store.services().any(|service| service.spec.endpoint.ports.iter().any(binds))
 }
 
-fn allocate_port(
+fn allocate_published_port(
     store: &Store,
     service: &Service,
     port: &PortConfig,
@@ -110,7 +118,8 @@ fn allocate_port(
         return Ok(port.clone());
     }
     let protocol = port.protocol;
-    let holder = |number: u16| store.port_holder(protocol, number).filter(|holder| *holder != service.id.as_str());
+    let holder =
+        |number: u16| store.service_publishing_port(protocol, number).filter(|holder| *holder != service.id.as_str());
     if port.published_port != 0 {
         return match holder(port.published_port) {
             Some(holder) => Err(format!("port {} is still used by service {holder}", port.published_port)),
@@ -120,7 +129,7 @@ fn allocate_port(
     let is_free = |number: u16| {
         let named = service.spec.endpoint.ports.iter().chain(given);
         let taken = named.into_iter().any(|other| other.protocol == protocol && other.published_port == number);
-        !taken && holder(number).is_none() && !is_host_port(store, protocol, number)
+        !taken && holder(number).is_none() && !is_published_in_host_mode(store, protocol, number)
     };
     // Keep a previously allocated port, so that clients need not learn a new number.
     let before = service.endpoint.ports.iter().find(|old| {

@@ -1,27 +1,27 @@
 //! Allocates IP addresses for tasks, and for each node's load balancer on the networks that its tasks use.
 
-use super::addresses::{next_free_address, record_last_address};
-use super::networks::is_allocated;
-use super::services::unallocated_reason;
-use crate::assign::networks_in_use;
-use crate::overlay::{Family, families, is_overlay};
-use crate::plan::draft::Draft;
+use super::addresses::{next_free_address, record_last_allocated_address};
+use super::networks::is_network_allocated;
+use super::services::pending_allocation_reason;
+use crate::node_assignments::networks_used_by_node;
+use crate::overlay_network::{IpFamily, is_overlay, network_ip_families};
+use crate::plan::draft_plan::DraftPlan;
 use crate::plan::waiting_tasks::WaitingTasks;
 use crate::store::Store;
 use ipnet::IpNet;
 use skep_model::id::NetworkId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{ClusterNetwork, ServiceEndpoint};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskAttachment, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Allocates addresses for NEW tasks, and moves each to PENDING once it has all of them.
-pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut WaitingTasks) {
+pub(crate) fn allocate_task_addresses(draft: &mut DraftPlan<'_>, waiters: &mut WaitingTasks) {
     for (id, tasks) in waiters.iter_mut().filter(|(_, tasks)| tasks.iter().any(|task| !task.is_pending)) {
         let Some(service) = draft.store.service(id).cloned() else { continue };
         // If the service is not allocated, its tasks wait for the same reason.
-        let blocked = unallocated_reason(&draft.store, &service);
+        let blocked = pending_allocation_reason(&draft.store, &service);
         for task in tasks.iter_mut().filter(|task| !task.is_pending) {
             let attachments = match &blocked {
                 Some(reason) => Err(reason.clone()),
@@ -36,7 +36,7 @@ pub(crate) fn tasks(draft: &mut Draft<'_>, waiters: &mut WaitingTasks) {
                 }
                 Err(reason) => {
                     draft.record_wait_reason(|| format!("task {}: {reason}", task.id));
-                    draft.set_task_reason(&task.id, &reason);
+                    draft.set_task_error_message(&task.id, &reason);
                 }
             }
         }
@@ -50,11 +50,12 @@ fn allocate_attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment
         .map(|config| {
             let network =
                 store.network(&config.target).ok_or_else(|| format!("network {} not found", config.target))?;
-            let addresses = match (is_overlay(network), is_allocated(network)) {
+            let addresses = match (is_overlay(network), is_network_allocated(network)) {
                 (false, _) => Vec::new(),
                 (true, false) => return Err(format!("network {} has no subnet yet", network.spec.name)),
                 (true, true) => {
-                    let free = families(network).iter().map(|family| next_free_address(store, network, *family));
+                    let free =
+                        network_ip_families(network).iter().map(|family| next_free_address(store, network, *family));
                     free.collect::<Result<_, _>>()?
                 }
             };
@@ -63,16 +64,23 @@ fn allocate_attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment
                 addresses,
                 aliases: config.aliases.clone(),
                 network_name: network.spec.name.clone(),
-                unknown: Unknown::NONE,
+                unknown: UnknownFields::NONE,
             })
         })
         .collect()
 }
 
-fn mark_task_pending(draft: &mut Draft<'_>, task: &str, attachments: Vec<TaskAttachment>, endpoint: &ServiceEndpoint) {
+fn mark_task_pending(
+    draft: &mut DraftPlan<'_>,
+    task: &str,
+    attachments: Vec<TaskAttachment>,
+    endpoint: &ServiceEndpoint,
+) {
     for attachment in &attachments {
         for address in &attachment.addresses {
-            draft.edit_network(attachment.network.as_str(), |network| record_last_address(network, address.addr()));
+            draft.edit_network(attachment.network.as_str(), |network| {
+                record_last_allocated_address(network, address.addr())
+            });
         }
     }
     let now = draft.now;
@@ -87,7 +95,7 @@ fn mark_task_pending(draft: &mut Draft<'_>, task: &str, attachments: Vec<TaskAtt
 }
 
 /// Allocates each node's load balancer address on the ingress network and on every overlay that its containers use.
-pub(crate) fn nodes(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
+pub(crate) fn allocate_node_addresses(draft: &mut DraftPlan<'_>, ids: &BTreeSet<String>) {
     for id in ids {
         let Some(node) = draft.store.node(id).cloned() else { continue };
         // A node that is down may still use its addresses, so keep them.
@@ -103,10 +111,12 @@ pub(crate) fn nodes(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
         let mut attachments_ipv6 = kept(&node.attachments_ipv6);
         for network in wanted {
             let Some(object) = draft.store.network(network.as_str()).cloned() else { continue };
-            for family in families(&object) {
-                let held = if *family == Family::V4 { &mut attachments } else { &mut attachments_ipv6 };
+            for family in network_ip_families(&object) {
+                let held = if *family == IpFamily::V4 { &mut attachments } else { &mut attachments_ipv6 };
                 if !held.contains_key(&network) {
-                    held.extend(balancer_address(draft, id, &object, *family).map(|net| (network.clone(), net)));
+                    held.extend(
+                        allocate_balancer_address(draft, id, &object, *family).map(|net| (network.clone(), net)),
+                    );
                 }
             }
         }
@@ -119,10 +129,15 @@ pub(crate) fn nodes(draft: &mut Draft<'_>, ids: &BTreeSet<String>) {
     }
 }
 
-fn balancer_address(draft: &mut Draft<'_>, node: &str, network: &ClusterNetwork, family: Family) -> Option<IpNet> {
+fn allocate_balancer_address(
+    draft: &mut DraftPlan<'_>,
+    node: &str,
+    network: &ClusterNetwork,
+    family: IpFamily,
+) -> Option<IpNet> {
     match next_free_address(&draft.store, network, family) {
         Ok(address) => {
-            draft.edit_network(network.id.as_str(), |network| record_last_address(network, address.addr()));
+            draft.edit_network(network.id.as_str(), |network| record_last_allocated_address(network, address.addr()));
             Some(address)
         }
         Err(reason) => {
@@ -133,9 +148,9 @@ fn balancer_address(draft: &mut Draft<'_>, node: &str, network: &ClusterNetwork,
 }
 
 fn networks_of_node(store: &Store, node: &Node) -> BTreeSet<NetworkId> {
-    let mut networks: BTreeSet<NetworkId> = networks_in_use(store, node).into_iter().cloned().collect();
+    let mut networks: BTreeSet<NetworkId> = networks_used_by_node(store, node).into_iter().cloned().collect();
     networks.extend(store.ingress_network().map(|network| network.id.clone()));
-    let usable = |id: &NetworkId| store.network(id.as_str()).is_some_and(|n| is_overlay(n) && is_allocated(n));
+    let usable = |id: &NetworkId| store.network(id.as_str()).is_some_and(|n| is_overlay(n) && is_network_allocated(n));
     networks.retain(usable);
     networks
 }

@@ -1,7 +1,7 @@
-use super::{claim, next_free_address};
-use crate::command::{Object, Write};
-use crate::overlay::Family;
-use crate::testing::{TestCluster, spec};
+use super::{next_free_address, validate_static_address};
+use crate::overlay_network::IpFamily;
+use crate::store_command::{Object, Write};
+use crate::testing::{TestCluster, replicated_spec};
 use ipnet::IpNet;
 use skep_model::network::{IpamConfig, NetworkSpec};
 use skep_model::service::NetworkAttachmentConfig;
@@ -17,8 +17,8 @@ fn create(world: &mut TestCluster, name: &str, subnets: &[&str]) -> String {
     let ipam = subnets.iter().map(|text| open(Some(text.parse().unwrap()))).collect();
     let spec = NetworkSpec { name: name.into(), enable_ipv6: !subnets.is_empty(), ipam, ..NetworkSpec::default() };
     let (id, writes) = crate::edit::create_network(&world.store, spec, world.now, &mut world.ids).unwrap();
-    world.apply(writes).unwrap();
-    world.settle();
+    world.apply_writes(writes).unwrap();
+    world.plan_until_idle();
     id.0
 }
 
@@ -29,13 +29,13 @@ fn subnet(world: &TestCluster, id: &str) -> IpNet {
 fn give_site(world: &mut TestCluster, site: &str) {
     let mut node = (**world.store.node("n1").unwrap()).clone();
     node.description.subnets = [site.parse().unwrap()].into();
-    world.apply(vec![Write::put(Object::Node(node.into()))]).unwrap();
+    world.apply_writes(vec![Write::put(Object::Node(node.into()))]).unwrap();
 }
 
 #[test]
 fn overlays_keep_out_of_ranges_that_a_node_has() {
     let mut world = TestCluster::with_nodes(1);
-    world.work();
+    world.run_until_idle();
     give_site(&mut world, "10.0.0.0/16");
     let id = create(&mut world, "beside", &[]);
     assert_eq!(subnet(&world, &id).to_string(), "10.1.0.0/24");
@@ -48,17 +48,17 @@ fn overlays_keep_out_of_ranges_that_a_node_has() {
 #[test]
 fn addresses_of_two_ipv6_subnets_differ_in_their_last_four_bytes() {
     let mut world = TestCluster::with_nodes(1);
-    world.work();
+    world.run_until_idle();
     let id = create(&mut world, "two", &["fd01::/125", "fd02::/125"]);
-    let mut web = spec("web", 4);
+    let mut web = replicated_spec("web", 4);
     web.task.networks.push(NetworkAttachmentConfig { target: "two".into(), ..Default::default() });
-    world.create(web);
-    world.settle();
+    world.create_service(web);
+    world.plan_until_idle();
     let network = world.store.network(&id).unwrap();
-    let used = world.store.addresses(&id).unwrap();
+    let used = world.store.allocated_addresses(&id).unwrap();
     let taken = used.keys().find(|address| address.is_ipv6()).unwrap().to_string();
     let twin = taken.replace("fd01", "fd02").parse().unwrap();
-    assert_eq!(claim(&world.store, network, twin).unwrap_err(), "Address already in use");
-    let next = next_free_address(&world.store, network, Family::V6).map(|net| net.addr().to_string());
+    assert_eq!(validate_static_address(&world.store, network, twin).unwrap_err(), "Address already in use");
+    let next = next_free_address(&world.store, network, IpFamily::V6).map(|net| net.addr().to_string());
     assert!(next.is_err() || !used.keys().any(|other| other.to_string()[5..] == next.as_ref().unwrap()[5..]));
 }

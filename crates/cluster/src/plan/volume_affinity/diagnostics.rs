@@ -1,11 +1,11 @@
 //! Explains why a service's volumes cannot be used, and suggests a command for each remedy.
 
-use super::placement::records_of_slot;
-use super::takeover::second_writer_warning;
+use super::placement::volume_records_of_slot;
+use super::reuse_warnings::second_writer_warning;
 use crate::store::Store;
 use crate::volumes::{
-    CopyPresence, copy_presence, find_record_on, has_volume_affinity, is_current, is_stale, node_has_volume,
-    overlap_risk,
+    VolumeAvailability, concurrent_write_risk, find_volume_record_on_node, has_volume_affinity, is_volume_copy_stale,
+    node_has_current_copy, node_has_volume, volume_availability,
 };
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
@@ -20,53 +20,56 @@ const LISTED_MAX: usize = 5;
 
 /// Returns the lines of `service why` about volumes.
 pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<String> {
-    let mut lines: Vec<String> = overlap_risk(service).into_iter().collect();
+    let mut lines: Vec<String> = concurrent_write_risk(service).into_iter().collect();
     if !has_volume_affinity(service) {
         return lines;
     }
-    if let Some(task) = store.tasks_of_service(service.id.as_str()).find(|task| task.is_wanted()) {
-        let records = records_of_slot(store, service, task);
+    if let Some(task) = store.tasks_of_service(service.id.as_str()).find(|task| task.is_active()) {
+        let records = volume_records_of_slot(store, service, task);
         lines.extend(records.iter().filter_map(|record| second_writer_warning(store, service, task, record)));
     }
     let tasks = store.tasks_of_service(service.id.as_str());
-    let waiting = tasks.filter(|task| task.is_wanted() && task.status.state < TaskState::Assigned);
-    let awaited = waiting.flat_map(|task| records_of_slot(store, service, task));
+    let waiting = tasks.filter(|task| task.is_active() && task.status.state < TaskState::Assigned);
+    let awaited = waiting.flat_map(|task| volume_records_of_slot(store, service, task));
     let records: BTreeMap<_, Arc<Volume>> =
         awaited.map(|record| ((record.name.clone(), record.id.clone()), record)).collect();
-    let troubled = records.values().map(|record| suggested_commands(store, record)).filter(|ways| !ways.is_empty());
+    let troubled =
+        records.values().map(|record| suggest_recovery_commands(store, record)).filter(|ways| !ways.is_empty());
     lines.extend(troubled.take(LISTED_MAX).flatten());
     lines
 }
 
-fn suggested_commands(store: &Store, record: &Volume) -> Vec<String> {
+fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
     let name = &record.name;
     let host = &record.hostname;
-    let first = match copy_presence(store, record) {
-        CopyPresence::NotCreated | CopyPresence::Present | CopyPresence::Unmarking => return Vec::new(),
-        CopyPresence::NodeDown => {
+    let first = match volume_availability(store, record) {
+        VolumeAvailability::NotCreated | VolumeAvailability::Present | VolumeAvailability::Unmarking => {
+            return Vec::new();
+        }
+        VolumeAvailability::NodeDown => {
             format!("volume {name} is on node {host}, which is down: start that node to keep all data")
         }
-        CopyPresence::NodeRemoved => format!(
+        VolumeAvailability::NodeRemoved => format!(
             "volume {name} is on node {host}, which is not in the swarm: to keep all data, let that machine join \
              again (skep swarm leave --force, then skep swarm join)"
         ),
-        CopyPresence::Missing => {
+        VolumeAvailability::Missing => {
             format!(
                 "volume {name} is gone from node {host}: it was removed there, the disk was replaced, or it was moved after the backup from which the swarm was restored"
             )
         }
-        CopyPresence::Superseded => format!(
+        VolumeAvailability::Superseded => format!(
             "volume {name} on node {host} was replaced by another copy after the swarm's backup was made: choose the \
              newer copy, once its node is in the swarm"
         ),
     };
-    let is_ambiguous = store.volumes_named(name).filter(|other| other.is_binding).count() > 1;
+    let is_ambiguous = store.volumes_by_name(name).filter(|other| other.is_binding).count() > 1;
     let from = if is_ambiguous { format!(" --from {host}") } else { String::new() };
     let mut lines = vec![first];
-    let others = store.nodes().filter(|node| has_alternative_copy(store, record, node));
+    let others = store.nodes().filter(|node| has_alternative_volume_copy(store, record, node));
     lines.extend(others.take(LISTED_MAX).map(|node| {
         let other = &node.description.hostname;
-        let copy = describe_copy(store, node, name);
+        let copy = describe_volume_copy(store, node, name);
         format!("to go on with the copy on node {other} ({copy}): skep volume use{from} {name} {other}")
     }));
     lines.push(format!("to go on from a backup: skep volume restore --node NODE{from} {name} FILE"));
@@ -75,16 +78,16 @@ fn suggested_commands(store: &Store, record: &Volume) -> Vec<String> {
 }
 
 /// Whether `node` has a copy of the volume that could replace the copy that services use now.
-fn has_alternative_copy(store: &Store, record: &Volume, node: &Node) -> bool {
-    let is_of_another = |other: &Arc<Volume>| other.id != record.id && is_current(other, node);
+fn has_alternative_volume_copy(store: &Store, record: &Volume, node: &Node) -> bool {
+    let is_of_another = |other: &Arc<Volume>| other.id != record.id && node_has_current_copy(other, node);
     node.status.state != NodeState::Down
         && node_has_volume(node, &record.name)
-        && !find_record_on(store, node, &record.name).is_some_and(is_of_another)
+        && !find_volume_record_on_node(store, node, &record.name).is_some_and(is_of_another)
 }
 
-fn describe_copy(store: &Store, node: &Node, name: &str) -> String {
+fn describe_volume_copy(store: &Store, node: &Node, name: &str) -> String {
     let mut facts = Vec::new();
-    if is_stale(store, node, name) {
+    if is_volume_copy_stale(store, node, name) {
         facts.push("stale".to_owned());
     }
     match node.copies.get(name) {

@@ -1,21 +1,24 @@
 //! Volume affinity: keeps each slot on the node that has its volumes.
 //!
-//! [`record`] keeps the swarm's records of volumes up to date, [`placement`] finds the node on which a task may run by
-//! those records, and [`relocate`] moves volumes away from a node that their tasks must leave.
+//! [`volume_records`] keeps the swarm's records of volumes up to date, [`placement`] finds the node on which a task may run by
+//! those records, and [`relocate_volumes`] moves volumes away from a node that their tasks must leave.
 
 mod diagnostics;
 mod placement;
-mod record;
-mod relocate;
-mod takeover;
+mod reuse_warnings;
+mod volume_moves;
+mod volume_records;
 
 pub(super) use diagnostics::explain_volume_problems;
-pub(super) use placement::{VolumePlacement, must_avoid_node, volume_placement};
-pub use record::adopt_volumes;
-pub(super) use record::{
-    claim, of_service, preferred_slots, reattach_records, update_node_records, uses_superseded_copy,
+pub(super) use placement::{VolumePlacement, decide_volume_placement, must_new_volume_avoid_node};
+pub use reuse_warnings::volume_reuse_warnings;
+pub use volume_moves::drain_blocked_reason;
+pub(crate) use volume_moves::manual_move_rejection_reason;
+pub(super) use volume_moves::{
+    RelocationOutcome, move_volumes_for_constraints, reconcile_volume_moves, relocate_volumes,
 };
-pub use relocate::drain_obstacle;
-pub(crate) use relocate::refusal;
-pub(super) use relocate::{RelocationOutcome, reconcile_moves, relocate, relocate_for_constraint};
-pub use takeover::takeover_warnings;
+pub use volume_records::create_missing_volume_records;
+pub(super) use volume_records::{
+    claim_task_volumes, preferred_scale_up_slots, record_service_volumes, relink_volumes_of_rejoined_nodes,
+    update_volume_records_of_nodes, uses_superseded_volume_copy,
+};

@@ -1,12 +1,13 @@
 //! Decides which volumes belong to a slot, and thus on which node its task may run.
 
-use crate::labels::STACK_LABEL;
-use crate::plan::constraint;
-use crate::plan::fit::{name, names};
+use crate::plan::node_fit::{format_node_names, node_display_name};
+use crate::plan::placement_constraint;
+use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
 use crate::volumes::{
-    CopyPresence, copy_presence, find_record_on, has_incoming_move, has_volume_affinity, is_current, is_shared,
-    is_stale, is_used_by, live_users, node_has_volume,
+    VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_move, has_volume_affinity,
+    is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy, node_has_volume, slots_mounting_volume,
+    volume_availability,
 };
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -14,7 +15,7 @@ use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode};
 use skep_model::task::Task;
 use skep_model::volume::Volume;
-use skep_model::volume_mounts::SlotMounts;
+use skep_model::volume_mounts::SlotVolumeMounts;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,16 +36,16 @@ pub(crate) enum VolumePlacement {
     Unavailable(String),
 }
 
-pub(crate) fn volume_placement(store: &Store, service: &Service, task: &Task) -> VolumePlacement {
-    let records = records_of_slot(store, service, task);
-    if let Some(reason) = records.iter().find_map(|record| unavailable_reason(store, record)) {
+pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &Task) -> VolumePlacement {
+    let records = volume_records_of_slot(store, service, task);
+    if let Some(reason) = records.iter().find_map(|record| volume_unavailable_reason(store, record)) {
         return VolumePlacement::Unavailable(reason);
     }
     let placed: Vec<(&Arc<Volume>, &Arc<Node>)> =
         records.iter().filter_map(|record| Some((record, store.node(record.node.as_str())?))).collect();
-    let all_names = SlotMounts::of_task(task).names();
-    let unusable = |node: &Node| all_names.iter().find(|name| must_avoid_node(store, node, name));
-    let found = match choose_gather_node(store, service, task, &placed) {
+    let all_names = SlotVolumeMounts::for_task(task).volume_names();
+    let unusable = |node: &Node| all_names.iter().find(|name| must_new_volume_avoid_node(store, node, name));
+    let found = match choose_node_for_split_volumes(store, service, task, &placed) {
         Some(found) => Some(found),
         None => match find_unrecorded_volumes(store, service, task, &|node| unusable(node).is_none()) {
             Ok(found) => found,
@@ -57,11 +58,11 @@ pub(crate) fn volume_placement(store: &Store, service: &Service, task: &Task) ->
     };
     if let Some((_, from)) = placed.iter().find(|(_, other)| other.id != node.id) {
         let there = || placed.iter().filter(|(_, other)| other.id == from.id).map(|(record, _)| record);
-        let may_move = there().all(|record| belongs_to_stack(store, record, service));
+        let may_move = there().all(|record| is_used_only_within_stack(store, record, service));
         let volumes = there().map(|record| record.name.clone()).collect();
         return VolumePlacement::Split { from: Arc::clone(from), volumes, to: node, may_move };
     }
-    if !constraint::matches(&task.spec.placement, &node) {
+    if !placement_constraint::node_satisfies_placement(&task.spec.placement, &node) {
         return VolumePlacement::Excluded {
             node,
             volumes: placed.iter().map(|(record, _)| record.name.clone()).collect(),
@@ -70,7 +71,7 @@ pub(crate) fn volume_placement(store: &Store, service: &Service, task: &Task) ->
     match unusable(&node) {
         None => VolumePlacement::At { node, name: volume },
         Some(old) => {
-            let host = name(&node);
+            let host = node_display_name(&node);
             VolumePlacement::Unavailable(format!(
                 "volume {volume} is on node {host}, which has an old copy of volume {old}: remove that copy there, or \
                  keep it with skep volume use {old} {host}"
@@ -81,40 +82,44 @@ pub(crate) fn volume_placement(store: &Store, service: &Service, task: &Task) ->
 
 /// Whether a task that needs a new, empty volume `name` must not run on `node`. This is so if the node has an outdated
 /// volume of that name, or if the new volume would take the place of one that other tasks are waiting for.
-pub(crate) fn must_avoid_node(store: &Store, node: &Node, name: &str) -> bool {
+pub(crate) fn must_new_volume_avoid_node(store: &Store, node: &Node, name: &str) -> bool {
     let is_lost = |record: &Arc<Volume>| {
-        record.is_binding && matches!(copy_presence(store, record), CopyPresence::Missing | CopyPresence::Superseded)
+        record.is_binding
+            && matches!(
+                volume_availability(store, record),
+                VolumeAvailability::Missing | VolumeAvailability::Superseded
+            )
     };
-    match find_record_on(store, node, name) {
+    match find_volume_record_on_node(store, node, name) {
         Some(record) if is_lost(record) => true,
-        Some(record) if is_current(record, node) => false,
+        Some(record) if node_has_current_copy(record, node) => false,
         // A node before level 0.4 cannot tell an abandoned copy from a new one.
         _ if node_has_volume(node, name) && !node.copies.contains_key(name) => {
-            store.volumes_named(name).any(|record| record.node.is_empty())
+            store.volumes_by_name(name).any(|record| record.node.is_empty())
         }
-        _ => is_stale(store, node, name),
+        _ => is_volume_copy_stale(store, node, name),
     }
 }
 
-fn unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
+fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
     let name = &record.name;
     let host = &record.hostname;
-    match copy_presence(store, record) {
-        CopyPresence::NotCreated | CopyPresence::Present => None,
-        CopyPresence::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),
-        CopyPresence::NodeRemoved => {
+    match volume_availability(store, record) {
+        VolumeAvailability::NotCreated | VolumeAvailability::Present => None,
+        VolumeAvailability::NodeDown => Some(format!("volume {name} is on node {host}, which is down")),
+        VolumeAvailability::NodeRemoved => {
             Some(format!("volume {name} is on node {host}, which is not in the swarm: see skep service why"))
         }
-        CopyPresence::Missing => Some(format!("volume {name} is gone from node {host}: see skep service why")),
-        CopyPresence::Unmarking => Some(format!("volume {name} is being made current on node {host}")),
-        CopyPresence::Superseded => Some(format!("volume {name} on node {host} is stale: see skep service why")),
+        VolumeAvailability::Missing => Some(format!("volume {name} is gone from node {host}: see skep service why")),
+        VolumeAvailability::Unmarking => Some(format!("volume {name} is being made current on node {host}")),
+        VolumeAvailability::Superseded => Some(format!("volume {name} on node {host} is stale: see skep service why")),
     }
 }
 
 /// For a task whose volumes are on several nodes, chooses the node to move them all to, and returns it with the name of
 /// a volume that is there. Prefers a node that the constraints allow, then a node with volumes that must not be moved,
 /// then the node with the most data.
-fn choose_gather_node(
+fn choose_node_for_split_volumes(
     store: &Store,
     service: &Service,
     task: &Task,
@@ -123,9 +128,9 @@ fn choose_gather_node(
     let weight = |(record, node): &&(&Arc<Volume>, &Arc<Node>)| {
         let is_pinned = |(user, _): (&Arc<Service>, u64)| !user.spec.task.placement.constraints.is_empty();
         (
-            constraint::matches(&task.spec.placement, node),
-            !belongs_to_stack(store, record, service),
-            live_users(store, record).any(is_pinned),
+            placement_constraint::node_satisfies_placement(&task.spec.placement, node),
+            !is_used_only_within_stack(store, record, service),
+            slots_mounting_volume(store, record).any(is_pinned),
             record.size_bytes,
             Reverse(record.name.clone()),
         )
@@ -137,11 +142,11 @@ fn choose_gather_node(
 
 /// Lists the swarm's records of the volumes that a task must use. These are the volumes that earlier tasks of its slot
 /// used, or else existing volumes of the same names that the task takes over or shares.
-pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> Vec<Arc<Volume>> {
+pub(crate) fn volume_records_of_slot(store: &Store, service: &Service, task: &Task) -> Vec<Arc<Volume>> {
     let mut records = Vec::new();
     let mut unclaimed = Vec::new();
-    for name in SlotMounts::of_task(task).names() {
-        match claimed_record(store, &name, &task.service_name, task.slot) {
+    for name in SlotVolumeMounts::for_task(task).volume_names() {
+        match find_volume_used_by_slot(store, &name, &task.service_name, task.slot) {
             Some(record) => records.push(Arc::clone(record)),
             None => unclaimed.push(name),
         }
@@ -150,7 +155,7 @@ pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> 
     for name in unclaimed {
         let beside = |other: &&Arc<Volume>| !other.node.is_empty() && records.iter().any(|own| own.node == other.node);
         let found = store
-            .volumes_named(&name)
+            .volumes_by_name(&name)
             .find(beside)
             .or_else(|| find_adoptable_volume(store, service, task, &name, has_own));
         records.extend(found.cloned());
@@ -160,9 +165,15 @@ pub(crate) fn records_of_slot(store: &Store, service: &Service, task: &Task) -> 
 
 /// Finds the swarm's record of the volume `name` that a service's slot has used. If the volume is currently
 /// unavailable, the record is returned only if tasks must wait for the volume (`is_binding`).
-pub(super) fn claimed_record<'a>(store: &'a Store, name: &str, service: &str, slot: u64) -> Option<&'a Arc<Volume>> {
-    let counts = |record: &Volume| record.is_binding || copy_presence(store, record) == CopyPresence::Present;
-    store.volumes_named(name).find(|record| is_used_by(record, service, slot) && counts(record))
+pub(super) fn find_volume_used_by_slot<'a>(
+    store: &'a Store,
+    name: &str,
+    service: &str,
+    slot: u64,
+) -> Option<&'a Arc<Volume>> {
+    let counts =
+        |record: &Volume| record.is_binding || volume_availability(store, record) == VolumeAvailability::Present;
+    store.volumes_by_name(name).find(|record| is_volume_used_by_slot(record, service, slot) && counts(record))
 }
 
 /// Finds an existing volume `name` that a task can take over or share when its slot mounts that name for the first
@@ -178,59 +189,64 @@ fn find_adoptable_volume<'a>(
     has_own: bool,
 ) -> Option<&'a Arc<Volume>> {
     let is_allowed = |record: &Volume| {
-        store.node(record.node.as_str()).is_some_and(|node| constraint::matches(&task.spec.placement, node))
+        store
+            .node(record.node.as_str())
+            .is_some_and(|node| placement_constraint::node_satisfies_placement(&task.spec.placement, node))
     };
     let is_candidate = |record: &&Arc<Volume>| {
         // If all replicas use the same volume name, each gets its own volume.
         if !record.is_binding
-            || (record.users.contains_key(&service.spec.name) && !is_for_all_replicas(store, record, service))
+            || (record.users.contains_key(&service.spec.name) && !should_replicas_share_volume(store, record, service))
         {
             return false;
         }
-        let is_orphan = !live_users(store, record).any(|(user, _)| has_volume_affinity(user));
+        let is_orphan = !slots_mounting_volume(store, record).any(|(user, _)| has_volume_affinity(user));
         let is_unconstrained = task.spec.placement.constraints.is_empty();
         is_orphan
-            || (!has_own && (is_unconstrained || is_allowed(record) || can_move_with_service(store, record, service)))
+            || (!has_own
+                && (is_unconstrained || is_allowed(record) || can_move_volume_for_service(store, record, service)))
     };
     let is_single = matches!(service.spec.mode, ServiceMode::Replicated { replicas: 0 | 1 });
     let rank = |record: &&Arc<Volume>| {
         let has_same_slot = record.users.values().any(|slots| slots.contains(&task.slot));
         let is_excluded = store.node(record.node.as_str()).is_some() && !is_allowed(record);
-        (!is_excluded, !is_single && has_same_slot, last_use(record), has_same_slot)
+        (!is_excluded, !is_single && has_same_slot, last_use_sort_key(record), has_same_slot)
     };
-    store.volumes_named(name).filter(is_candidate).max_by_key(rank)
+    store.volumes_by_name(name).filter(is_candidate).max_by_key(rank)
 }
 
 /// Whether all replicas of `service` should mount the single volume `record`, which another service of the stack also
 /// uses, instead of each getting its own. This requires that the replicas may run on the same node, and either only
 /// read the volume or may all write to it.
-fn is_for_all_replicas(store: &Store, record: &Volume, service: &Service) -> bool {
-    let is_safe =
-        is_shared(&service.spec) || !SlotMounts::of_service(service, 1).written_names().contains(&record.name);
+fn should_replicas_share_volume(store: &Store, record: &Volume, service: &Service) -> bool {
+    let is_safe = allows_concurrent_writers(&service.spec)
+        || !SlotVolumeMounts::for_service_slot(service, 1).writable_volume_names().contains(&record.name);
     is_safe
         && service.spec.task.placement.max_replicas_per_node == 0
-        && belongs_to_stack(store, record, service)
-        && live_users(store, record).any(|(user, _)| user.id != service.id)
+        && is_used_only_within_stack(store, record, service)
+        && slots_mounting_volume(store, record).any(|(user, _)| user.id != service.id)
 }
 
 /// Returns a sort key for a record's last use. Volumes in use sort last.
-pub(super) fn last_use(record: &Volume) -> Timestamp {
+pub(super) fn last_use_sort_key(record: &Volume) -> Timestamp {
     if record.idle_since.is_set() { record.idle_since } else { Timestamp(i64::MAX) }
 }
 
 /// Whether a volume used within `service`'s stack can be moved to a node that suits both `service` and the services
 /// that already use the volume.
-fn can_move_with_service(store: &Store, record: &Volume, service: &Service) -> bool {
-    let allows = |user: &Service, node: &Node| constraint::matches(&user.spec.task.placement, node);
-    let suits_all =
-        |node: &Arc<Node>| allows(service, node) && live_users(store, record).all(|(user, _)| allows(user, node));
-    belongs_to_stack(store, record, service) && store.nodes().any(suits_all)
+fn can_move_volume_for_service(store: &Store, record: &Volume, service: &Service) -> bool {
+    let allows =
+        |user: &Service, node: &Node| placement_constraint::node_satisfies_placement(&user.spec.task.placement, node);
+    let suits_all = |node: &Arc<Node>| {
+        allows(service, node) && slots_mounting_volume(store, record).all(|(user, _)| allows(user, node))
+    };
+    is_used_only_within_stack(store, record, service) && store.nodes().any(suits_all)
 }
 
 /// Whether only `service` and other services of its stack use the volume, so that moving it affects no others.
-fn belongs_to_stack(store: &Store, record: &Volume, service: &Service) -> bool {
+fn is_used_only_within_stack(store: &Store, record: &Volume, service: &Service) -> bool {
     let stack = service.spec.labels.get(STACK_LABEL);
-    live_users(store, record)
+    slots_mounting_volume(store, record)
         .all(|(user, _)| user.id == service.id || (stack.is_some() && user.spec.labels.get(STACK_LABEL) == stack))
 }
 
@@ -245,26 +261,27 @@ fn find_unrecorded_volumes(
     task: &Task,
     is_usable: &dyn Fn(&Node) -> bool,
 ) -> Result<Option<(Arc<Node>, String)>, String> {
-    let mounts = SlotMounts::of_task(task);
-    let all_names = mounts.names();
+    let mounts = SlotVolumeMounts::for_task(task);
+    let all_names = mounts.volume_names();
     let free_on = |node: &Node| -> Vec<&String> {
         let is_taken = |name: &str| {
-            find_record_on(store, node, name).is_some_and(|record| record.is_binding && is_current(record, node))
+            find_volume_record_on_node(store, node, name)
+                .is_some_and(|record| record.is_binding && node_has_current_copy(record, node))
         };
         all_names.iter().filter(|name| node_has_volume(node, name) && !is_taken(name)).collect()
     };
     let is_holder = |node: &&Arc<Node>| {
         !free_on(node).is_empty()
-            && constraint::matches(&task.spec.placement, node)
+            && placement_constraint::node_satisfies_placement(&task.spec.placement, node)
             && is_usable(node)
             && !has_incoming_move(store, node, &all_names)
     };
     let holders: Vec<&Arc<Node>> = store.nodes().filter(is_holder).collect();
     let has_content = |node: &Node, name: &str| node.copies.get(name).is_none_or(|copy| copy.has_content);
     let is_of_sibling = |record: &Arc<Volume>| !record.node.is_empty() && record.users.contains_key(&service.spec.name);
-    let is_further_replica = all_names.iter().any(|name| store.volumes_named(name).any(is_of_sibling));
+    let is_further_replica = all_names.iter().any(|name| store.volumes_by_name(name).any(is_of_sibling));
     if matches!(service.spec.mode, ServiceMode::Replicated { replicas: 1 }) && !is_further_replica {
-        for volume in mounts.written_names() {
+        for volume in mounts.writable_volume_names() {
             let filled = || {
                 holders
                     .iter()
@@ -272,7 +289,7 @@ fn find_unrecorded_volumes(
                     .filter(|node| node_has_volume(node, &volume) && has_content(node, &volume))
             };
             if filled().count() > 1 {
-                let nodes = names(filled());
+                let nodes = format_node_names(filled());
                 return Err(format!(
                     "volume {volume} has data on the nodes {nodes}: choose with skep volume use {volume} NODE"
                 ));

@@ -1,18 +1,18 @@
 //! Converts a service's `build` section.
 
 use super::mounts;
-use crate::canonical::is_remote_context;
-use crate::convert::{service, string_list};
+use crate::convert::{list_to_strings, service};
 use crate::error::Result;
+use crate::long_syntax::is_remote_context;
 use crate::project::Project;
-use crate::tree::Node;
 use crate::units;
+use crate::yaml_tree::Node;
 use serde_json::Value as Json;
 use std::path::Path;
 
 /// The settings for building one image.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Build {
+pub struct BuildSpec {
     /// The build context: a directory, or a URL that the daemon fetches.
     pub context: String,
     pub is_remote: bool,
@@ -52,16 +52,16 @@ pub struct Build {
 ///
 /// # Errors
 /// A value has the wrong type or is unsupported by the builder.
-pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<Option<Build>> {
+pub(super) fn convert_build_section(project: &Project, service: &Node, image: &str) -> Result<Option<BuildSpec>> {
     let Some(node) = service.get("build") else { return Ok(None) };
-    let given = node.text_of("context");
+    let given = node.get_string_or_empty("context");
     let context = if given.is_empty() { project.directory().to_string_lossy().into_owned() } else { given };
     let inline = node.get("dockerfile_inline").and_then(Node::as_text);
-    let dockerfile = node.text_of("dockerfile");
+    let dockerfile = node.get_string_or_empty("dockerfile");
     if inline.is_some() && !dockerfile.is_empty() {
-        return Err(node.error_here("can't use both dockerfile and dockerfile_inline"));
+        return Err(node.error_at_node("can't use both dockerfile and dockerfile_inline"));
     }
-    let platforms = string_list(node.get("platforms"));
+    let platforms = list_to_strings(node.get("platforms"));
     let remote = is_remote_context(&context);
     // A relative Dockerfile path is relative to the context.
     let dockerfile = if dockerfile.is_empty() || remote {
@@ -69,32 +69,32 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
     } else {
         Path::new(&context).join(&dockerfile).to_string_lossy().into_owned()
     };
-    let (named_contexts, from_services) = named_contexts(node);
+    let (named_contexts, from_services) = split_additional_contexts(node);
     let mut tags = vec![image.to_owned()];
-    tags.extend(string_list(node.get("tags")));
-    Ok(Some(Build {
+    tags.extend(list_to_strings(node.get("tags")));
+    Ok(Some(BuildSpec {
         context,
         is_remote: remote,
         dockerfile,
         inline,
-        arguments: key_value_args(project, node.get("args")),
+        arguments: mapping_to_key_value_args(project, node.get("args")),
         named_contexts,
         from_services,
-        labels: key_value_args(project, node.get("labels")),
+        labels: mapping_to_key_value_args(project, node.get("labels")),
         tags,
-        target: node.text_of("target"),
-        network: node.text_of("network"),
-        extra_hosts: string_list(node.get("extra_hosts")),
-        no_cache: node.flag("no_cache")?,
-        pull: node.flag("pull")?,
-        shm_bytes: node.get("shm_size").map(units::bytes).transpose()?,
-        platform: if platforms.is_empty() { service.text_of("platform") } else { platforms.join(",") },
+        target: node.get_string_or_empty("target"),
+        network: node.get_string_or_empty("network"),
+        extra_hosts: list_to_strings(node.get("extra_hosts")),
+        no_cache: node.get_bool_or_false("no_cache")?,
+        pull: node.get_bool_or_false("pull")?,
+        shm_bytes: node.get("shm_size").map(units::parse_byte_size).transpose()?,
+        platform: if platforms.is_empty() { service.get_string_or_empty("platform") } else { platforms.join(",") },
         secrets: secret_args(project, node)?,
         ssh: ssh_args(node),
-        ulimits: ulimits(node)?,
-        cache_from: string_list(node.get("cache_from")),
-        cache_to: string_list(node.get("cache_to")),
-        no_cache_filter: string_list(node.get("no_cache_filter")),
+        ulimits: convert_ulimits(node)?,
+        cache_from: list_to_strings(node.get("cache_from")),
+        cache_to: list_to_strings(node.get("cache_to")),
+        no_cache_filter: list_to_strings(node.get("no_cache_filter")),
     }))
 }
 
@@ -104,16 +104,16 @@ pub(super) fn convert(project: &Project, service: &Node, image: &str) -> Result<
 /// A secret is undefined, or comes from neither a file nor an environment variable.
 fn secret_args(project: &Project, build: &Node) -> Result<Vec<String>> {
     let mut all = Vec::new();
-    for reference in build.get("secrets").map_or(&[][..], Node::items) {
+    for reference in build.get("secrets").map_or(&[][..], Node::list_items) {
         let (source, Some(defined)) = mounts::find_definition(project, "secrets", reference)? else { continue };
-        let target = reference.text_of("target");
+        let target = reference.get_string_or_empty("target");
         let id = if target.is_empty() { &source } else { &target };
-        let file = defined.text_of("file");
-        let variable = defined.text_of("environment");
+        let file = defined.get_string_or_empty("file");
+        let variable = defined.get_string_or_empty("environment");
         all.push(match (file.as_str(), variable.as_str()) {
             ("", "") => {
                 let message = format!("build.secrets: {source} needs a file or an environment variable");
-                return Err(reference.error_here(&message));
+                return Err(reference.error_at_node(&message));
             }
             ("", variable) => format!("id={id},env={variable}"),
             (file, _) => format!("id={id},src={file}"),
@@ -131,15 +131,15 @@ fn ssh_args(build: &Node) -> Vec<String> {
     build.get("ssh").into_iter().flat_map(Node::entries).map(one).collect()
 }
 
-fn ulimits(build: &Node) -> Result<Vec<String>> {
+fn convert_ulimits(build: &Node) -> Result<Vec<String>> {
     let one =
         |limit: &Json| format!("{}={}:{}", limit["Name"].as_str().unwrap_or_default(), limit["Soft"], limit["Hard"]);
-    Ok(service::ulimits(build)?.iter().map(one).collect())
+    Ok(service::convert_ulimits(build)?.iter().map(one).collect())
 }
 
 /// Splits `additional_contexts` into two lists: the contexts that name a directory, URL or image, and those that refer
 /// to another service's image.
-fn named_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
+fn split_additional_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
     let mut named = Vec::new();
     let mut from_services = Vec::new();
     for (name, value) in node.get("additional_contexts").into_iter().flat_map(Node::entries) {
@@ -153,8 +153,8 @@ fn named_contexts(node: &Node) -> (Vec<String>, Vec<(String, String)>) {
 }
 
 /// Converts a mapping to `KEY=value` strings. A bare key takes its value from the project's environment.
-pub(super) fn key_value_args(project: &Project, node: Option<&Node>) -> Vec<String> {
-    let line = |(name, value): (&String, &Node)| match value.as_text().or_else(|| project.variable(name).cloned()) {
+pub(super) fn mapping_to_key_value_args(project: &Project, node: Option<&Node>) -> Vec<String> {
+    let line = |(name, value): (&String, &Node)| match value.as_text().or_else(|| project.env_variable(name).cloned()) {
         Some(text) => format!("{name}={text}"),
         None => name.clone(),
     };

@@ -1,15 +1,15 @@
 //! Builds the body of `/containers/create` for a service.
 
-use super::{files, host, mounts, networks, parse_seconds};
-use crate::convert::service::environment;
+use super::{host_config, mounts, networks, parse_seconds, secrets_and_configs};
+use crate::convert::service::sorted_env_vars;
 use crate::convert::set_if_some;
-use crate::convert::{string_list, texts};
+use crate::convert::{list_to_strings, mapping_to_string_map};
 use crate::error::Result;
-use crate::files::Files;
+use crate::file_reader::FileReader;
 use crate::project::Project;
 use crate::short_syntax::parse_port_range;
-use crate::tree::Node;
 use crate::units;
+use crate::yaml_tree::Node;
 use serde_json::{Map, Value as Json, json};
 use std::fmt;
 
@@ -20,7 +20,7 @@ const MODE_DEFAULT: u32 = 0o444;
 
 /// A file to put into a container before it starts.
 #[derive(Clone, PartialEq, Eq)]
-pub struct PlacedFile {
+pub struct FileToCopy {
     /// Absolute path in the container.
     pub path: String,
     pub user: u64,
@@ -30,7 +30,7 @@ pub struct PlacedFile {
 }
 
 /// Formats the file without its content, which may be a secret.
-impl fmt::Debug for PlacedFile {
+impl fmt::Debug for FileToCopy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PlacedFile").field("path", &self.path).finish_non_exhaustive()
     }
@@ -40,37 +40,37 @@ impl fmt::Debug for PlacedFile {
 ///
 /// # Errors
 /// A value is invalid, or a file cannot be read.
-pub(super) fn create_body(
+pub(super) fn build_create_body(
     project: &Project,
     key: &str,
     node: &Node,
     image: &str,
     health: Option<Json>,
-    files: &dyn Files,
+    files: &dyn FileReader,
 ) -> Result<Json> {
     let (network_mode, endpoints) = networks::convert_endpoints(project, key, node)?;
-    let ports = host::port_bindings(node)?;
-    let mounts = mounts::convert(project, node)?;
+    let ports = host_config::convert_port_bindings(node)?;
+    let mounts = mounts::convert_service_mounts(project, node)?;
     let mut exposed: Map<String, Json> = ports.keys().map(|port| (port.clone(), json!({}))).collect();
     exposed.extend(exposed_ports(node)?);
     let mut body = json!({
         "Image": image,
-        "Hostname": node.text_of("hostname"),
-        "Domainname": node.text_of("domainname"),
-        "User": node.text_of("user"),
-        "WorkingDir": node.text_of("working_dir"),
+        "Hostname": node.get_string_or_empty("hostname"),
+        "Domainname": node.get_string_or_empty("domainname"),
+        "User": node.get_string_or_empty("user"),
+        "WorkingDir": node.get_string_or_empty("working_dir"),
         "Env": environment_list(node),
-        "Labels": texts(node.get("labels")),
-        "Tty": node.flag("tty")?,
-        "OpenStdin": node.flag("stdin_open")?,
-        "StopSignal": node.text_of("stop_signal"),
+        "Labels": mapping_to_string_map(node.get("labels")),
+        "Tty": node.get_bool_or_false("tty")?,
+        "OpenStdin": node.get_bool_or_false("stdin_open")?,
+        "StopSignal": node.get_string_or_empty("stop_signal"),
         "ExposedPorts": exposed,
-        "HostConfig": host::host_config(node, network_mode, ports, mounts, project.directory(), files)?,
+        "HostConfig": host_config::build_host_config(node, network_mode, ports, mounts, project.directory(), files)?,
         "NetworkingConfig": {"EndpointsConfig": endpoints},
     });
     // An empty list resets the image's value.
     for (name, field) in [("command", "Cmd"), ("entrypoint", "Entrypoint")] {
-        set_if_some(&mut body, field, node.get(name).map(|words| string_list(Some(words)).into()));
+        set_if_some(&mut body, field, node.get(name).map(|words| list_to_strings(Some(words)).into()));
     }
     set_if_some(&mut body, "Healthcheck", health);
     set_if_some(
@@ -85,7 +85,7 @@ pub(super) fn create_body(
 
 /// Returns the service's environment, dropping names that have no value.
 fn environment_list(node: &Node) -> Vec<String> {
-    environment(node).into_iter().filter(|line| line.contains('=')).collect()
+    sorted_env_vars(node).into_iter().filter(|line| line.contains('=')).collect()
 }
 
 /// Converts `expose` to the API's `ExposedPorts`, expanding ranges.
@@ -95,15 +95,15 @@ fn environment_list(node: &Node) -> Vec<String> {
 fn exposed_ports(node: &Node) -> Result<Map<String, Json>> {
     let mut all = Map::new();
     let mut count = 0;
-    for item in node.get("expose").map_or(&[][..], Node::items) {
+    for item in node.get("expose").map_or(&[][..], Node::list_items) {
         let text = item.as_text().unwrap_or_default();
         let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
         let (first, last) = parse_port_range(ports).ok_or_else(|| {
-            item.error_here(&format!("expose: \"{text}\" is not a port: type 8000, 8000/udp or 8000-8010"))
+            item.error_at_node(&format!("expose: \"{text}\" is not a port: type 8000, 8000/udp or 8000-8010"))
         })?;
         count += last - first;
         if count > EXPOSED_MAX {
-            return Err(item.error_here(&format!("expose: more than {EXPOSED_MAX} ports")));
+            return Err(item.error_at_node(&format!("expose: more than {EXPOSED_MAX} ports")));
         }
         all.extend((first..=last).map(|port| (format!("{port}/{protocol}"), json!({}))));
     }
@@ -115,20 +115,24 @@ fn exposed_ports(node: &Node) -> Result<Map<String, Json>> {
 ///
 /// # Errors
 /// A secret or config is undefined or has no content, or its UID or GID is not numeric.
-pub(super) fn files_to_copy(project: &Project, node: &Node) -> Result<Vec<PlacedFile>> {
+pub(super) fn secrets_and_configs_to_copy(project: &Project, node: &Node) -> Result<Vec<FileToCopy>> {
     let mut placed = Vec::new();
     for section in ["secrets", "configs"] {
-        for reference in node.get(section).map_or(&[][..], Node::items) {
+        for reference in node.get(section).map_or(&[][..], Node::list_items) {
             let (source, Some(defined)) = mounts::find_definition(project, section, reference)? else { continue };
-            if !defined.text_of("file").is_empty() || defined.flag("external")? {
+            if !defined.get_string_or_empty("file").is_empty() || defined.get_bool_or_false("external")? {
                 continue;
             }
-            placed.push(PlacedFile {
-                path: mounts::target(reference, &source, mounts::directory(section)),
-                user: reference.get("uid").map_or(Ok(0), Node::as_count)?,
-                group: reference.get("gid").map_or(Ok(0), Node::as_count)?,
-                mode: reference.get("mode").map_or(Ok(MODE_DEFAULT), units::file_mode)?,
-                content: files::inline_content(project, section, &source, defined)?,
+            placed.push(FileToCopy {
+                path: mounts::secret_or_config_target_path(
+                    reference,
+                    &source,
+                    mounts::default_target_directory(section),
+                ),
+                user: reference.get("uid").map_or(Ok(0), Node::as_unsigned)?,
+                group: reference.get("gid").map_or(Ok(0), Node::as_unsigned)?,
+                mode: reference.get("mode").map_or(Ok(MODE_DEFAULT), units::parse_file_mode)?,
+                content: secrets_and_configs::inline_content(project, section, &source, defined)?,
             });
         }
     }

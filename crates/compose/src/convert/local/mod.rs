@@ -3,31 +3,31 @@
 
 mod build;
 mod container;
-mod develop;
-mod host;
+mod hooks_and_watch;
+mod host_config;
 mod mounts;
 mod networks;
 mod render;
 
-use super::{files, service, string_list};
+use super::{list_to_strings, secrets_and_configs, service};
+use crate::dependency_order;
 use crate::error::Result;
-use crate::files::Files;
-use crate::order;
+use crate::file_reader::FileReader;
 use crate::project::{Dependency, Project};
 use crate::schema_keys::SERVICE;
-use crate::shape::Shape;
-use crate::tree::{Node, Value};
-use crate::{coerce, units};
-pub use build::Build;
-pub use container::PlacedFile;
-pub use develop::{Action, Hook, Watch};
+use crate::schema_types::ValueShape;
+use crate::yaml_tree::{Node, Value};
+use crate::{type_coercion, units};
+pub use build::BuildSpec;
+pub use container::FileToCopy;
+pub use hooks_and_watch::{LifecycleHook, WatchAction, WatchRule};
 use serde_json::Value as Json;
 use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The networks, volumes and services of a single-host project.
 #[derive(Debug)]
-pub struct Local {
+pub struct SingleHostProject {
     pub name: String,
     /// The networks that at least one service uses.
     pub networks: Vec<LocalNetwork>,
@@ -64,7 +64,7 @@ pub struct LocalService {
     pub key: String,
     /// The image name from the file, or else one derived from the project name and the service key.
     pub image: String,
-    pub build: Option<Build>,
+    pub build: Option<BuildSpec>,
     /// The pull policy as written, such as `always`, `missing`, `never`, `build`, `daily` or `every_12h`. May be empty.
     pub pull_policy: String,
     pub platform: String,
@@ -79,7 +79,7 @@ pub struct LocalService {
     pub has_health_check: bool,
     /// Secrets and configs whose content is inline or comes from the environment. They are copied into each container
     /// before it starts.
-    pub files: Vec<PlacedFile>,
+    pub files: Vec<FileToCopy>,
     /// Whether `up` shows the service's output.
     pub attach: bool,
     /// The service's definition as normalized JSON. It is hashed to detect whether existing containers are out of date.
@@ -92,11 +92,11 @@ pub struct LocalService {
     /// be listed, stopped and removed.
     pub refused: Option<String>,
     /// Hooks that run in order in each container after it starts.
-    pub post_start: Vec<Hook>,
+    pub post_start: Vec<LifecycleHook>,
     /// Hooks that run in each container before it is stopped.
-    pub pre_stop: Vec<Hook>,
+    pub pre_stop: Vec<LifecycleHook>,
     /// The `develop.watch` rules for reacting to file changes.
-    pub watch: Vec<Watch>,
+    pub watch: Vec<WatchRule>,
 }
 
 impl std::fmt::Debug for LocalService {
@@ -115,39 +115,42 @@ impl Project {
     ///
     /// # Errors
     /// The services have a dependency cycle.
-    pub fn to_local(&self, files: &dyn Files) -> Result<Local> {
-        let services = order::names(self)?.iter().map(|key| convert(self, key, files)).collect();
+    pub fn to_single_host(&self, files: &dyn FileReader) -> Result<SingleHostProject> {
+        let services = dependency_order::services_in_start_order(self)?
+            .iter()
+            .map(|key| convert_service(self, key, files))
+            .collect();
         // Invalid networks and volumes are reported by the services that use them.
         let mut networks = BTreeMap::new();
         let mut volumes = BTreeMap::new();
-        for (_, service) in self.section("services") {
-            let joined = networks::names(service)
+        for (_, service) in self.section_entries("services") {
+            let joined = networks::service_network_keys(service)
                 .into_iter()
                 .filter_map(|key| networks::convert_network(self, &key, service).ok());
             networks.extend(joined.map(|network| (network.key.clone(), network)));
             let mounted =
-                mounts::volume_keys(service).filter_map(|key| mounts::convert_volume(self, &key, service).ok());
+                mounts::used_volume_keys(service).filter_map(|key| mounts::convert_volume(self, &key, service).ok());
             volumes.extend(mounted.map(|volume| (volume.key.clone(), volume)));
         }
         let networks = networks.into_values().collect();
         let volumes = volumes.into_values().collect();
-        Ok(Local { name: self.name().to_owned(), networks, volumes, services })
+        Ok(SingleHostProject { name: self.name().to_owned(), networks, volumes, services })
     }
 }
 
 /// Converts a service for a single host. For an invalid service, the result holds only the error and the fields that
 /// `ps`, `stop` and `down` need.
-fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
-    let nothing = Node::new(&project.root().at, Value::Null);
-    let node = project.object("services", key).unwrap_or(&nothing);
-    let named = node.text_of("image");
+fn convert_service(project: &Project, key: &str, files: &dyn FileReader) -> LocalService {
+    let nothing = Node::new(&project.root_node().at, Value::Null);
+    let node = project.find_definition("services", key).unwrap_or(&nothing);
+    let named = node.get_string_or_empty("image");
     let image = if named.is_empty() { format!("{}-{key}", project.name()) } else { named };
     let mut service = LocalService {
         key: key.to_owned(),
-        build: build::convert(project, node, &image).ok().flatten(),
+        build: build::convert_build_section(project, node, &image).ok().flatten(),
         image,
-        pull_policy: node.text_of("pull_policy"),
-        platform: node.text_of("platform"),
+        pull_policy: node.get_string_or_empty("pull_policy"),
+        platform: node.get_string_or_empty("platform"),
         scale: replica_count(node).unwrap_or(1),
         container_name: node.get("container_name").and_then(Node::as_text),
         depends_on: project.valid_dependencies(key),
@@ -167,22 +170,24 @@ fn convert(project: &Project, key: &str, files: &dyn Files) -> LocalService {
 ///
 /// # Errors
 /// A setting is invalid or unsupported, or refers to something undefined.
-fn populate_service(project: &Project, node: &Node, files: &dyn Files, service: &mut LocalService) -> Result<()> {
+fn populate_service(project: &Project, node: &Node, files: &dyn FileReader, service: &mut LocalService) -> Result<()> {
     replica_count(node)?;
-    build::convert(project, node, &service.image)?;
-    project.check_service_error(&service.key)?;
+    build::convert_build_section(project, node, &service.image)?;
+    project.ensure_service_is_valid(&service.key)?;
     let key = &service.key;
     if let Some(provider) = node.get("provider") {
-        let kind = provider.text_of("type");
-        return Err(provider.error_here(&format!(
+        let kind = provider.get_string_or_empty("type");
+        return Err(provider.error_at_node(&format!(
             "service \"{key}\" comes from the provider \"{kind}\", and providers are not supported: give it an image or a build"
         )));
     }
-    if node.text_of("image").is_empty() && service.build.is_none() {
-        return Err(node.error_here(&format!("service \"{key}\" has neither an image nor a build context specified")));
+    if node.get_string_or_empty("image").is_empty() && service.build.is_none() {
+        return Err(
+            node.error_at_node(&format!("service \"{key}\" has neither an image nor a build context specified"))
+        );
     }
     if service.scale > 1 && service.container_name.is_some() {
-        return Err(node.error_here(&format!(
+        return Err(node.error_at_node(&format!(
             "can't set container_name and {key} as container name must be unique: it would be {} containers",
             service.scale
         )));
@@ -190,17 +195,19 @@ fn populate_service(project: &Project, node: &Node, files: &dyn Files, service: 
     check_pull_policy(node)?;
     project.dependencies(key)?;
     service.attach = node.get("attach").map_or(Ok(true), Node::as_bool)?;
-    let health = node.get("healthcheck").map(health_check).transpose()?;
+    let health = node.get("healthcheck").map(convert_health_check).transpose()?;
     service.has_health_check = service::has_health_test(health.as_ref());
     if let Some(steps) = node.get("pre_start") {
         let instead = "make it a service of its own, and depend on it with condition: service_completed_successfully";
-        return Err(steps.error_here(&format!("pre_start is not supported, and \"{key}\" may depend on it: {instead}")));
+        return Err(
+            steps.error_at_node(&format!("pre_start is not supported, and \"{key}\" may depend on it: {instead}"))
+        );
     }
-    service.post_start = develop::convert_hooks(project, node, "post_start")?;
-    service.pre_stop = develop::convert_hooks(project, node, "pre_stop")?;
-    service.watch = develop::convert_watch_rules(project, node)?;
-    service.files = container::files_to_copy(project, node)?;
-    service.body = container::create_body(project, key, node, &service.image, health, files)?;
+    service.post_start = hooks_and_watch::convert_hooks(project, node, "post_start")?;
+    service.pre_stop = hooks_and_watch::convert_hooks(project, node, "pre_stop")?;
+    service.watch = hooks_and_watch::convert_watch_rules(project, node)?;
+    service.files = container::secrets_and_configs_to_copy(project, node)?;
+    service.body = container::build_create_body(project, key, node, &service.image, health, files)?;
     Ok(())
 }
 
@@ -209,17 +216,17 @@ fn populate_service(project: &Project, node: &Node, files: &dyn Files, service: 
 ///
 /// # Errors
 /// A value is invalid.
-fn health_check(node: &Node) -> Result<Json> {
-    let test = string_list(node.get("test"));
-    if node.flag("disable")? || test.first().is_some_and(|word| word == "NONE") {
+fn convert_health_check(node: &Node) -> Result<Json> {
+    let test = list_to_strings(node.get("test"));
+    if node.get_bool_or_false("disable")? || test.first().is_some_and(|word| word == "NONE") {
         return Ok(json!({"Test": ["NONE"]}));
     }
     if test.first().is_some_and(|word| !matches!(word.as_str(), "CMD" | "CMD-SHELL")) {
-        return Err(node.error_here(
+        return Err(node.error_at_node(
             "healthcheck.test must begin with CMD, CMD-SHELL or NONE, or be a single string for the shell",
         ));
     }
-    service::health_check(node)
+    service::convert_health_check(node)
 }
 
 /// Validates a service's pull policy.
@@ -230,18 +237,18 @@ fn check_pull_policy(node: &Node) -> Result<()> {
     let Some(given) = node.get("pull_policy") else { return Ok(()) };
     let word = given.as_text().unwrap_or_default();
     let known = ["", "always", "missing", "if_not_present", "never", "build", "refresh", "daily", "weekly"];
-    let every = |text: &str| units::duration_ns(&Node::text(&given.at, text)).is_ok();
+    let every = |text: &str| units::parse_duration_ns(&Node::new_string(&given.at, text)).is_ok();
     if known.contains(&word.as_str()) || word.strip_prefix("every_").is_some_and(every) {
         return Ok(());
     }
     let words = "always, missing, never, build, refresh, daily, weekly or every_12h";
-    Err(given.error_here(&format!("pull_policy \"{word}\" is not known: {words}")))
+    Err(given.error_at_node(&format!("pull_policy \"{word}\" is not known: {words}")))
 }
 
 fn replica_count(node: &Node) -> Result<u64> {
     let plan = node.get("deploy");
     let replicas = plan.and_then(|plan| plan.get("replicas")).or_else(|| node.get("scale"));
-    replicas.map_or(Ok(1), Node::as_count)
+    replicas.map_or(Ok(1), Node::as_unsigned)
 }
 
 /// Returns a service's definition as JSON, without the keys that do not affect an individual container, such as `scale`
@@ -267,17 +274,17 @@ fn container_definition(node: &Node) -> Json {
 /// separately.
 fn serialize_definition(node: &Node) -> String {
     let mut node = node.clone();
-    coerce::coerce_to_schema(&mut node, &Shape::Table(SERVICE));
+    type_coercion::coerce_to_schema(&mut node, &ValueShape::Table(SERVICE));
     container_definition(&node).to_string()
 }
 
 /// Returns the name of a network or volume: its explicit name, or else `PROJECT_KEY`.
-fn object_name(project: &Project, node: Option<&Node>, key: &str) -> String {
-    let given = node.map(|node| node.text_of("name")).unwrap_or_default();
+fn network_or_volume_name(project: &Project, node: Option<&Node>, key: &str) -> String {
+    let given = node.map(|node| node.get_string_or_empty("name")).unwrap_or_default();
     if given.is_empty() { format!("{}_{key}", project.name()) } else { given }
 }
 
 /// Parses a duration into seconds, rounding up.
 fn parse_seconds(node: &Node) -> Result<i64> {
-    Ok((units::duration_ns(node)? + 999_999_999) / 1_000_000_000)
+    Ok((units::parse_duration_ns(node)? + 999_999_999) / 1_000_000_000)
 }

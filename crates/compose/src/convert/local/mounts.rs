@@ -1,20 +1,23 @@
 //! Converts a project's volumes and its containers' mounts.
 
-use super::{LocalVolume, object_name};
-use crate::convert::{set_if_some, string_list, texts};
+use super::{LocalVolume, network_or_volume_name};
+use crate::convert::{list_to_strings, mapping_to_string_map, set_if_some};
 use crate::error::Result;
 use crate::project::Project;
-use crate::tree::Node;
 use crate::units;
+use crate::yaml_tree::Node;
 use serde_json::{Map, Value as Json, json};
 
 /// The directory in which secrets are mounted.
 const SECRETS: &str = "/run/secrets";
 
 /// Keys of the volumes that a service uses.
-pub(super) fn volume_keys(service: &Node) -> impl Iterator<Item = String> {
-    let mounts = service.get("volumes").map_or(&[][..], Node::items).iter();
-    mounts.filter(|node| is_volume(node)).map(|node| node.text_of("source")).filter(|key| !key.is_empty())
+pub(super) fn used_volume_keys(service: &Node) -> impl Iterator<Item = String> {
+    let mounts = service.get("volumes").map_or(&[][..], Node::list_items).iter();
+    mounts
+        .filter(|node| is_volume_mount(node))
+        .map(|node| node.get_string_or_empty("source"))
+        .filter(|key| !key.is_empty())
 }
 
 /// Converts the top-level volume named `key`. `user` is the YAML node that refers to the volume, whose position is
@@ -23,25 +26,25 @@ pub(super) fn volume_keys(service: &Node) -> impl Iterator<Item = String> {
 /// # Errors
 /// The volume is undefined, or a value has the wrong type.
 pub(super) fn convert_volume(project: &Project, key: &str, user: &Node) -> Result<LocalVolume> {
-    let node = project.defined("volumes", key, user)?;
-    let driver = node.map(|node| node.text_of("driver")).unwrap_or_default();
-    let texts = |key: &str| texts(node.and_then(|node| node.get(key)));
-    let name = object_name(project, node, key);
+    let node = project.require_definition("volumes", key, user)?;
+    let driver = node.map(|node| node.get_string_or_empty("driver")).unwrap_or_default();
+    let texts = |key: &str| mapping_to_string_map(node.and_then(|node| node.get(key)));
+    let name = network_or_volume_name(project, node, key);
     let body = json!({
         "Name": name, "Driver": if driver.is_empty() { "local" } else { &driver },
         "DriverOpts": texts("driver_opts"), "Labels": texts("labels"),
     });
-    let external = node.map_or(Ok(false), |node| node.flag("external"))?;
+    let external = node.map_or(Ok(false), |node| node.get_bool_or_false("external"))?;
     Ok(LocalVolume { key: key.to_owned(), name, body: (!external).then_some(body) })
 }
 
-fn is_volume(node: &Node) -> bool {
-    matches!(node.text_of("type").as_str(), "" | "volume")
+fn is_volume_mount(node: &Node) -> bool {
+    matches!(node.get_string_or_empty("type").as_str(), "" | "volume")
 }
 
 /// A container's mounts, split into the `Binds`, `Mounts` and `Tmpfs` fields of its `HostConfig`.
 #[derive(Debug, Default)]
-pub(super) struct Mounts {
+pub(super) struct ContainerMounts {
     /// Short-form mounts as `source:target:options`.
     pub(super) binds: Vec<String>,
     pub(super) mounts: Vec<Json>,
@@ -52,18 +55,18 @@ pub(super) struct Mounts {
 ///
 /// # Errors
 /// A volume is undefined, or a mount has options for another mount type.
-pub(super) fn convert(project: &Project, service: &Node) -> Result<Mounts> {
-    let mut all = Mounts::default();
-    for text in string_list(service.get("tmpfs")) {
+pub(super) fn convert_service_mounts(project: &Project, service: &Node) -> Result<ContainerMounts> {
+    let mut all = ContainerMounts::default();
+    for text in list_to_strings(service.get("tmpfs")) {
         let (target, options) = text.split_once(':').unwrap_or((&text, ""));
         all.tmpfs.insert(target.to_owned(), options.into());
     }
-    for node in service.get("volumes").map_or(&[][..], Node::items) {
+    for node in service.get("volumes").map_or(&[][..], Node::list_items) {
         add_mount(project, node, &mut all)?;
     }
     for (section, directory) in [("secrets", SECRETS), ("configs", "")] {
-        for node in service.get(section).map_or(&[][..], Node::items) {
-            if let Some(mount) = file_bind_mount(project, section, directory, node)? {
+        for node in service.get(section).map_or(&[][..], Node::list_items) {
+            if let Some(mount) = secret_or_config_bind_mount(project, section, directory, node)? {
                 all.mounts.push(mount);
             }
         }
@@ -71,19 +74,19 @@ pub(super) fn convert(project: &Project, service: &Node) -> Result<Mounts> {
     Ok(all)
 }
 
-fn add_mount(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
-    let kind = node.text_of("type");
-    let source = node.text_of("source");
-    let target = node.text_of("target");
+fn add_mount(project: &Project, node: &Node, all: &mut ContainerMounts) -> Result<()> {
+    let kind = node.get_string_or_empty("type");
+    let source = node.get_string_or_empty("source");
+    let target = node.get_string_or_empty("target");
     if target.is_empty() {
-        return Err(node.error_here("a mount needs a target"));
+        return Err(node.error_at_node("a mount needs a target"));
     }
-    let read_only = node.flag("read_only")?;
+    let read_only = node.get_bool_or_false("read_only")?;
     match kind.as_str() {
         "" | "volume" => convert_volume_mount(project, node, &source, &target, read_only, all),
         "bind" => {
             let options = node.get("bind");
-            let option = |key: &str| options.map(|options| options.text_of(key)).unwrap_or_default();
+            let option = |key: &str| options.map(|options| options.get_string_or_empty(key)).unwrap_or_default();
             let create = options.and_then(|options| options.get("create_host_path")).map_or(Ok(true), Node::as_bool)?;
             let recursive = option("recursive");
             if create && recursive.is_empty() && !source.contains(':') && !target.contains(':') {
@@ -98,23 +101,31 @@ fn add_mount(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
                 "disabled" => wire["NonRecursive"] = true.into(),
                 "writable" => wire["ReadOnlyNonRecursive"] = true.into(),
                 "readonly" => wire["ReadOnlyForceRecursive"] = true.into(),
-                other => return Err(node.error_here(&format!("bind.recursive \"{other}\" is not known"))),
+                other => return Err(node.error_at_node(&format!("bind.recursive \"{other}\" is not known"))),
             }
-            all.mounts.push(mount_json("bind", &source, &target, read_only, "BindOptions", wire));
+            all.mounts.push(build_mount_json("bind", &source, &target, read_only, "BindOptions", wire));
             Ok(())
         }
         "tmpfs" => {
             let mut wire = json!({});
             if let Some(options) = node.get("tmpfs") {
-                set_if_some(&mut wire, "SizeBytes", options.get("size").map(units::bytes).transpose()?.map(Json::from));
-                set_if_some(&mut wire, "Mode", options.get("mode").map(units::file_mode).transpose()?.map(Json::from));
+                set_if_some(
+                    &mut wire,
+                    "SizeBytes",
+                    options.get("size").map(units::parse_byte_size).transpose()?.map(Json::from),
+                );
+                set_if_some(
+                    &mut wire,
+                    "Mode",
+                    options.get("mode").map(units::parse_file_mode).transpose()?.map(Json::from),
+                );
             }
-            all.mounts.push(mount_json("tmpfs", "", &target, read_only, "TmpfsOptions", wire));
+            all.mounts.push(build_mount_json("tmpfs", "", &target, read_only, "TmpfsOptions", wire));
             Ok(())
         }
         "image" => {
-            let path = node.get("image").map(|options| options.text_of("subpath")).unwrap_or_default();
-            all.mounts.push(mount_json(
+            let path = node.get("image").map(|options| options.get_string_or_empty("subpath")).unwrap_or_default();
+            all.mounts.push(build_mount_json(
                 "image",
                 &source,
                 &target,
@@ -126,7 +137,8 @@ fn add_mount(project: &Project, node: &Node, all: &mut Mounts) -> Result<()> {
         }
         other => {
             let known = "volume, bind, tmpfs or image";
-            Err(node.error_here(&format!("a mount of type \"{other}\" is not supported on one machine: use {known}")))
+            Err(node
+                .error_at_node(&format!("a mount of type \"{other}\" is not supported on one machine: use {known}")))
         }
     }
 }
@@ -137,19 +149,26 @@ fn convert_volume_mount(
     source: &str,
     target: &str,
     read_only: bool,
-    all: &mut Mounts,
+    all: &mut ContainerMounts,
 ) -> Result<()> {
     let options = node.get("volume");
-    let no_copy = options.map_or(Ok(false), |options| options.flag("nocopy"))?;
+    let no_copy = options.map_or(Ok(false), |options| options.get_bool_or_false("nocopy"))?;
     if source.is_empty() {
-        all.mounts.push(mount_json("volume", "", target, read_only, "VolumeOptions", json!({ "NoCopy": no_copy })));
+        all.mounts.push(build_mount_json(
+            "volume",
+            "",
+            target,
+            read_only,
+            "VolumeOptions",
+            json!({ "NoCopy": no_copy }),
+        ));
         return Ok(());
     }
     let name = convert_volume(project, source, node)?.name;
-    let path = options.map(|options| options.text_of("subpath")).unwrap_or_default();
+    let path = options.map(|options| options.get_string_or_empty("subpath")).unwrap_or_default();
     if !path.is_empty() {
         let wire = json!({"NoCopy": no_copy, "Subpath": path});
-        all.mounts.push(mount_json("volume", &name, target, read_only, "VolumeOptions", wire));
+        all.mounts.push(build_mount_json("volume", &name, target, read_only, "VolumeOptions", wire));
         return Ok(());
     }
     let mode = if read_only { "ro" } else { "rw" };
@@ -157,7 +176,7 @@ fn convert_volume_mount(
     Ok(())
 }
 
-fn mount_json(kind: &str, source: &str, target: &str, read_only: bool, field: &str, options: Json) -> Json {
+fn build_mount_json(kind: &str, source: &str, target: &str, read_only: bool, field: &str, options: Json) -> Json {
     let mut wire = json!({"Type": kind, "Target": target, "ReadOnly": read_only});
     if !source.is_empty() {
         wire["Source"] = source.into();
@@ -170,19 +189,26 @@ fn mount_json(kind: &str, source: &str, target: &str, read_only: bool, field: &s
 
 /// Returns the bind mount for a secret or config that comes from a file. Returns `None` if its content is inline or
 /// comes from the environment, because such content is copied into the container instead.
-fn file_bind_mount(project: &Project, section: &str, directory: &str, node: &Node) -> Result<Option<Json>> {
+fn secret_or_config_bind_mount(project: &Project, section: &str, directory: &str, node: &Node) -> Result<Option<Json>> {
     let (source, Some(defined)) = find_definition(project, section, node)? else { return Ok(None) };
-    if defined.flag("external")? {
+    if defined.get_bool_or_false("external")? {
         let word = section.trim_end_matches('s');
         let why = format!("only a swarm keeps {section}; give it a file or an environment variable");
-        return Err(node.error_here(&format!("unsupported external {word} {source}: {why}")));
+        return Err(node.error_at_node(&format!("unsupported external {word} {source}: {why}")));
     }
-    let path = defined.text_of("file");
+    let path = defined.get_string_or_empty("file");
     if path.is_empty() {
         return Ok(None);
     }
     let options = json!({"CreateMountpoint": false});
-    Ok(Some(mount_json("bind", &path, &target(node, &source, directory), true, "BindOptions", options)))
+    Ok(Some(build_mount_json(
+        "bind",
+        &path,
+        &secret_or_config_target_path(node, &source, directory),
+        true,
+        "BindOptions",
+        options,
+    )))
 }
 
 /// Looks up the top-level definition of the secret or config that a service refers to in `node`.
@@ -194,19 +220,19 @@ pub(super) fn find_definition<'p>(
     section: &str,
     node: &Node,
 ) -> Result<(String, Option<&'p Node>)> {
-    let source = node.text_of("source");
-    let defined = project.defined(section, &source, node)?;
+    let source = node.get_string_or_empty("source");
+    let defined = project.require_definition(section, &source, node)?;
     Ok((source, defined))
 }
 
 /// Returns the container path of a secret or config. Relative targets are placed under `directory`.
-pub(super) fn target(node: &Node, source: &str, directory: &str) -> String {
-    let given = node.text_of("target");
+pub(super) fn secret_or_config_target_path(node: &Node, source: &str, directory: &str) -> String {
+    let given = node.get_string_or_empty("target");
     let name = if given.is_empty() { source } else { &given };
     if name.starts_with('/') { name.to_owned() } else { format!("{directory}/{name}") }
 }
 
 /// Returns the default container directory for secrets or configs.
-pub(super) fn directory(section: &str) -> &'static str {
+pub(super) fn default_target_directory(section: &str) -> &'static str {
     if section == "secrets" { SECRETS } else { "" }
 }

@@ -1,7 +1,7 @@
 //! Computes the content digest used in the cache key of `COPY` and `ADD`.
 
 use super::owner;
-use super::source::{Entry, Item, Kind, SourceTree};
+use super::source::{ResolvedSource, SourceEntry, SourceFileType, SourceTree};
 use crate::build::error::BuildResult;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
@@ -10,18 +10,18 @@ use std::path::{Path, PathBuf};
 
 /// Hashes the names, types, permissions, owners and contents of the files to copy. Timestamps are ignored, so that
 /// files which were merely touched still hit the build cache.
-pub(crate) fn digest(tree: &SourceTree, items: &[Item]) -> BuildResult<String> {
-    let mut hasher = Hasher { sum: Sha256::new(), seen: HashMap::new() };
+pub(crate) fn compute_content_digest(tree: &SourceTree, items: &[ResolvedSource]) -> BuildResult<String> {
+    let mut hasher = ContentHasher { sum: Sha256::new(), seen: HashMap::new() };
     for item in items {
         match item {
-            Item::Directory(entries) => hasher.hash_directory(tree, entries)?,
-            Item::OtherDirectory { tree, entries } => hasher.hash_directory(tree, entries)?,
-            Item::OtherArchive { tree, entry } => hasher.hash_entry(tree, entry, Path::new(""))?,
-            Item::File { name, entry } | Item::Archive { name, entry } => {
+            ResolvedSource::Directory(entries) => hasher.hash_directory(tree, entries)?,
+            ResolvedSource::OtherDirectory { tree, entries } => hasher.hash_directory(tree, entries)?,
+            ResolvedSource::OtherArchive { tree, entry } => hasher.hash_entry(tree, entry, Path::new(""))?,
+            ResolvedSource::File { name, entry } | ResolvedSource::Archive { name, entry } => {
                 hasher.hash_entry(tree, entry, Path::new(name))?;
             }
-            Item::Other { tree, name, entry } => hasher.hash_entry(tree, entry, Path::new(name))?,
-            Item::Inline { name, content } => {
+            ResolvedSource::Other { tree, name, entry } => hasher.hash_entry(tree, entry, Path::new(name))?,
+            ResolvedSource::Inline { name, content } => {
                 hasher.hash_field(b"inline");
                 hasher.hash_field(name.as_bytes());
                 hasher.hash_field(content.as_bytes());
@@ -30,25 +30,25 @@ pub(crate) fn digest(tree: &SourceTree, items: &[Item]) -> BuildResult<String> {
         hasher.hash_field(b"end");
     }
     let kind = match items {
-        [Item::Directory(_) | Item::OtherDirectory { .. }] => "dir",
+        [ResolvedSource::Directory(_) | ResolvedSource::OtherDirectory { .. }] => "dir",
         [_] => "file",
         _ => "multi",
     };
     Ok(format!("{kind}:{}", hex::encode(hasher.sum.finalize())))
 }
 
-struct Hasher {
+struct ContentHasher {
     sum: Sha256,
     /// The first name seen for each hard-linked file, by device and inode.
     seen: HashMap<(u64, u64), PathBuf>,
 }
 
-impl Hasher {
-    fn hash_directory(&mut self, tree: &SourceTree, entries: &[Entry]) -> BuildResult<()> {
+impl ContentHasher {
+    fn hash_directory(&mut self, tree: &SourceTree, entries: &[SourceEntry]) -> BuildResult<()> {
         entries.iter().try_for_each(|entry| self.hash_entry(tree, entry, &entry.target))
     }
 
-    fn hash_entry(&mut self, tree: &SourceTree, entry: &Entry, name: &Path) -> BuildResult<()> {
+    fn hash_entry(&mut self, tree: &SourceTree, entry: &SourceEntry, name: &Path) -> BuildResult<()> {
         self.hash_field(name.as_os_str().as_bytes());
         self.hash_field(&entry.mode.to_le_bytes());
         // Omit a root owner, so that existing digests of root's files stay valid.
@@ -62,11 +62,11 @@ impl Hasher {
         }
         self.seen.extend(entry.shared.map(|file| (file, name.to_owned())));
         match &entry.kind {
-            Kind::Directory => self.hash_field(b"directory"),
-            Kind::File => self.hash_field(&tree.hash(&entry.source)?),
-            Kind::Link(target) => self.hash_field(target.as_bytes()),
-            Kind::Fifo => self.hash_field(b"fifo"),
-            Kind::Device(is_character, number) => {
+            SourceFileType::Directory => self.hash_field(b"directory"),
+            SourceFileType::File => self.hash_field(&tree.hash_file(&entry.source)?),
+            SourceFileType::Link(target) => self.hash_field(target.as_bytes()),
+            SourceFileType::Fifo => self.hash_field(b"fifo"),
+            SourceFileType::Device(is_character, number) => {
                 self.hash_field(if *is_character { b"character" } else { b"block" });
                 self.hash_field(&number.to_le_bytes());
             }

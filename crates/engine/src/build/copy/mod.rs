@@ -1,20 +1,20 @@
 //! Copies files from a source tree into an image for `COPY` and `ADD`, and creates the directory of `WORKDIR`.
 //!
-//! [`source`] finds the files, [`digest`] hashes them for the cache key, [`target`] writes them, and [`owner`] resolves
+//! [`source`] finds the files, [`compute_content_digest`] hashes them for the cache key, [`destination`] writes them, and [`owner`] resolves
 //! user and group names. The cache is checked before anything is written.
 
+mod destination;
 mod digest;
 mod owner;
 mod source;
-mod target;
 
 pub(crate) use source::{SourceTree, is_archive};
 
-use super::BuilderRules;
+use super::BuilderSemantics;
 use super::error::{BuildError, BuildResult};
 use super::mount_namespace::MountNamespace;
 use super::parse::Chmod;
-use source::Item;
+use source::ResolvedSource;
 use std::path::{Path, PathBuf};
 
 /// The working directories of one build step. The overlayfs `upper` directory becomes the step's layer.
@@ -38,7 +38,7 @@ impl StepDirs {
             inline: parent.join("inline"),
         };
         for dir in [&dirs.upper, &dirs.work, &dirs.tree, &dirs.from, &dirs.inline] {
-            std::fs::create_dir(dir).map_err(BuildError::io(format!("create {}", dir.display())))?;
+            std::fs::create_dir(dir).map_err(BuildError::wrap_io_error(format!("create {}", dir.display())))?;
         }
         Ok(dirs)
     }
@@ -46,7 +46,7 @@ impl StepDirs {
 
 /// The file system that a `COPY` or `ADD` reads its sources from.
 #[derive(Debug, Clone)]
-pub(crate) enum Origin {
+pub(crate) enum SourceFilesystem {
     /// The build context.
     Context(SourceTree),
     /// Layers of an image or an earlier stage, topmost first.
@@ -55,7 +55,7 @@ pub(crate) enum Origin {
 
 /// One source of a `COPY` or `ADD`, after variable expansion.
 #[derive(Debug, Clone)]
-pub(crate) enum SourceSpec {
+pub(crate) enum ExpandedCopySource {
     /// A path or glob to copy, within the build context or the `--from` image.
     Path(String),
     /// A here-document in the Dockerfile.
@@ -69,16 +69,16 @@ pub(crate) enum SourceSpec {
 
 /// A fully resolved `COPY` or `ADD` instruction.
 #[derive(Debug, Clone)]
-pub(crate) struct Request {
+pub(crate) struct CopyRequest {
     /// `COPY` or `ADD`, for messages.
     pub(crate) keyword: &'static str,
-    pub(crate) origin: Origin,
-    pub(crate) wanted: Vec<SourceSpec>,
+    pub(crate) origin: SourceFilesystem,
+    pub(crate) wanted: Vec<ExpandedCopySource>,
     /// The absolute destination path. A trailing slash means a directory.
     pub(crate) destination: String,
     pub(crate) chown: Option<String>,
     pub(crate) chmod: Option<Chmod>,
-    pub(crate) rules: BuilderRules,
+    pub(crate) rules: BuilderSemantics,
     /// Whether to unpack archives. `None` is the default: `ADD` unpacks archives from the context.
     pub(crate) unpack: Option<bool>,
     /// The `--exclude` patterns, relative to each source.
@@ -91,7 +91,7 @@ pub(crate) struct Request {
 
 /// The result of a copy step.
 #[derive(Debug)]
-pub(crate) enum Outcome<T> {
+pub(crate) enum CopyOutcome<T> {
     /// A cache hit; nothing was copied.
     Cached(T),
     /// The files were copied to the new layer's overlayfs upper directory. `digest` is the content hash of the sources,
@@ -101,68 +101,68 @@ pub(crate) enum Outcome<T> {
 
 /// Executes a `COPY` or `ADD` unless its result is cached. The callback `known` looks up the sources' content digest in
 /// the build cache, and `make_dirs` creates the step's working directories if they are needed.
-pub(crate) fn run<T>(
+pub(crate) fn copy_unless_cached<T>(
     space: &mut MountNamespace,
-    request: &Request,
+    request: &CopyRequest,
     make_dirs: impl FnOnce() -> BuildResult<StepDirs>,
     known: impl FnOnce(&str) -> Option<T>,
-) -> BuildResult<Outcome<T>> {
+) -> BuildResult<CopyOutcome<T>> {
     let failed = |error: BuildError| match error {
         BuildError::Instruction(message) => BuildError::Instruction(format!("{} failed: {message}", request.keyword)),
         other => other,
     };
     // The context is hashed in place. Step directories are needed only for a mount or a new layer.
     match &request.origin {
-        Origin::Context(tree) => {
-            let items = source::find(tree, request).map_err(failed)?;
-            finish(space, request, tree, items, make_dirs, known).map_err(failed)
+        SourceFilesystem::Context(tree) => {
+            let items = source::resolve_sources(tree, request).map_err(failed)?;
+            copy_items_unless_cached(space, request, tree, items, make_dirs, known).map_err(failed)
         }
-        Origin::Image(layers) => {
+        SourceFilesystem::Image(layers) => {
             let dirs = make_dirs()?;
             let path = space.mount_read_only(layers, &dirs.from)?;
             let tree = SourceTree::open(&path, false)?;
-            let items = source::find(&tree, request).map_err(failed)?;
-            finish(space, request, &tree, items, || Ok(dirs), known).map_err(failed)
+            let items = source::resolve_sources(&tree, request).map_err(failed)?;
+            copy_items_unless_cached(space, request, &tree, items, || Ok(dirs), known).map_err(failed)
         }
     }
 }
 
-fn finish<T>(
+fn copy_items_unless_cached<T>(
     space: &mut MountNamespace,
-    request: &Request,
+    request: &CopyRequest,
     tree: &SourceTree,
-    items: Vec<Item>,
+    items: Vec<ResolvedSource>,
     make_dirs: impl FnOnce() -> BuildResult<StepDirs>,
     known: impl FnOnce(&str) -> Option<T>,
-) -> BuildResult<Outcome<T>> {
+) -> BuildResult<CopyOutcome<T>> {
     if items.len() > 1 && !request.destination.ends_with('/') {
         return Err(BuildError::Instruction(format!(
             "When using {} with more than one source file, the destination must be a directory and end with a /",
             request.keyword
         )));
     }
-    let digest = digest::digest(tree, &items)?;
+    let digest = digest::compute_content_digest(tree, &items)?;
     if let Some(known) = known(&digest) {
-        return Ok(Outcome::Cached(known));
+        return Ok(CopyOutcome::Cached(known));
     }
     let dirs = make_dirs()?;
     let root = space.mount_writable(&request.layers, &dirs.upper, &dirs.work, &dirs.tree)?;
-    space.enter(&root)?;
-    let chown = request.chown.as_deref().map(|chown| owner::resolve(chown, request.rules)).transpose()?;
-    target::write(tree, &items, request, chown)?;
-    Ok(Outcome::Copied { digest })
+    space.enter_chroot(&root)?;
+    let chown = request.chown.as_deref().map(|chown| owner::resolve_chown(chown, request.rules)).transpose()?;
+    destination::copy_to_destination(tree, &items, request, chown)?;
+    Ok(CopyOutcome::Copied { digest })
 }
 
 /// Returns the content digest and the resolved host path of `path` in `tree`. Blocks while it reads all content.
-pub(crate) fn digest_of(tree: &SourceTree, path: &str) -> BuildResult<(String, PathBuf)> {
-    let item = source::resolve_literal(tree, path)?;
-    let real = tree.path().join(item.source());
-    Ok((digest::digest(tree, &[item])?, real))
+pub(crate) fn resolve_and_hash_path(tree: &SourceTree, path: &str) -> BuildResult<(String, PathBuf)> {
+    let item = source::resolve_literal_path(tree, path)?;
+    let real = tree.path().join(item.source_path());
+    Ok((digest::compute_content_digest(tree, &[item])?, real))
 }
 
 /// Creates the directory `path` on top of the image `layers`, owned by `user` if given. The change is written to the
 /// overlayfs upper directory in `dirs`, which stays empty if `path` already exists.
-pub(crate) fn make_directory(
+pub(crate) fn create_dir_in_image(
     space: &mut MountNamespace,
     layers: &[PathBuf],
     dirs: &StepDirs,
@@ -170,10 +170,11 @@ pub(crate) fn make_directory(
     user: Option<&str>,
 ) -> BuildResult<()> {
     let root = space.mount_writable(layers, &dirs.upper, &dirs.work, &dirs.tree)?;
-    space.enter(&root)?;
+    space.enter_chroot(&root)?;
     // An unknown user is reported later, by the command that runs as that user.
-    let owner = user.and_then(|user| owner::resolve(user, BuilderRules::BuildKit).ok()).unwrap_or(owner::ROOT);
-    target::make_directories(Path::new(path), owner)
+    let owner =
+        user.and_then(|user| owner::resolve_chown(user, BuilderSemantics::BuildKit).ok()).unwrap_or(owner::ROOT);
+    destination::create_dirs_with_owner(Path::new(path), owner)
 }
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
 //! Resolves `--chown` names using the image's `/etc/passwd` and `/etc/group`.
 
-use super::super::BuilderRules;
+use super::super::BuilderSemantics;
 use super::super::error::{BuildError, BuildResult};
-use crate::sys::mounts::read_regular;
+use crate::sys::detached_mounts::read_regular_file;
 
 /// User and group id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Owner {
+pub(crate) struct FileOwner {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
 }
 
-pub(crate) const ROOT: Owner = Owner { uid: 0, gid: 0 };
+pub(crate) const ROOT: FileOwner = FileOwner { uid: 0, gid: 0 };
 
 /// The index of the UID field in an `/etc/passwd` line, counted from 0 after the name field. The same index gives the
 /// GID in an `/etc/group` line.
@@ -22,42 +22,42 @@ const GROUP_ID: usize = 2;
 /// group, except that BuildKit semantics give a user name its primary group.
 ///
 /// The calling thread must be chrooted into the image, because this reads `/etc/passwd` and `/etc/group`.
-pub(crate) fn resolve(chown: &str, rules: BuilderRules) -> BuildResult<Owner> {
-    parse_chown(chown, rules, || read_account_file("/etc/passwd"), || read_account_file("/etc/group"))
+pub(crate) fn resolve_chown(chown: &str, rules: BuilderSemantics) -> BuildResult<FileOwner> {
+    parse_chown(chown, rules, || read_passwd_or_group("/etc/passwd"), || read_passwd_or_group("/etc/group"))
         .map_err(BuildError::Instruction)
 }
 
-fn read_account_file(path: &str) -> String {
+fn read_passwd_or_group(path: &str) -> String {
     // Opening a device node from the image could affect the host.
     if !std::fs::metadata(path).is_ok_and(|found| found.is_file()) {
         return String::new();
     }
     let opened = std::fs::File::open(path);
     // An unreadable file counts as empty; the lookup then reports the missing account.
-    opened.and_then(read_regular).unwrap_or_default()
+    opened.and_then(read_regular_file).unwrap_or_default()
 }
 
 fn parse_chown(
     chown: &str,
-    rules: BuilderRules,
+    rules: BuilderSemantics,
     passwd: impl Fn() -> String,
     group: impl Fn() -> String,
-) -> Result<Owner, String> {
+) -> Result<FileOwner, String> {
     let (user, group_name) = chown.split_once(':').unwrap_or((chown, ""));
-    let uid = parse_id(user)
+    let uid = parse_numeric_id(user)
         .or_else(|| find_id_by_name(&passwd(), user, USER_ID))
         .ok_or_else(|| format!("unable to convert uid/gid chown string to host mapping: can't find uid for user {user}: no such user: {user}"))?;
-    let has_own_group = group_name.is_empty() && rules == BuilderRules::BuildKit;
+    let has_own_group = group_name.is_empty() && rules == BuilderSemantics::BuildKit;
     let group_name = if group_name.is_empty() { user } else { group_name };
-    let gid = parse_id(group_name)
+    let gid = parse_numeric_id(group_name)
         .or_else(|| find_id_by_name(&passwd(), user, GROUP_ID).filter(|_| has_own_group))
         .or_else(|| find_id_by_name(&group(), group_name, USER_ID))
         .ok_or_else(|| format!("unable to convert uid/gid chown string to host mapping: can't find gid for group {group_name}: no such group: {group_name}"))?;
-    Ok(Owner { uid, gid })
+    Ok(FileOwner { uid, gid })
 }
 
 /// Parses a numeric ID. Rejects -1, which `chown` treats as "unchanged".
-fn parse_id(text: &str) -> Option<u32> {
+fn parse_numeric_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
@@ -66,7 +66,7 @@ fn parse_id(text: &str) -> Option<u32> {
 fn find_id_by_name(text: &str, name: &str, field: usize) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');
-        (fields.next() == Some(name)).then(|| fields.nth(field).and_then(parse_id)).flatten()
+        (fields.next() == Some(name)).then(|| fields.nth(field).and_then(parse_numeric_id)).flatten()
     })
 }
 
@@ -77,7 +77,7 @@ mod tests {
     fn check(chown: &str, expect: Result<(u32, u32), &str>) {
         let passwd = || "root:x:0:0:root:/:/bin/sh\napp:x:1000:1001::/:\n".to_owned();
         let group = || "root:x:0:\napp:x:1001:\nweb:x:33:app\n".to_owned();
-        match (parse_chown(chown, BuilderRules::Classic, passwd, group), expect) {
+        match (parse_chown(chown, BuilderSemantics::Classic, passwd, group), expect) {
             (Ok(owner), Ok(expect)) => assert_eq!((owner.uid, owner.gid), expect, "{chown}"),
             (Err(error), Err(part)) => assert!(error.contains(part), "{error}"),
             (got, _) => panic!("{chown}: {got:?}"),
@@ -88,7 +88,7 @@ mod tests {
     fn a_name_alone_stands_for_its_own_group_in_buildkit() {
         let passwd = || "app:x:55:66::/:\n".to_owned();
         let ids = |chown: &str| {
-            parse_chown(chown, BuilderRules::BuildKit, passwd, String::new).map(|owner| (owner.uid, owner.gid)).ok()
+            parse_chown(chown, BuilderSemantics::BuildKit, passwd, String::new).map(|owner| (owner.uid, owner.gid)).ok()
         };
         assert_eq!(
             [ids("app"), ids("app:7"), ids("5"), ids("app:app")],

@@ -1,17 +1,17 @@
 //! Resolves the sources of `COPY` and `ADD` and hashes their contents.
 
-use super::super::BuilderRules;
+use super::super::BuilderSemantics;
 use super::super::error::{BuildError, BuildResult};
-use super::owner::{self, Owner};
-use super::{Request, SourceSpec};
-use crate::image::compress;
+use super::owner::{self, FileOwner};
+use super::{CopyRequest, ExpandedCopySource};
+use crate::image::decompress;
 use rustix::fd::{AsFd, OwnedFd};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 use skep_model::Error;
-use skep_model::ignore::{Ignore, clean};
-use skep_model::pattern::{Pattern, is_pattern};
+use skep_model::dockerignore::{DockerignoreRules, clean_path_lexically};
+use skep_model::glob::{GlobPattern, has_glob_characters};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::fs::{File, Metadata};
@@ -27,42 +27,42 @@ const HASH_BUFFER_BYTES: usize = 128 * 1024;
 const HEADER_BYTES: u64 = 512;
 const CHECKSUM_FIELD: std::ops::Range<usize> = 148..156;
 
-type Hash = [u8; 32];
+type Sha256Hash = [u8; 32];
 
 /// A directory that `COPY` and `ADD` read from. Cheap to clone, and clones share the cache of file hashes.
 #[derive(Debug, Clone)]
-pub(crate) struct SourceTree(Arc<OpenTree>);
+pub(crate) struct SourceTree(Arc<SourceTreeState>);
 
 #[derive(Debug)]
-struct OpenTree {
+struct SourceTreeState {
     /// The absolute path, with symlinks resolved.
     path: PathBuf,
     root: OwnedFd,
     is_context: bool,
     /// Content hashes of files seen so far, by path below the root.
-    hashes: Mutex<HashMap<PathBuf, Hash>>,
+    hashes: Mutex<HashMap<PathBuf, Sha256Hash>>,
 }
 
 /// One file, directory, symlink or special file to copy.
 #[derive(Debug, Clone)]
-pub(crate) struct Entry {
+pub(crate) struct SourceEntry {
     /// Path relative to the source tree's root, with no symlinks among its parents.
     pub(crate) source: PathBuf,
     /// Where to write this entry, relative to the copy's destination. It is empty for the top-level file or directory
     /// being copied.
     pub(crate) target: PathBuf,
-    pub(crate) kind: Kind,
+    pub(crate) kind: SourceFileType,
     /// Permission bits.
     pub(crate) mode: u32,
     /// The file's owner. Always root for files from the build context.
-    pub(crate) owner: Owner,
+    pub(crate) owner: FileOwner,
     pub(crate) modified: (i64, i64),
     /// Device and inode number, if the file has multiple hard links.
     pub(crate) shared: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum SourceFileType {
     Directory,
     File,
     Link(OsString),
@@ -73,19 +73,19 @@ pub(crate) enum Kind {
 
 /// The file, directory or archive that one source of a `COPY` or `ADD` resolves to.
 #[derive(Debug, Clone)]
-pub(crate) enum Item {
+pub(crate) enum ResolvedSource {
     /// A directory whose content is copied to the destination. The first entry is the directory itself.
-    Directory(Vec<Entry>),
+    Directory(Vec<SourceEntry>),
     /// A single file. If the destination is a directory, the file is copied into it as `name`; otherwise the
     /// destination is the file's new path.
     File {
         name: OsString,
-        entry: Entry,
+        entry: SourceEntry,
     },
     /// An archive that is unpacked into the destination.
     Archive {
         name: OsString,
-        entry: Entry,
+        entry: SourceEntry,
     },
     Inline {
         name: String,
@@ -95,23 +95,23 @@ pub(crate) enum Item {
     Other {
         tree: SourceTree,
         name: OsString,
-        entry: Entry,
+        entry: SourceEntry,
     },
     /// An archive from outside the build context, such as a download.
     OtherArchive {
         tree: SourceTree,
-        entry: Entry,
+        entry: SourceEntry,
     },
     /// A directory from outside the build context, such as a Git clone.
     OtherDirectory {
         tree: SourceTree,
-        entries: Vec<Entry>,
+        entries: Vec<SourceEntry>,
     },
 }
 
-impl Item {
+impl ResolvedSource {
     /// Returns the item's path within its source tree.
-    pub(crate) fn source(&self) -> &Path {
+    pub(crate) fn source_path(&self) -> &Path {
         match self {
             Self::Directory(entries) | Self::OtherDirectory { entries, .. } => {
                 entries.first().map_or_else(|| Path::new(""), |entry| &entry.source)
@@ -125,20 +125,20 @@ impl Item {
     }
 
     /// Drops FIFOs, which BuildKit does not copy from a context.
-    fn without_pipes(self) -> Option<Self> {
+    fn without_fifos(self) -> Option<Self> {
         match self {
             Self::Directory(mut entries) => {
-                entries.retain(|entry| entry.kind != Kind::Fifo);
+                entries.retain(|entry| entry.kind != SourceFileType::Fifo);
                 Some(Self::Directory(entries))
             }
-            Self::File { entry, .. } if entry.kind == Kind::Fifo => None,
+            Self::File { entry, .. } if entry.kind == SourceFileType::Fifo => None,
             other => Some(other),
         }
     }
 
     /// Drops the directory entries that match `excludes`.
-    fn without(self, excludes: &Ignore) -> Self {
-        let kept = |entries: Vec<Entry>| {
+    fn without_excluded(self, excludes: &DockerignoreRules) -> Self {
+        let kept = |entries: Vec<SourceEntry>| {
             let kept = entries.into_iter().filter(|entry| {
                 entry.target.as_os_str().is_empty() || !excludes.excludes(&entry.target.to_string_lossy())
             });
@@ -155,10 +155,10 @@ impl Item {
 impl SourceTree {
     pub(crate) fn open(path: &Path, is_context: bool) -> BuildResult<Self> {
         let doing = || format!("open {}", path.display());
-        let path = path.canonicalize().map_err(BuildError::io(doing()))?;
+        let path = path.canonicalize().map_err(BuildError::wrap_io_error(doing()))?;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let root = rustix::fs::open(&path, flags, Mode::empty()).map_err(BuildError::io(doing()))?;
-        Ok(Self(Arc::new(OpenTree { path, root, is_context, hashes: Mutex::default() })))
+        let root = rustix::fs::open(&path, flags, Mode::empty()).map_err(BuildError::wrap_io_error(doing()))?;
+        Ok(Self(Arc::new(SourceTreeState { path, root, is_context, hashes: Mutex::default() })))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -168,28 +168,29 @@ impl SourceTree {
     /// Opens a previously resolved file without following symlinks.
     pub(crate) fn open_file(&self, path: &Path) -> BuildResult<File> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
-        crate::sys::resolve::openat2(&self.0.root, path, OFlags::RDONLY | OFlags::CLOEXEC, resolve)
+        crate::sys::openat2_retry::openat2(&self.0.root, path, OFlags::RDONLY | OFlags::CLOEXEC, resolve)
             .map(File::from)
-            .map_err(BuildError::io(format!("open {}", path.display())))
+            .map_err(BuildError::wrap_io_error(format!("open {}", path.display())))
     }
 
     /// Resolves symlinks in `path` as if the tree were the root directory (`RESOLVE_IN_ROOT`). Returns the path
     /// relative to the tree, or `None` if it does not exist.
-    pub(crate) fn resolve(&self, path: &Path) -> BuildResult<Option<PathBuf>> {
+    pub(crate) fn resolve_symlinks(&self, path: &Path) -> BuildResult<Option<PathBuf>> {
         let flags = OFlags::PATH | OFlags::CLOEXEC;
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        match crate::sys::resolve::openat2(self.0.root.as_fd(), path, flags, resolve) {
+        match crate::sys::openat2_retry::openat2(self.0.root.as_fd(), path, flags, resolve) {
             Ok(found) => {
                 let link = format!("/proc/self/fd/{}", found.as_raw_fd());
-                let real = std::fs::read_link(link).map_err(BuildError::io(format!("find {}", path.display())))?;
+                let real =
+                    std::fs::read_link(link).map_err(BuildError::wrap_io_error(format!("find {}", path.display())))?;
                 let inside = real.strip_prefix(&self.0.path).map_err(|_| {
                     BuildError::Instruction(format!("forbidden path outside the build context: {}", path.display()))
                 })?;
                 Ok(Some(inside.to_owned()))
             }
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
-            Err(errno) => Err(BuildError::io(format!("open {}", path.display()))(errno)),
+            Err(errno) => Err(BuildError::wrap_io_error(format!("open {}", path.display()))(errno)),
         }
     }
 
@@ -203,7 +204,7 @@ impl SourceTree {
     }
 
     /// Returns the SHA-256 of a file's content. The result is cached, so each file is hashed only once per build.
-    pub(super) fn hash(&self, path: &Path) -> BuildResult<Hash> {
+    pub(super) fn hash_file(&self, path: &Path) -> BuildResult<Sha256Hash> {
         let hashes = || self.0.hashes.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if let Some(hash) = hashes().get(path) {
             return Ok(*hash);
@@ -212,13 +213,14 @@ impl SourceTree {
         let mut hasher = Sha256::new();
         let mut buffer = vec![0; HASH_BUFFER_BYTES];
         loop {
-            let count = file.read(&mut buffer).map_err(BuildError::io(format!("read {}", path.display())))?;
+            let count =
+                file.read(&mut buffer).map_err(BuildError::wrap_io_error(format!("read {}", path.display())))?;
             if count == 0 {
                 break;
             }
             hasher.update(&buffer[..count]);
         }
-        let hash: Hash = hasher.finalize().into();
+        let hash: Sha256Hash = hasher.finalize().into();
         hashes().insert(path.to_owned(), hash);
         Ok(hash)
     }
@@ -226,90 +228,104 @@ impl SourceTree {
 
 /// Resolves the sources of a `COPY` or `ADD` to the files and directories to copy. They are in the instruction's order,
 /// and the matches of each source are sorted.
-pub(crate) fn find(tree: &SourceTree, request: &Request) -> BuildResult<Vec<Item>> {
+pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> BuildResult<Vec<ResolvedSource>> {
     let mut items = Vec::new();
     let unpack = request.unpack.unwrap_or(request.keyword == "ADD");
     for wanted in &request.wanted {
         match wanted {
-            SourceSpec::Inline { name, content } => {
-                items.push(Item::Inline { name: name.clone(), content: content.clone() });
+            ExpandedCopySource::Inline { name, content } => {
+                items.push(ResolvedSource::Inline { name: name.clone(), content: content.clone() });
             }
-            SourceSpec::Tree { tree } => {
-                items.push(Item::OtherDirectory { tree: tree.clone(), entries: walk(tree, Path::new(""))? });
+            ExpandedCopySource::Tree { tree } => {
+                items.push(ResolvedSource::OtherDirectory {
+                    tree: tree.clone(),
+                    entries: walk_directory(tree, Path::new(""))?,
+                });
             }
-            SourceSpec::Other { tree, path, name } => {
+            ExpandedCopySource::Other { tree, path, name } => {
                 // Downloads are unpacked only on explicit request.
                 let unpack = request.unpack == Some(true);
-                match resolve_item(tree, path.clone(), OsString::from(name), unpack)? {
-                    Item::File { name, entry } => items.push(Item::Other { tree: tree.clone(), name, entry }),
-                    Item::Archive { entry, .. } => items.push(Item::OtherArchive { tree: tree.clone(), entry }),
+                match resolve_source_path(tree, path.clone(), OsString::from(name), unpack)? {
+                    ResolvedSource::File { name, entry } => {
+                        items.push(ResolvedSource::Other { tree: tree.clone(), name, entry })
+                    }
+                    ResolvedSource::Archive { entry, .. } => {
+                        items.push(ResolvedSource::OtherArchive { tree: tree.clone(), entry })
+                    }
                     _ => {}
                 }
             }
-            SourceSpec::Path(text) if request.parents => items.extend(with_parents(tree, text)?),
-            SourceSpec::Path(text) => {
-                for path in matches(tree, text)? {
-                    let real = tree.resolve(&path)?.ok_or_else(|| tree.not_found_error(&path.to_string_lossy()))?;
+            ExpandedCopySource::Path(text) if request.parents => items.extend(resolve_with_parent_dirs(tree, text)?),
+            ExpandedCopySource::Path(text) => {
+                for path in expand_glob(tree, text)? {
+                    let real =
+                        tree.resolve_symlinks(&path)?.ok_or_else(|| tree.not_found_error(&path.to_string_lossy()))?;
                     let name = path.file_name().map(OsString::from).unwrap_or_default();
-                    items.push(resolve_item(tree, real, name, unpack)?);
+                    items.push(resolve_source_path(tree, real, name, unpack)?);
                 }
             }
         }
     }
-    if items.is_empty() && request.rules == BuilderRules::Classic {
+    if items.is_empty() && request.rules == BuilderSemantics::Classic {
         return Err(BuildError::Instruction("no source files were specified".to_owned()));
     }
-    if tree.0.is_context && request.rules == BuilderRules::BuildKit {
-        items = items.into_iter().filter_map(Item::without_pipes).collect();
+    if tree.0.is_context && request.rules == BuilderSemantics::BuildKit {
+        items = items.into_iter().filter_map(ResolvedSource::without_fifos).collect();
     }
     apply_excludes(items, &request.excludes)
 }
 
 /// Drops the sources that match the `--exclude` patterns. Files inside a source directory are matched by their relative
 /// path, and a source that is itself a file by its name.
-fn apply_excludes(items: Vec<Item>, patterns: &[String]) -> BuildResult<Vec<Item>> {
+fn apply_excludes(items: Vec<ResolvedSource>, patterns: &[String]) -> BuildResult<Vec<ResolvedSource>> {
     if patterns.is_empty() {
         return Ok(items);
     }
-    let excludes = Ignore::parse(&patterns.join("\n")).map_err(BuildError::Instruction)?;
-    let is_kept = |item: &Item| match item {
-        Item::File { name, .. } | Item::Archive { name, .. } => !excludes.excludes(&name.to_string_lossy()),
+    let excludes = DockerignoreRules::parse(&patterns.join("\n")).map_err(BuildError::Instruction)?;
+    let is_kept = |item: &ResolvedSource| match item {
+        ResolvedSource::File { name, .. } | ResolvedSource::Archive { name, .. } => {
+            !excludes.excludes(&name.to_string_lossy())
+        }
         _ => true,
     };
-    Ok(items.into_iter().filter(is_kept).map(|item| item.without(&excludes)).collect())
+    Ok(items.into_iter().filter(is_kept).map(|item| item.without_excluded(&excludes)).collect())
 }
 
 /// Resolves a source path without wildcards to the file or directory to copy.
-pub(crate) fn resolve_literal(tree: &SourceTree, path: &str) -> BuildResult<Item> {
-    let cleaned = clean(path);
+pub(crate) fn resolve_literal_path(tree: &SourceTree, path: &str) -> BuildResult<ResolvedSource> {
+    let cleaned = clean_path_lexically(path);
     let below = cleaned.trim_start_matches("../").trim_start_matches("..");
     let path = if below == "." { PathBuf::new() } else { PathBuf::from(below) };
-    let real = tree.resolve(&path)?.ok_or_else(|| tree.not_found_error(&cleaned))?;
-    resolve_item(tree, real, OsString::new(), false)
+    let real = tree.resolve_symlinks(&path)?.ok_or_else(|| tree.not_found_error(&cleaned))?;
+    resolve_source_path(tree, real, OsString::new(), false)
 }
 
 /// Expands a path or glob to paths relative to the root, without resolving symlinks.
-fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
+fn expand_glob(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
     // Docker treats the context as the root, so a leading slash has no effect.
-    let cleaned = clean(text);
+    let cleaned = clean_path_lexically(text);
     if cleaned.starts_with("..") && Path::new(&cleaned).components().next() == Some(Component::ParentDir) {
         if tree.0.is_context {
             let message = format!("forbidden path outside the build context: {text} ()");
             return Err(BuildError::Instruction(message));
         }
-        return matches(tree, cleaned.trim_start_matches("../").trim_start_matches(".."));
+        return expand_glob(tree, cleaned.trim_start_matches("../").trim_start_matches(".."));
     }
-    if !is_pattern(&cleaned) {
+    if !has_glob_characters(&cleaned) {
         let path = if cleaned == "." { PathBuf::new() } else { PathBuf::from(&cleaned) };
-        return if tree.resolve(&path)?.is_some() { Ok(vec![path]) } else { Err(tree.not_found_error(&cleaned)) };
+        return if tree.resolve_symlinks(&path)?.is_some() {
+            Ok(vec![path])
+        } else {
+            Err(tree.not_found_error(&cleaned))
+        };
     }
     let mut found = vec![PathBuf::new()];
     for part in cleaned.split('/') {
         let mut next = Vec::new();
         for parent in &found {
-            if is_pattern(part) {
-                next.extend(matching_names(tree, parent, part)?.into_iter().map(|name| parent.join(name)));
-            } else if tree.resolve(&parent.join(part))?.is_some() {
+            if has_glob_characters(part) {
+                next.extend(list_names_matching_glob(tree, parent, part)?.into_iter().map(|name| parent.join(name)));
+            } else if tree.resolve_symlinks(&parent.join(part))?.is_some() {
                 next.push(parent.join(part));
             }
         }
@@ -321,17 +337,17 @@ fn matches(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
 /// Resolves a source of `COPY --parents`: returns the files that the path or glob `text` matches, together with their
 /// parent directories. The parents start at the root of `tree`, or after `/./` if `text` contains that. `**` matches
 /// any number of directories.
-fn with_parents(tree: &SourceTree, text: &str) -> BuildResult<Option<Item>> {
+fn resolve_with_parent_dirs(tree: &SourceTree, text: &str) -> BuildResult<Option<ResolvedSource>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
-    let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean(base)) };
-    let real = tree.resolve(&base)?.ok_or_else(|| tree.not_found_error(&base.to_string_lossy()))?;
-    let rest = clean(rest);
+    let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean_path_lexically(base)) };
+    let real = tree.resolve_symlinks(&base)?.ok_or_else(|| tree.not_found_error(&base.to_string_lossy()))?;
+    let rest = clean_path_lexically(rest);
     if Path::new(&rest).components().next() == Some(Component::ParentDir) {
         return Err(BuildError::Instruction(format!("forbidden path outside the build context: {text} ()")));
     }
-    let pattern = Pattern::compile(&rest, true)
+    let pattern = GlobPattern::compile(&rest, true)
         .ok_or_else(|| BuildError::Instruction(format!("syntax error in pattern: {text}")))?;
-    let entries = walk(tree, &real)?;
+    let entries = walk_directory(tree, &real)?;
     let matches = |path: &Path| rest == "." || pattern.matches(&path.to_string_lossy());
     let mut wanted = BTreeSet::new();
     for entry in &entries {
@@ -340,23 +356,23 @@ fn with_parents(tree: &SourceTree, text: &str) -> BuildResult<Option<Item>> {
         }
     }
     if wanted.is_empty() {
-        return if is_pattern(&rest) { Ok(None) } else { Err(tree.not_found_error(text)) };
+        return if has_glob_characters(&rest) { Ok(None) } else { Err(tree.not_found_error(text)) };
     }
-    Ok(Some(Item::Directory(entries.into_iter().filter(|entry| wanted.contains(&entry.target)).collect())))
+    Ok(Some(ResolvedSource::Directory(entries.into_iter().filter(|entry| wanted.contains(&entry.target)).collect())))
 }
 
-fn matching_names(tree: &SourceTree, parent: &Path, part: &str) -> BuildResult<Vec<OsString>> {
-    let pattern = Pattern::compile(part, false)
+fn list_names_matching_glob(tree: &SourceTree, parent: &Path, part: &str) -> BuildResult<Vec<OsString>> {
+    let pattern = GlobPattern::compile(part, false)
         .ok_or_else(|| BuildError::Instruction(format!("syntax error in pattern: {part}")))?;
-    let Some(real) = tree.resolve(parent)? else { return Ok(Vec::new()) };
+    let Some(real) = tree.resolve_symlinks(parent)? else { return Ok(Vec::new()) };
     let directory = tree.path().join(real);
     if !directory.is_dir() {
         return Ok(Vec::new());
     }
     let failed = || format!("list {}", parent.display());
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(&directory).map_err(BuildError::io(failed()))? {
-        let entry = entry.map_err(BuildError::io(failed()))?;
+    for entry in std::fs::read_dir(&directory).map_err(BuildError::wrap_io_error(failed()))? {
+        let entry = entry.map_err(BuildError::wrap_io_error(failed()))?;
         let name = entry.file_name();
         if pattern.matches(&name.to_string_lossy()) {
             names.push(name);
@@ -366,27 +382,29 @@ fn matching_names(tree: &SourceTree, parent: &Path, part: &str) -> BuildResult<V
     Ok(names)
 }
 
-fn resolve_item(tree: &SourceTree, real: PathBuf, name: OsString, is_add: bool) -> BuildResult<Item> {
+fn resolve_source_path(tree: &SourceTree, real: PathBuf, name: OsString, is_add: bool) -> BuildResult<ResolvedSource> {
     let path = tree.path().join(&real);
-    let metadata = std::fs::symlink_metadata(&path).map_err(BuildError::io(format!("stat {}", real.display())))?;
+    let metadata =
+        std::fs::symlink_metadata(&path).map_err(BuildError::wrap_io_error(format!("stat {}", real.display())))?;
     if metadata.is_dir() {
-        return walk(tree, &real).map(Item::Directory);
+        return walk_directory(tree, &real).map(ResolvedSource::Directory);
     }
     let entry = entry_from_metadata(&real, PathBuf::new(), &path, &metadata)?
         .ok_or_else(|| BuildError::Instruction(format!("unsupported type of file: {}", real.display())))?;
     let entry = normalize_context_entry(tree, entry)?;
-    if is_add && entry.kind == Kind::File && is_archive(tree, &real)? {
-        return Ok(Item::Archive { name, entry });
+    if is_add && entry.kind == SourceFileType::File && is_archive(tree, &real)? {
+        return Ok(ResolvedSource::Archive { name, entry });
     }
-    Ok(Item::File { name, entry })
+    Ok(ResolvedSource::File { name, entry })
 }
 
-fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
+fn walk_directory(tree: &SourceTree, real: &Path) -> BuildResult<Vec<SourceEntry>> {
     let top = tree.path().join(real);
     let mut entries = Vec::new();
     for found in walkdir::WalkDir::new(&top).follow_links(false).sort_by_file_name() {
-        let found = found.map_err(|error| BuildError::io(format!("list {}", real.display()))(error))?;
-        let metadata = found.metadata().map_err(|error| BuildError::io(format!("stat {}", real.display()))(error))?;
+        let found = found.map_err(|error| BuildError::wrap_io_error(format!("list {}", real.display()))(error))?;
+        let metadata =
+            found.metadata().map_err(|error| BuildError::wrap_io_error(format!("stat {}", real.display()))(error))?;
         let below = found.path().strip_prefix(&top).unwrap_or_else(|_| Path::new("")).to_owned();
         let source = if below.as_os_str().is_empty() { real.to_owned() } else { real.join(&below) };
         // Sockets and overlayfs whiteouts are skipped.
@@ -399,38 +417,44 @@ fn walk(tree: &SourceTree, real: &Path) -> BuildResult<Vec<Entry>> {
 
 /// Applies the rules for files from the build context: the owner becomes root, and device nodes are rejected. FIFOs are
 /// accepted here, and dropped later if the build uses BuildKit semantics.
-fn normalize_context_entry(tree: &SourceTree, entry: Entry) -> BuildResult<Entry> {
+fn normalize_context_entry(tree: &SourceTree, entry: SourceEntry) -> BuildResult<SourceEntry> {
     if !tree.0.is_context {
         return Ok(entry);
     }
-    if matches!(entry.kind, Kind::Device(..)) {
+    if matches!(entry.kind, SourceFileType::Device(..)) {
         let message = format!("unsupported type of file in the build context: {}", entry.source.display());
         return Err(BuildError::Context(message));
     }
-    Ok(Entry { owner: owner::ROOT, ..entry })
+    Ok(SourceEntry { owner: owner::ROOT, ..entry })
 }
 
-fn entry_from_metadata(source: &Path, target: PathBuf, path: &Path, metadata: &Metadata) -> BuildResult<Option<Entry>> {
+fn entry_from_metadata(
+    source: &Path,
+    target: PathBuf,
+    path: &Path,
+    metadata: &Metadata,
+) -> BuildResult<Option<SourceEntry>> {
     let kind = metadata.file_type();
     let kind = if kind.is_dir() {
-        Kind::Directory
+        SourceFileType::Directory
     } else if kind.is_file() {
-        Kind::File
+        SourceFileType::File
     } else if kind.is_symlink() {
-        let link = std::fs::read_link(path).map_err(BuildError::io(format!("read the link {}", source.display())))?;
-        Kind::Link(link.into_os_string())
+        let link = std::fs::read_link(path)
+            .map_err(BuildError::wrap_io_error(format!("read the link {}", source.display())))?;
+        SourceFileType::Link(link.into_os_string())
     } else if kind.is_fifo() {
-        Kind::Fifo
+        SourceFileType::Fifo
     } else if kind.is_block_device() || (kind.is_char_device() && metadata.rdev() != 0) {
-        Kind::Device(kind.is_char_device(), metadata.rdev())
+        SourceFileType::Device(kind.is_char_device(), metadata.rdev())
     } else {
         return Ok(None);
     };
     let mode = metadata.mode() & 0o7777;
     let modified = (metadata.mtime(), metadata.mtime_nsec());
-    let owner = Owner { uid: metadata.uid(), gid: metadata.gid() };
-    let shared = (kind == Kind::File && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
-    Ok(Some(Entry { source: source.to_owned(), target, kind, mode, owner, modified, shared }))
+    let owner = FileOwner { uid: metadata.uid(), gid: metadata.gid() };
+    let shared = (kind == SourceFileType::File && metadata.nlink() > 1).then(|| (metadata.dev(), metadata.ino()));
+    Ok(Some(SourceEntry { source: source.to_owned(), target, kind, mode, owner, modified, shared }))
 }
 
 /// Whether a file is an archive that `ADD` unpacks.
@@ -452,6 +476,6 @@ pub(crate) fn is_archive(tree: &SourceTree, path: &Path) -> BuildResult<bool> {
 pub(crate) fn open_decompressed(tree: &SourceTree, path: &Path) -> BuildResult<Box<dyn Read>> {
     let refused = |error: Error| BuildError::Unsupported(format!("ADD cannot unpack {}: {error}", path.display()));
     let file = tree.open_file(path)?;
-    let (compression, stream) = compress::detect(file).map_err(|error| refused(error.into()))?;
-    compress::decoder(compression, stream).map_err(|error| refused(error.into()))
+    let (compression, stream) = decompress::detect_compression(file).map_err(|error| refused(error.into()))?;
+    decompress::decompressing_reader(compression, stream).map_err(|error| refused(error.into()))
 }

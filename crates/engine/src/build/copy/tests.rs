@@ -40,15 +40,15 @@ impl Bench {
         layer
     }
 
-    fn request(&self, keyword: &'static str, sources: &[&str], destination: &str) -> Request {
-        Request {
+    fn request(&self, keyword: &'static str, sources: &[&str], destination: &str) -> CopyRequest {
+        CopyRequest {
             keyword,
-            origin: Origin::Context(SourceTree::open(&self.context(""), true).unwrap()),
-            wanted: sources.iter().map(|s| SourceSpec::Path((*s).to_owned())).collect(),
+            origin: SourceFilesystem::Context(SourceTree::open(&self.context(""), true).unwrap()),
+            wanted: sources.iter().map(|s| ExpandedCopySource::Path((*s).to_owned())).collect(),
             destination: destination.to_owned(),
             chown: None,
             chmod: None,
-            rules: BuilderRules::Classic,
+            rules: BuilderSemantics::Classic,
             unpack: None,
             excludes: Vec::new(),
             parents: false,
@@ -57,21 +57,21 @@ impl Bench {
     }
 
     /// Runs a copy and returns the upper directory and the digest.
-    async fn run(&mut self, request: Request) -> Result<(PathBuf, String), String> {
+    async fn run(&mut self, request: CopyRequest) -> Result<(PathBuf, String), String> {
         self.steps += 1;
         let directory = self.dir.path().join(format!("step{}", self.steps));
         let upper = directory.join("upper");
-        let outcome = mount_namespace::run(move |space| {
+        let outcome = mount_namespace::run_in_mount_namespace(move |space| {
             let make_dirs = || {
                 fs::create_dir(&directory).unwrap();
                 StepDirs::create(&directory)
             };
-            super::run(space, &request, make_dirs, |_| None::<()>)
+            super::copy_unless_cached(space, &request, make_dirs, |_| None::<()>)
         })
         .await;
         match outcome {
-            Ok(Outcome::Copied { digest }) => Ok((upper, digest)),
-            Ok(Outcome::Cached(())) => unreachable!("nothing is known"),
+            Ok(CopyOutcome::Copied { digest }) => Ok((upper, digest)),
+            Ok(CopyOutcome::Cached(())) => unreachable!("nothing is known"),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -243,7 +243,7 @@ async fn the_builders_differ_in_pipes_and_in_directories_over_files() {
     nix::unistd::mkfifo(&bench.context("p/pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let buildkit = |bench: &Bench, source: &str| {
         let mut request = bench.request("COPY", &[source], "/o/");
-        request.rules = BuilderRules::BuildKit;
+        request.rules = BuilderSemantics::BuildKit;
         request
     };
     assert_eq!(text(bench.copy(&["s"], "/o/").await.unwrap().join("o/dir/f")), "F");
@@ -341,13 +341,13 @@ async fn an_image_is_a_source_with_all_its_layers() {
     rustix::fs::mknodat(rustix::fs::CWD, above.join("d/gone"), whiteout, rustix::fs::Mode::empty(), 0).unwrap();
     symlink("/d/kept", above.join("link")).unwrap();
     let mut request = bench.request("COPY", &["/d", "/link"], "/to/");
-    request.origin = Origin::Image(bench.layers.clone());
+    request.origin = SourceFilesystem::Image(bench.layers.clone());
     request.layers = Vec::new();
     let (upper, digest) = bench.run(request.clone()).await.unwrap();
     assert!(digest.starts_with("multi:"));
     assert!(!upper.join("to/gone").exists());
     assert_eq!((text(upper.join("to/kept")), text(upper.join("to/link"))), ("kept".into(), "kept".into()));
-    request.wanted = vec![SourceSpec::Path("/nope".into())];
+    request.wanted = vec![ExpandedCopySource::Path("/nope".into())];
     assert_eq!(bench.run(request).await.unwrap_err(), "COPY failed: stat nope: file does not exist");
 }
 
@@ -362,7 +362,7 @@ async fn files_of_an_image_keep_their_owners() {
     for (chown, expect) in [(None, (7, 8)), (None, (8, 8)), (Some("5:6"), (5, 6))] {
         std::os::unix::fs::chown(layer.join("s/f"), Some(expect.0), Some(8)).unwrap();
         let mut request = bench.request("COPY", &["/s"], "/o");
-        request.origin = Origin::Image(bench.layers.clone());
+        request.origin = SourceFilesystem::Image(bench.layers.clone());
         request.chown = chown.map(str::to_owned);
         let (upper, digest) = bench.run(request).await.unwrap();
         let found = fs::metadata(upper.join("o/f")).unwrap();
@@ -402,9 +402,9 @@ fn tar_of(entries: &[(&str, &str)]) -> Vec<u8> {
 async fn a_context_is_unpacked_and_its_ignore_file_obeyed() {
     let bench = Bench::new();
     let entries = [("Dockerfile", "FROM a"), (".dockerignore", "*.log\n!keep.log\n"), ("x.log", ""), ("keep.log", "")];
-    let tree = context::receive(std::io::Cursor::new(tar_of(&entries)), &bench.context("")).await.unwrap();
+    let tree = context::receive_context_tar(std::io::Cursor::new(tar_of(&entries)), &bench.context("")).await.unwrap();
     assert_eq!(context::read_dockerfile(&tree, "Dockerfile").unwrap(), "FROM a");
-    context::apply_ignore(&tree, "Dockerfile").unwrap();
+    context::apply_dockerignore(&tree, "Dockerfile").unwrap();
     assert!(!bench.context("x.log").exists());
     assert!(bench.context("keep.log").exists());
     let error = context::read_dockerfile(&tree, "Nope").unwrap_err();
@@ -415,9 +415,9 @@ async fn a_context_is_unpacked_and_its_ignore_file_obeyed() {
 async fn a_hostile_context_is_refused() {
     let bench = Bench::new();
     let stream = std::io::Cursor::new(tar_of(&[("../../evil", "x")]));
-    let error = context::receive(stream, &bench.context("")).await.unwrap_err();
+    let error = context::receive_context_tar(stream, &bench.context("")).await.unwrap_err();
     assert!(error.to_string().starts_with("Error processing tar file"), "{error}");
     assert!(!bench.dir.path().join("evil").exists());
     let garbage = std::io::Cursor::new(vec![b'x'; 2048]);
-    assert!(context::receive(garbage, &bench.context("")).await.is_err());
+    assert!(context::receive_context_tar(garbage, &bench.context("")).await.is_err());
 }

@@ -1,19 +1,23 @@
 //! Formats image history entries as Docker does. Pure.
 
-use crate::build::args::BuildArgs;
+use crate::build::build_args::BuildArgs;
 use std::collections::BTreeMap;
 
 /// Formats the history entry of a step that runs no command, such as `/bin/sh -c #(nop) WORKDIR /x`. `comment` is the
 /// text after `#(nop)`. To match Docker, callers start it with an extra space if the step changes only the config.
-pub(super) fn nop_history_entry(shell: &[String], comment: &str) -> String {
+pub(super) fn format_nop_history_entry(shell: &[String], comment: &str) -> String {
     format!("{} #(nop) {comment}", shell.join(" "))
 }
 
 /// Formats the history entry of a `RUN`, including the build arguments that affect its result.
-pub(super) fn run_history_entry(command: &[String], args: &BuildArgs, visible: &BTreeMap<String, String>) -> String {
+pub(super) fn format_run_history_entry(
+    command: &[String],
+    args: &BuildArgs,
+    visible: &BTreeMap<String, String>,
+) -> String {
     let recorded: Vec<String> = visible
         .iter()
-        .filter(|(name, _)| args.is_recorded(name))
+        .filter(|(name, _)| args.appears_in_history(name))
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
     let command = command.join(" ");
@@ -21,12 +25,12 @@ pub(super) fn run_history_entry(command: &[String], args: &BuildArgs, visible: &
 }
 
 /// Formats a list like Go's `%q`.
-pub(super) fn quote_list(words: &[String]) -> String {
-    format!("[{}]", words.iter().map(|word| quote_string(word)).collect::<Vec<_>>().join(" "))
+pub(super) fn go_quote_list(words: &[String]) -> String {
+    format!("[{}]", words.iter().map(|word| go_quote_string(word)).collect::<Vec<_>>().join(" "))
 }
 
 /// Formats a string like Go's `%q`.
-pub(super) fn quote_string(text: &str) -> String {
+pub(super) fn go_quote_string(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
         match c {
@@ -50,15 +54,15 @@ mod tests {
     #[test]
     fn lists_look_like_gos() {
         let words = ["httpd".to_owned(), "-f \"x\"".to_owned(), "\u{1}".to_owned()];
-        assert_eq!(quote_list(&words), r#"["httpd" "-f \"x\"" "\x01"]"#);
-        assert_eq!(quote_list(&[]), "[]");
+        assert_eq!(go_quote_list(&words), r#"["httpd" "-f \"x\"" "\x01"]"#);
+        assert_eq!(go_quote_list(&[]), "[]");
     }
 
     #[test]
     fn arguments_stand_before_the_command() {
         let mut args = BuildArgs::new(&[("b".to_owned(), Some("2".to_owned()))].into(), "");
-        args.declare("b", None);
+        args.declare_in_stage("b", None);
         let command = ["/bin/sh".to_owned(), "-c".to_owned(), "make".to_owned()];
-        assert_eq!(run_history_entry(&command, &args, &args.visible(&[])), "|1 b=2 /bin/sh -c make");
+        assert_eq!(format_run_history_entry(&command, &args, &args.visible_in_stage(&[])), "|1 b=2 /bin/sh -c make");
     }
 }

@@ -1,11 +1,11 @@
 //! Finds or pulls the images that a build refers to.
 
 use super::stage::StageBuilder;
-use super::{Build, Printer};
+use super::{BuildInProgress, ProgressPrinter};
 use crate::build::error::BuildResult;
-use crate::image::{RegistryAuth, foreign_platform};
+use crate::image::{RegistryAuth, normalize_non_host_platform};
 use skep_model::ErrorKind;
-use skep_model::image::{ImageInfo, Reference};
+use skep_model::image::{ImageInfo, ImageReference};
 use tokio::sync::mpsc;
 
 /// The key under which clients store Docker Hub credentials.
@@ -15,7 +15,12 @@ const SILENT_PROGRESS_MAX: usize = 16;
 
 impl StageBuilder<'_> {
     /// Returns a local image, pulling it if it is missing, is for another platform, or `always_pull` is set.
-    pub(super) async fn image(&mut self, name: &str, platform: &str, always_pull: bool) -> BuildResult<ImageInfo> {
+    pub(super) async fn find_or_pull_image(
+        &mut self,
+        name: &str,
+        platform: &str,
+        always_pull: bool,
+    ) -> BuildResult<ImageInfo> {
         let images = self.build.builds.images().clone();
         if !always_pull {
             match images.resolve(name) {
@@ -25,11 +30,11 @@ impl StageBuilder<'_> {
                 Err(error) => return Err(error.into()),
             }
         }
-        let reference = Reference::parse(name)?.with_default_tag();
+        let reference = ImageReference::parse(name)?.with_default_tag();
         let auth = self.build.registry_auth(&reference).await?;
-        let name = reference.familiar();
+        let name = reference.to_familiar_string();
         // Do not move the tag to an image for a foreign platform.
-        let is_named = foreign_platform(platform)?.is_empty();
+        let is_named = normalize_non_host_platform(platform)?.is_empty();
         let platform = (!platform.is_empty()).then_some(platform);
         let pulled = self.output.with_pull_progress(|progress| async {
             tokio::select! {
@@ -41,9 +46,9 @@ impl StageBuilder<'_> {
     }
 }
 
-impl Build<'_> {
+impl BuildInProgress<'_> {
     /// Finds or pulls the `--cache-from` images. An unavailable image only causes a warning.
-    pub(super) async fn load_cache_from_images(&mut self, printer: &mut Printer) -> BuildResult<()> {
+    pub(super) async fn load_cache_from_images(&mut self, printer: &mut ProgressPrinter) -> BuildResult<()> {
         if self.options.no_cache {
             return Ok(());
         }
@@ -64,22 +69,22 @@ impl Build<'_> {
     }
 
     async fn pull_silently(&self, name: &str) -> skep_model::Result<ImageInfo> {
-        let reference = Reference::parse(name)?.with_default_tag();
+        let reference = ImageReference::parse(name)?.with_default_tag();
         let auth = self.registry_auth(&reference).await?;
         let (progress, mut unseen) = mpsc::channel(SILENT_PROGRESS_MAX);
         let drain = async { while unseen.recv().await.is_some() {} };
-        let name = reference.familiar();
+        let name = reference.to_familiar_string();
         let (pulled, ()) = tokio::join!(self.builds.images().pull(&name, None, auth, progress), drain);
         pulled
     }
 
-    async fn registry_auth(&self, reference: &Reference) -> skep_model::Result<Option<RegistryAuth>> {
+    async fn registry_auth(&self, reference: &ImageReference) -> skep_model::Result<Option<RegistryAuth>> {
         if reference.registry == "docker.io"
-            && let Some(auth) = self.client.credentials(DOCKER_HUB_KEY).await?
+            && let Some(auth) = self.client.registry_credentials(DOCKER_HUB_KEY).await?
         {
             return Ok(Some(auth));
         }
-        self.client.credentials(&reference.registry).await
+        self.client.registry_credentials(&reference.registry).await
     }
 }
 

@@ -1,18 +1,18 @@
 //! Prepares the mounts of `RUN --mount` and computes their contribution to the step's cache key.
 
-use super::State;
+use super::StageState;
 use super::stage::StageBuilder;
 use crate::build::cache_mounts::{CacheLocks, CacheMount, CacheMountSpec};
 use crate::build::client::SECRET_BYTES_MAX;
-use crate::build::copy::{self, Origin};
+use crate::build::copy::{self, SourceFilesystem};
 use crate::build::error::{BuildError, BuildResult};
-use crate::build::parse::{CacheSharing, Run, RunMount, RunMountKind};
-use crate::build::ssh_agent::AgentSocket;
-use crate::build::{expand, layer_paths};
-use crate::paths::clean;
+use crate::build::parse::{CacheSharing, RunInstruction, RunMount, RunMountKind};
+use crate::build::ssh_agent::ForwardedAgentSocket;
+use crate::build::{layer_path_lookup, variable_expansion};
+use crate::paths::normalize_absolute_path;
 use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayMountPoint};
-use skep_model::shim::supports_lowerdir_append;
-use skep_model::stored::Unknown;
+use skep_model::shim_protocol::supports_lowerdir_append;
+use skep_model::stored::UnknownFields;
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ impl ResolvedMount {
     /// appended, so that caches with different initial content are not shared.
     fn cache_id(&self) -> String {
         let Self { mount, target, .. } = self;
-        let id = if mount.id.is_empty() { target.clone() } else { clean(&mount.id) };
+        let id = if mount.id.is_empty() { target.clone() } else { normalize_absolute_path(&mount.id) };
         mount.from.as_ref().map_or_else(|| id.clone(), |from| format!("{id} from {from}:{}", mount.source))
     }
 }
@@ -69,11 +69,11 @@ pub(super) struct StepMounts {
     pub(super) env: Vec<(String, String)>,
     caches: Vec<CacheMount>,
     locks: CacheLocks,
-    sockets: Vec<AgentSocket>,
+    sockets: Vec<ForwardedAgentSocket>,
 }
 
 impl StepMounts {
-    pub(super) fn add_to(&self, host: &mut HostConfig) {
+    pub(super) fn add_to_host_config(&self, host: &mut HostConfig) {
         let mut binds: Vec<&(usize, Mount)> = self.binds.iter().collect();
         binds.sort_by_key(|(place, _)| *place);
         host.mounts.extend(binds.into_iter().map(|(_, mount)| mount.clone()));
@@ -81,8 +81,8 @@ impl StepMounts {
     }
 
     /// Adds a bind mount of a host path.
-    pub(super) fn bind(&mut self, source: &Path, target: &str, readonly: bool) {
-        self.mount(Mount {
+    pub(super) fn add_bind_mount(&mut self, source: &Path, target: &str, readonly: bool) {
+        self.add_mount(Mount {
             kind: MountKind::Bind,
             source: source.to_string_lossy().into_owned(),
             target: target.to_owned(),
@@ -91,12 +91,12 @@ impl StepMounts {
         });
     }
 
-    fn mount(&mut self, mount: Mount) {
+    fn add_mount(&mut self, mount: Mount) {
         self.binds.push((self.place, mount));
     }
 
     /// Returns the target paths of all mounts.
-    pub(super) fn targets(&self) -> Vec<String> {
+    pub(super) fn target_paths(&self) -> Vec<String> {
         let binds = self.binds.iter().map(|(_, mount)| &mount.target);
         let overlays = self.overlays.iter().map(|overlay| &overlay.target);
         binds
@@ -111,20 +111,22 @@ impl StageBuilder<'_> {
     /// Resolves a `RUN` step's mounts. Also returns their contribution to the cache key.
     pub(super) async fn resolve_mounts(
         &mut self,
-        state: &State,
-        run: &Run,
+        state: &StageState,
+        run: &RunInstruction,
     ) -> BuildResult<(Vec<ResolvedMount>, String)> {
         let mut resolved = Vec::new();
         let mut identity = String::new();
         for text in &run.mounts {
             let mount = {
-                let lookup = self.lookup(state);
+                let lookup = self.variable_lookup(state);
                 let escape = self.build.escape;
-                let word = |value: &str| expand::word(value, escape, &lookup).map_err(|error| error.to_string());
-                text.expand(&word).map_err(BuildError::Instruction)?
+                let word = |value: &str| {
+                    variable_expansion::expand_word(value, escape, &lookup).map_err(|error| error.to_string())
+                };
+                text.expand_and_parse(&word).map_err(BuildError::Instruction)?
             };
-            let target = self.mount_target(state, &mount, resolved.len());
-            let (source, content) = self.mount_source(&mount).await?;
+            let target = self.resolve_mount_target(state, &mount, resolved.len());
+            let (source, content) = self.resolve_mount_source(&mount).await?;
             // Only the presence of a cache or secret affects the key, not its content.
             let RunMount { kind, read_only, id, env, .. } = &mount;
             identity.push_str(&format!("{kind:?} {target:?} {read_only} {id:?} {content:?}\n"));
@@ -136,7 +138,7 @@ impl StageBuilder<'_> {
         Ok((resolved, identity))
     }
 
-    fn mount_target(&self, state: &State, mount: &RunMount, number: usize) -> String {
+    fn resolve_mount_target(&self, state: &StageState, mount: &RunMount, number: usize) -> String {
         let wanted = match (mount.kind, mount.target.as_str()) {
             (RunMountKind::Secret, "") => {
                 let name = mount.id.rsplit('/').next().unwrap_or(&mount.id);
@@ -146,27 +148,27 @@ impl StageBuilder<'_> {
             (_, target) if target.starts_with('/') => target.to_owned(),
             (_, target) => format!("/{}/{target}", state.config.working_dir),
         };
-        clean(&wanted)
+        normalize_absolute_path(&wanted)
     }
 
     /// Resolves the source of a bind mount, or the initial content of a cache mount. Also returns the source's content
     /// digest or image ID, for the cache key.
-    async fn mount_source(&mut self, mount: &RunMount) -> BuildResult<(Option<MountSource>, String)> {
+    async fn resolve_mount_source(&mut self, mount: &RunMount) -> BuildResult<(Option<MountSource>, String)> {
         let is_cache = mount.kind == RunMountKind::Cache;
         if !matches!(mount.kind, RunMountKind::Bind | RunMountKind::Cache) || (is_cache && mount.from.is_none()) {
             return Ok((None, String::new()));
         }
-        let source = self.source(mount.from.as_deref()).await?;
+        let source = self.resolve_from_flag(mount.from.as_deref()).await?;
         match source.origin {
-            Origin::Image(layers) => {
+            SourceFilesystem::Image(layers) => {
                 Ok((Some(MountSource::Layers(layers)), format!("{} {}", source.image, mount.source)))
             }
-            Origin::Context(tree) => {
+            SourceFilesystem::Context(tree) => {
                 let path = mount.source.clone();
-                let hashing = tokio::task::spawn_blocking(move || copy::digest_of(&tree, &path));
-                let (digest, path) = hashing
-                    .await
-                    .map_err(|error| BuildError::io("hash the source of a mount")(std::io::Error::other(error)))??;
+                let hashing = tokio::task::spawn_blocking(move || copy::resolve_and_hash_path(&tree, &path));
+                let (digest, path) = hashing.await.map_err(|error| {
+                    BuildError::wrap_io_error("hash the source of a mount")(std::io::Error::other(error))
+                })??;
                 Ok((Some(MountSource::Path(path)), digest))
             }
         }
@@ -187,8 +189,8 @@ impl StageBuilder<'_> {
             step_mounts.place = number;
             let own = directory.join(format!("mount-{number}"));
             match resolved.mount.kind {
-                RunMountKind::Bind => mount_bind(&mut step_mounts, resolved, own).await?,
-                RunMountKind::Tmpfs => step_mounts.mount(Mount {
+                RunMountKind::Bind => prepare_bind_mount(&mut step_mounts, resolved, own).await?,
+                RunMountKind::Tmpfs => step_mounts.add_mount(Mount {
                     kind: MountKind::Tmpfs,
                     target: resolved.target,
                     tmpfs_size_bytes: resolved.mount.size,
@@ -210,16 +212,16 @@ impl StageBuilder<'_> {
     async fn lock_caches(&self, mounts: &[(usize, ResolvedMount)]) -> BuildResult<CacheLocks> {
         let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == CacheSharing::Locked);
         let ids: BTreeSet<String> = locked.map(|(_, resolved)| resolved.cache_id()).collect();
-        let caches = self.build.builds.caches();
+        let caches = self.build.builds.cache_mounts();
         for id in &ids {
             if caches.is_locked(id) {
                 let text = format!("waiting for another build that has the cache {id} locked\n");
-                self.output.log(text, false).await?;
+                self.output.print_command_output(text, false).await?;
             }
         }
         tokio::select! {
             locks = caches.lock(&ids) => Ok(locks),
-            () = self.output.ended() => Err(BuildError::Cancelled),
+            () = self.output.wait_for_cancellation() => Err(BuildError::Cancelled),
         }
     }
 
@@ -234,12 +236,12 @@ impl StageBuilder<'_> {
             uid: mount.uid,
             gid: mount.gid,
         };
-        let caches = self.build.builds.caches();
+        let caches = self.build.builds.cache_mounts();
         let cache = tokio::select! {
-            cache = caches.take(spec, source.map(|found| initial_content(found, mount.source))) => cache?,
-            () = self.output.ended() => return Err(BuildError::Cancelled),
+            cache = caches.acquire(spec, source.map(|found| initial_cache_content(found, mount.source))) => cache?,
+            () = self.output.wait_for_cancellation() => return Err(BuildError::Cancelled),
         };
-        step_mounts.bind(cache.path(), &target, mount.read_only);
+        step_mounts.add_bind_mount(cache.path(), &target, mount.read_only);
         step_mounts.caches.push(cache);
         Ok(())
     }
@@ -285,20 +287,20 @@ impl StageBuilder<'_> {
     ) -> BuildResult<()> {
         let ResolvedMount { mount, target, .. } = resolved;
         let id = if mount.id.is_empty() { DEFAULT_ID.to_owned() } else { mount.id };
-        if !self.build.client.has_agent(&id).await? {
+        if !self.build.client.has_ssh_agent(&id).await? {
             return match mount.required {
                 true => Err(BuildError::Instruction(format!("no SSH key \"{id}\" forwarded from the client"))),
                 false => Ok(()),
             };
         }
-        std::fs::create_dir(own).map_err(BuildError::io("create a directory for an agent's socket"))?;
+        std::fs::create_dir(own).map_err(BuildError::wrap_io_error("create a directory for an agent's socket"))?;
         let mode = mount.mode.unwrap_or(AGENT_MODE);
-        let socket = AgentSocket::listen(own, std::sync::Arc::clone(&self.build.client), id)?;
+        let socket = ForwardedAgentSocket::listen(own, std::sync::Arc::clone(&self.build.client), id)?;
         let given = std::os::unix::fs::chown(socket.path(), Some(mount.uid), Some(mount.gid));
-        given.map_err(BuildError::io("set the owner of an agent's socket"))?;
+        given.map_err(BuildError::wrap_io_error("set the owner of an agent's socket"))?;
         std::fs::set_permissions(socket.path(), std::fs::Permissions::from_mode(mode))
-            .map_err(BuildError::io("set the mode of an agent's socket"))?;
-        step_mounts.bind(socket.path(), &target, false);
+            .map_err(BuildError::wrap_io_error("set the mode of an agent's socket"))?;
+        step_mounts.add_bind_mount(socket.path(), &target, false);
         if !step_mounts.env.iter().any(|(name, _)| name == AGENT_VARIABLE) {
             step_mounts.env.push((AGENT_VARIABLE.to_owned(), target));
         }
@@ -307,58 +309,59 @@ impl StageBuilder<'_> {
     }
 }
 
-fn initial_content(found: MountSource, source: String) -> (Vec<PathBuf>, String) {
+fn initial_cache_content(found: MountSource, source: String) -> (Vec<PathBuf>, String) {
     match found {
         MountSource::Layers(layers) => (layers, source),
         MountSource::Path(path) => (vec![path], String::new()),
     }
 }
 
-async fn mount_bind(step_mounts: &mut StepMounts, resolved: ResolvedMount, own: PathBuf) -> BuildResult<()> {
+async fn prepare_bind_mount(step_mounts: &mut StepMounts, resolved: ResolvedMount, own: PathBuf) -> BuildResult<()> {
     let ResolvedMount { mount, target, source } = resolved;
     let read_only = mount.read_only;
     let find = move || match source {
-        Some(MountSource::Layers(layers)) => layer_paths::find(&layers, &mount.source),
-        Some(MountSource::Path(path)) if path.is_dir() => Ok(layer_paths::LayeredPath::Directories(vec![path])),
-        Some(MountSource::Path(path)) => Ok(layer_paths::LayeredPath::File(path)),
-        None => Ok(layer_paths::LayeredPath::Directories(Vec::new())),
+        Some(MountSource::Layers(layers)) => layer_path_lookup::find_in_layers(&layers, &mount.source),
+        Some(MountSource::Path(path)) if path.is_dir() => Ok(layer_path_lookup::PathInLayers::Directories(vec![path])),
+        Some(MountSource::Path(path)) => Ok(layer_path_lookup::PathInLayers::File(path)),
+        None => Ok(layer_path_lookup::PathInLayers::Directories(Vec::new())),
     };
     let part = tokio::task::spawn_blocking(find)
         .await
-        .map_err(|error| BuildError::io("find the source of a mount")(std::io::Error::other(error)))??;
-    let made = |path: &Path| std::fs::create_dir(path).map_err(BuildError::io("create a directory for a mount"));
+        .map_err(|error| BuildError::wrap_io_error("find the source of a mount")(std::io::Error::other(error)))??;
+    let made =
+        |path: &Path| std::fs::create_dir(path).map_err(BuildError::wrap_io_error("create a directory for a mount"));
     made(&own)?;
     match part {
-        layer_paths::LayeredPath::File(path) if read_only => step_mounts.bind(&path, &target, true),
-        layer_paths::LayeredPath::File(path) => {
+        layer_path_lookup::PathInLayers::File(path) if read_only => step_mounts.add_bind_mount(&path, &target, true),
+        layer_path_lookup::PathInLayers::File(path) => {
             // Writes must be discarded, so mount a copy.
             let copy = own.join("file");
-            std::fs::copy(&path, &copy).map_err(BuildError::io(format!("copy {}", path.display())))?;
-            step_mounts.bind(&copy, &target, false);
+            std::fs::copy(&path, &copy).map_err(BuildError::wrap_io_error(format!("copy {}", path.display())))?;
+            step_mounts.add_bind_mount(&copy, &target, false);
         }
-        layer_paths::LayeredPath::Directories(lower) => match lower.as_slice() {
+        layer_path_lookup::PathInLayers::Directories(lower) => match lower.as_slice() {
             [] => {
                 let empty = own.join("empty");
                 made(&empty)?;
-                step_mounts.bind(&empty, &target, read_only);
+                step_mounts.add_bind_mount(&empty, &target, read_only);
             }
-            [only] if read_only => step_mounts.bind(only, &target, true),
+            [only] if read_only => step_mounts.add_bind_mount(only, &target, true),
             _ if !can_mount_overlay(&lower, &own) => {
                 let copy = own.join("copy");
                 copy_layers(lower, copy.clone()).await?;
-                step_mounts.bind(&copy, &target, read_only);
+                step_mounts.add_bind_mount(&copy, &target, read_only);
             }
             _ => {
                 let upper = own.join("upper");
                 let work = own.join("work");
                 made(&upper)?;
                 made(&work)?;
-                layer_paths::copy_owner_and_mode(&upper, &lower[0])?;
+                layer_path_lookup::copy_owner_and_mode(&upper, &lower[0])?;
                 step_mounts.overlays.push(OverlayMountPoint {
                     target,
                     lower,
                     writable: (!read_only).then_some((upper, work)),
-                    unknown: Unknown::NONE,
+                    unknown: UnknownFields::NONE,
                 });
             }
         },
@@ -378,26 +381,28 @@ fn can_mount_overlay(lower: &[PathBuf], own: &Path) -> bool {
 
 async fn copy_layers(lower: Vec<PathBuf>, to: PathBuf) -> BuildResult<()> {
     let copying = tokio::task::spawn_blocking(move || {
-        std::fs::create_dir(&to).map_err(BuildError::io("create a directory for a mount"))?;
-        layer_paths::copy_owner_and_mode(&to, &lower[0])?;
-        layer_paths::copy(&lower, &to)
+        std::fs::create_dir(&to).map_err(BuildError::wrap_io_error("create a directory for a mount"))?;
+        layer_path_lookup::copy_owner_and_mode(&to, &lower[0])?;
+        layer_path_lookup::copy_merged_layers(&lower, &to)
     });
-    copying.await.map_err(|error| BuildError::io("copy the source of a mount")(std::io::Error::other(error)))?
+    copying
+        .await
+        .map_err(|error| BuildError::wrap_io_error("copy the source of a mount")(std::io::Error::other(error)))?
 }
 
 /// Writes a here-document script, mounts it into the container and returns its path there.
-pub(super) fn mount_script(
+pub(super) fn mount_heredoc_script(
     step_mounts: &mut StepMounts,
     directory: &Path,
     name: &str,
     content: &str,
 ) -> BuildResult<String> {
     let path = directory.join("script");
-    std::fs::write(&path, content).map_err(BuildError::io("write a here-document's script"))?;
+    std::fs::write(&path, content).map_err(BuildError::wrap_io_error("write a here-document's script"))?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755))
-        .map_err(BuildError::io("write a here-document's script"))?;
+        .map_err(BuildError::wrap_io_error("write a here-document's script"))?;
     let name: String = name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     let target = format!("/dev/pipes/{name}");
-    step_mounts.bind(&path, &target, true);
+    step_mounts.add_bind_mount(&path, &target, true);
     Ok(target)
 }

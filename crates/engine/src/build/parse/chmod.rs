@@ -32,7 +32,7 @@ impl Chmod {
         if let Some(bits) = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= PERMISSIONS_MAX) {
             return Ok(Self::Bits(bits));
         }
-        let changes = text.split(',').map(changes).collect::<Option<Vec<_>>>();
+        let changes = text.split(',').map(parse_symbolic_clause).collect::<Option<Vec<_>>>();
         let changes = changes.filter(|_| !text.starts_with(|c: char| c.is_ascii_digit())).ok_or_else(|| {
             format!(
                 "invalid chmod parameter: '{text}'. it should be octal string and between 0 and 07777, or like u=rwX,go=rX"
@@ -60,7 +60,7 @@ impl fmt::Display for Chmod {
 }
 
 /// Parses one comma-separated clause of a symbolic mode. For example, `u+r-w` yields the two changes `u+r` and `u-w`.
-fn changes(clause: &str) -> Option<Vec<ModeChange>> {
+fn parse_symbolic_clause(clause: &str) -> Option<Vec<ModeChange>> {
     let is_operator = |c: char| "+-=".contains(c);
     let start = clause.find(is_operator)?;
     let (whom, mut rest) = clause.split_at(start);

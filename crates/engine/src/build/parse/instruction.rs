@@ -1,12 +1,12 @@
 //! The parsed form of Dockerfile instructions.
 
-use super::lines::Heredoc;
-use super::mount::{Expand, RunMount};
+use super::logical_lines::Heredoc;
+use super::run_mount::{ExpandVariablesFn, RunMount};
 use std::time::Duration;
 
 /// An instruction with its line number and source text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Step {
+pub(crate) struct BuildStep {
     pub(crate) line: usize,
     /// The instruction's source text with continuation lines joined, as shown in the build output.
     pub(crate) text: String,
@@ -24,33 +24,33 @@ pub(crate) enum Instruction {
     Arg(Vec<(String, Option<String>)>),
     Env(Vec<(String, String)>),
     Label(Vec<(String, String)>),
-    Run(Run),
-    Cmd(Command),
-    Entrypoint(Command),
+    Run(RunInstruction),
+    Cmd(ShellOrExecCommand),
+    Entrypoint(ShellOrExecCommand),
     Shell(Vec<String>),
-    Transfer(Transfer),
+    Transfer(CopyOrAdd),
     Workdir(String),
     User(String),
     Expose(Vec<String>),
     Volume(Vec<String>),
     StopSignal(String),
     Maintainer(String),
-    Healthcheck(Health),
+    Healthcheck(HealthcheckSpec),
     /// An `ONBUILD` instruction, holding the source text of its trigger, including any here-documents.
     Onbuild(String),
 }
 
 /// A command in shell form or exec (JSON) form.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Command {
+pub(crate) enum ShellOrExecCommand {
     Shell(String),
     Exec(Vec<String>),
 }
 
 /// A `RUN` instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Run {
-    pub(crate) command: Command,
+pub(crate) struct RunInstruction {
+    pub(crate) command: ShellOrExecCommand,
     pub(crate) heredocs: Vec<Heredoc>,
     /// The `--network` flag: `host` or `none`. `None` uses the build's network.
     pub(crate) network: Option<String>,
@@ -75,14 +75,14 @@ impl UnexpandedMount {
     ///
     /// # Errors
     /// An expanded value is invalid.
-    pub(crate) fn expand(&self, expand: Expand<'_>) -> Result<RunMount, String> {
+    pub(crate) fn expand_and_parse(&self, expand: ExpandVariablesFn<'_>) -> Result<RunMount, String> {
         RunMount::parse(&self.text, expand)
     }
 }
 
 /// A `COPY` or `ADD` instruction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Transfer {
+pub(crate) struct CopyOrAdd {
     /// Whether this is `ADD`, which unpacks local archives.
     pub(crate) add: bool,
     pub(crate) sources: Vec<CopySource>,
@@ -103,7 +103,7 @@ pub(crate) struct Transfer {
     pub(crate) unpack: Option<bool>,
 }
 
-impl Transfer {
+impl CopyOrAdd {
     /// Creates an instruction without sources or flags.
     pub(crate) fn new(add: bool, destination: String) -> Self {
         Self {
@@ -134,11 +134,11 @@ pub(crate) enum CopySource {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Health {
+pub(crate) enum HealthcheckSpec {
     None,
     /// A health check command. Options that are `None` are inherited.
     Check {
-        command: Command,
+        command: ShellOrExecCommand,
         interval: Option<Duration>,
         timeout: Option<Duration>,
         start_period: Option<Duration>,

@@ -1,20 +1,22 @@
 //! Parses a Dockerfile into typed instructions with line numbers. Pure.
 //!
-//! [`lines`] joins lines as Docker does, the `parse-dockerfile` crate parses each joined line, and [`convert`]
+//! [`read_logical_lines`] joins lines as Docker does, the `parse-dockerfile` crate parses each joined line, and [`line_to_instruction`]
 //! validates the result and converts it to this module's types.
 
 mod chmod;
-mod convert;
 mod instruction;
-mod lines;
-mod mount;
-mod words;
+mod key_value_pairs;
+mod line_to_instruction;
+mod logical_lines;
+mod run_mount;
 
 pub(crate) use chmod::Chmod;
-pub(crate) use convert::command_with_heredocs;
-pub(crate) use instruction::{Command, CopySource, Health, Instruction, Run, Step, Transfer};
-pub(crate) use lines::{DOCKERFILE_BYTES_MAX, Line};
-pub(crate) use mount::{CacheSharing, RunMount, RunMountKind};
+pub(crate) use instruction::{
+    BuildStep, CopyOrAdd, CopySource, HealthcheckSpec, Instruction, RunInstruction, ShellOrExecCommand,
+};
+pub(crate) use line_to_instruction::command_with_heredocs;
+pub(crate) use logical_lines::{DOCKERFILE_BYTES_MAX, LogicalLine};
+pub(crate) use run_mount::{CacheSharing, RunMount, RunMountKind};
 
 /// Why a Dockerfile was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -33,7 +35,7 @@ pub(crate) enum ParseError {
 }
 
 impl ParseError {
-    pub(crate) fn at(line: usize, message: impl Into<String>) -> Self {
+    pub(crate) fn at_line(line: usize, message: impl Into<String>) -> Self {
         Self::At { line, message: message.into() }
     }
 }
@@ -49,8 +51,8 @@ impl ParseError {
 }
 
 /// Returns the unparsed logical lines and the escape character.
-pub(crate) fn lines(text: &str) -> Result<(Vec<Line>, char), ParseError> {
-    lines::split(text)
+pub(crate) fn read_logical_lines(text: &str) -> Result<(Vec<LogicalLine>, char), ParseError> {
+    logical_lines::split_logical_lines(text)
 }
 
 /// A parsed Dockerfile.
@@ -58,33 +60,33 @@ pub(crate) fn lines(text: &str) -> Result<(Vec<Line>, char), ParseError> {
 pub(crate) struct Dockerfile {
     pub(crate) escape: char,
     /// `ARG`s before the first `FROM`.
-    pub(crate) global_args: Vec<Step>,
+    pub(crate) global_args: Vec<BuildStep>,
     pub(crate) stages: Vec<Stage>,
 }
 
 /// A build stage: one `FROM` and the steps that follow it.
 #[derive(Debug, Clone)]
 pub(crate) struct Stage {
-    pub(crate) from: Step,
+    pub(crate) from: BuildStep,
     pub(crate) image: String,
     /// The stage's name, lowercased because Docker compares names case-insensitively.
     pub(crate) name: Option<String>,
     pub(crate) platform: Option<String>,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<BuildStep>,
 }
 
 /// Parses a Dockerfile. `name` is the file name used in error messages.
-pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
+pub(crate) fn parse_dockerfile(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
     if text.is_empty() {
         return Err(ParseError::Empty(name.to_owned()));
     }
-    let (lines, escape) = lines::split(text)?;
+    let (lines, escape) = logical_lines::split_logical_lines(text)?;
     if lines.is_empty() {
         return Err(ParseError::NoInstructions);
     }
     let mut dockerfile = Dockerfile { escape, global_args: Vec::new(), stages: Vec::new() };
     for line in &lines {
-        let step = convert::parse_step(line, escape)?;
+        let step = line_to_instruction::parse_step(line, escape)?;
         match (&step.instruction, dockerfile.stages.last_mut()) {
             (Instruction::From { image, name, platform }, _) => {
                 let image = image.clone();
@@ -92,7 +94,7 @@ pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
                 let platform = platform.clone();
                 if name.is_some() && dockerfile.stages.iter().any(|stage| stage.name == name) {
                     let name = name.unwrap_or_default();
-                    return Err(ParseError::at(step.line, format!("duplicate name {name}")));
+                    return Err(ParseError::at_line(step.line, format!("duplicate name {name}")));
                 }
                 dockerfile.stages.push(Stage { from: step, image, name, platform, steps: Vec::new() });
             }
@@ -108,20 +110,20 @@ pub(crate) fn parse(text: &str, name: &str) -> Result<Dockerfile, ParseError> {
 }
 
 /// Parses a list of Dockerfile instructions that need no preceding `FROM`. Also returns the escape character.
-pub(crate) fn steps(text: &str) -> Result<(Vec<Step>, char), ParseError> {
-    let (lines, escape) = lines::split(text)?;
-    let steps = lines.iter().map(|line| convert::parse_step(line, escape)).collect::<Result<_, _>>()?;
+pub(crate) fn parse_standalone_steps(text: &str) -> Result<(Vec<BuildStep>, char), ParseError> {
+    let (lines, escape) = logical_lines::split_logical_lines(text)?;
+    let steps = lines.iter().map(|line| line_to_instruction::parse_step(line, escape)).collect::<Result<_, _>>()?;
     Ok((steps, escape))
 }
 
 /// Parses one `ONBUILD` trigger of an image.
-pub(crate) fn parse_trigger(text: &str) -> Result<Step, ParseError> {
-    let (lines, escape) = lines::split(text)?;
+pub(crate) fn parse_onbuild_trigger(text: &str) -> Result<BuildStep, ParseError> {
+    let (lines, escape) = logical_lines::split_logical_lines(text)?;
     let [line] = lines.as_slice() else {
-        return Err(ParseError::at(1, "onbuild trigger should be a single expression"));
+        return Err(ParseError::at_line(1, "onbuild trigger should be a single expression"));
     };
-    let step = convert::parse_step(line, escape)?;
-    convert::check_trigger(&step)?;
+    let step = line_to_instruction::parse_step(line, escape)?;
+    line_to_instruction::validate_onbuild_trigger(&step)?;
     Ok(step)
 }
 

@@ -3,11 +3,11 @@ use proptest::prelude::*;
 use std::time::Duration;
 
 fn error(text: &str) -> String {
-    parse(text, "Dockerfile").unwrap_err().to_string()
+    parse_dockerfile(text, "Dockerfile").unwrap_err().to_string()
 }
 
 fn one(line: &str) -> Instruction {
-    let mut dockerfile = parse(&format!("FROM a\n{line}"), "Dockerfile").unwrap();
+    let mut dockerfile = parse_dockerfile(&format!("FROM a\n{line}"), "Dockerfile").unwrap();
     dockerfile.stages.remove(0).steps.remove(0).instruction
 }
 
@@ -62,7 +62,8 @@ fn errors_have_dockers_words_and_the_line() {
 
 #[test]
 fn stages_and_global_args_are_distinguished() {
-    let parsed = parse("ARG v=1\nfrom --platform=$P a:$v as Build\nRUN x\nFROM scratch\n", "Dockerfile").unwrap();
+    let parsed =
+        parse_dockerfile("ARG v=1\nfrom --platform=$P a:$v as Build\nRUN x\nFROM scratch\n", "Dockerfile").unwrap();
     assert_eq!(parsed.global_args.len(), 1);
     assert_eq!(parsed.stages.len(), 2);
     assert_eq!(parsed.stages[0].name.as_deref(), Some("build"));
@@ -73,15 +74,18 @@ fn stages_and_global_args_are_distinguished() {
 
 #[test]
 fn commands_are_shell_or_exec_form() {
-    assert_eq!(one("CMD [\"a\", \"b \\\"c\"]"), Instruction::Cmd(Command::Exec(strings(&["a", "b \"c"]))));
-    assert_eq!(one("CMD []"), Instruction::Cmd(Command::Exec(Vec::new())));
-    assert_eq!(one("ENTRYPOINT [ ]"), Instruction::Entrypoint(Command::Exec(Vec::new())));
+    assert_eq!(one("CMD [\"a\", \"b \\\"c\"]"), Instruction::Cmd(ShellOrExecCommand::Exec(strings(&["a", "b \"c"]))));
+    assert_eq!(one("CMD []"), Instruction::Cmd(ShellOrExecCommand::Exec(Vec::new())));
+    assert_eq!(one("ENTRYPOINT [ ]"), Instruction::Entrypoint(ShellOrExecCommand::Exec(Vec::new())));
     // Not valid JSON, so it is the shell form.
-    assert_eq!(one("CMD ['a']"), Instruction::Cmd(Command::Shell("['a']".into())));
-    assert_eq!(one("ENTRYPOINT top -b \\\n  -c"), Instruction::Entrypoint(Command::Shell("top -b   -c".into())));
+    assert_eq!(one("CMD ['a']"), Instruction::Cmd(ShellOrExecCommand::Shell("['a']".into())));
+    assert_eq!(
+        one("ENTRYPOINT top -b \\\n  -c"),
+        Instruction::Entrypoint(ShellOrExecCommand::Shell("top -b   -c".into()))
+    );
     let run = |text: &str| {
-        let command = Command::Shell(text.into());
-        Instruction::Run(Run { command, heredocs: vec![], network: None, mounts: vec![] })
+        let command = ShellOrExecCommand::Shell(text.into());
+        Instruction::Run(RunInstruction { command, heredocs: vec![], network: None, mounts: vec![] })
     };
     assert_eq!(one("RUN a && \\\n# note\n   b"), run("a &&    b"));
     assert_eq!(one("RUN [ -e /x ] && y"), run("[ -e /x ] && y"));
@@ -89,17 +93,19 @@ fn commands_are_shell_or_exec_form() {
 
 #[test]
 fn heredocs_reach_run_and_copy() {
-    let Instruction::Run(Run { command: Command::Shell(text), heredocs, .. }) = one("RUN <<EOF\necho a\nEOF") else {
+    let Instruction::Run(RunInstruction { command: ShellOrExecCommand::Shell(text), heredocs, .. }) =
+        one("RUN <<EOF\necho a\nEOF")
+    else {
         panic!("not a RUN")
     };
     assert_eq!(text, "<<EOF");
-    assert_eq!(convert::command_with_heredocs(&text, &heredocs), "echo a\n");
-    let Instruction::Run(Run { command: Command::Shell(text), heredocs, .. }) =
+    assert_eq!(line_to_instruction::command_with_heredocs(&text, &heredocs), "echo a\n");
+    let Instruction::Run(RunInstruction { command: ShellOrExecCommand::Shell(text), heredocs, .. }) =
         one("RUN --network=none cat <<A <<B > /x\n1\nA\n2\nB")
     else {
         panic!("not a RUN")
     };
-    assert_eq!(convert::command_with_heredocs(&text, &heredocs), "cat <<A <<B > /x\n1\nA\n2\nB\n");
+    assert_eq!(line_to_instruction::command_with_heredocs(&text, &heredocs), "cat <<A <<B > /x\n1\nA\n2\nB\n");
     let Instruction::Transfer(copy) = one("COPY <<a.txt <<'b' x /d/\nA\na.txt\nB\nb") else { panic!("not a COPY") };
     assert_eq!(copy.destination, "/d/");
     let [CopySource::Inline(a), CopySource::Inline(b), CopySource::Path(x)] = copy.sources.as_slice() else {
@@ -125,23 +131,23 @@ fn transfers_know_their_flags() {
 
 #[test]
 fn health_checks_have_go_durations() {
-    let Instruction::Healthcheck(Health::Check { command, interval, timeout, retries, .. }) =
+    let Instruction::Healthcheck(HealthcheckSpec::Check { command, interval, timeout, retries, .. }) =
         one("HEALTHCHECK --interval=1m30s --timeout=500ms --retries=2 CMD curl -f x")
     else {
         panic!("not a check")
     };
-    assert_eq!(command, Command::Shell("curl -f x".into()));
+    assert_eq!(command, ShellOrExecCommand::Shell("curl -f x".into()));
     assert_eq!(interval, Some(Duration::from_secs(90)));
     assert_eq!((timeout, retries), (Some(Duration::from_millis(500)), Some(2)));
-    assert_eq!(one("HEALTHCHECK NONE"), Instruction::Healthcheck(Health::None));
+    assert_eq!(one("HEALTHCHECK NONE"), Instruction::Healthcheck(HealthcheckSpec::None));
     assert!(error("FROM a\nHEALTHCHECK --interval=x CMD y").contains("time: invalid duration"));
 }
 
 #[test]
 fn triggers_keep_their_source() {
     assert_eq!(one("ONBUILD RUN  echo $x"), Instruction::Onbuild("RUN  echo $x".into()));
-    assert!(parse_trigger("RUN a").is_ok());
-    assert!(parse_trigger("RUN a\nRUN b").is_err());
+    assert!(parse_onbuild_trigger("RUN a").is_ok());
+    assert!(parse_onbuild_trigger("RUN a\nRUN b").is_err());
 }
 
 proptest! {
@@ -149,7 +155,7 @@ proptest! {
 
     #[test]
     fn no_text_panics_the_parser(text in any::<String>()) {
-        let _ = parse(&text, "Dockerfile");
+        let _ = parse_dockerfile(&text, "Dockerfile");
     }
 
     #[test]
@@ -172,6 +178,6 @@ proptest! {
             text.push_str(&rest);
             text.push('\n');
         }
-        let _ = parse(&text, "Dockerfile");
+        let _ = parse_dockerfile(&text, "Dockerfile");
     }
 }

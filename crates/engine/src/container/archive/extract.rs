@@ -1,11 +1,13 @@
 //! Unpacks an archive into a container for `cp`. Existing mounts stay in place and read-only paths are not modified.
 
-use super::view::FilesystemView;
-use crate::image::attributes::{Attributes, apply, parse_attributes, set_times, to_timestamps};
-use crate::image::metadata_limit::MetadataLimitedReader;
-use crate::image::sparse::SparseFile;
-use crate::image::{compress, tree};
-use crate::sys::mounts::{Subtree, Tree, fd_path, is_mount};
+use super::filesystem_view::FilesystemView;
+use crate::image::sparse_tar_reader::SparseFile;
+use crate::image::tar_attributes::{
+    TarEntryAttributes, apply_attributes, mtime_to_timestamps, parse_attributes, set_file_times,
+};
+use crate::image::tar_metadata_limit::MetadataLimitedReader;
+use crate::image::{decompress, dir_walk};
+use crate::sys::detached_mounts::{RootfsHandle, RootfsSubdir, is_mount_point, proc_fd_path};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
 use skep_model::{Error, Result};
 use std::ffi::OsStr;
@@ -18,7 +20,7 @@ use std::path::{Component, Path, PathBuf};
 
 /// Options for unpacking an archive into a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct PutOptions {
+pub struct ExtractOptions {
     /// Whether to refuse replacing a file with a directory or vice versa.
     pub keep_kinds: bool,
     /// Whether the container's user owns all files, regardless of the archive's owners.
@@ -39,38 +41,38 @@ pub(crate) struct ExtractTarget {
 impl ExtractTarget {
     /// Unpacks the archive into the directory, resolving every path inside the container.
     pub(crate) fn extract(&self, archive: impl Read) -> Result<()> {
-        let (compression, archive) = compress::detect(archive)?;
-        let (stream, meter) = MetadataLimitedReader::new(compress::decoder(compression, archive)?);
-        let base = Tree::below(&self.view.tree, &self.directory)?;
+        let (compression, archive) = decompress::detect_compression(archive)?;
+        let (stream, meter) = MetadataLimitedReader::new(decompress::decompressing_reader(compression, archive)?);
+        let base = RootfsHandle::subdirectory(&self.view.tree, &self.directory)?;
         let mut archive = tar::Archive::new(stream);
-        meter.expect_metadata();
+        meter.begin_entry_metadata();
         for entry in archive.entries()? {
             let mut entry = entry?;
-            let extended = meter.expect_content();
+            let extended = meter.begin_entry_content();
             // Skip global pax headers, such as those written by `git archive`.
             if !entry.header().entry_type().is_pax_global_extensions() {
                 self.extract_entry(&base, &mut entry, &extended)?;
             }
             std::io::copy(&mut entry, &mut std::io::sink())?;
-            meter.expect_metadata();
+            meter.begin_entry_metadata();
         }
         // Drain the padding after the end marker, so that the sender can finish writing.
-        meter.expect_content();
+        meter.begin_entry_content();
         std::io::copy(&mut archive.into_inner(), &mut std::io::sink())?;
         Ok(())
     }
 
     fn extract_entry(
         &self,
-        base: &Subtree,
+        base: &RootfsSubdir,
         entry: &mut tar::Entry<'_, impl Read>,
         extended: &[(Vec<u8>, Vec<u8>)],
     ) -> Result<()> {
-        let sparse = SparseFile::of(extended)?;
+        let sparse = SparseFile::from_pax_records(extended)?;
         let named = sparse.as_ref().and_then(|sparse| sparse.name.clone());
-        let relative = below(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
+        let relative = sanitize_entry_path(&named.unwrap_or_else(|| entry.path_bytes().into_owned()))?;
         let Some(name) = relative.file_name() else { return Ok(()) };
-        let parent = base.make_directories(relative.parent().unwrap_or_else(|| Path::new("")));
+        let parent = base.open_or_create_dirs(relative.parent().unwrap_or_else(|| Path::new("")));
         let parent = parent.map_err(|error| match error.kind() {
             std::io::ErrorKind::ReadOnlyFilesystem => read_only_error(false),
             _ => Error::from(error).context(relative.display()),
@@ -82,12 +84,12 @@ impl ExtractTarget {
             attributes.gid = Gid::from_raw(gid);
         }
         if let Some(users) = self.view.users {
-            attributes.uid = Uid::from_raw(users.outside(attributes.uid.as_raw()));
-            attributes.gid = Gid::from_raw(users.outside(attributes.gid.as_raw()));
+            attributes.uid = Uid::from_raw(users.to_host_id(attributes.uid.as_raw()));
+            attributes.gid = Gid::from_raw(users.to_host_id(attributes.gid.as_raw()));
         }
-        let place = DirEntry { parent: parent.as_fd(), name: Path::new(name) };
-        let made =
-            self.remove_existing(entry.header().entry_type().is_dir(), place, &relative).and_then(|present_dir| {
+        let place = NameInDirectory { parent: parent.as_fd(), name: Path::new(name) };
+        let made = self.remove_existing_entry(entry.header().entry_type().is_dir(), place, &relative).and_then(
+            |present_dir| {
                 let kind = entry.header().entry_type();
                 match kind {
                     tar::EntryType::Link => create_hard_link(base, entry, place),
@@ -95,9 +97,10 @@ impl ExtractTarget {
                     tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
                         create_file(entry, sparse, place, &attributes)
                     }
-                    _ => other(entry, place, &attributes),
+                    _ => create_special_file(entry, place, &attributes),
                 }
-            });
+            },
+        );
         made.map_err(|error| error.context(relative.display()))
     }
 
@@ -110,18 +113,23 @@ impl ExtractTarget {
         if !mounted.f_flag.contains(StatVfsMountFlags::RDONLY) {
             return Ok(());
         }
-        let root = self.view.tree.open("/", OFlags::PATH)?;
+        let root = self.view.tree.open_in_root("/", OFlags::PATH)?;
         Err(read_only_error(mount_id(directory.as_fd())? == mount_id(root.as_fd())?))
     }
 
     /// Removes any existing file that an archive entry would overwrite. Returns `true` if it is a directory that is
     /// kept, so that the archive's directory merges into it.
-    fn remove_existing(&self, is_dir: bool, DirEntry { parent, name }: DirEntry<'_>, relative: &Path) -> Result<bool> {
+    fn remove_existing_entry(
+        &self,
+        is_dir: bool,
+        NameInDirectory { parent, name }: NameInDirectory<'_>,
+        relative: &Path,
+    ) -> Result<bool> {
         let present = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).ok();
         let Some(present) = present else { return Ok(false) };
         let present_dir = FileType::from_raw_mode(present.st_mode) == FileType::Directory;
         if present_dir && is_dir {
-            self.check_writable(&tree::open_dir(parent, name).map_err(std::io::Error::from)?)?;
+            self.check_writable(&dir_walk::open_dir_no_symlinks(parent, name).map_err(std::io::Error::from)?)?;
             return Ok(true);
         }
         if present_dir != is_dir && self.keep_kinds {
@@ -135,20 +143,20 @@ impl ExtractTarget {
                 place.display()
             )));
         }
-        tree::remove_tree(parent, name.as_os_str()).map_err(std::io::Error::from)?;
+        dir_walk::remove_tree(parent, name.as_os_str()).map_err(std::io::Error::from)?;
         Ok(false)
     }
 }
 
 /// A file's location, given as an open parent directory and a name, as the `*at` system calls take it.
 #[derive(Clone, Copy)]
-struct DirEntry<'a> {
+struct NameInDirectory<'a> {
     parent: BorrowedFd<'a>,
     name: &'a Path,
 }
 
 /// Normalizes an archive entry's name to a relative path. Rejects `..`.
-fn below(name: &[u8]) -> Result<PathBuf> {
+fn sanitize_entry_path(name: &[u8]) -> Result<PathBuf> {
     let path = Path::new(OsStr::from_bytes(name));
     if path.components().any(|part| matches!(part, Component::ParentDir)) {
         return Err(Error::invalid(format!("invalid path in archive: {}", path.display())));
@@ -170,16 +178,16 @@ fn mount_id(fd: BorrowedFd<'_>) -> Result<u64> {
 /// Whether the entry `name` of `parent` is or contains a mount point. Removing such an entry would also delete the
 /// mounted files.
 fn contains_mount_point(parent: BorrowedFd<'_>, name: &Path, is_directory: bool) -> std::io::Result<bool> {
-    if is_mount(parent, name)? || !is_directory {
-        return is_mount(parent, name);
+    if is_mount_point(parent, name)? || !is_directory {
+        return is_mount_point(parent, name);
     }
-    let root = tree::open_dir(parent, name)?;
+    let root = dir_walk::open_dir_no_symlinks(parent, name)?;
     let mut found = false;
-    let walked = tree::walk(
+    let walked = dir_walk::walk_tree(
         root.as_fd(),
         |_, _| Ok::<bool, crate::image::ImageError>(true),
         |node| {
-            found |= is_mount(node.parent, Path::new(node.name)).unwrap_or(false);
+            found |= is_mount_point(node.parent, Path::new(node.name)).unwrap_or(false);
             Ok(())
         },
     );
@@ -188,49 +196,53 @@ fn contains_mount_point(parent: BorrowedFd<'_>, name: &Path, is_directory: bool)
 }
 
 /// Creates a hard link to an existing or previously unpacked file.
-fn create_hard_link(base: &Subtree, entry: &tar::Entry<'_, impl Read>, place: DirEntry<'_>) -> Result<()> {
-    let target = below(&entry.link_name_bytes().unwrap_or_default())?;
+fn create_hard_link(base: &RootfsSubdir, entry: &tar::Entry<'_, impl Read>, place: NameInDirectory<'_>) -> Result<()> {
+    let target = sanitize_entry_path(&entry.link_name_bytes().unwrap_or_default())?;
     let name = target.file_name().ok_or_else(|| Error::invalid("link without a target"))?;
-    let parent = base.make_directories(target.parent().unwrap_or_else(|| Path::new("")))?;
+    let parent = base.open_or_create_dirs(target.parent().unwrap_or_else(|| Path::new("")))?;
     let linked = rustix::fs::linkat(&parent, name, place.parent, place.name, AtFlags::empty());
     linked.map_err(|errno| Error::from(std::io::Error::from(errno)).context(format!("link to {}", target.display())))
 }
 
-fn create_directory(DirEntry { parent, name }: DirEntry<'_>, is_present: bool, attributes: &Attributes) -> Result<()> {
+fn create_directory(
+    NameInDirectory { parent, name }: NameInDirectory<'_>,
+    is_present: bool,
+    attributes: &TarEntryAttributes,
+) -> Result<()> {
     if !is_present {
         rustix::fs::mkdirat(parent, name, attributes.mode).map_err(std::io::Error::from)?;
     }
-    let fd = tree::open_dir(parent, name).map_err(std::io::Error::from)?;
-    apply(fd.as_fd(), attributes)?;
-    Ok(set_times(&fd, attributes.modified)?)
+    let fd = dir_walk::open_dir_no_symlinks(parent, name).map_err(std::io::Error::from)?;
+    apply_attributes(fd.as_fd(), attributes)?;
+    Ok(set_file_times(&fd, attributes.modified)?)
 }
 
 fn create_file(
     entry: &mut tar::Entry<'_, impl Read>,
     sparse: Option<SparseFile>,
-    DirEntry { parent, name }: DirEntry<'_>,
-    attributes: &Attributes,
+    NameInDirectory { parent, name }: NameInDirectory<'_>,
+    attributes: &TarEntryAttributes,
 ) -> Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let fd = rustix::fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR).map_err(std::io::Error::from)?;
     let mut file = File::from(fd);
     let size = sparse.as_ref().map_or_else(|| entry.size(), |sparse| sparse.size);
     match sparse {
-        Some(sparse) => sparse.write(entry, &mut file).and_then(|()| file.set_len(size))?,
+        Some(sparse) => sparse.write_data_ranges(entry, &mut file).and_then(|()| file.set_len(size))?,
         None if std::io::copy(entry, &mut file)? < size => {
             return Err(Error::invalid("the archive ends in the middle of the file"));
         }
         None => {}
     }
-    apply(file.as_fd(), attributes)?;
-    Ok(set_times(&file, attributes.modified)?)
+    apply_attributes(file.as_fd(), attributes)?;
+    Ok(set_file_times(&file, attributes.modified)?)
 }
 
 /// Creates a symlink, FIFO or device node, without opening it for I/O.
-fn other(
+fn create_special_file(
     entry: &tar::Entry<'_, impl Read>,
-    DirEntry { parent, name }: DirEntry<'_>,
-    attributes: &Attributes,
+    NameInDirectory { parent, name }: NameInDirectory<'_>,
+    attributes: &TarEntryAttributes,
 ) -> Result<()> {
     let header = entry.header();
     let device = |kind| -> std::io::Result<(FileType, u64)> {
@@ -260,8 +272,9 @@ fn other(
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(parent, name, flags, Mode::empty()).map_err(std::io::Error::from)?;
         // Use the descriptor, so that the name cannot be swapped for a symlink meanwhile.
-        std::fs::set_permissions(fd_path(&fd), PermissionsExt::from_mode(attributes.mode.as_raw_mode()))?;
+        std::fs::set_permissions(proc_fd_path(&fd), PermissionsExt::from_mode(attributes.mode.as_raw_mode()))?;
     }
-    rustix::fs::utimensat(parent, name, &to_timestamps(attributes.modified), nofollow).map_err(std::io::Error::from)?;
+    rustix::fs::utimensat(parent, name, &mtime_to_timestamps(attributes.modified), nofollow)
+        .map_err(std::io::Error::from)?;
     Ok(())
 }

@@ -2,22 +2,24 @@
 //! symlinks cannot escape.
 
 mod extract;
-mod view;
+mod filesystem_view;
 
 use crate::config::EngineConfig;
-use crate::container::{Overlays, Registry};
+use crate::container::{ContainerFilesystems, ContainerIndex};
 use crate::dedicated_thread;
-use crate::events::Events;
-use crate::image::archive_stream::{ArchiveStream, stream};
-use crate::image::pack::{Files, is_kernel_filesystem, pack_file, pack_files};
-use crate::image::tree;
-use crate::paths::clean;
+use crate::events::EventBus;
+use crate::image::archive_stream::{ArchiveStream, stream_archive_from_thread};
+use crate::image::dir_walk;
+use crate::image::tar_packer::{
+    ContainerPackOptions, is_on_pseudo_filesystem, pack_container_dir, pack_container_file,
+};
+use crate::paths::normalize_absolute_path;
 use crate::rootfs::mount_points;
-use crate::shared::Shared;
-use crate::sys::mounts::{Tree, is_mount};
-use crate::volume::Volumes;
+use crate::shared_state::SharedEngineState;
+use crate::sys::detached_mounts::{RootfsHandle, is_mount_point};
+use crate::volume::VolumeManager;
+pub use extract::ExtractOptions;
 use extract::ExtractTarget;
-pub use extract::PutOptions;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 use skep_model::container::ContainerInfo;
 use skep_model::{Error, Result, Timestamp};
@@ -41,7 +43,7 @@ pub struct PathStat {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ChangeKind {
+pub enum FileChangeKind {
     Modified,
     Added,
     Deleted,
@@ -49,49 +51,49 @@ pub enum ChangeKind {
 
 /// A path that differs between a container and its image.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Change {
+pub struct FileChange {
     pub path: String,
-    pub kind: ChangeKind,
+    pub kind: FileChangeKind,
 }
 
 /// Reads and writes containers' files.
-pub(crate) struct Archives {
-    registry: Arc<Registry>,
-    overlays: Arc<Overlays>,
-    volumes: Arc<Volumes>,
+pub(crate) struct ContainerFileAccess {
+    registry: Arc<ContainerIndex>,
+    overlays: Arc<ContainerFilesystems>,
+    volumes: Arc<VolumeManager>,
     config: Arc<EngineConfig>,
-    events: Arc<Events>,
+    events: Arc<EventBus>,
 }
 
-impl Archives {
+impl ContainerFileAccess {
     pub(crate) fn new(
-        shared: &Shared,
-        registry: Arc<Registry>,
-        overlays: Arc<Overlays>,
-        volumes: Arc<Volumes>,
+        shared: &SharedEngineState,
+        registry: Arc<ContainerIndex>,
+        overlays: Arc<ContainerFilesystems>,
+        volumes: Arc<VolumeManager>,
     ) -> Self {
         Self { registry, overlays, volumes, config: shared.config.clone(), events: shared.events.clone() }
     }
 
-    pub(crate) async fn stat(&self, name: &str, path: &str) -> Result<PathStat> {
+    pub(crate) async fn stat_path(&self, name: &str, path: &str) -> Result<PathStat> {
         let container = self.registry.find(name)?;
         let info = container.info();
-        let view = self.view(&container, false).await?;
-        let asked = RequestedPath::of(path);
+        let view = self.open_filesystem(&container, false).await?;
+        let asked = RequestedPath::parse(path);
         let stat = asked.open(&view.tree).and_then(|found| asked.stat(&found));
         stat.map_err(|error| no_such_path_error(&info, path, &error))
     }
 
-    pub(crate) async fn get(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
+    pub(crate) async fn archive_path(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
         let container = self.registry.find(name)?;
         let info = container.info();
-        let view = self.view(&container, false).await?;
-        let asked = RequestedPath::of(path);
+        let view = self.open_filesystem(&container, false).await?;
+        let asked = RequestedPath::parse(path);
         let found = asked.open(&view.tree).map_err(|error| no_such_path_error(&info, path, &error))?;
         let stat = asked.stat(&found)?;
-        self.events.emit_container(&info, "archive-path", &[("path", path)]);
+        self.events.emit_container_event(&info, "archive-path", &[("path", path)]);
         let is_directory = FileType::from_raw_mode(stat.mode) == FileType::Directory;
-        let files = Files {
+        let files = ContainerPackOptions {
             name: (&asked.name).into(),
             place: (&asked.place).into(),
             without_mounts: false,
@@ -99,42 +101,44 @@ impl Archives {
         };
         let place = PathBuf::from(&asked.place);
         let parent = if is_directory { &place } else { place.parent().unwrap_or(&place) };
-        let opened = view.tree.open(&parent.to_string_lossy(), OFlags::RDONLY | OFlags::DIRECTORY);
+        let opened = view.tree.open_in_root(&parent.to_string_lossy(), OFlags::RDONLY | OFlags::DIRECTORY);
         let opened = opened.map_err(|error| no_such_path_error(&info, path, &error))?;
-        let stream = stream(move |writer| {
+        let stream = stream_archive_from_thread(move |writer| {
             // Holding the view keeps the container from starting meanwhile.
             let _view = view;
             if is_directory {
-                return pack_files(&opened, files, writer);
+                return pack_container_dir(&opened, files, writer);
             }
-            pack_file(&opened, place.file_name().unwrap_or_default(), files, writer)
+            pack_container_file(&opened, place.file_name().unwrap_or_default(), files, writer)
         })?;
         Ok((stat, stream))
     }
 
-    pub(crate) async fn put(
+    pub(crate) async fn extract_archive(
         &self,
         name: &str,
         path: &str,
         mut archive: impl AsyncBufRead + Send + Unpin + 'static,
-        options: PutOptions,
+        options: ExtractOptions,
     ) -> Result<()> {
         let container = self.registry.find(name)?;
         let info = container.info();
-        self.events.emit_container(&info, "extract-to-dir", &[("path", path)]);
-        let owner = if options.as_user { self.overlays.copy_owner(&info)? } else { None };
-        let view = self.view(&container, true).await?;
-        let place = clean(path);
+        self.events.emit_container_event(&info, "extract-to-dir", &[("path", path)]);
+        let owner = if options.as_user { self.overlays.owner_for_copied_files(&info)? } else { None };
+        let view = self.open_filesystem(&container, true).await?;
+        let place = normalize_absolute_path(path);
         let directory =
-            view.tree.open(&place, OFlags::RDONLY | OFlags::DIRECTORY).map_err(|error| match error.raw_os_error() {
-                Some(libc::ENOTDIR) => Error::invalid("extraction point is not a directory"),
-                _ => no_such_path_error(&info, path, &error),
+            view.tree.open_in_root(&place, OFlags::RDONLY | OFlags::DIRECTORY).map_err(|error| {
+                match error.raw_os_error() {
+                    Some(libc::ENOTDIR) => Error::invalid("extraction point is not a directory"),
+                    _ => no_such_path_error(&info, path, &error),
+                }
             })?;
         let target = ExtractTarget { view, directory, path: place, keep_kinds: options.keep_kinds, owner };
         target.check_writable(&target.directory)?;
         let (mut sender, receiver) = pipe::pipe()?;
         let receiver = receiver.into_blocking_fd()?;
-        let work = dedicated_thread::start("archive", move || target.extract(File::from(receiver)))?;
+        let work = dedicated_thread::spawn("archive", move || target.extract(File::from(receiver)))?;
         // If the extraction stopped early, its own result has the reason.
         let copied = tokio::io::copy_buf(&mut archive, &mut sender).await;
         let _ = sender.shutdown().await;
@@ -145,29 +149,29 @@ impl Archives {
             .or_else(|error| if error.kind() == std::io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error.into()) })
     }
 
-    pub(crate) async fn export(&self, name: &str) -> Result<ArchiveStream> {
-        let info = self.registry.info(name)?;
-        let tree = self.overlays.tree_of(&info)?;
-        let root = tree.open("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
-        self.events.emit_container(&info, "export", &[]);
-        let users = self.config.defaults.user_range(&info.host).filter(|_| info.state.status.is_running());
-        let files = Files { name: PathBuf::new(), place: "/".into(), without_mounts: true, users };
-        stream(move |writer| {
+    pub(crate) async fn export_rootfs(&self, name: &str) -> Result<ArchiveStream> {
+        let info = self.registry.find_info(name)?;
+        let tree = self.overlays.open_rootfs(&info)?;
+        let root = tree.open_in_root("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
+        self.events.emit_container_event(&info, "export", &[]);
+        let users = self.config.defaults.userns_range(&info.host).filter(|_| info.state.status.is_running());
+        let files = ContainerPackOptions { name: PathBuf::new(), place: "/".into(), without_mounts: true, users };
+        stream_archive_from_thread(move |writer| {
             // Keep the tree mounted until packing is done.
             let _tree = tree;
-            pack_files(&root, files, writer)
+            pack_container_dir(&root, files, writer)
         })
     }
 
-    pub(crate) async fn changes(&self, name: &str) -> Result<Vec<Change>> {
-        let info = self.registry.info(name)?;
-        let overlay = self.overlays.overlay_of(&info)?;
-        let work = move || -> Result<Vec<Change>> {
-            let image = Tree::of_layers(&overlay.lower)?;
-            let upper = tree::open_root(&overlay.upper).map_err(|e| Error::internal(e.to_string()))?;
+    pub(crate) async fn diff_against_image(&self, name: &str) -> Result<Vec<FileChange>> {
+        let info = self.registry.find_info(name)?;
+        let overlay = self.overlays.overlay_dirs(&info)?;
+        let work = move || -> Result<Vec<FileChange>> {
+            let image = RootfsHandle::mount_layers(&overlay.lower)?;
+            let upper = dir_walk::open_root_dir(&overlay.upper).map_err(|e| Error::internal(e.to_string()))?;
             let mut out = Vec::new();
-            collect_changes(&upper, Path::new(""), &image, &mut out)?;
-            let made = mount_points::find_created(&overlay.upper, &overlay.lower, &[]);
+            collect_upper_dir_changes(&upper, Path::new(""), &image, &mut out)?;
+            let made = mount_points::find_created_mount_points(&overlay.upper, &overlay.lower, &[]);
             out.retain(|change| !made.contains(Path::new(change.path.trim_start_matches('/'))));
             out.sort();
             Ok(out)
@@ -200,9 +204,9 @@ struct RequestedPath {
 }
 
 impl RequestedPath {
-    fn of(path: &str) -> Self {
+    fn parse(path: &str) -> Self {
         let trimmed = path.trim_end_matches('/');
-        let place = clean(path);
+        let place = normalize_absolute_path(path);
         let is_content = trimmed == "." || trimmed.ends_with("/.");
         let base = Path::new(&place).file_name().map_or_else(|| "/".into(), |name| name.to_string_lossy().into_owned());
         let name = if is_content { ".".to_owned() } else { base };
@@ -210,11 +214,11 @@ impl RequestedPath {
     }
 
     /// Opens the path with `O_PATH`, for inspection rather than reading.
-    fn open(&self, tree: &Tree) -> std::io::Result<OwnedFd> {
+    fn open(&self, tree: &RootfsHandle) -> std::io::Result<OwnedFd> {
         let how = if self.needs_directory { OFlags::DIRECTORY } else { OFlags::NOFOLLOW };
-        let found = tree.open(&self.place, OFlags::PATH | how)?;
+        let found = tree.open_in_root(&self.place, OFlags::PATH | how)?;
         // Files of kernel file systems are not the container's, and their sizes are unreliable.
-        let is_shown = is_kernel_filesystem(&found) && !is_mount(found.as_fd(), Path::new(""))?;
+        let is_shown = is_on_pseudo_filesystem(&found) && !is_mount_point(found.as_fd(), Path::new(""))?;
         if is_shown { Err(std::io::ErrorKind::NotFound.into()) } else { Ok(found) }
     }
 
@@ -223,7 +227,7 @@ impl RequestedPath {
         let link_target = if FileType::from_raw_mode(stat.st_mode) == FileType::Symlink {
             let target = rustix::fs::readlinkat(found, "", Vec::new())?;
             let parent = Path::new(&self.place).parent().unwrap_or_else(|| Path::new("/"));
-            clean(&parent.join(&*target.to_string_lossy()).to_string_lossy())
+            normalize_absolute_path(&parent.join(&*target.to_string_lossy()).to_string_lossy())
         } else {
             String::new()
         };
@@ -243,26 +247,34 @@ fn modified_time(stat: &Stat) -> Timestamp {
 }
 
 /// Compares `dir`, a directory of the container's writable layer, with the image, and appends the differences to `out`.
-fn collect_changes(dir: &OwnedFd, prefix: &Path, image: &Tree, out: &mut Vec<Change>) -> Result<()> {
-    for name in tree::names(dir).map_err(std::io::Error::from)? {
+fn collect_upper_dir_changes(
+    dir: &OwnedFd,
+    prefix: &Path,
+    image: &RootfsHandle,
+    out: &mut Vec<FileChange>,
+) -> Result<()> {
+    for name in dir_walk::read_entry_names(dir).map_err(std::io::Error::from)? {
         let path = prefix.join(&name);
         let shown = format!("/{}", path.display());
         let stat =
             rustix::fs::statat(dir, Path::new(&name), AtFlags::SYMLINK_NOFOLLOW).map_err(std::io::Error::from)?;
         let kind = FileType::from_raw_mode(stat.st_mode);
-        let existed = image.open(&shown, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
+        let existed = image.open_in_root(&shown, OFlags::PATH | OFlags::NOFOLLOW).is_ok();
         if kind == FileType::CharacterDevice && stat.st_rdev == 0 {
             if existed {
-                out.push(Change { path: shown, kind: ChangeKind::Deleted });
+                out.push(FileChange { path: shown, kind: FileChangeKind::Deleted });
             }
             continue;
         }
-        out.push(Change { path: shown, kind: if existed { ChangeKind::Modified } else { ChangeKind::Added } });
+        out.push(FileChange {
+            path: shown,
+            kind: if existed { FileChangeKind::Modified } else { FileChangeKind::Added },
+        });
         if kind == FileType::Directory {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let child =
                 rustix::fs::openat(dir, Path::new(&name), flags, Mode::empty()).map_err(std::io::Error::from)?;
-            collect_changes(&child, &path, image, out)?;
+            collect_upper_dir_changes(&child, &path, image, out)?;
         }
     }
     Ok(())
@@ -276,7 +288,7 @@ mod tests {
     fn the_end_of_a_path_says_what_is_meant() {
         let check = |path: &str, place: &str, name: &str, needs_directory: bool| {
             let expect = RequestedPath { place: place.into(), name: name.into(), needs_directory };
-            assert_eq!(RequestedPath::of(path), expect, "{path}");
+            assert_eq!(RequestedPath::parse(path), expect, "{path}");
         };
         check("/d", "/d", "d", false);
         check("d/", "/d", "d", true);

@@ -24,14 +24,14 @@ const ALL: &str = "all";
 struct CdiSpec {
     /// The kind's name, as `vendor.com/class`.
     kind: String,
-    devices: Vec<Device>,
+    devices: Vec<CdiDevice>,
     /// The changes to a container's OCI spec that apply whenever it uses any device from this CDI file.
     container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Device {
+struct CdiDevice {
     name: String,
     container_edits: ContainerEdits,
 }
@@ -42,8 +42,8 @@ struct Device {
 pub(crate) struct ContainerEdits {
     env: Vec<String>,
     device_nodes: Vec<DeviceNode>,
-    mounts: Vec<Mount>,
-    hooks: Vec<Hook>,
+    mounts: Vec<CdiMount>,
+    hooks: Vec<CdiHook>,
     additional_gids: Vec<u32>,
 }
 
@@ -59,7 +59,7 @@ struct DeviceNode {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Mount {
+struct CdiMount {
     host_path: String,
     container_path: String,
     #[serde(rename = "type")]
@@ -69,7 +69,7 @@ struct Mount {
 
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Hook {
+struct CdiHook {
     hook_name: String,
     path: String,
     args: Vec<String>,
@@ -78,7 +78,7 @@ struct Hook {
 }
 
 /// Whether a `--device` value is a CDI device name rather than a path.
-pub(crate) fn is_device_name(text: &str) -> bool {
+pub(crate) fn is_cdi_device_name(text: &str) -> bool {
     let Some((kind, name)) = text.split_once('=') else { return false };
     let Some((vendor, class)) = kind.split_once('/') else { return false };
     !text.starts_with('/') && !vendor.is_empty() && !class.is_empty() && !class.contains('/') && !name.is_empty()
@@ -89,27 +89,27 @@ pub(crate) fn is_device_name(text: &str) -> bool {
 ///
 /// # Errors
 /// No specification describes a requested device.
-pub(crate) fn collect_edits(host: &HostConfig, search_paths: &[PathBuf]) -> Result<ContainerEdits> {
-    let named = host.devices.iter().map(|device| device.path_on_host.clone()).filter(|path| is_device_name(path));
+pub(crate) fn collect_container_edits(host: &HostConfig, search_paths: &[PathBuf]) -> Result<ContainerEdits> {
+    let named = host.devices.iter().map(|device| device.path_on_host.clone()).filter(|path| is_cdi_device_name(path));
     let named: Vec<String> = named.collect();
     if host.device_requests.is_empty() && named.is_empty() {
         return Ok(ContainerEdits::default());
     }
-    let search_paths = directories(search_paths);
-    select_edits(&load_specs(&search_paths), &host.device_requests, named).map_err(|error| {
+    let search_paths = cdi_spec_directories(search_paths);
+    edits_for_requested_devices(&load_specs(&search_paths), &host.device_requests, named).map_err(|error| {
         let looked: Vec<_> = search_paths.iter().map(|directory| directory.to_string_lossy()).collect();
         Error::invalid(format!("{} (looked in {})", error.message, looked.join(" and ")))
     })
 }
 
 /// Returns the `configured` directories of CDI files, or the default ones if there are none.
-pub fn directories(configured: &[PathBuf]) -> Vec<PathBuf> {
+pub fn cdi_spec_directories(configured: &[PathBuf]) -> Vec<PathBuf> {
     if configured.is_empty() { DEFAULT_SPEC_DIRS.map(PathBuf::from).into() } else { configured.to_vec() }
 }
 
 /// Reads the CDI files in `directories` and returns two lists of qualified device names: all devices, and just the
 /// GPUs, with each GPU listed once.
-pub fn devices(directories: &[PathBuf]) -> (Vec<String>, Vec<String>) {
+pub fn list_cdi_devices(directories: &[PathBuf]) -> (Vec<String>, Vec<String>) {
     let kinds = load_specs(directories);
     let all = kinds.iter().flat_map(|kind| kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)));
     let first = |count| DeviceRequest { count, capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() };
@@ -117,7 +117,11 @@ pub fn devices(directories: &[PathBuf]) -> (Vec<String>, Vec<String>) {
     (all.collect(), gpus.unwrap_or_default())
 }
 
-fn select_edits(kinds: &[CdiSpec], requests: &[DeviceRequest], mut named: Vec<String>) -> Result<ContainerEdits> {
+fn edits_for_requested_devices(
+    kinds: &[CdiSpec],
+    requests: &[DeviceRequest],
+    mut named: Vec<String>,
+) -> Result<ContainerEdits> {
     for request in requests {
         named.extend(resolve_device_names(kinds, request)?);
     }
@@ -130,10 +134,10 @@ fn select_edits(kinds: &[CdiSpec], requests: &[DeviceRequest], mut named: Vec<St
         let found = found.flat_map(|known| known.devices.iter().map(move |one| (known, one)));
         let (kind, device) = found.into_iter().find(|(_, one)| one.name == device).ok_or_else(unresolvable)?;
         if !used.contains(&kind.kind.as_str()) {
-            out.add(&kind.container_edits);
+            out.merge(&kind.container_edits);
             used.push(&kind.kind);
         }
-        out.add(&device.container_edits);
+        out.merge(&device.container_edits);
     }
     Ok(out)
 }
@@ -166,8 +170,8 @@ fn resolve_device_names(kinds: &[CdiSpec], request: &DeviceRequest) -> Result<Ve
     }
     let each = kind.devices.iter().filter(|device| device.name != ALL);
     // A device may have several names. Prefer the numeric ones, of which each device has one.
-    let numbered: Vec<&Device> = each.clone().filter(|device| device.name.parse::<u32>().is_ok()).collect();
-    let each: Vec<&Device> = if numbered.is_empty() { each.collect() } else { numbered };
+    let numbered: Vec<&CdiDevice> = each.clone().filter(|device| device.name.parse::<u32>().is_ok()).collect();
+    let each: Vec<&CdiDevice> = if numbered.is_empty() { each.collect() } else { numbered };
     let count = usize::try_from(request.count).unwrap_or(each.len());
     if count > each.len() {
         return Err(Error::invalid(format!(
@@ -204,12 +208,12 @@ fn read_spec(path: &Path, is_json: bool) -> Result<CdiSpec> {
     let file = std::io::Read::take(std::fs::File::open(path)?, FILE_BYTES_MAX);
     let text = std::io::read_to_string(file)?;
     let bad = |error: serde_json::Error| Error::invalid(error.to_string());
-    let value = if is_json { serde_json::from_str(&text).map_err(bad)? } else { yaml::parse(&text)? };
+    let value = if is_json { serde_json::from_str(&text).map_err(bad)? } else { yaml::yaml_to_json(&text)? };
     serde_json::from_value(value).map_err(bad)
 }
 
 impl ContainerEdits {
-    fn add(&mut self, more: &Self) {
+    fn merge(&mut self, more: &Self) {
         self.env.extend(more.env.iter().cloned());
         self.device_nodes.extend(more.device_nodes.iter().cloned());
         self.mounts.extend(more.mounts.iter().cloned());
@@ -222,10 +226,10 @@ impl ContainerEdits {
     ///
     /// # Errors
     /// A device node does not exist on the host.
-    pub(crate) fn apply(&self, spec: &mut Value) -> Result<()> {
+    pub(crate) fn apply_to_oci_spec(&self, spec: &mut Value) -> Result<()> {
         let name = |line: &Value| line.as_str().and_then(|line| line.split('=').next()).into();
-        upsert_entries(spec, "/process/env", self.env.iter().map(|line| line.clone().into()), name);
-        upsert_entries(
+        upsert_into_json_array(spec, "/process/env", self.env.iter().map(|line| line.clone().into()), name);
+        upsert_into_json_array(
             spec,
             "/process/user/additionalGids",
             self.additional_gids.iter().map(|&gid| gid.into()),
@@ -233,10 +237,12 @@ impl ContainerEdits {
         );
         for node in &self.device_nodes {
             let (node, rule) = node.to_oci()?;
-            upsert_entries(spec, "/linux/devices", [node], |node| node["path"].clone());
-            upsert_entries(spec, "/linux/resources/devices", [rule], Value::clone);
+            upsert_into_json_array(spec, "/linux/devices", [node], |node| node["path"].clone());
+            upsert_into_json_array(spec, "/linux/resources/devices", [rule], Value::clone);
         }
-        upsert_entries(spec, "/mounts", self.mounts.iter().map(Mount::to_oci), |mount| mount["destination"].clone());
+        upsert_into_json_array(spec, "/mounts", self.mounts.iter().map(CdiMount::to_oci), |mount| {
+            mount["destination"].clone()
+        });
         for hook in &self.hooks {
             let place = spec["hooks"][hook.hook_name.as_str()].take();
             let mut list = place.as_array().cloned().unwrap_or_default();
@@ -249,7 +255,12 @@ impl ContainerEdits {
 
 /// Appends `values` to the JSON array at the path `at` in the OCI spec. Each value replaces any existing entries with
 /// the same key, as computed by `key`.
-fn upsert_entries(spec: &mut Value, at: &str, values: impl IntoIterator<Item = Value>, key: impl Fn(&Value) -> Value) {
+fn upsert_into_json_array(
+    spec: &mut Value,
+    at: &str,
+    values: impl IntoIterator<Item = Value>,
+    key: impl Fn(&Value) -> Value,
+) {
     let Some(list) = spec.pointer_mut(at).and_then(Value::as_array_mut) else { return };
     for value in values {
         let own = key(&value);
@@ -276,7 +287,7 @@ impl DeviceNode {
     }
 }
 
-impl Mount {
+impl CdiMount {
     fn to_oci(&self) -> Value {
         let kind = if self.kind.is_empty() { "bind" } else { &self.kind };
         let mut options = self.options.clone();
@@ -287,7 +298,7 @@ impl Mount {
     }
 }
 
-impl Hook {
+impl CdiHook {
     fn to_oci(&self) -> Value {
         let mut hook = json!({"path": self.path, "args": self.args, "env": self.env});
         if let Some(timeout) = self.timeout {
@@ -299,7 +310,7 @@ impl Hook {
 
 /// Fuzz target that parses a CDI specification and applies all its devices.
 #[cfg(fuzzing)]
-pub(crate) fn fuzz(text: &str) {
+pub(crate) fn fuzz_cdi_spec(text: &str) {
     let Some(kind) = yaml::parse(text).ok().and_then(|value| serde_json::from_value::<CdiSpec>(value).ok()) else {
         return;
     };
@@ -374,11 +385,11 @@ containerEdits:
     #[test]
     fn a_device_brings_what_its_kind_needs_once() {
         let named = vec!["nvidia.com/gpu=0".to_owned(), "acme.com/net=x".to_owned(), "nvidia.com/gpu=all".to_owned()];
-        let edits = select_edits(&kinds(), &[], named).unwrap();
+        let edits = edits_for_requested_devices(&kinds(), &[], named).unwrap();
         let mut spec = json!({"process": {"env": ["NVIDIA_VISIBLE_DEVICES=all", "A=b"], "user": {"additionalGids": []}},
             "mounts": [{"destination": "/usr/lib/x.so"}],
             "linux": {"devices": [], "resources": {"devices": []}}});
-        edits.apply(&mut spec).unwrap();
+        edits.apply_to_oci_spec(&mut spec).unwrap();
         assert_eq!(spec["process"]["env"], json!(["A=b", "NVIDIA_VISIBLE_DEVICES=void"]));
         assert_eq!(spec["linux"]["devices"].as_array().unwrap().len(), 1);
         assert_eq!(spec["mounts"][0]["options"], json!(["ro", "nosuid", "rbind"]));
@@ -387,13 +398,13 @@ containerEdits:
             (&json!(1), &json!(3))
         );
         assert_eq!(spec["hooks"]["createContainer"][0]["path"], "/usr/bin/nvidia-cdi-hook");
-        let error = select_edits(&kinds(), &[], vec!["acme.com/net=y".into()]).unwrap_err().message;
+        let error = edits_for_requested_devices(&kinds(), &[], vec!["acme.com/net=y".into()]).unwrap_err().message;
         assert!(error.contains("unresolvable CDI devices acme.com/net=y"), "{error}");
     }
 
     #[test]
     fn names_are_distinguished_from_paths() {
-        assert!(is_device_name("vendor.com/class=name") && !is_device_name("/dev/fuse"));
-        assert!(!is_device_name("/dev/a=b") && !is_device_name("a=b") && !is_device_name("a/b="));
+        assert!(is_cdi_device_name("vendor.com/class=name") && !is_cdi_device_name("/dev/fuse"));
+        assert!(!is_cdi_device_name("/dev/a=b") && !is_cdi_device_name("a=b") && !is_cdi_device_name("a/b="));
     }
 }

@@ -6,7 +6,7 @@ use skep_model::{Error, Result};
 
 const DEPTH_MAX: usize = 32;
 
-enum OpenCollection {
+enum UnfinishedCollection {
     List(Vec<Value>),
     Map(Map<String, Value>, Option<String>),
 }
@@ -15,8 +15,8 @@ enum OpenCollection {
 ///
 /// # Errors
 /// The text is malformed, uses aliases or is nested too deeply.
-pub(super) fn parse(text: &str) -> Result<Value> {
-    let mut open: Vec<OpenCollection> = Vec::new();
+pub(super) fn yaml_to_json(text: &str) -> Result<Value> {
+    let mut open: Vec<UnfinishedCollection> = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, _) = event.map_err(|error| Error::invalid(error.to_string()))?;
         let value = match event {
@@ -25,16 +25,16 @@ pub(super) fn parse(text: &str) -> Result<Value> {
                 return Err(Error::invalid(format!("more than {DEPTH_MAX} levels of nesting")));
             }
             Event::SequenceStart { .. } => {
-                open.push(OpenCollection::List(Vec::new()));
+                open.push(UnfinishedCollection::List(Vec::new()));
                 continue;
             }
             Event::MappingStart { .. } => {
-                open.push(OpenCollection::Map(Map::new(), None));
+                open.push(UnfinishedCollection::Map(Map::new(), None));
                 continue;
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match open.pop() {
-                Some(OpenCollection::List(items)) => Value::Array(items),
-                Some(OpenCollection::Map(map, _)) => Value::Object(map),
+                Some(UnfinishedCollection::List(items)) => Value::Array(items),
+                Some(UnfinishedCollection::Map(map, _)) => Value::Object(map),
                 None => continue,
             },
             Event::Alias { .. } => return Err(Error::invalid("aliases are not supported")),
@@ -42,8 +42,8 @@ pub(super) fn parse(text: &str) -> Result<Value> {
         };
         match open.last_mut() {
             None => return Ok(value),
-            Some(OpenCollection::List(items)) => items.push(value),
-            Some(OpenCollection::Map(map, key)) => match key.take() {
+            Some(UnfinishedCollection::List(items)) => items.push(value),
+            Some(UnfinishedCollection::Map(map, key)) => match key.take() {
                 Some(name) => {
                     map.insert(name, value);
                 }
@@ -74,7 +74,11 @@ mod tests {
     #[test]
     fn blocks_and_flows_are_read() {
         let text = "a: 1\nb: ['2', true]\nc:\n- d: x\n  e: {f: ~}\n";
-        assert_eq!(parse(text).unwrap(), json!({"a": 1, "b": ["2", true], "c": [{"d": "x", "e": {"f": null}}]}));
-        assert!(parse("a: &x 1\nb: *x").is_err() && parse("a: [").is_err() && parse(&"[".repeat(40)).is_err());
+        assert_eq!(yaml_to_json(text).unwrap(), json!({"a": 1, "b": ["2", true], "c": [{"d": "x", "e": {"f": null}}]}));
+        assert!(
+            yaml_to_json("a: &x 1\nb: *x").is_err()
+                && yaml_to_json("a: [").is_err()
+                && yaml_to_json(&"[".repeat(40)).is_err()
+        );
     }
 }

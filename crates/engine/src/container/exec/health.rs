@@ -1,10 +1,10 @@
 //! Health probes of a running container.
 
-use crate::container::Execs;
-use crate::container::registry::Container;
-use crate::mutex::lock;
+use crate::container::ExecRunner;
+use crate::container::index::Container;
+use crate::mutex::lock_ignoring_poison;
 use skep_model::container::{ContainerConfig, HealthProbe, HealthStatus};
-use skep_model::stored::Unknown;
+use skep_model::stored::UnknownFields;
 use skep_os::now;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,7 +21,7 @@ const EXIT_CODE_TIMEOUT: i32 = -1;
 
 /// The command and timing of a container's health check, with defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Probe {
+pub(crate) struct HealthProbeSettings {
     command: Vec<String>,
     interval: Duration,
     timeout: Duration,
@@ -31,7 +31,7 @@ pub(crate) struct Probe {
 }
 
 /// Returns the container's health probe, or `None` if it has no health check.
-pub(crate) fn probe_of(config: &ContainerConfig) -> Option<Probe> {
+pub(crate) fn health_probe_from_config(config: &ContainerConfig) -> Option<HealthProbeSettings> {
     let health = config.healthcheck.as_ref()?;
     let (kind, rest) = health.test.split_first()?;
     let command = match kind.as_str() {
@@ -45,7 +45,7 @@ pub(crate) fn probe_of(config: &ContainerConfig) -> Option<Probe> {
         _ => return None,
     };
     let or = |value: Duration, default| if value.is_zero() { default } else { value };
-    (!command.is_empty()).then(|| Probe {
+    (!command.is_empty()).then(|| HealthProbeSettings {
         command,
         interval: or(health.interval, INTERVAL_DEFAULT),
         timeout: or(health.timeout, TIMEOUT_DEFAULT),
@@ -73,25 +73,25 @@ pub(crate) fn next_health_status(
     }
 }
 
-impl Execs {
+impl ExecRunner {
     /// Spawns a task that runs health probes until the container exits.
-    pub(crate) fn watch_health(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
-        let Some(probe) = probe_of(&container.info().config) else { return };
+    pub(crate) fn spawn_health_checks(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
+        let Some(probe) = health_probe_from_config(&container.info().config) else { return };
         let execs = self.clone();
         let container = container.clone();
         let run_ended = run_ended.clone();
-        self.tasks.watch(async move {
+        self.tasks.spawn_background(async move {
             tokio::select! {
                 () = run_ended.cancelled() => {}
-                () = execs.probe_loop(&container, &probe) => {}
+                () = execs.run_health_probe_loop(&container, &probe) => {}
             }
         });
     }
 
-    async fn probe_loop(self: &Arc<Self>, container: &Arc<Container>, probe: &Probe) {
+    async fn run_health_probe_loop(self: &Arc<Self>, container: &Arc<Container>, probe: &HealthProbeSettings) {
         loop {
             let info = container.info();
-            let starting = now().since(info.state.started_at) < probe.start_period;
+            let starting = now().duration_since(info.state.started_at) < probe.start_period;
             let status = info.state.health.as_ref().map(|health| health.status);
             let early = starting && status == Some(HealthStatus::Starting);
             let pause = if early { probe.start_interval.min(probe.interval) } else { probe.interval };
@@ -99,29 +99,29 @@ impl Execs {
             if container.info().state.status != skep_model::container::ContainerStatus::Running {
                 continue;
             }
-            self.probe_once(container, probe).await;
+            self.run_health_probe(container, probe).await;
         }
     }
 
-    async fn probe_once(self: &Arc<Self>, container: &Arc<Container>, probe: &Probe) {
+    async fn run_health_probe(self: &Arc<Self>, container: &Arc<Container>, probe: &HealthProbeSettings) {
         let start = now();
         let said = Mutex::default();
-        let run = self.exec_probe(container, probe.command.clone(), &said, OUTPUT_MAX);
+        let run = self.run_probe_command(container, probe.command.clone(), &said, OUTPUT_MAX);
         let outcome = tokio::time::timeout(probe.timeout, run).await;
-        let said = String::from_utf8_lossy(&lock(&said)).into_owned();
+        let said = String::from_utf8_lossy(&lock_ignoring_poison(&said)).into_owned();
         let (exit_code, output) = match outcome {
             Ok(Ok(exit_code)) => (exit_code, said),
             Ok(Err(error)) => (EXIT_CODE_TIMEOUT, error.message),
-            Err(_) => (EXIT_CODE_TIMEOUT, timeout_message(probe.timeout, &said)),
+            Err(_) => (EXIT_CODE_TIMEOUT, probe_timeout_message(probe.timeout, &said)),
         };
-        let starting = start.since(container.info().state.started_at) < probe.start_period;
+        let starting = start.duration_since(container.info().state.started_at) < probe.start_period;
         let mut changed = None;
-        let info = container.change(|info| {
+        let info = container.update_info(|info| {
             let Some(health) = &mut info.state.health else { return };
             let before = health.status;
             (health.status, health.failing_streak) =
                 next_health_status(before, health.failing_streak, exit_code == 0, starting, probe.retries);
-            health.log.push(HealthProbe { start, end: now(), exit_code, output, unknown: Unknown::NONE });
+            health.log.push(HealthProbe { start, end: now(), exit_code, output, unknown: UnknownFields::NONE });
             if health.log.len() > LOG_MAX {
                 health.log.remove(0);
             }
@@ -132,13 +132,13 @@ impl Execs {
             Some(HealthStatus::Unhealthy) => "unhealthy",
             Some(HealthStatus::Starting | HealthStatus::None) | None => return,
         };
-        self.events.emit_container(&info, &format!("health_status: {word}"), &[]);
+        self.events.emit_container_event(&info, &format!("health_status: {word}"), &[]);
     }
 }
 
 /// Returns Docker's message for a timed-out probe, with the duration in Go's format.
-fn timeout_message(limit: Duration, said: &str) -> String {
-    let limit = skep_units::duration::text(limit.as_nanos().try_into().unwrap_or(i64::MAX));
+fn probe_timeout_message(limit: Duration, said: &str) -> String {
+    let limit = skep_units::duration::format_go_duration(limit.as_nanos().try_into().unwrap_or(i64::MAX));
     let text = format!("Health check exceeded timeout ({limit})");
     if said.is_empty() { text } else { format!("{text}: {said}") }
 }
@@ -153,7 +153,7 @@ mod tests {
             [(300, "one", "(300ms): one"), (1500, "", "(1.5s)"), (30_000, "", "(30s)"), (90_000, "", "(1m30s)")]
         {
             let expect = format!("Health check exceeded timeout {expect}");
-            assert_eq!(timeout_message(Duration::from_millis(milliseconds), said), expect);
+            assert_eq!(probe_timeout_message(Duration::from_millis(milliseconds), said), expect);
         }
     }
     use skep_model::container::HealthConfig;
@@ -163,7 +163,7 @@ mod tests {
         let probe = |test: &[&str]| {
             let test = test.iter().map(|&word| word.to_owned()).collect();
             let healthcheck = Some(HealthConfig { test, ..Default::default() });
-            probe_of(&ContainerConfig { healthcheck, ..Default::default() })
+            health_probe_from_config(&ContainerConfig { healthcheck, ..Default::default() })
         };
         assert_eq!(probe(&["CMD", "true"]).unwrap().command, ["true"]);
         assert_eq!(probe(&["CMD-SHELL", "exit 0"]).unwrap().command, ["/bin/sh", "-c", "exit 0"]);

@@ -2,24 +2,24 @@
 
 mod health;
 
-use crate::container::attach::{bridge, resize_process};
-use crate::container::channels::{PendingAttach, channels};
-use crate::container::registry::{Container, Snapshot};
-use crate::container::shim::{self, StartOutcome};
+use crate::container::attach::{relay_stdio, request_terminal_resize};
+use crate::container::attach_channels::{PendingAttach, create_attach_channels};
+use crate::container::index::{Container, ContainerStateSnapshot};
+use crate::container::shim_client::{self, StartOutcome};
 use crate::container::spec::{self, confinement};
-use crate::container::{AttachOptions, Attached, Launcher, Registry, user};
-use crate::directories::remove_leftovers;
-use crate::events::Events;
-use crate::id::new_id;
-use crate::mutex::lock;
-use crate::paths::Paths;
-use crate::shared::Shared;
-use crate::sys::kernel::Kernel;
-use crate::tasks::Tasks;
-pub(super) use health::probe_of;
+use crate::container::{AttachOptions, AttachedStreams, ContainerIndex, ShimLauncher, user};
+use crate::dir_cleanup::remove_dir_best_effort;
+use crate::events::EventBus;
+use crate::id::generate_id;
+use crate::mutex::lock_ignoring_poison;
+use crate::paths::EnginePaths;
+use crate::shared_state::SharedEngineState;
+use crate::sys::kernel_features::KernelFeatures;
+use crate::task_spawner::AsyncTaskSpawner;
+pub(super) use health::health_probe_from_config;
 use skep_model::container::{ContainerInfo, ContainerStatus, ExecConfig, ExecInfo};
 use skep_model::id::ContainerId;
-use skep_model::shim::{ExitRecord, ShimConfig, ShimTarget};
+use skep_model::shim_protocol::{ExitRecord, ShimConfig, ShimProcessKind};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -43,11 +43,14 @@ struct ExecTable {
 
 impl ExecTable {
     fn find(&self, id: &str) -> Result<ExecInfo> {
-        lock(&self.by_id).get(id).cloned().ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))
+        lock_ignoring_poison(&self.by_id)
+            .get(id)
+            .cloned()
+            .ok_or_else(|| Error::not_found(format!("No such exec instance: {id}")))
     }
 
-    fn change(&self, id: &str, edit: impl FnOnce(&mut ExecInfo)) {
-        if let Some(info) = lock(&self.by_id).get_mut(id) {
+    fn update(&self, id: &str, edit: impl FnOnce(&mut ExecInfo)) {
+        if let Some(info) = lock_ignoring_poison(&self.by_id).get_mut(id) {
             edit(info);
         }
         self.changed.send_replace(());
@@ -65,29 +68,29 @@ impl ExecTable {
 
     /// Marks an exec as finished. The most recent ones are kept so that clients can read their exit codes.
     fn mark_finished(&self, id: &str) {
-        let mut ended = lock(&self.ended);
+        let mut ended = lock_ignoring_poison(&self.ended);
         ended.push_back(id.to_owned());
         if ended.len() > FINISHED_EXECS_MAX
             && let Some(oldest) = ended.pop_front()
         {
-            lock(&self.by_id).remove(&oldest);
+            lock_ignoring_poison(&self.by_id).remove(&oldest);
         }
     }
 }
 
 /// Runs execs and health probes.
-pub(crate) struct Execs {
+pub(crate) struct ExecRunner {
     table: ExecTable,
-    registry: Arc<Registry>,
-    launcher: Arc<Launcher>,
-    kernel: Arc<Kernel>,
-    paths: Arc<Paths>,
-    events: Arc<Events>,
-    tasks: Arc<Tasks>,
+    registry: Arc<ContainerIndex>,
+    launcher: Arc<ShimLauncher>,
+    kernel: Arc<KernelFeatures>,
+    paths: Arc<EnginePaths>,
+    events: Arc<EventBus>,
+    tasks: Arc<AsyncTaskSpawner>,
 }
 
-impl Execs {
-    pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, launcher: Arc<Launcher>) -> Self {
+impl ExecRunner {
+    pub(crate) fn new(shared: &SharedEngineState, registry: Arc<ContainerIndex>, launcher: Arc<ShimLauncher>) -> Self {
         Self {
             table: ExecTable::default(),
             registry,
@@ -101,11 +104,11 @@ impl Execs {
 
     pub(crate) fn create(&self, name: &str, config: ExecConfig) -> Result<String> {
         let container = self.registry.find(name)?;
-        let info = require_running(&container)?;
+        let info = require_running_container(&container)?;
         if config.cmd.is_empty() {
             return Err(Error::invalid("No exec command specified"));
         }
-        let id = new_id();
+        let id = generate_id();
         let line = config.cmd.join(" ");
         let exec = ExecInfo {
             id: id.clone(),
@@ -116,9 +119,9 @@ impl Execs {
             pid: 0,
             can_remove: false,
         };
-        lock(&self.table.by_id).insert(id.clone(), exec);
-        let info = container.change(|info| info.exec_ids.push(id.clone()));
-        self.events.emit_container(&info, &format!("exec_create: {line}"), &[("execID", &id)]);
+        lock_ignoring_poison(&self.table.by_id).insert(id.clone(), exec);
+        let info = container.update_info(|info| info.exec_ids.push(id.clone()));
+        self.events.emit_container_event(&info, &format!("exec_create: {line}"), &[("execID", &id)]);
         Ok(id)
     }
 
@@ -131,10 +134,10 @@ impl Execs {
         id: &str,
         detach: bool,
         console_size: (u16, u16),
-    ) -> Result<Option<Attached>> {
+    ) -> Result<Option<AttachedStreams>> {
         let exec = self.table.find(id)?;
         let container = self.registry.find(&exec.container_id.0)?;
-        let info = require_running(&container)?;
+        let info = require_running_container(&container)?;
         if exec.exit_code.is_some() || exec.running {
             return Err(Error::conflict(format!("exec: '{id}' has already run")));
         }
@@ -146,14 +149,18 @@ impl Execs {
             logs: false,
             stream: true,
         };
-        let (attached, pending) = channels(tty, options);
-        self.events.emit_container(&info, &format!("exec_start: {}", exec.config.cmd.join(" ")), &[("execID", id)]);
-        self.table.change(id, |exec| exec.running = true);
+        let (attached, pending) = create_attach_channels(tty, options);
+        self.events.emit_container_event(
+            &info,
+            &format!("exec_start: {}", exec.config.cmd.join(" ")),
+            &[("execID", id)],
+        );
+        self.table.update(id, |exec| exec.running = true);
         let client = if detach { None } else { Some((pending, options)) };
         let size = if console_size == (0, 0) { exec.config.console_size } else { console_size };
         if let Err(failure) = self.spawn_exec(&container, &info, &exec, client, size).await {
-            self.exec_ended(&container, id, failure.exit_code);
-            return Err(Error::new(failure_kind(failure.exit_code), failure.error));
+            self.record_exec_exit(&container, id, failure.exit_code);
+            return Err(Error::new(exit_code_to_error_kind(failure.exit_code), failure.error));
         }
         Ok((!detach).then_some(attached))
     }
@@ -169,38 +176,40 @@ impl Execs {
     ) -> Result<(), ExitRecord> {
         let run_dir = self.paths.exec_run_dir(&info.id, &exec.id);
         // Clients ask for the exit code as soon as the output ends, so delay the end until it is recorded.
-        let hold = client.as_ref().map(|(pending, _)| pending.hold());
-        let outcome = self.try_exec(info, exec, client, console_size, &run_dir).await;
+        let hold = client.as_ref().map(|(pending, _)| pending.keep_output_open());
+        let outcome = self.start_exec_process(info, exec, client, console_size, &run_dir).await;
         let started = match outcome {
             Ok(StartOutcome::Started(started)) => started,
             Ok(StartOutcome::Failed(record)) => {
-                remove_leftovers(&run_dir);
+                remove_dir_best_effort(&run_dir);
                 return Err(record);
             }
             Err(error) => {
-                remove_leftovers(&run_dir);
+                remove_dir_best_effort(&run_dir);
                 return Err(ExitRecord {
                     exit_code: 126,
                     started: false,
                     error: error.message,
-                    ..shim::lost_exit_record()
+                    ..shim_client::exit_record_for_dead_shim()
                 });
             }
         };
-        self.table.change(&exec.id, |exec| exec.pid = started.pid);
+        self.table.update(&exec.id, |exec| exec.pid = started.pid);
         let execs = self.clone();
         let container = container.clone();
         let id = exec.id.clone();
-        self.tasks.watch(async move {
-            let record = shim::wait_exit(&run_dir, &started).await.unwrap_or_else(shim::lost_exit_record);
-            execs.exec_ended(&container, &id, record.exit_code);
+        self.tasks.spawn_background(async move {
+            let record = shim_client::wait_for_exit(&run_dir, &started)
+                .await
+                .unwrap_or_else(shim_client::exit_record_for_dead_shim);
+            execs.record_exec_exit(&container, &id, record.exit_code);
             drop(hold);
-            remove_leftovers(&run_dir);
+            remove_dir_best_effort(&run_dir);
         });
         Ok(())
     }
 
-    async fn try_exec(
+    async fn start_exec_process(
         self: &Arc<Self>,
         info: &ContainerInfo,
         exec: &ExecInfo,
@@ -209,19 +218,19 @@ impl Execs {
         run_dir: &Path,
     ) -> Result<StartOutcome> {
         std::fs::create_dir_all(run_dir)?;
-        let tree = shim::open_root(&self.paths.run_dir(&info.id), info)?;
+        let tree = shim_client::open_container_root_dir(&self.paths.container_run_dir(&info.id), info)?;
         // An image need not have these files; numeric IDs work without them.
-        let passwd = tree.read_text("etc/passwd").unwrap_or_default();
-        let group = tree.read_text("etc/group").unwrap_or_default();
+        let passwd = tree.read_text_file("etc/passwd").unwrap_or_default();
+        let group = tree.read_text_file("etc/group").unwrap_or_default();
         let wanted = if exec.config.user.is_empty() { &info.config.user } else { &exec.config.user };
-        let user = user::resolve(wanted, &info.host.group_add, &passwd, &group)?;
-        let process = spec::exec_process(info, &exec.config, &user, &info.config.hostname, &self.kernel)?;
-        shim::write_json(&run_dir.join("process.json"), &process)?;
-        let confinement = confinement::of_exec(&info.host, exec.config.privileged, &self.kernel)?;
+        let user = user::resolve_user(wanted, &info.host.group_add, &passwd, &group)?;
+        let process = spec::oci_process_for_exec(info, &exec.config, &user, &info.config.hostname, &self.kernel)?;
+        shim_client::write_json_atomically(&run_dir.join("process.json"), &process)?;
+        let confinement = confinement::exec_confinement(&info.host, exec.config.privileged, &self.kernel)?;
         let config = ShimConfig {
             container_id: info.id.0.clone(),
-            target: ShimTarget::Exec { container_root: self.paths.run_dir(&info.id) },
-            runtime_root: self.paths.runtime_root(),
+            target: ShimProcessKind::Exec { container_root: self.paths.container_run_dir(&info.id) },
+            runtime_root: self.paths.libcontainer_state_dir(),
             terminal: exec.config.tty,
             console_size,
             open_stdin: exec.config.attach_stdin,
@@ -231,55 +240,55 @@ impl Execs {
             images: Vec::new(),
             subpaths: Vec::new(),
             joined: Vec::new(),
-            users: self.launcher.shim_users(info)?,
+            users: self.launcher.userns_config(info)?,
             new_network_namespace: false,
             init: false,
             shared_process_namespace: false,
             shared_mounts: Vec::new(),
             network_sysctls: BTreeMap::new(),
             capabilities: confinement.capabilities,
-            seccomp: self.launcher.seccomp_profile(confinement.seccomp.as_ref())?,
+            seccomp: self.launcher.store_seccomp_profile(confinement.seccomp.as_ref())?,
             apparmor_profile: self.launcher.apparmor_profile(info).await?,
         };
         let starting = self.launcher.spawn(run_dir, &config).await?;
         if let Some((pending, options)) = client {
-            let stream = shim::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
-            tokio::spawn(bridge(stream, pending));
+            let stream = shim_client::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
+            tokio::spawn(relay_stdio(stream, pending));
         }
         starting.start_process(run_dir).await
     }
 
-    fn exec_ended(&self, container: &Container, id: &str, exit_code: i32) {
-        self.table.change(id, |exec| {
+    fn record_exec_exit(&self, container: &Container, id: &str, exit_code: i32) {
+        self.table.update(id, |exec| {
             exec.running = false;
             exec.exit_code = Some(exit_code);
             exec.pid = 0;
             exec.can_remove = true;
         });
         self.table.mark_finished(id);
-        let info = container.change(|info| info.exec_ids.retain(|known| known != id));
-        self.events.emit_container(&info, "exec_die", &[("execID", id), ("exitCode", &exit_code.to_string())]);
+        let info = container.update_info(|info| info.exec_ids.retain(|known| known != id));
+        self.events.emit_container_event(&info, "exec_die", &[("execID", id), ("exitCode", &exit_code.to_string())]);
     }
 
-    pub(crate) async fn resize(&self, id: &str, height: u16, width: u16) -> Result<()> {
+    pub(crate) async fn resize_terminal(&self, id: &str, height: u16, width: u16) -> Result<()> {
         // The response to the start request is sent before the process exists. Docker's client resizes right after it,
         // and retries for only 50 ms.
         let exec = self.table.wait_for_start(id, RESIZE_WAIT_MAX).await?;
         if !exec.running {
             return Err(Error::conflict(format!("exec {id} is not running")));
         }
-        resize_process(&self.paths.exec_run_dir(&exec.container_id, id), height, width).await
+        request_terminal_resize(&self.paths.exec_run_dir(&exec.container_id, id), height, width).await
     }
 
     /// Drops a container's execs that never started. Called when the container exits.
-    pub(crate) fn forget_execs(&self, container: &ContainerId) {
-        lock(&self.table.by_id)
+    pub(crate) fn remove_unstarted_execs(&self, container: &ContainerId) {
+        lock_ignoring_poison(&self.table.by_id)
             .retain(|_, exec| exec.container_id != *container || exec.running || exec.exit_code.is_some());
     }
 
     /// Runs a health probe command and returns its exit code. Output is appended to `output` as it arrives, so it is
     /// available even after a timeout.
-    pub(crate) async fn exec_probe(
+    pub(crate) async fn run_probe_command(
         self: &Arc<Self>,
         container: &Arc<Container>,
         cmd: Vec<String>,
@@ -288,20 +297,20 @@ impl Execs {
     ) -> Result<i32> {
         let config = ExecConfig { cmd, attach_stdout: true, attach_stderr: true, ..ExecConfig::default() };
         let id = self.create(&container.info().id.0, config)?;
-        let guard = ProbeGuard { execs: self.clone(), id: id.clone() };
+        let guard = KillProbeOnDrop { execs: self.clone(), id: id.clone() };
         let mut attached = match self.start(&id, false, (0, 0)).await {
             Ok(Some(attached)) => attached,
             Ok(None) => return Err(Error::internal("probe without output")),
             Err(error) => return Err(error),
         };
         while let Some(chunk) = attached.output.recv().await {
-            let mut output = lock(output);
+            let mut output = lock_ignoring_poison(output);
             let room = output_max.saturating_sub(output.len());
             output.extend_from_slice(&chunk.data[..chunk.data.len().min(room)]);
         }
         // The output ends a moment before the exit is known.
         let mut snapshots = container.subscribe();
-        let ended = |s: &Snapshot| !s.info.exec_ids.contains(&id);
+        let ended = |s: &ContainerStateSnapshot| !s.info.exec_ids.contains(&id);
         // Fails only if the container is gone, which also ends the exec.
         let _ = snapshots.wait_for(ended).await;
         drop(guard);
@@ -310,23 +319,24 @@ impl Execs {
 }
 
 /// Guard that kills a health probe's process if the probe is cancelled.
-struct ProbeGuard {
-    execs: Arc<Execs>,
+struct KillProbeOnDrop {
+    execs: Arc<ExecRunner>,
     id: String,
 }
 
-impl Drop for ProbeGuard {
+impl Drop for KillProbeOnDrop {
     fn drop(&mut self) {
         if let Ok(exec) = self.execs.table.find(&self.id)
             && exec.running
-            && let Ok(Some(started)) = shim::read_started(&self.execs.paths.exec_run_dir(&exec.container_id, &self.id))
+            && let Ok(Some(started)) =
+                shim_client::read_start_record(&self.execs.paths.exec_run_dir(&exec.container_id, &self.id))
         {
-            crate::sys::process::kill(started.pid, started.pid_start_ticks);
+            crate::sys::process::kill_if_same_process(started.pid, started.pid_start_ticks);
         }
     }
 }
 
-fn require_running(container: &Container) -> Result<Arc<ContainerInfo>> {
+fn require_running_container(container: &Container) -> Result<Arc<ContainerInfo>> {
     let info = container.info();
     match info.state.status {
         ContainerStatus::Running => Ok(info),
@@ -340,7 +350,7 @@ fn require_running(container: &Container) -> Result<Arc<ContainerInfo>> {
     }
 }
 
-fn failure_kind(exit_code: i32) -> skep_model::ErrorKind {
+fn exit_code_to_error_kind(exit_code: i32) -> skep_model::ErrorKind {
     if matches!(exit_code, 126 | 127) {
         skep_model::ErrorKind::InvalidArgument
     } else {
@@ -357,12 +367,12 @@ mod tests {
         let outcomes: [fn(&mut ExecInfo); 2] = [|exec| exec.pid = 7, |exec| exec.exit_code = Some(126)];
         for outcome in outcomes {
             let table = ExecTable::default();
-            lock(&table.by_id).insert("e".into(), ExecInfo::default());
+            lock_ignoring_poison(&table.by_id).insert("e".into(), ExecInfo::default());
             let mut waiting = std::pin::pin!(table.wait_for_start("e", Duration::from_secs(3600)));
             assert!(futures_util::poll!(&mut waiting).is_pending());
-            table.change("e", |exec| exec.running = true);
+            table.update("e", |exec| exec.running = true);
             assert!(futures_util::poll!(&mut waiting).is_pending());
-            table.change("e", outcome);
+            table.update("e", outcome);
             assert!(futures_util::poll!(&mut waiting).is_ready());
         }
     }

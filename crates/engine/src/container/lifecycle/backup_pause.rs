@@ -1,8 +1,8 @@
 //! Pauses containers for backups. Pauses are reference-counted, because several backups may need the same container.
 
-use super::Containers;
-use crate::container::registry::Container;
-use crate::mutex::lock;
+use super::ContainerLifecycle;
+use crate::container::index::Container;
+use crate::mutex::lock_ignoring_poison;
 use crate::volume::locks::{LockPurpose, VolumeLock};
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerStatus};
@@ -19,9 +19,9 @@ const MARKER_DIR: &str = "paused-for-backup";
 
 /// The containers that are paused for volume backups, each with the number of backups that need the pause. A
 /// container's entry may be changed only while holding that container's lock.
-pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseCount>>;
+pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseRefCount>>;
 
-pub(super) struct PauseCount {
+pub(super) struct PauseRefCount {
     backups: usize,
     /// Whether the user also paused the container, so that it stays paused after the last backup.
     is_paused_by_user: bool,
@@ -29,14 +29,14 @@ pub(super) struct PauseCount {
 }
 
 /// A handle that keeps a container paused during one volume backup. It must be released with
-/// [`Containers::end_backup_pause`].
+/// [`ContainerLifecycle::end_backup_pause`].
 pub(crate) struct BackupPause {
     container: Arc<Container>,
     /// Cancelled if the container is about to resume before its backups have finished.
     pub(crate) interrupted: CancellationToken,
 }
 
-impl Containers {
+impl ContainerLifecycle {
     /// Locks a container's volumes for its start, waiting for any backup or restore of them to finish. Call this before
     /// locking the container, because a backup takes the two locks in that order and the reverse could deadlock.
     pub(super) async fn lock_volumes_for_start(&self, info: &ContainerInfo) -> VolumeLock {
@@ -52,11 +52,11 @@ impl Containers {
         let info = container.info();
         match info.state.status {
             ContainerStatus::Paused => {}
-            ContainerStatus::Running if self.freeze_with_mark(&container).await? => {}
+            ContainerStatus::Running if self.write_marker_and_freeze(&container).await? => {}
             _ => return Ok(None),
         }
-        let mut pauses = lock(&self.backup_pauses);
-        let count = pauses.entry(info.id.clone()).or_insert_with(|| PauseCount {
+        let mut pauses = lock_ignoring_poison(&self.backup_pauses);
+        let count = pauses.entry(info.id.clone()).or_insert_with(|| PauseRefCount {
             backups: 0,
             is_paused_by_user: info.state.status == ContainerStatus::Paused,
             interrupted: CancellationToken::new(),
@@ -65,14 +65,14 @@ impl Containers {
         Ok(Some(BackupPause { container, interrupted: count.interrupted.clone() }))
     }
 
-    async fn freeze_with_mark(&self, container: &Container) -> Result<bool> {
+    async fn write_marker_and_freeze(&self, container: &Container) -> Result<bool> {
         let id = container.info().id.clone();
-        std::fs::create_dir_all(self.marker_dir())?;
-        std::fs::write(self.marker_dir().join(id.as_str()), "")?;
-        let frozen = self.freeze_locked(container).await;
+        std::fs::create_dir_all(self.pause_marker_dir())?;
+        std::fs::write(self.pause_marker_dir().join(id.as_str()), "")?;
+        let frozen = self.freeze_with_lock_held(container).await;
         if !matches!(frozen, Ok(true)) {
             // Pausing can fail after the processes have been frozen.
-            self.resume_locked(container).await;
+            self.resume_with_lock_held(container).await;
         }
         frozen
     }
@@ -80,74 +80,74 @@ impl Containers {
     /// Resumes the container if this was the last backup that needed it paused, and the user has not paused it.
     pub(crate) async fn end_backup_pause(&self, pause: BackupPause) {
         let _owned = pause.container.lock().await;
-        if !pause.interrupted.is_cancelled() && self.release_pause(&pause.container.info().id) {
-            self.resume_locked(&pause.container).await;
+        if !pause.interrupted.is_cancelled() && self.release_backup_pause(&pause.container.info().id) {
+            self.resume_with_lock_held(&pause.container).await;
         }
     }
 
     /// Decrements the number of backups that need a container paused. Returns `true` if the container should now be
     /// resumed.
-    fn release_pause(&self, id: &ContainerId) -> bool {
-        let mut pauses = lock(&self.backup_pauses);
+    fn release_backup_pause(&self, id: &ContainerId) -> bool {
+        let mut pauses = lock_ignoring_poison(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id) else { return false };
         count.backups -= 1;
         count.backups == 0 && pauses.remove(id).is_some_and(|count| !count.is_paused_by_user)
     }
 
-    async fn resume_locked(&self, container: &Container) {
+    async fn resume_with_lock_held(&self, container: &Container) {
         let id = container.info().id.clone();
         if container.info().state.status == ContainerStatus::Paused {
-            if let Err(error) = self.thaw_locked(container).await {
+            if let Err(error) = self.thaw_with_lock_held(container).await {
                 return tracing::error!(container = %id, %error, "cannot unpause a container after a backup");
             }
-            self.events.emit_container(&container.info(), "unpause", &[]);
+            self.events.emit_container_event(&container.info(), "unpause", &[]);
         }
-        self.remove_mark(id.as_str());
+        self.remove_pause_marker(id.as_str());
     }
 
     /// Whether a container is paused for no other reason than a backup.
     pub(crate) fn is_paused_for_backup(&self, id: &ContainerId) -> bool {
-        lock(&self.backup_pauses).get(id).is_some_and(|count| !count.is_paused_by_user)
+        lock_ignoring_poison(&self.backup_pauses).get(id).is_some_and(|count| !count.is_paused_by_user)
     }
 
     /// Records that the user paused a container which a backup had already paused, so that it stays paused after the
     /// backup. Returns `false` if no backup has paused it, or the user already has.
-    pub(super) fn take_over_backup_pause(&self, id: &ContainerId) -> bool {
-        let mut pauses = lock(&self.backup_pauses);
+    pub(super) fn convert_to_user_pause(&self, id: &ContainerId) -> bool {
+        let mut pauses = lock_ignoring_poison(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id).filter(|count| !count.is_paused_by_user) else { return false };
         count.is_paused_by_user = true;
-        self.remove_mark(id.as_str());
+        self.remove_pause_marker(id.as_str());
         true
     }
 
     /// Fails the backups that rely on this container being paused. Called when the container is about to resume.
     pub(super) fn interrupt_backup_pause(&self, id: &ContainerId) {
-        if let Some(count) = lock(&self.backup_pauses).remove(id) {
+        if let Some(count) = lock_ignoring_poison(&self.backup_pauses).remove(id) {
             count.interrupted.cancel();
-            self.remove_mark(id.as_str());
+            self.remove_pause_marker(id.as_str());
         }
     }
 
     /// Resumes the containers that the previous daemon left paused for backups.
     pub(crate) async fn end_abandoned_backup_pauses(&self) {
-        for mark in std::fs::read_dir(self.marker_dir()).into_iter().flatten().flatten() {
+        for mark in std::fs::read_dir(self.pause_marker_dir()).into_iter().flatten().flatten() {
             let id = mark.file_name().to_string_lossy().into_owned();
             match self.registry.find(&id) {
                 Ok(container) => {
                     let _owned = container.lock().await;
-                    self.resume_locked(&container).await;
+                    self.resume_with_lock_held(&container).await;
                 }
-                Err(_) => self.remove_mark(&id),
+                Err(_) => self.remove_pause_marker(&id),
             }
         }
     }
 
-    fn marker_dir(&self) -> PathBuf {
+    fn pause_marker_dir(&self) -> PathBuf {
         self.config.exec_root.join(MARKER_DIR)
     }
 
-    fn remove_mark(&self, id: &str) {
-        if let Err(error) = std::fs::remove_file(self.marker_dir().join(id))
+    fn remove_pause_marker(&self, id: &str) {
+        if let Err(error) = std::fs::remove_file(self.pause_marker_dir().join(id))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(container = id, %error, "cannot remove the marker of a container paused for a backup");

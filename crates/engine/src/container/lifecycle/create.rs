@@ -1,26 +1,28 @@
 //! Container creation. Everything is validated before the first side effect, and a later failure is rolled back.
 
-use super::Containers;
+use super::ContainerLifecycle;
 use crate::container::image_mounts::resolve_image_mount;
+use crate::container::index::Container;
 use crate::container::mounts::{self, MountRequest};
-use crate::container::registry::Container;
-use crate::container::spec::confinement::security_options;
+use crate::container::spec::confinement::parse_security_options;
 use crate::container::spec::{capabilities, devices, resources};
-use crate::container::subpaths::VolumeSource;
-use crate::container::userns::check_users;
-use crate::container::{AppArmorStatus, apparmor, merge, mount_sources, names, record, shim, sysctls};
-use crate::directories::remove_leftovers;
-use crate::id::new_id;
-use crate::network::check_links;
+use crate::container::userns::validate_userns_options;
+use crate::container::volume_subpaths::VolumeMountSource;
+use crate::container::{
+    AppArmorStatus, apparmor, config_merge, mount_sources, name_generator, shim_client, state_file, sysctls,
+};
+use crate::dir_cleanup::remove_dir_best_effort;
+use crate::id::generate_id;
+use crate::network::check_linked_containers_exist;
 use crate::network::endpoint_config::requested_endpoints;
-use crate::sys::mounts::{Tree, fd_path};
+use crate::sys::detached_mounts::{RootfsHandle, proc_fd_path};
 use crate::volume::driver::VolumeRequest;
 use skep_model::container::{
     ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint, RestartMode,
 };
 use skep_model::id::ContainerId;
-use skep_model::image::{ImageInfo, Reference};
-use skep_model::{Error, ErrorKind, Result, validate};
+use skep_model::image::{ImageInfo, ImageReference};
+use skep_model::{Error, ErrorKind, Result, name_validation};
 use skep_os::now;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
@@ -32,31 +34,31 @@ const NAME_ATTEMPTS_MAX: u32 = 20;
 
 /// Adds `:latest` to an untagged image name in a "No such image" error, because clients look for the tagged name to
 /// decide whether to pull the image.
-fn with_tag(error: Error, name: &str) -> Error {
-    match Reference::parse(name) {
+fn add_default_tag_to_error(error: Error, name: &str) -> Error {
+    match ImageReference::parse(name) {
         Ok(reference) if error.kind == ErrorKind::NotFound => {
-            Error::not_found(format!("No such image: {}", reference.with_default_tag().familiar()))
+            Error::not_found(format!("No such image: {}", reference.with_default_tag().to_familiar_string()))
         }
         _ => error,
     }
 }
 
-impl Containers {
+impl ContainerLifecycle {
     pub(crate) async fn create(self: &Arc<Self>, spec: ContainerSpec) -> Result<(ContainerId, Vec<String>)> {
-        let id = ContainerId(new_id());
+        let id = ContainerId(generate_id());
         if !spec.name.is_empty() {
-            validate::object_name("container", spec.name.trim_start_matches('/'))?;
+            name_validation::validate_object_name("container", spec.name.trim_start_matches('/'))?;
         }
         let wanted = spec.image_id.as_ref().unwrap_or(&spec.config.image);
-        let image = self.images.resolve(wanted).map_err(|error| with_tag(error, wanted))?;
+        let image = self.images.resolve(wanted).map_err(|error| add_default_tag_to_error(error, wanted))?;
         // Clients interpret "not found" as a missing image and pull it, so use another error kind.
-        Box::pin(self.create_from(id, image, spec)).await.map_err(|error| match error.kind {
+        Box::pin(self.create_from_image(id, image, spec)).await.map_err(|error| match error.kind {
             ErrorKind::NotFound => Error::invalid(error.message),
             _ => error,
         })
     }
 
-    async fn create_from(
+    async fn create_from_image(
         self: &Arc<Self>,
         id: ContainerId,
         image: ImageInfo,
@@ -65,26 +67,26 @@ impl Containers {
         let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files, image_id: _ } =
             spec;
         // Most containers are started right after creation.
-        shim::warm_up_cgroup_lock();
+        shim_client::warm_up_cgroup_lock();
         let own_volumes = without_image_volumes.then(|| config.volumes.clone());
-        let mut config = merge::with_image(config, &image.config);
+        let mut config = config_merge::merge_with_image_config(config, &image.config);
         config.volumes = own_volumes.unwrap_or(config.volumes);
-        let (path, args) = merge::command(&config)?;
+        let (path, args) = config_merge::executable_and_args(&config)?;
         if plugin.is_empty() {
-            self.config.defaults.complete(&mut host);
+            self.config.defaults.apply_to_host_config(&mut host);
         }
-        let host = self.apply_host_defaults(host)?;
-        let config = self.with_hostname(config, &host, &id)?;
-        let warnings = self.check(&config, &host)?;
+        let host = self.apply_host_config_defaults(host)?;
+        let config = self.assign_hostname(config, &host, &id)?;
+        let warnings = self.validate_config(&config, &host)?;
         let apparmor_profile =
             if plugin.is_empty() { apparmor::choose_profile(&host, &self.kernel)? } else { String::new() };
-        let mount_requests = mounts::mount_requests(&config, &host)?;
+        let mount_requests = mounts::collect_mount_requests(&config, &host)?;
         let endpoints = requested_endpoints(&self.networks, &host.network_mode, networks, &config.mac_address)?;
-        check_links(&|name| self.registry.info(name), &endpoints)?;
-        self.check_volumes_from(&host)?;
+        check_linked_containers_exist(&|name| self.registry.find_info(name), &endpoints)?;
+        self.validate_volumes_from(&host)?;
         let reservation = self.reserve_name(&name, &id)?;
         // Do this last, so that a rejected request creates no directories on the host.
-        mount_sources::prepare(&mount_requests).await?;
+        mount_sources::ensure_bind_sources_exist(&mount_requests).await?;
         let layers = self.images.layer_dirs(&image.id)?;
         let mut info = ContainerInfo {
             id: id.clone(),
@@ -101,20 +103,20 @@ impl Containers {
             apparmor_profile,
             ..ContainerInfo::default()
         };
-        self.set_paths(&mut info, &layers);
-        let made = self.create_resources(&mut info, mount_requests, layers).await;
+        self.set_storage_paths(&mut info, &layers);
+        let made = self.create_volumes_and_files(&mut info, mount_requests, layers).await;
         if let Err(error) = made {
             self.roll_back_create(&info).await;
             return Err(error);
         }
-        reservation.0.keep();
+        reservation.0.make_permanent();
         self.registry.insert(Container::new(info.clone(), files));
-        self.events.emit_container(&info, "create", &[]);
+        self.events.emit_container_event(&info, "create", &[]);
         Ok((id, warnings))
     }
 
     /// Creates the container's volumes, directories and record, and fills new volumes from the image.
-    async fn create_resources(
+    async fn create_volumes_and_files(
         self: &Arc<Self>,
         info: &mut ContainerInfo,
         mount_requests: Vec<MountRequest>,
@@ -123,17 +125,18 @@ impl Containers {
         let mut fresh = Vec::new();
         for request in mount_requests {
             let no_copy = request.no_copy;
-            let point = self.mount_point(&info.id, request).await?;
+            let point = self.resolve_mount_request(&info.id, request).await?;
             let copies =
                 point.kind == MountKind::Volume && !no_copy && image_has_directory(&point.destination, &layers);
             info.mounts.push(point.clone());
             if copies {
-                self.volumes.acquire(&point.name, &info.id).await?;
-                let volume = VolumeSource::of(&self.volumes, info, &point)?.open(&point.name).await?;
+                self.volumes.mount_for_container(&point.name, &info.id).await?;
+                let volume =
+                    VolumeMountSource::from_mount_point(&self.volumes, info, &point)?.open(&point.name).await?;
                 fresh.push((volume, point.destination));
             }
         }
-        let inherited = self.volumes_from_mounts(info)?;
+        let inherited = self.inherited_volume_mounts(info)?;
         info.mounts.extend(inherited);
         let overlay = self.paths.overlay_dir(&info.id);
         let dir = self.paths.container_dir(&info.id);
@@ -145,23 +148,23 @@ impl Containers {
             for (volume, target) in &fresh {
                 populate_volume(volume, target, &layers)?;
             }
-            record::save(&dir, &record, true)
+            state_file::save_container_record(&dir, &record, true)
         };
         let done = tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?;
-        self.volumes.release_all(info).await;
+        self.volumes.release_container_volumes(info).await;
         done
     }
 
     async fn roll_back_create(self: &Arc<Self>, info: &ContainerInfo) {
-        self.volumes.release_all(info).await;
-        remove_leftovers(&self.paths.container_dir(&info.id));
-        remove_leftovers(&self.paths.overlay_dir(&info.id));
+        self.volumes.release_container_volumes(info).await;
+        remove_dir_best_effort(&self.paths.container_dir(&info.id));
+        remove_dir_best_effort(&self.paths.overlay_dir(&info.id));
         for point in info.mounts.iter().filter(|point| point.kind == MountKind::Volume) {
             self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
         }
     }
 
-    fn apply_host_defaults(&self, mut host: HostConfig) -> Result<HostConfig> {
+    fn apply_host_config_defaults(&self, mut host: HostConfig) -> Result<HostConfig> {
         if matches!(host.network_mode.as_str(), "" | "default") {
             host.network_mode = "bridge".into();
         }
@@ -170,11 +173,11 @@ impl Containers {
         }
         if let Some(other) = host.network_mode.strip_prefix("container:") {
             // Store the ID, because names can change.
-            host.network_mode = format!("container:{}", self.registry.info(other)?.id);
+            host.network_mode = format!("container:{}", self.registry.find_info(other)?.id);
         }
         for mode in [&mut host.pid_mode, &mut host.ipc_mode] {
             if let Some(other) = mode.strip_prefix("container:") {
-                *mode = format!("container:{}", self.registry.info(other)?.id);
+                *mode = format!("container:{}", self.registry.find_info(other)?.id);
             }
         }
         if host.cgroupns_mode.is_empty() {
@@ -190,7 +193,7 @@ impl Containers {
     }
 
     /// Sets and validates the hostname according to the network and UTS modes.
-    fn with_hostname(
+    fn assign_hostname(
         &self,
         mut config: ContainerConfig,
         host: &HostConfig,
@@ -203,25 +206,25 @@ impl Containers {
                 return conflict("network");
             }
             // Both containers share one `/etc/hosts`.
-            let other = self.registry.info(other)?;
+            let other = self.registry.find_info(other)?;
             config.hostname.clone_from(&other.config.hostname);
             config.domainname.clone_from(&other.config.domainname);
         } else if host.uts_mode == "host" && !config.hostname.is_empty() {
             return conflict("UTS");
         } else if config.hostname.is_empty() {
-            config.hostname = if host.network_mode == "host" { own() } else { id.short().to_owned() };
+            config.hostname = if host.network_mode == "host" { own() } else { id.short_id().to_owned() };
         }
         Ok(config)
     }
 
-    fn check(&self, config: &ContainerConfig, host: &HostConfig) -> Result<Vec<String>> {
-        resources::validate(&host.resources, &self.kernel)?;
+    fn validate_config(&self, config: &ContainerConfig, host: &HostConfig) -> Result<Vec<String>> {
+        resources::validate_resource_limits(&host.resources, &self.kernel)?;
         capabilities::effective_capabilities(host, &self.kernel.capabilities)?;
-        let (_, device_rules) = devices::oci(host)?;
-        check_users(&self.config.defaults, host)?;
-        sysctls::check(host)?;
-        crate::container::cdi::collect_edits(host, &self.config.defaults.device_folders)?;
-        let security = security_options(&host.security_opt)?;
+        let (_, device_rules) = devices::oci_devices_and_cgroup_rules(host)?;
+        validate_userns_options(&self.config.defaults, host)?;
+        sysctls::validate_sysctls(host)?;
+        crate::container::cdi::collect_container_edits(host, &self.config.defaults.device_folders)?;
+        let security = parse_security_options(&host.security_opt)?;
         let mut warnings = security.warnings;
         if let Some(profile) = security.apparmor_profile.filter(|profile| profile != apparmor::UNCONFINED) {
             match self.launcher.apparmor().status() {
@@ -234,9 +237,9 @@ impl Containers {
                 AppArmorStatus::Unavailable(_) | AppArmorStatus::Ready => {}
             }
         }
-        warnings.extend(resources::oci(host, device_rules, &self.kernel).1);
-        warnings.extend(resources::rlimits(&host.ulimits, &self.kernel)?.1);
-        warnings.extend(resources::oom_score_adj(host.oom_score_adj, &self.kernel).1);
+        warnings.extend(resources::oci_resource_limits(host, device_rules, &self.kernel).1);
+        warnings.extend(resources::oci_rlimits(&host.ulimits, &self.kernel)?.1);
+        warnings.extend(resources::clamp_oom_score_adj(host.oom_score_adj, &self.kernel).1);
         if host.auto_remove && host.restart_policy.mode != RestartMode::No {
             return Err(Error::invalid("can't create 'AutoRemove' container with restart policy"));
         }
@@ -251,9 +254,9 @@ impl Containers {
                 config.working_dir
             )));
         }
-        crate::container::log_driver::check(&host.log_config)?;
+        crate::container::log_driver::validate_log_config(&host.log_config)?;
         if !config.stop_signal.is_empty() {
-            super::stop::signal_number(&config.stop_signal)?;
+            super::stop::parse_signal(&config.stop_signal)?;
         }
         if !matches!(host.userns_mode.as_str(), "" | "host") {
             return Err(Error::invalid(format!("invalid USER mode: {}", host.userns_mode)));
@@ -264,7 +267,7 @@ impl Containers {
         Ok(warnings)
     }
 
-    fn check_volumes_from(&self, host: &HostConfig) -> Result<()> {
+    fn validate_volumes_from(&self, host: &HostConfig) -> Result<()> {
         for other in &host.volumes_from {
             self.registry.find(other.split(':').next().unwrap_or_default())?;
         }
@@ -272,11 +275,11 @@ impl Containers {
     }
 
     /// Returns the mounts inherited through `--volumes-from`, except those whose target is already used.
-    fn volumes_from_mounts(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
+    fn inherited_volume_mounts(&self, info: &ContainerInfo) -> Result<Vec<MountPoint>> {
         let mut out: Vec<MountPoint> = Vec::new();
         for other in &info.host.volumes_from {
             let (name, mode) = other.split_once(':').unwrap_or((other, ""));
-            for point in &self.registry.info(name)?.mounts {
+            for point in &self.registry.find_info(name)?.mounts {
                 let taken = info.mounts.iter().chain(&out).any(|own| own.destination == point.destination);
                 if !taken {
                     out.push(MountPoint { rw: point.rw && mode != "ro", ..point.clone() });
@@ -286,7 +289,11 @@ impl Containers {
         Ok(out)
     }
 
-    pub(super) async fn mount_point(self: &Arc<Self>, id: &ContainerId, request: MountRequest) -> Result<MountPoint> {
+    pub(super) async fn resolve_mount_request(
+        self: &Arc<Self>,
+        id: &ContainerId,
+        request: MountRequest,
+    ) -> Result<MountPoint> {
         if request.kind == MountKind::Bind {
             return Ok(MountPoint {
                 kind: MountKind::Bind,
@@ -308,12 +315,12 @@ impl Containers {
             options: request.options,
             labels: request.labels,
         };
-        let (volume, _) = self.volumes.ensure(wanted, Some(id)).await?;
-        let mut source = self.volumes.mount_source(&volume);
+        let (volume, _) = self.volumes.find_or_create(wanted, Some(id)).await?;
+        let mut source = self.volumes.bind_mount_source(&volume);
         if !request.subpath.is_empty() {
-            self.volumes.acquire(&volume.name, id).await?;
-            let found = resolve_subpath(&volume.name, &source, &request.subpath).await;
-            self.volumes.release(&volume.name, &id.0).await;
+            self.volumes.mount_for_container(&volume.name, id).await?;
+            let found = resolve_volume_subpath(&volume.name, &source, &request.subpath).await;
+            self.volumes.release_for_container(&volume.name, &id.0).await;
             source = found?;
         }
         Ok(MountPoint {
@@ -332,26 +339,26 @@ impl Containers {
         &self,
         name: &str,
         id: &ContainerId,
-    ) -> Result<(crate::container::registry::NameReservation<'_>, String)> {
+    ) -> Result<(crate::container::index::NameReservation<'_>, String)> {
         if !name.is_empty() {
             let name = name.trim_start_matches('/').to_owned();
-            return Ok((self.registry.reserve(&name, id)?, name));
+            return Ok((self.registry.reserve_name(&name, id)?, name));
         }
         for attempt in 0..NAME_ATTEMPTS_MAX {
-            let name = names::generate(rand::random(), attempt);
-            if let Ok(reservation) = self.registry.reserve(&name, id) {
+            let name = name_generator::generate_name(rand::random(), attempt);
+            if let Ok(reservation) = self.registry.reserve_name(&name, id) {
                 return Ok((reservation, name));
             }
         }
-        let name = id.short().to_owned();
-        Ok((self.registry.reserve(&name, id)?, name))
+        let name = id.short_id().to_owned();
+        Ok((self.registry.reserve_name(&name, id)?, name))
     }
 }
 
 /// Resolves a volume subpath to its current host path, for `inspect` and `--volumes-from`.
-async fn resolve_subpath(volume: &str, root: &str, wanted: &str) -> Result<String> {
-    let opened = VolumeSource { root: root.into(), subpath: wanted.into() }.open(volume).await?;
-    Ok(std::fs::read_link(fd_path(&opened))?.to_string_lossy().into_owned())
+async fn resolve_volume_subpath(volume: &str, root: &str, wanted: &str) -> Result<String> {
+    let opened = VolumeMountSource { root: root.into(), subpath: wanted.into() }.open(volume).await?;
+    Ok(std::fs::read_link(proc_fd_path(&opened))?.to_string_lossy().into_owned())
 }
 
 /// Creates a container's overlay directories. The upper directory determines the mode of the container's `/`. That mode
@@ -368,19 +375,19 @@ fn make_overlay_dirs(overlay: &Path) -> Result<()> {
 
 fn image_has_directory(directory: &str, layers: &[PathBuf]) -> bool {
     let flags = rustix::fs::OFlags::PATH | rustix::fs::OFlags::DIRECTORY;
-    Tree::of_layers(layers).is_ok_and(|tree| tree.open(directory, flags).is_ok())
+    RootfsHandle::mount_layers(layers).is_ok_and(|tree| tree.open_in_root(directory, flags).is_ok())
 }
 
 /// Copies the image's content at `target` into the volume, if the volume is empty.
 fn populate_volume(volume: &OwnedFd, target: &str, layers: &[PathBuf]) -> Result<()> {
-    let volume = fd_path(volume);
+    let volume = proc_fd_path(volume);
     if std::fs::read_dir(&volume)?.next().is_some() {
         return Ok(());
     }
-    let Ok(tree) = Tree::of_layers(layers) else { return Ok(()) };
+    let Ok(tree) = RootfsHandle::mount_layers(layers) else { return Ok(()) };
     let flags = rustix::fs::OFlags::RDONLY | rustix::fs::OFlags::DIRECTORY;
-    match tree.open(target, flags) {
-        Ok(directory) => Ok(crate::volume::copy::copy_tree(&fd_path(&directory), &volume)?),
+    match tree.open_in_root(target, flags) {
+        Ok(directory) => Ok(crate::volume::copy_dir_tree::copy_tree(&proc_fd_path(&directory), &volume)?),
         // The image has no directory at that path.
         Err(_) => Ok(()),
     }

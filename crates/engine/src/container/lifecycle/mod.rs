@@ -1,70 +1,70 @@
 //! The container lifecycle: the operations that change a container's stored state, such as create, start, stop and
 //! remove.
 
-mod adopt;
+mod api_socket_remount;
 mod backup_pause;
-mod change;
-mod connect;
 mod create;
+mod data_root_paths;
+mod exit_handling;
 mod host_shutdown;
-mod monitor;
+mod network_endpoints;
 mod oom_events;
+mod orphan_cleanup;
 mod remove;
-mod set_paths;
-mod sockets;
+mod rename_update_commit;
+mod restore_at_startup;
 mod start;
 mod stop;
-mod sweep;
-mod unreadable;
+mod unreadable_records;
 
 use crate::config::EngineConfig;
-use crate::container::{Execs, Launcher, LogShipper, Registry};
-use crate::events::Events;
+use crate::container::{ContainerIndex, ExecRunner, LogShipper, ShimLauncher};
+use crate::events::EventBus;
 use crate::image::ImageStore;
-use crate::network::Networks;
-use crate::paths::Paths;
-use crate::shared::Shared;
-use crate::sys::kernel::Kernel;
-use crate::tasks::Tasks;
-use crate::volume::Volumes;
+use crate::network::NetworkManager;
+use crate::paths::EnginePaths;
+use crate::shared_state::SharedEngineState;
+use crate::sys::kernel_features::KernelFeatures;
+use crate::task_spawner::AsyncTaskSpawner;
+use crate::volume::VolumeManager;
 pub(crate) use backup_pause::BackupPause;
 use backup_pause::BackupPauses;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 /// The engine components that the container lifecycle uses to launch shims, run execs and send logs to log services.
-pub(crate) struct Processes {
-    pub(crate) launcher: Arc<Launcher>,
-    pub(crate) execs: Arc<Execs>,
+pub(crate) struct ProcessComponents {
+    pub(crate) launcher: Arc<ShimLauncher>,
+    pub(crate) execs: Arc<ExecRunner>,
     pub(crate) shipper: Arc<LogShipper>,
 }
 
 /// Creates, starts, stops and removes containers.
-pub(crate) struct Containers {
-    registry: Arc<Registry>,
+pub(crate) struct ContainerLifecycle {
+    registry: Arc<ContainerIndex>,
     images: ImageStore,
-    networks: Arc<Networks>,
-    volumes: Arc<Volumes>,
-    launcher: Arc<Launcher>,
-    execs: Arc<Execs>,
+    networks: Arc<NetworkManager>,
+    volumes: Arc<VolumeManager>,
+    launcher: Arc<ShimLauncher>,
+    execs: Arc<ExecRunner>,
     shipper: Arc<LogShipper>,
     config: Arc<EngineConfig>,
-    kernel: Arc<Kernel>,
-    paths: Arc<Paths>,
-    events: Arc<Events>,
-    tasks: Arc<Tasks>,
+    kernel: Arc<KernelFeatures>,
+    paths: Arc<EnginePaths>,
+    events: Arc<EventBus>,
+    tasks: Arc<AsyncTaskSpawner>,
     host_shutdown: AtomicBool,
     backup_pauses: BackupPauses,
 }
 
-impl Containers {
+impl ContainerLifecycle {
     pub(crate) fn new(
-        shared: &Shared,
-        registry: Arc<Registry>,
+        shared: &SharedEngineState,
+        registry: Arc<ContainerIndex>,
         images: ImageStore,
-        networks: Arc<Networks>,
-        volumes: Arc<Volumes>,
-        Processes { launcher, execs, shipper }: Processes,
+        networks: Arc<NetworkManager>,
+        volumes: Arc<VolumeManager>,
+        ProcessComponents { launcher, execs, shipper }: ProcessComponents,
     ) -> Self {
         Self {
             registry,

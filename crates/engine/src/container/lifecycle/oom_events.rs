@@ -1,24 +1,24 @@
 //! Emits a container's `oom` event when the OOM kill happens, rather than at exit.
 
-use super::Containers;
-use crate::container::registry::Container;
+use super::ContainerLifecycle;
+use crate::container::index::Container;
 use skep_cgroup::CgroupDirs;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::io::Interest;
 use tokio_util::sync::CancellationToken;
 
-impl Containers {
+impl ContainerLifecycle {
     /// Watches a container that has a memory limit for OOM kills until it exits.
-    pub(super) fn watch_memory(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
+    pub(super) fn watch_for_oom_kills(self: &Arc<Self>, container: &Arc<Container>, run_ended: &CancellationToken) {
         container.reset_oom_reported();
         let info = container.info();
         if info.host.resources.memory_bytes <= 0 {
             return;
         }
-        let watched = CgroupDirs::of_path(Path::new(&self.paths.cgroup_path(&info))).watch_memory();
-        let watched =
-            watched.and_then(|(memory, fd)| Ok((memory, crate::sys::process::watch(fd, Interest::READABLE)?)));
+        let watched = CgroupDirs::from_cgroup_path(Path::new(&self.paths.cgroup_path(&info))).watch_oom_kills();
+        let watched = watched
+            .and_then(|(memory, fd)| Ok((memory, crate::sys::process::register_async_fd(fd, Interest::READABLE)?)));
         let (mut memory, events) = match watched {
             Ok(watched) => watched,
             // An OOM kill is then reported at exit instead.
@@ -27,7 +27,7 @@ impl Containers {
         let this = self.clone();
         let container = container.clone();
         let run_ended = run_ended.clone();
-        self.tasks.watch(async move {
+        self.tasks.spawn_background(async move {
             loop {
                 let ready = tokio::select! {
                     () = run_ended.cancelled() => return,
@@ -37,9 +37,9 @@ impl Containers {
                 // Drain the descriptor; its content is irrelevant.
                 let _ = rustix::io::read(events.get_ref(), &mut [0; 4096]);
                 ready.clear_ready();
-                if memory.take_oom_kill() && !run_ended.is_cancelled() {
+                if memory.check_for_new_oom_kill() && !run_ended.is_cancelled() {
                     container.mark_oom_reported();
-                    this.events.emit_container(&container.info(), "oom", &[]);
+                    this.events.emit_container_event(&container.info(), "oom", &[]);
                 }
             }
         });

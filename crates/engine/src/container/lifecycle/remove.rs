@@ -1,10 +1,10 @@
 //! Removes a container and all its files (`rm`).
 
-use super::Containers;
+use super::ContainerLifecycle;
 use crate::container::RemoveOptions;
-use crate::container::launcher::clear_run_dir;
-use crate::container::registry::Container;
-use crate::directories::delete_tree;
+use crate::container::index::Container;
+use crate::container::shim_launcher::remove_run_dir;
+use crate::dir_cleanup::remove_dir_tree;
 use skep_model::container::{ContainerInfo, ContainerStatus, MountKind};
 use skep_model::{Error, Result};
 use std::path::Path;
@@ -14,12 +14,12 @@ use std::sync::Arc;
 /// killed and being removed.
 const FORCE_TRIES: usize = 5;
 
-impl Containers {
+impl ContainerLifecycle {
     pub(crate) async fn remove(self: &Arc<Self>, name: &str, options: RemoveOptions) -> Result<()> {
-        let container = self.registry.find_any(name)?;
+        let container = self.registry.find_including_unreadable(name)?;
         let info = container.info();
         if info.unreadable.is_some() {
-            return self.remove_unreadable(&container, options).await;
+            return self.remove_unreadable_container(&container, options).await;
         }
         if info.state.status.is_running() && !options.force {
             let hint = match info.state.status {
@@ -36,7 +36,7 @@ impl Containers {
         let mut tries = 0;
         loop {
             if container.info().state.status.is_running() {
-                self.stop_container(&container, Some(0), Some(libc::SIGKILL)).await?;
+                self.stop_without_event(&container, Some(0), Some(libc::SIGKILL)).await?;
             }
             let removed = self.remove_stopped(&container, options.volumes, options.force).await;
             tries += 1;
@@ -50,7 +50,7 @@ impl Containers {
 
     /// Removes an exited `--rm` container and its anonymous volumes. It is not an error if a user has removed the
     /// container first.
-    pub(super) async fn remove_after_exit(self: &Arc<Self>, container: &Arc<Container>) {
+    pub(super) async fn auto_remove_after_exit(self: &Arc<Self>, container: &Arc<Container>) {
         if let Err(error) = self.remove_stopped(container, true, false).await {
             tracing::debug!(id = %container.info().id, %error, "not removed after exit");
         }
@@ -76,16 +76,16 @@ impl Containers {
             }
         }
         let before = info.state.status;
-        container.change(|info| info.state.status = ContainerStatus::Removing);
-        drop(container.take_pending());
-        self.shipper.ship_last_lines(container).await;
-        let removed = match self.keep_volumes(&info, volumes) {
+        container.update_info(|info| info.state.status = ContainerStatus::Removing);
+        drop(container.take_pending_attaches());
+        self.shipper.flush_before_removal(container).await;
+        let removed = match self.mark_anonymous_volumes_kept(&info, volumes) {
             Ok(()) => self.delete_files(&info).await,
             failed => failed,
         };
         if let Err(error) = removed {
             // Docker marks a container that could not be removed as dead.
-            container.change(|info| {
+            container.update_info(|info| {
                 info.state.status = if before == ContainerStatus::Created { before } else { ContainerStatus::Dead };
                 info.state.error.clone_from(&error.message);
             });
@@ -97,7 +97,7 @@ impl Containers {
                 self.volumes.remove_if_anonymous(&point.name, &*self.registry).await;
             }
         }
-        self.events.emit_container(&info, "destroy", &[]);
+        self.events.emit_container_event(&info, "destroy", &[]);
         container.mark_removed();
         Ok(())
     }
@@ -105,21 +105,21 @@ impl Containers {
     /// Marks the anonymous volumes of a container that is being removed as still wanted, so that crash recovery does
     /// not delete them as orphans. Does nothing if `remove` is set, which means that the user asked to delete them (`rm
     /// -v`).
-    fn keep_volumes(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
+    fn mark_anonymous_volumes_kept(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
         let mut volumes = info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !remove);
-        volumes.try_for_each(|point| self.volumes.keep(&point.name))
+        volumes.try_for_each(|point| self.volumes.keep_after_container_removal(&point.name))
     }
 
     /// Deletes a container's files, starting with its record. If the daemon crashes halfway, the remaining files have
     /// no record, so the next startup removes them.
     pub(super) async fn delete_files(&self, info: &ContainerInfo) -> Result<()> {
-        clear_run_dir(&self.paths.run_dir(&info.id));
+        remove_run_dir(&self.paths.container_run_dir(&info.id));
         let dirs = [self.paths.container_dir(&info.id), self.paths.overlay_dir(&info.id)];
         let groups = self.paths.cgroup_path(info);
         let work = move || {
             // Remove cgroups that the shim left behind; without the record they could not be identified.
-            skep_cgroup::CgroupDirs::of_path(Path::new(&groups)).remove();
-            dirs.iter().try_for_each(|dir| delete_tree(dir))
+            skep_cgroup::CgroupDirs::from_cgroup_path(Path::new(&groups)).remove();
+            dirs.iter().try_for_each(|dir| remove_dir_tree(dir))
         };
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::internal(e.to_string()))?
     }

@@ -1,20 +1,20 @@
 //! Starts a container: prepares the run directory, spawns the shim, connects the network, then runs the process. A
 //! failure is rolled back.
 
-use super::Containers;
-use crate::container::attach::connect_pending;
-use crate::container::exec::probe_of;
-use crate::container::launcher::{clear_run_dir, read_plan};
-use crate::container::lifecycle::connect::record_network_plan;
-use crate::container::registry::{Container, LockedState};
-use crate::container::shim::{self, StartOutcome};
-use crate::container::subpaths::Subpaths;
-use crate::container::{mount_sources, record};
-use crate::network::endpoints::NetworkPlan;
+use super::ContainerLifecycle;
+use crate::container::attach::attach_waiting_clients;
+use crate::container::exec::health_probe_from_config;
+use crate::container::index::{Container, LockedContainerState};
+use crate::container::lifecycle::network_endpoints::record_network_settings;
+use crate::container::shim_client::{self, StartOutcome};
+use crate::container::shim_launcher::{read_network_plan, remove_run_dir};
+use crate::container::volume_subpaths::VolumeSubpathMounts;
+use crate::container::{mount_sources, state_file};
+use crate::network::endpoints::ContainerNetworkSetup;
 use crate::plugin;
 use futures_util::future::BoxFuture;
 use skep_model::container::{ContainerInfo, ContainerStatus, Health, HealthStatus};
-use skep_model::shim::{ExitRecord, Started};
+use skep_model::shim_protocol::{ExitRecord, ProcessStartRecord};
 use skep_model::{Error, ErrorKind, Result};
 use skep_os::now;
 use std::path::Path;
@@ -26,15 +26,15 @@ use std::time::Duration;
 const PREVIOUS_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_CODE_NOT_STARTED: i32 = 128;
 
-impl Containers {
+impl ContainerLifecycle {
     pub(crate) async fn start(self: &Arc<Self>, name: &str) -> Result<()> {
         let container = self.registry.find(name)?;
-        self.check_host_is_up()?;
+        self.reject_if_host_shutting_down()?;
         // Check early, so that a rejected start does not wait for a backup.
-        check_not_running(settled_status(&container).await)?;
+        check_not_running(wait_for_settled_status(&container).await)?;
         let volumes = self.lock_volumes_for_start(&container.info()).await;
         let mut owned = container.lock().await;
-        self.check_host_is_up()?;
+        self.reject_if_host_shutting_down()?;
         let status = container.info().state.status;
         check_not_running(status)?;
         match status {
@@ -45,37 +45,37 @@ impl Containers {
             _ => {}
         }
         owned.backoff = None;
-        container.change(|info| info.manually_stopped = false);
-        let result = self.start_locked(&container, &mut owned).await;
+        container.update_info(|info| info.manually_stopped = false);
+        let result = self.start_with_lock_held(&container, &mut owned).await;
         drop(volumes);
         if result.is_err() && container.info().host.auto_remove {
             drop(owned);
-            self.remove_after_exit(&container).await;
+            self.auto_remove_after_exit(&container).await;
         }
         result
     }
 
     /// Starts a container whose lock is held.
-    pub(super) async fn start_locked(
+    pub(super) async fn start_with_lock_held(
         self: &Arc<Self>,
         container: &Arc<Container>,
-        owned: &mut LockedState,
+        owned: &mut LockedContainerState,
     ) -> Result<()> {
         if let Some((pid, ticks)) = owned.last_shim.take() {
             // A shim that is stuck must not block the start for ever.
-            let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim::wait_for_pid_exit(pid, ticks)).await;
+            let _ = tokio::time::timeout(PREVIOUS_SHIM_TIMEOUT, shim_client::wait_for_pid_exit(pid, ticks)).await;
         }
         let info = container.info();
         let result = self.try_start(container, &info).await;
         let started = match result {
             Ok(started) => started,
-            Err(failure) => return Err(self.record_failure(container, failure)),
+            Err(failure) => return Err(self.record_start_failure(container, failure)),
         };
         owned.last_shim = Some((started.shim_pid, started.shim_start_ticks));
         owned.running = Some(started.clone());
         owned.run_ended = tokio_util::sync::CancellationToken::new();
         let info = mark_running(container, &started);
-        if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+        if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false) {
             // The container is running anyway, and the shim's record shows that too.
             tracing::error!(id = %info.id, %error, "cannot record a start");
         }
@@ -87,36 +87,36 @@ impl Containers {
                 ("driver", point.driver.as_str()),
                 ("read/write", access),
             ];
-            self.events.emit_object("volume", "mount", &point.name, &attributes);
+            self.events.emit_object_event("volume", "mount", &point.name, &attributes);
         }
-        self.events.emit_container(&info, "start", &[]);
-        self.watch_process(container.clone(), started);
-        self.execs.watch_health(container, &owned.run_ended);
-        self.watch_memory(container, &owned.run_ended);
+        self.events.emit_container_event(&info, "start", &[]);
+        self.spawn_exit_watcher(container.clone(), started);
+        self.execs.spawn_health_checks(container, &owned.run_ended);
+        self.watch_for_oom_kills(container, &owned.run_ended);
         Ok(())
     }
 
     /// Marks a container as started, using the shim's start record. Needed when the previous daemon died after starting
     /// the container but before saving that fact.
-    pub(super) fn recover_unrecorded_start(&self, container: &Container, started: &Started) {
+    pub(super) fn recover_unrecorded_start(&self, container: &Container, started: &ProcessStartRecord) {
         let info = container.info();
         if info.state.started_at == started.at {
             return;
         }
-        match read_plan(&self.paths.run_dir(&info.id)) {
-            Ok(plan) => record_network_plan(container, &plan, started.shim_pid),
+        match read_network_plan(&self.paths.container_run_dir(&info.id)) {
+            Ok(plan) => record_network_settings(container, &plan, started.shim_pid),
             Err(error) => tracing::error!(id = %info.id, %error, "a container that was being started has no network"),
         }
-        container.change(|info| info.manually_stopped = false);
+        container.update_info(|info| info.manually_stopped = false);
         let info = mark_running(container, started);
-        if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+        if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false) {
             tracing::error!(id = %info.id, %error, "cannot record a start");
         }
     }
 
-    fn record_failure(&self, container: &Container, failure: ExitRecord) -> Error {
-        drop(container.take_pending());
-        let info = container.change_at_exit(|info| {
+    fn record_start_failure(&self, container: &Container, failure: ExitRecord) -> Error {
+        drop(container.take_pending_attaches());
+        let info = container.update_info_on_exit(|info| {
             // As in Docker, a container that never ran stays `created`; one that did becomes `exited`.
             if info.state.started_at.is_set() {
                 info.state.status = ContainerStatus::Exited;
@@ -127,7 +127,7 @@ impl Containers {
             info.state.error.clone_from(&failure.error);
             info.state.pid = 0;
         });
-        if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+        if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false) {
             tracing::error!(id = %info.id, %error, "cannot record a failed start");
         }
         let kind =
@@ -139,46 +139,52 @@ impl Containers {
         self: &'a Arc<Self>,
         container: &'a Arc<Container>,
         info: &'a ContainerInfo,
-    ) -> BoxFuture<'a, Result<Started, ExitRecord>> {
+    ) -> BoxFuture<'a, Result<ProcessStartRecord, ExitRecord>> {
         Box::pin(async move {
-            let run_dir = self.paths.run_dir(&info.id);
-            plugin::run_dir::prepare(&self.paths, info).map_err(start_failure)?;
-            self.volumes.acquire_all(info).await.map_err(start_failure)?;
-            let planned = self.networks.plan(info, &|name| self.registry.info(name));
+            let run_dir = self.paths.container_run_dir(&info.id);
+            plugin::run_dir::prepare_plugin_run_dir(&self.paths, info).map_err(start_error_to_exit_record)?;
+            self.volumes.mount_container_volumes(info).await.map_err(start_error_to_exit_record)?;
+            let planned = self.networks.prepare_container_network(info, &|name| self.registry.find_info(name));
             let plan = match planned {
                 Ok(plan) => plan,
                 Err(error) => {
-                    self.volumes.release_all(info).await;
-                    return Err(start_failure(error));
+                    self.volumes.release_container_volumes(info).await;
+                    return Err(start_error_to_exit_record(error));
                 }
             };
-            let result = self.try_start_with(container, info, &plan, &run_dir).await;
+            let result = self.try_start_with_network(container, info, &plan, &run_dir).await;
             if result.is_err() {
-                self.networks.roll_back_plan(info, &plan).await;
-                self.volumes.release_all(info).await;
-                clear_run_dir(&run_dir);
+                self.networks.roll_back_network_setup(info, &plan).await;
+                self.volumes.release_container_volumes(info).await;
+                remove_run_dir(&run_dir);
             }
-            result.inspect(|started| record_network_plan(container, &plan, started.shim_pid))
+            result.inspect(|started| record_network_settings(container, &plan, started.shim_pid))
         })
     }
 
-    async fn try_start_with(
+    async fn try_start_with_network(
         self: &Arc<Self>,
         container: &Arc<Container>,
         info: &ContainerInfo,
-        plan: &NetworkPlan,
+        plan: &ContainerNetworkSetup,
         run_dir: &Path,
-    ) -> Result<Started, ExitRecord> {
+    ) -> Result<ProcessStartRecord, ExitRecord> {
         // The shim joins cgroups in about 10 ms. Warm up again, since the container may have been created long ago.
-        shim::warm_up_cgroup_lock();
-        clear_run_dir(run_dir);
-        let subpaths = Subpaths::of(&self.volumes, info, run_dir).await.map_err(start_failure)?;
-        mount_sources::check(&info.mounts, &subpaths).await.map_err(start_failure)?;
-        let config = self.launcher.prepare(container, info, plan, &subpaths).await.map_err(start_failure)?;
-        let starting = self.launcher.spawn(run_dir, &config).await.map_err(start_failure)?;
-        self.networks.connect(info, plan, starting.pid).await.map_err(start_failure)?;
-        connect_pending(container, run_dir).await.map_err(start_failure)?;
-        match starting.start_process(run_dir).await.map_err(start_failure)? {
+        shim_client::warm_up_cgroup_lock();
+        remove_run_dir(run_dir);
+        let subpaths = VolumeSubpathMounts::for_container(&self.volumes, info, run_dir)
+            .await
+            .map_err(start_error_to_exit_record)?;
+        mount_sources::check_mount_sources_exist(&info.mounts, &subpaths).await.map_err(start_error_to_exit_record)?;
+        let config = self
+            .launcher
+            .prepare_container_start(container, info, plan, &subpaths)
+            .await
+            .map_err(start_error_to_exit_record)?;
+        let starting = self.launcher.spawn(run_dir, &config).await.map_err(start_error_to_exit_record)?;
+        self.networks.connect_container(info, plan, starting.pid).await.map_err(start_error_to_exit_record)?;
+        attach_waiting_clients(container, run_dir).await.map_err(start_error_to_exit_record)?;
+        match starting.start_process(run_dir).await.map_err(start_error_to_exit_record)? {
             StartOutcome::Started(started) => Ok(started),
             StartOutcome::Failed(mut record) => {
                 record.error = format!("failed to create shim task: {}", record.error);
@@ -189,7 +195,7 @@ impl Containers {
 }
 
 /// Returns a container's status after any operation in progress has finished.
-async fn settled_status(container: &Container) -> ContainerStatus {
+async fn wait_for_settled_status(container: &Container) -> ContainerStatus {
     let _owned = container.lock().await;
     container.info().state.status
 }
@@ -203,19 +209,19 @@ fn check_not_running(status: ContainerStatus) -> Result<()> {
 }
 
 /// Marks a container as running and resets the state of its previous run.
-fn mark_running(container: &Container, started: &Started) -> Arc<ContainerInfo> {
-    container.change(|info| {
+fn mark_running(container: &Container, started: &ProcessStartRecord) -> Arc<ContainerInfo> {
+    container.update_info(|info| {
         info.state.status = ContainerStatus::Running;
         info.state.pid = started.pid;
         info.state.exit_code = 0;
         info.state.oom_killed = false;
         info.state.error = String::new();
         info.state.started_at = started.at;
-        info.state.health =
-            probe_of(&info.config).map(|_| Health { status: HealthStatus::Starting, ..Health::default() });
+        info.state.health = health_probe_from_config(&info.config)
+            .map(|_| Health { status: HealthStatus::Starting, ..Health::default() });
     })
 }
 
-fn start_failure(error: Error) -> ExitRecord {
+fn start_error_to_exit_record(error: Error) -> ExitRecord {
     ExitRecord { exit_code: EXIT_CODE_NOT_STARTED, at: now(), oom_killed: false, error: error.message, started: false }
 }

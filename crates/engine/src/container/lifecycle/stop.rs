@@ -1,10 +1,10 @@
 //! Container `stop`, `kill`, `restart`, `pause` and `unpause`.
 
-use super::Containers;
-use crate::container::registry::Container;
-use crate::container::{freezer, record, shim};
+use super::ContainerLifecycle;
+use crate::container::index::Container;
+use crate::container::{freezer, shim_client, state_file};
 use skep_model::container::{ContainerConfig, ContainerInfo, ContainerStatus};
-use skep_model::shim::{ShimReply, ShimRequest};
+use skep_model::shim_protocol::{ShimReply, ShimRequest};
 use skep_model::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const SIGKILL: i32 = libc::SIGKILL;
 ///
 /// # Errors
 /// The signal is unknown.
-pub(super) fn signal_number(text: &str) -> Result<i32> {
+pub(super) fn parse_signal(text: &str) -> Result<i32> {
     let bad = || Error::invalid(format!("invalid signal: {text}"));
     if let Ok(number) = text.parse::<i32>() {
         return (1..=SIGNAL_MAX).contains(&number).then_some(number).ok_or_else(bad);
@@ -42,50 +42,50 @@ pub(super) fn signal_number(text: &str) -> Result<i32> {
 }
 
 fn stop_signal(info: &ContainerInfo) -> i32 {
-    signal_number(&info.config.stop_signal).unwrap_or(libc::SIGTERM)
+    parse_signal(&info.config.stop_signal).unwrap_or(libc::SIGTERM)
 }
 
-impl Containers {
+impl ContainerLifecycle {
     pub(crate) async fn stop(self: &Arc<Self>, name: &str, timeout_s: Option<i64>, signal: Option<&str>) -> Result<()> {
-        let signal = signal.filter(|text| !text.is_empty()).map(signal_number).transpose()?;
+        let signal = signal.filter(|text| !text.is_empty()).map(parse_signal).transpose()?;
         let container = self.registry.find(name)?;
         if !container.info().state.status.is_running() {
             return Err(Error::not_modified("container already stopped"));
         }
-        self.stop_container(&container, timeout_s, signal).await?;
-        self.events.emit_container(&container.info(), "stop", &[]);
+        self.stop_without_event(&container, timeout_s, signal).await?;
+        self.events.emit_container_event(&container.info(), "stop", &[]);
         Ok(())
     }
 
     async fn send_signal_with_event(&self, info: &ContainerInfo, signal: i32) -> Result<()> {
         self.send_signal(info, signal).await?;
-        self.events.emit_container(info, "kill", &[("signal", &signal.to_string())]);
+        self.events.emit_container_event(info, "kill", &[("signal", &signal.to_string())]);
         Ok(())
     }
 
     /// Stops a container without emitting a `stop` event. Does nothing if it is not running.
-    pub(super) async fn stop_container(
+    pub(super) async fn stop_without_event(
         self: &Arc<Self>,
         container: &Arc<Container>,
         timeout_s: Option<i64>,
         signal: Option<i32>,
     ) -> Result<()> {
-        self.mark_stopped(container);
+        self.mark_manually_stopped(container);
         if self.cancel_pending_restart(container).await {
             return Ok(());
         }
-        self.signal_and_wait(container, timeout_s, signal).await
+        self.signal_and_wait_for_exit(container, timeout_s, signal).await
     }
 
     /// Sends the stop signal, then SIGKILL after the timeout. `None` uses the container's configured signal or timeout.
-    pub(super) async fn signal_and_wait(
+    pub(super) async fn signal_and_wait_for_exit(
         &self,
         container: &Container,
         timeout_s: Option<i64>,
         signal: Option<i32>,
     ) -> Result<()> {
         let info = container.info();
-        let timeout_s = timeout_s.unwrap_or_else(|| stop_timeout_s(&info.config));
+        let timeout_s = timeout_s.unwrap_or_else(|| stop_timeout_secs(&info.config));
         let mut ended = container.subscribe();
         let ended = async move {
             // An error means that the container was removed, so it has stopped too.
@@ -117,10 +117,10 @@ impl Containers {
     }
 
     /// Disables automatic restarts until a user starts the container again.
-    fn mark_stopped(&self, container: &Container) {
-        let info = container.change(|info| info.manually_stopped = true);
+    fn mark_manually_stopped(&self, container: &Container) {
+        let info = container.update_info(|info| info.manually_stopped = true);
         container.cancel_restart();
-        if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+        if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false) {
             tracing::error!(id = %info.id, %error, "cannot record a stop");
         }
     }
@@ -134,8 +134,8 @@ impl Containers {
         }
         let waiting = container.info().state.status == ContainerStatus::Restarting;
         if waiting {
-            let info = container.change(|info| info.state.status = ContainerStatus::Exited);
-            if let Err(error) = record::save(&self.paths.container_dir(&info.id), &info, false) {
+            let info = container.update_info(|info| info.state.status = ContainerStatus::Exited);
+            if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false) {
                 tracing::error!(id = %info.id, %error, "cannot record a stop");
             }
         }
@@ -144,7 +144,7 @@ impl Containers {
     }
 
     pub(crate) async fn kill(self: &Arc<Self>, name: &str, signal: &str) -> Result<()> {
-        let number = if signal.is_empty() { SIGKILL } else { signal_number(signal)? };
+        let number = if signal.is_empty() { SIGKILL } else { parse_signal(signal)? };
         let container = self.registry.find(name)?;
         let info = container.info();
         let not_running =
@@ -153,7 +153,7 @@ impl Containers {
             return Err(not_running());
         }
         if number == SIGKILL || number == stop_signal(&info) {
-            self.mark_stopped(&container);
+            self.mark_manually_stopped(&container);
             if self.cancel_pending_restart(&container).await {
                 return Ok(());
             }
@@ -165,7 +165,7 @@ impl Containers {
         self.send_signal(&info, number)
             .await
             .map_err(|error| error.context(format!("Cannot kill container: {name}")))?;
-        self.events.emit_container(&info, "kill", &[("signal", &number.to_string())]);
+        self.events.emit_container_event(&info, "kill", &[("signal", &number.to_string())]);
         if number == SIGKILL {
             if info.state.status == ContainerStatus::Paused {
                 self.thaw(&container).await?;
@@ -184,13 +184,13 @@ impl Containers {
         timeout_s: Option<i64>,
         signal: Option<&str>,
     ) -> Result<()> {
-        let signal = signal.filter(|text| !text.is_empty()).map(signal_number).transpose()?;
+        let signal = signal.filter(|text| !text.is_empty()).map(parse_signal).transpose()?;
         let container = self.registry.find(name)?;
         // Disable `--rm`, so that the container is not removed between stop and start.
         let auto_remove = container.info().host.auto_remove;
-        container.change(|info| info.host.auto_remove = false);
+        container.update_info(|info| info.host.auto_remove = false);
         let stopped = if container.info().state.status.is_running() {
-            self.stop_container(&container, timeout_s, signal).await
+            self.stop_without_event(&container, timeout_s, signal).await
         } else {
             Ok(())
         };
@@ -198,15 +198,17 @@ impl Containers {
             Ok(()) => self.start(&container.info().id.0).await,
             Err(error) => Err(error),
         };
-        container.change(|info| info.host.auto_remove = auto_remove);
+        container.update_info(|info| info.host.auto_remove = auto_remove);
         started?;
-        self.events.emit_container(&container.info(), "restart", &[]);
+        self.events.emit_container_event(&container.info(), "restart", &[]);
         Ok(())
     }
 
     /// Sends a signal to the container's main process. It is not an error if the process has just exited.
     pub(super) async fn send_signal(&self, info: &ContainerInfo, number: i32) -> Result<()> {
-        match shim::request(&self.paths.run_dir(&info.id), &ShimRequest::Signal { number }).await {
+        match shim_client::send_shim_request(&self.paths.container_run_dir(&info.id), &ShimRequest::Signal { number })
+            .await
+        {
             Ok(ShimReply::Ok | ShimReply::Exited(_)) => Ok(()),
             Ok(ShimReply::Error { message }) if message.contains("not running") => Ok(()),
             Ok(ShimReply::Error { message }) => Err(Error::internal(message)),
@@ -224,7 +226,7 @@ impl Containers {
         let info = container.info();
         match info.state.status {
             ContainerStatus::Running => {}
-            ContainerStatus::Paused if self.take_over_backup_pause(&info.id) => return Ok(()),
+            ContainerStatus::Paused if self.convert_to_user_pause(&info.id) => return Ok(()),
             ContainerStatus::Paused => {
                 return Err(Error::conflict(format!("Container {} is already paused", info.id)));
             }
@@ -236,20 +238,20 @@ impl Containers {
             }
             _ => return Err(Error::conflict(format!("Container {} is not running", info.id))),
         }
-        if !self.freeze_locked(&container).await? {
+        if !self.freeze_with_lock_held(&container).await? {
             return Err(Error::conflict(format!("Container {} is not running", info.id)));
         }
         Ok(())
     }
 
     /// Pauses a running container whose lock is held. Returns `false` if its processes have ended.
-    pub(super) async fn freeze_locked(&self, container: &Container) -> Result<bool> {
+    pub(super) async fn freeze_with_lock_held(&self, container: &Container) -> Result<bool> {
         if !freezer::set_frozen(&self.kernel, &self.paths.cgroup_path(&container.info()), true).await? {
             return Ok(false);
         }
-        let info = container.change(|info| info.state.status = ContainerStatus::Paused);
-        record::save(&self.paths.container_dir(&info.id), &info, false)?;
-        self.events.emit_container(&info, "pause", &[]);
+        let info = container.update_info(|info| info.state.status = ContainerStatus::Paused);
+        state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false)?;
+        self.events.emit_container_event(&info, "pause", &[]);
         Ok(true)
     }
 
@@ -259,7 +261,7 @@ impl Containers {
             return Err(Error::conflict(format!("Container {} is not paused", container.info().id)));
         }
         self.thaw(&container).await?;
-        self.events.emit_container(&container.info(), "unpause", &[]);
+        self.events.emit_container_event(&container.info(), "unpause", &[]);
         Ok(())
     }
 
@@ -270,19 +272,19 @@ impl Containers {
             return Ok(());
         }
         self.interrupt_backup_pause(&info.id);
-        self.thaw_locked(container).await
+        self.thaw_with_lock_held(container).await
     }
 
     /// Resumes a paused container whose lock is held.
-    pub(super) async fn thaw_locked(&self, container: &Container) -> Result<()> {
+    pub(super) async fn thaw_with_lock_held(&self, container: &Container) -> Result<()> {
         freezer::set_frozen(&self.kernel, &self.paths.cgroup_path(&container.info()), false).await?;
-        let info = container.change(|info| info.state.status = ContainerStatus::Running);
-        record::save(&self.paths.container_dir(&info.id), &info, false)
+        let info = container.update_info(|info| info.state.status = ContainerStatus::Running);
+        state_file::save_container_record(&self.paths.container_dir(&info.id), &info, false)
     }
 }
 
 /// Returns the seconds between the stop signal and SIGKILL. A negative value means no timeout.
-fn stop_timeout_s(config: &ContainerConfig) -> i64 {
+fn stop_timeout_secs(config: &ContainerConfig) -> i64 {
     config.stop_timeout_s.unwrap_or(STOP_TIMEOUT_DEFAULT_S)
 }
 
@@ -292,11 +294,11 @@ mod tests {
 
     #[test]
     fn signals_are_names_or_numbers() {
-        let number = |text: &str| signal_number(text).unwrap();
+        let number = |text: &str| parse_signal(text).unwrap();
         assert_eq!((number("SIGTERM"), number("term"), number("9"), number("HUP")), (15, 15, 9, 1));
         assert_eq!(number("RTMIN+3"), libc::SIGRTMIN() + 3);
         for bad in ["", "0", "65", "NOSUCH", "-1"] {
-            assert_eq!(signal_number(bad).unwrap_err().message, format!("invalid signal: {bad}"));
+            assert_eq!(parse_signal(bad).unwrap_err().message, format!("invalid signal: {bad}"));
         }
     }
 }

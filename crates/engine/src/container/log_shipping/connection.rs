@@ -1,7 +1,7 @@
 //! A connection to a log service.
 
-use super::encode::Format;
-use super::service::Address;
+use super::destination::LogServerAddress;
+use super::encode::LogWireFormat;
 use crate::container::LogLine;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
@@ -17,43 +17,43 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a Fluentd acknowledgement.
 const ACK_BYTES_MAX: usize = 4096;
 
-pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Duplex for T {}
+pub(super) trait AsyncReadWrite: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> AsyncReadWrite for T {}
 
-pub(super) enum Connection {
+pub(super) enum LogServiceConnection {
     /// A stream connection, with its underlying socket for detecting that the peer has closed it.
-    Stream(Box<dyn Duplex>, OwnedFd),
+    Stream(Box<dyn AsyncReadWrite>, OwnedFd),
     Datagrams(UdpSocket),
 }
 
 /// Fluentd's acknowledgement.
 #[derive(Deserialize)]
-struct Ack {
+struct FluentdAck {
     ack: String,
 }
 
-impl Connection {
-    pub(super) async fn connect(target: &Address) -> Result<Self> {
+impl LogServiceConnection {
+    pub(super) async fn connect(target: &LogServerAddress) -> Result<Self> {
         let connecting = async {
             Ok(match target {
-                Address::Unix(path) => {
+                LogServerAddress::Unix(path) => {
                     let stream = UnixStream::connect(path).await?;
                     let socket = stream.as_fd().try_clone_to_owned()?;
                     Self::Stream(Box::new(stream), socket)
                 }
-                Address::Tcp(address) => {
+                LogServerAddress::Tcp(address) => {
                     let stream = TcpStream::connect(address).await?;
                     let socket = stream.as_fd().try_clone_to_owned()?;
                     Self::Stream(Box::new(stream), socket)
                 }
-                Address::Tls(address, tls) => {
+                LogServerAddress::Tls(address, tls) => {
                     let host = address.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']);
                     let name = ServerName::try_from(host.to_owned()).map_err(Error::other)?;
                     let stream = TcpStream::connect(address).await?;
                     let socket = stream.as_fd().try_clone_to_owned()?;
                     Self::Stream(Box::new(tls.connect(name, stream).await?), socket)
                 }
-                Address::Udp(address) => {
+                LogServerAddress::Udp(address) => {
                     let to = lookup_host(address).await?.next().ok_or(ErrorKind::AddrNotAvailable)?;
                     let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
                     socket.connect(to).await?;
@@ -73,11 +73,11 @@ impl Connection {
     }
 
     /// Sends a batch of lines and waits for the acknowledgement, if the format requests one.
-    pub(super) async fn send(&mut self, format: &Format, batch: &[LogLine]) -> Result<()> {
+    pub(super) async fn send_batch(&mut self, format: &LogWireFormat, batch: &[LogLine]) -> Result<()> {
         match self {
             Self::Datagrams(socket) => {
                 for line in batch {
-                    for datagram in format.datagrams(line)? {
+                    for datagram in format.encode_datagrams(line)? {
                         // Datagram delivery is unreliable anyway, so ignore send errors.
                         let _ = socket.send(&datagram).await;
                     }
@@ -85,12 +85,12 @@ impl Connection {
                 Ok(())
             }
             Self::Stream(stream, _) => {
-                let message = format.message(batch)?;
+                let message = format.encode_batch(batch)?;
                 let sending = async {
                     stream.write_all(&message.bytes).await?;
                     stream.flush().await?;
                     match &message.receipt {
-                        Some(expected) => read_ack(stream, expected).await,
+                        Some(expected) => read_fluentd_ack(stream, expected).await,
                         None => Ok(()),
                     }
                 };
@@ -100,14 +100,14 @@ impl Connection {
     }
 }
 
-async fn read_ack(stream: &mut dyn Duplex, expected: &str) -> Result<()> {
+async fn read_fluentd_ack(stream: &mut dyn AsyncReadWrite, expected: &str) -> Result<()> {
     let mut reply = Vec::new();
     loop {
         if stream.read_buf(&mut reply).await? == 0 || reply.len() > ACK_BYTES_MAX {
             return Err(Error::new(ErrorKind::UnexpectedEof, "the server sent no acknowledgement"));
         }
         // A parse error means that the response is still incomplete.
-        if let Ok(receipt) = rmp_serde::from_slice::<Ack>(&reply) {
+        if let Ok(receipt) = rmp_serde::from_slice::<FluentdAck>(&reply) {
             return if receipt.ack == expected {
                 Ok(())
             } else {

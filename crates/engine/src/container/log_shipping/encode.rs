@@ -1,13 +1,13 @@
 //! Encodes log lines in the syslog, GELF and Fluentd formats.
 
-use crate::container::{LogLine, Stream};
+use crate::container::{LogLine, OutputStreamKind};
 use flate2::write::{GzEncoder, ZlibEncoder};
 use rand::Rng;
 use rmp_serde::MSGPACK_EXT_STRUCT_NAME;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 use skep_model::Timestamp;
-use skep_model::shim::SyslogFormat;
+use skep_model::shim_protocol::SyslogFormat;
 use skep_model::syslog::SyslogHeader;
 use std::collections::BTreeMap;
 use std::io::{Error, Result, Write};
@@ -21,13 +21,13 @@ const CHUNKS_MAX: usize = 128;
 const CHUNK_MAGIC: [u8; 2] = [0x1e, 0x0f];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Compression {
+pub(super) enum GelfCompression {
     None,
     Gzip,
     Zlib,
 }
 
-pub(super) enum Format {
+pub(super) enum LogWireFormat {
     Syslog {
         format: SyslogFormat,
         facility: u8,
@@ -39,7 +39,7 @@ pub(super) enum Format {
     Gelf {
         /// Fields added to every message.
         fields: Map<String, Value>,
-        compression: Compression,
+        compression: GelfCompression,
     },
     Fluentd {
         tag: String,
@@ -53,21 +53,21 @@ pub(super) enum Format {
 
 /// A batch of log lines encoded for a stream socket, with the ID that the server's acknowledgement must contain, if one
 /// was requested.
-pub(super) struct Message {
+pub(super) struct EncodedBatch {
     pub(super) bytes: Vec<u8>,
     pub(super) receipt: Option<String>,
 }
 
-impl Format {
+impl LogWireFormat {
     /// Encodes a batch of lines for a stream connection.
-    pub(super) fn message(&self, batch: &[LogLine]) -> Result<Message> {
+    pub(super) fn encode_batch(&self, batch: &[LogLine]) -> Result<EncodedBatch> {
         let mut bytes = Vec::new();
         match self {
             Self::Syslog { format, facility, hostname, tag, counts_bytes } => {
                 let head =
                     SyslogHeader { format: *format, facility: *facility, hostname, tag, pid: std::process::id() };
                 for line in batch {
-                    let head = head.text(severity(line), line.at, &chrono::Local);
+                    let head = head.format(syslog_severity(line), line.at, &chrono::Local);
                     let length = head.len() + line_text(line).len();
                     if *counts_bytes {
                         write!(bytes, "{length} ")?;
@@ -97,27 +97,27 @@ impl Format {
                     None => rmp_serde::to_vec(&(tag, entries)),
                 }
                 .map_err(Error::other)?;
-                return Ok(Message { bytes, receipt });
+                return Ok(EncodedBatch { bytes, receipt });
             }
         }
-        Ok(Message { bytes, receipt: None })
+        Ok(EncodedBatch { bytes, receipt: None })
     }
 
     /// Encodes one line as one or more datagrams.
-    pub(super) fn datagrams(&self, line: &LogLine) -> Result<Vec<Vec<u8>>> {
+    pub(super) fn encode_datagrams(&self, line: &LogLine) -> Result<Vec<Vec<u8>>> {
         let Self::Gelf { fields, compression } = self else {
-            return Ok(vec![self.message(std::slice::from_ref(line))?.bytes]);
+            return Ok(vec![self.encode_batch(std::slice::from_ref(line))?.bytes]);
         };
         let text = serde_json::to_vec(&gelf_message(fields, line))?;
         let usual = flate2::Compression::default();
         let bytes = match compression {
-            Compression::None => text,
-            Compression::Gzip => {
+            GelfCompression::None => text,
+            GelfCompression::Gzip => {
                 let mut encoder = GzEncoder::new(Vec::new(), usual);
                 encoder.write_all(&text)?;
                 encoder.finish()?
             }
-            Compression::Zlib => {
+            GelfCompression::Zlib => {
                 let mut encoder = ZlibEncoder::new(Vec::new(), usual);
                 encoder.write_all(&text)?;
                 encoder.finish()?
@@ -140,8 +140,8 @@ fn split_gelf_chunks(message: Vec<u8>, id: [u8; 8]) -> Vec<Vec<u8>> {
     (0..total).zip(pieces).map(piece).collect()
 }
 
-fn severity(line: &LogLine) -> u8 {
-    if line.stream == Stream::Stderr { ERROR } else { INFORMATION }
+fn syslog_severity(line: &LogLine) -> u8 {
+    if line.stream == OutputStreamKind::Stderr { ERROR } else { INFORMATION }
 }
 
 fn line_text(line: &LogLine) -> &[u8] {
@@ -153,12 +153,12 @@ fn gelf_message(fields: &Map<String, Value>, line: &LogLine) -> Value {
     message.insert("short_message".into(), String::from_utf8_lossy(line_text(line)).into());
     // Seconds with millisecond precision.
     message.insert("timestamp".into(), json!((line.at.0 / 1_000_000) as f64 / 1000.0));
-    message.insert("level".into(), severity(line).into());
+    message.insert("level".into(), syslog_severity(line).into());
     Value::Object(message)
 }
 
 fn fluentd_record(fields: &BTreeMap<String, String>, line: &LogLine) -> BTreeMap<String, String> {
-    let source = if line.stream == Stream::Stderr { "stderr" } else { "stdout" };
+    let source = if line.stream == OutputStreamKind::Stderr { "stderr" } else { "stdout" };
     let mut record = fields.clone();
     record.insert("source".into(), source.into());
     record.insert("log".into(), String::from_utf8_lossy(line_text(line)).into_owned());
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn line(stream: Stream, text: &'static str) -> LogLine {
+    fn line(stream: OutputStreamKind, text: &'static str) -> LogLine {
         LogLine { stream, at: Timestamp(1_500_000_000_123_456_789), data: Bytes::from(text) }
     }
 
@@ -206,33 +206,34 @@ mod tests {
 
     #[test]
     fn syslog_ends_or_counts_its_messages() {
-        let format = |counts_bytes| Format::Syslog {
+        let format = |counts_bytes| LogWireFormat::Syslog {
             format: SyslogFormat::Rfc5424,
             facility: 3,
             hostname: "h".into(),
             tag: "t".into(),
             counts_bytes,
         };
-        let batch = [line(Stream::Stdout, "one\n"), line(Stream::Stderr, "two")];
+        let batch = [line(OutputStreamKind::Stdout, "one\n"), line(OutputStreamKind::Stderr, "two")];
         let pid = std::process::id();
         let one = format!("<30>1 2017-07-14T02:40:00.123456Z h t {pid} t - one");
         let two = format!("<27>1 2017-07-14T02:40:00.123456Z h t {pid} t - two");
-        assert_eq!(format(false).message(&batch).unwrap().bytes, format!("{one}\n{two}\n").as_bytes());
+        assert_eq!(format(false).encode_batch(&batch).unwrap().bytes, format!("{one}\n{two}\n").as_bytes());
         let counted = format!("{} {one}{} {two}", one.len(), two.len());
-        assert_eq!(format(true).message(&batch).unwrap().bytes, counted.as_bytes());
+        assert_eq!(format(true).encode_batch(&batch).unwrap().bytes, counted.as_bytes());
     }
 
     #[test]
     fn gelf_is_json_in_pieces_that_fit() {
         let fields = Map::from_iter([("version".to_owned(), json!("1.1"))]);
-        let format = |compression| Format::Gelf { fields: fields.clone(), compression };
-        let sent = format(Compression::None).datagrams(&line(Stream::Stderr, "hi\n")).unwrap();
+        let format = |compression| LogWireFormat::Gelf { fields: fields.clone(), compression };
+        let sent = format(GelfCompression::None).encode_datagrams(&line(OutputStreamKind::Stderr, "hi\n")).unwrap();
         let expect = json!({"version": "1.1", "short_message": "hi", "timestamp": 1_500_000_000.123, "level": 3});
         assert_eq!(serde_json::from_slice::<Value>(&sent[0]).unwrap(), expect);
-        let stream =
-            format(Compression::None).message(&[line(Stream::Stdout, "a"), line(Stream::Stdout, "b")]).unwrap();
+        let stream = format(GelfCompression::None)
+            .encode_batch(&[line(OutputStreamKind::Stdout, "a"), line(OutputStreamKind::Stdout, "b")])
+            .unwrap();
         assert_eq!(stream.bytes.iter().filter(|byte| **byte == 0).count(), 2);
-        let zipped = format(Compression::Gzip).datagrams(&line(Stream::Stdout, "hi")).unwrap();
+        let zipped = format(GelfCompression::Gzip).encode_datagrams(&line(OutputStreamKind::Stdout, "hi")).unwrap();
         assert!(zipped[0].starts_with(&[0x1f, 0x8b]));
         let whole: Vec<u8> = (0..3000_u16).map(|number| number as u8).collect();
         let pieces = split_gelf_chunks(whole.clone(), [7; 8]);
@@ -243,18 +244,18 @@ mod tests {
 
     #[test]
     fn fluentd_gets_a_tag_and_records() {
-        let format = |has_nanoseconds, wants_ack| Format::Fluentd {
+        let format = |has_nanoseconds, wants_ack| LogWireFormat::Fluentd {
             tag: "t".into(),
             fields: fields(&[("container_id", "c")]),
             has_nanoseconds,
             wants_ack,
         };
         type Record = BTreeMap<String, String>;
-        let message = format(false, false).message(&[line(Stream::Stdout, "hi\n")]).unwrap();
+        let message = format(false, false).encode_batch(&[line(OutputStreamKind::Stdout, "hi\n")]).unwrap();
         let (tag, entries): (String, Vec<(i64, Record)>) = rmp_serde::from_slice(&message.bytes).unwrap();
         assert_eq!((tag.as_str(), entries[0].0), ("t", 1_500_000_000));
         assert_eq!(entries[0].1, fields(&[("container_id", "c"), ("log", "hi"), ("source", "stdout")]));
-        let message = format(true, true).message(&[line(Stream::Stdout, "hi\n")]).unwrap();
+        let message = format(true, true).encode_batch(&[line(OutputStreamKind::Stdout, "hi\n")]).unwrap();
         let moment = [&[0xd7, 0][..], &1_500_000_000_u32.to_be_bytes(), &123_456_789_u32.to_be_bytes()].concat();
         assert!(message.bytes.windows(moment.len()).any(|bytes| bytes == moment));
         assert_eq!(message.receipt.unwrap().len(), 32);

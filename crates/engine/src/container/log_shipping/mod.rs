@@ -2,18 +2,18 @@
 //! unreachable service never blocks the container and receives the missed lines later.
 
 mod connection;
+mod destination;
 mod encode;
-mod service;
 
-use crate::container::registry::Container;
-use crate::container::{LogLine, LogOptions, Logs, Registry};
-use crate::paths::Paths;
-use crate::shared::Shared;
+use crate::container::index::Container;
+use crate::container::{ContainerIndex, ContainerLogReader, LogLine, LogOptions};
+use crate::paths::EnginePaths;
+use crate::shared_state::SharedEngineState;
 use crate::state_file;
-use crate::tasks::Tasks;
-use connection::Connection;
+use crate::task_spawner::AsyncTaskSpawner;
+use connection::LogServiceConnection;
+pub(crate) use destination::LogDestination;
 use serde::{Deserialize, Serialize};
-pub(crate) use service::LogService;
 use skep_model::Timestamp;
 use skep_model::container::ContainerInfo;
 use skep_os::Durability;
@@ -36,13 +36,13 @@ const POSITION_FILE: &str = "shipped.json";
 /// Identifies the last log line that was sent to the external log service. Several lines can share a timestamp, so this
 /// holds both the timestamp and how many lines with it were sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct ShippedPosition {
+struct LastShippedLine {
     at: Timestamp,
     /// How many of the lines that share the last shipped line's timestamp have been shipped.
     count: u64,
 }
 
-impl ShippedPosition {
+impl LastShippedLine {
     fn read(dir: &Path) -> Self {
         // The file is missing until the first line is shipped. Without it, lines are at worst sent twice.
         let bytes = std::fs::read(dir.join(POSITION_FILE)).unwrap_or_default();
@@ -58,22 +58,26 @@ impl ShippedPosition {
 
 /// Sends containers' logs to their log services.
 pub(crate) struct LogShipper {
-    registry: Arc<Registry>,
-    logs: Arc<Logs>,
-    paths: Arc<Paths>,
-    tasks: Arc<Tasks>,
+    registry: Arc<ContainerIndex>,
+    logs: Arc<ContainerLogReader>,
+    paths: Arc<EnginePaths>,
+    tasks: Arc<AsyncTaskSpawner>,
 }
 
 impl LogShipper {
-    pub(crate) fn new(shared: &Shared, registry: Arc<Registry>, logs: Arc<Logs>) -> Self {
+    pub(crate) fn new(
+        shared: &SharedEngineState,
+        registry: Arc<ContainerIndex>,
+        logs: Arc<ContainerLogReader>,
+    ) -> Self {
         Self { registry, logs, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
     }
 
     /// Spawns a task that sends a container's log to its external log service until the container exits. Does nothing
     /// if there is no such service, or if the container's shim sends the lines itself.
-    pub(crate) fn ship_log(&self, container: &Arc<Container>) {
+    pub(crate) fn start_shipping(&self, container: &Arc<Container>) {
         let info = container.info();
-        let service = match LogService::of(&info) {
+        let service = match LogDestination::for_container(&info) {
             Ok(Some(service)) => service,
             Ok(None) => return,
             Err(error) => return tracing::warn!(id = %info.id, %error, "cannot send a log to its service"),
@@ -83,13 +87,13 @@ impl LogShipper {
         let container = container.clone();
         // Take the lock before the process can exit, so that a removal waits for shipping.
         let turn = container.shipping.clone().try_lock_owned();
-        self.tasks.watch(async move {
+        self.tasks.spawn_background(async move {
             let _turn = match turn {
                 Ok(turn) => turn,
                 // Wait for the previous run's lines to be shipped first.
                 Err(_) => container.shipping.clone().lock_owned().await,
             };
-            let position = ShippedPosition::read(&dir);
+            let position = LastShippedLine::read(&dir);
             let since = (position.count > 0).then_some(position.at);
             let options = LogOptions { stdout: true, stderr: true, follow: true, since, ..LogOptions::default() };
             let lines = match logs.read(&info.id.0, options).await {
@@ -102,15 +106,15 @@ impl LogShipper {
 
     /// Waits briefly for a container's last log lines to reach its log service before the container is removed. Lines
     /// still unsent after the timeout are not lost, because the sending task keeps the deleted log file open.
-    pub(crate) async fn ship_last_lines(&self, container: &Container) {
+    pub(crate) async fn flush_before_removal(&self, container: &Container) {
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, container.shipping.lock()).await;
     }
 
     /// At engine startup, ships the unsent lines of stopped containers.
-    pub(crate) fn ship_stopped_containers(&self) {
-        for container in self.registry.all() {
+    pub(crate) fn ship_stopped_container_logs(&self) {
+        for container in self.registry.list_all() {
             if !container.info().state.status.is_running() {
-                self.ship_log(&container);
+                self.start_shipping(&container);
             }
         }
     }
@@ -118,15 +122,15 @@ impl LogShipper {
 
 /// Ships one container's log to its log service.
 struct LogShippingTask {
-    service: LogService,
+    service: LogDestination,
     dir: PathBuf,
     container: Arc<Container>,
     info: Arc<ContainerInfo>,
-    link: Option<Connection>,
+    link: Option<LogServiceConnection>,
 }
 
 impl LogShippingTask {
-    async fn run(mut self, mut position: ShippedPosition, mut lines: Receiver<LogLine>) {
+    async fn run(mut self, mut position: LastShippedLine, mut lines: Receiver<LogLine>) {
         // Reading resumes at the last shipped timestamp, so skip the lines with it that were already sent.
         let mut known = position;
         let mut is_new = move |line: &LogLine| {
@@ -146,17 +150,17 @@ impl LogShippingTask {
             if batch.is_empty() {
                 continue;
             }
-            if !self.deliver(&batch).await {
+            if !self.send_batch_with_retries(&batch).await {
                 return;
             }
             batch.iter().for_each(|line| position.advance_past(line));
             let dir = self.dir.clone();
             let bytes = serde_json::to_vec(&position).unwrap_or_default();
             // If the directory is gone, the container was removed and the position is not needed.
-            let save = move || state_file::write(&dir.join(POSITION_FILE), &bytes, Durability::Whole);
+            let save = move || state_file::write_state_file(&dir.join(POSITION_FILE), &bytes, Durability::Whole);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(save).await
                 && self.dir.exists()
-                && save_failures.failed(&error, std::time::Instant::now()).is_some()
+                && save_failures.record_failure(&error, std::time::Instant::now()).is_some()
             {
                 tracing::warn!(container = self.info.name, %error, "cannot save the log position: lines may be sent twice");
             }
@@ -165,13 +169,13 @@ impl LogShippingTask {
 
     /// Sends a batch of log lines, retrying until it succeeds. Returns `false` if it gives up, which happens only after
     /// the container has been removed.
-    async fn deliver(&mut self, batch: &[LogLine]) -> bool {
+    async fn send_batch_with_retries(&mut self, batch: &[LogLine]) -> bool {
         let mut backoff = RECONNECT;
         let troubles = LogLimiter::default();
         let mut removed_at = None;
         loop {
-            let Err(error) = self.try_deliver(batch).await else {
-                if troubles.worked() {
+            let Err(error) = self.try_send_batch(batch).await else {
+                if troubles.record_success() {
                     tracing::info!(
                         container = self.info.name,
                         "the log server is reachable again: sending the pending lines"
@@ -182,7 +186,7 @@ impl LogShippingTask {
             self.link = None;
             let now = Instant::now();
             let target = &self.service.target;
-            if troubles.failed(&error, now).is_some() {
+            if troubles.record_failure(&error, now).is_some() {
                 tracing::warn!(container = self.info.name, place = %target, %error, "the log server is unreachable: lines are kept until it returns");
             }
             if self.container.is_removed() && now.duration_since(*removed_at.get_or_insert(now)) > REMOVED_RETRY_TIMEOUT
@@ -194,12 +198,12 @@ impl LogShippingTask {
         }
     }
 
-    async fn try_deliver(&mut self, batch: &[LogLine]) -> std::io::Result<()> {
+    async fn try_send_batch(&mut self, batch: &[LogLine]) -> std::io::Result<()> {
         let link = match &mut self.link {
             Some(link) if link.is_open() => link,
-            other => other.insert(Connection::connect(&self.service.target).await?),
+            other => other.insert(LogServiceConnection::connect(&self.service.target).await?),
         };
-        link.send(&self.service.format, batch).await
+        link.send_batch(&self.service.format, batch).await
     }
 }
 

@@ -1,20 +1,20 @@
-use super::encode::Format;
-use super::service::Address;
+use super::destination::LogServerAddress;
+use super::encode::LogWireFormat;
 use super::*;
-use crate::container::Stream;
+use crate::container::OutputStreamKind;
 use bytes::Bytes;
 use skep_model::container::ContainerInfo;
-use skep_model::shim::SyslogFormat;
+use skep_model::shim_protocol::SyslogFormat;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 fn line(at: i64, text: &str) -> LogLine {
-    LogLine { stream: Stream::Stdout, at: Timestamp(at), data: Bytes::from(format!("{text}\n")) }
+    LogLine { stream: OutputStreamKind::Stdout, at: Timestamp(at), data: Bytes::from(format!("{text}\n")) }
 }
 
 fn shipment(dir: &Path, address: &str) -> LogShippingTask {
-    let format = Format::Syslog {
+    let format = LogWireFormat::Syslog {
         format: SyslogFormat::Rfc5424,
         facility: 3,
         hostname: "h".into(),
@@ -23,7 +23,7 @@ fn shipment(dir: &Path, address: &str) -> LogShippingTask {
     };
     let container = Container::new(ContainerInfo::default(), Vec::new());
     let info = container.info();
-    let service = LogService { target: Address::Tcp(address.into()), format };
+    let service = LogDestination { target: LogServerAddress::Tcp(address.into()), format };
     LogShippingTask { service, dir: dir.into(), container, info, link: None }
 }
 
@@ -49,7 +49,7 @@ async fn a_service_that_was_away_gets_every_line_once() {
     let address = server.local_addr().unwrap();
     drop(server);
     let (sender, lines) = mpsc::channel(16);
-    let shipping = tokio::spawn(shipment(dir.path(), &address.to_string()).run(ShippedPosition::default(), lines));
+    let shipping = tokio::spawn(shipment(dir.path(), &address.to_string()).run(LastShippedLine::default(), lines));
     for (at, text) in [(1, "a"), (2, "b"), (2, "c")] {
         sender.send(line(at, text)).await.unwrap();
     }
@@ -63,14 +63,14 @@ async fn a_service_that_was_away_gets_every_line_once() {
     assert_eq!(receive(&mut stream, 1).await, ["d"]);
     drop(sender);
     shipping.await.unwrap();
-    assert_eq!(ShippedPosition::read(dir.path()), ShippedPosition { at: Timestamp(3), count: 1 });
+    assert_eq!(LastShippedLine::read(dir.path()), LastShippedLine { at: Timestamp(3), count: 1 });
 }
 
 #[tokio::test]
 async fn a_new_start_goes_on_behind_the_last_line() {
     let dir = tempfile::tempdir().unwrap();
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let position = ShippedPosition { at: Timestamp(2), count: 2 };
+    let position = LastShippedLine { at: Timestamp(2), count: 2 };
     let (sender, lines) = mpsc::channel(16);
     // The log is re-read starting at the last shipped timestamp.
     for (at, text) in [(2, "b"), (2, "c"), (2, "d"), (3, "e")] {

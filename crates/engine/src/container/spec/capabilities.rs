@@ -29,8 +29,8 @@ const ALL: &str = "ALL";
 /// # Errors
 /// A capability name is unknown. The message matches Docker's.
 pub(crate) fn effective_capabilities(host: &HostConfig, available: &BTreeSet<String>) -> Result<BTreeSet<String>> {
-    let added = normalize_names(&host.cap_add, "CapAdd")?;
-    let dropped = normalize_names(&host.cap_drop, "CapDrop")?;
+    let added = normalize_capability_names(&host.cap_add, "CapAdd")?;
+    let dropped = normalize_capability_names(&host.cap_drop, "CapDrop")?;
     if host.privileged {
         return Ok(available.clone());
     }
@@ -44,7 +44,7 @@ pub(crate) fn effective_capabilities(host: &HostConfig, available: &BTreeSet<Str
     Ok(set.intersection(available).cloned().collect())
 }
 
-fn normalize_names(names: &[String], field: &str) -> Result<BTreeSet<String>> {
+fn normalize_capability_names(names: &[String], field: &str) -> Result<BTreeSet<String>> {
     names
         .iter()
         .map(|name| {

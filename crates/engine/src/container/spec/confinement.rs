@@ -1,11 +1,11 @@
 //! Restricts a container's processes: capabilities and system calls.
 
 use super::{capabilities, seccomp};
-use crate::sys::kernel::Kernel;
+use crate::sys::kernel_features::KernelFeatures;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use skep_model::container::HostConfig;
-use skep_model::shim::SeccompProfile;
+use skep_model::shim_protocol::SeccompProfile;
 use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Restrictions that the shim applies before the process runs.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Confinement {
+pub(crate) struct ProcessConfinement {
     pub(crate) capabilities: BTreeSet<String>,
     /// The seccomp profile in OCI form; `None` allows every system call.
     pub(crate) seccomp: Option<Value>,
@@ -23,17 +23,17 @@ pub(crate) struct Confinement {
 ///
 /// # Errors
 /// An option is invalid, or the seccomp profile cannot be parsed.
-pub(crate) fn of_container(host: &HostConfig, kernel: &Kernel) -> Result<Confinement> {
+pub(crate) fn container_confinement(host: &HostConfig, kernel: &KernelFeatures) -> Result<ProcessConfinement> {
     let capabilities = capabilities::effective_capabilities(host, &kernel.capabilities)?;
-    let security = security_options(&host.security_opt)?;
+    let security = parse_security_options(&host.security_opt)?;
     let seccomp = match &security.seccomp_profile {
         _ if security.seccomp_unconfined => None,
         // An explicit profile applies even to a privileged container.
         None if host.privileged => None,
-        Some(text) => Some(seccomp::custom_profile(text, &capabilities)?),
+        Some(text) => Some(seccomp::parse_custom_profile(text, &capabilities)?),
         None => Some(seccomp::default_profile(&capabilities)),
     };
-    Ok(Confinement { capabilities, seccomp })
+    Ok(ProcessConfinement { capabilities, seccomp })
 }
 
 /// Returns the capabilities and seccomp profile of an exec. Even a privileged exec keeps its container's seccomp
@@ -41,10 +41,14 @@ pub(crate) fn of_container(host: &HostConfig, kernel: &Kernel) -> Result<Confine
 ///
 /// # Errors
 /// A security option is invalid, or the seccomp profile cannot be parsed.
-pub(crate) fn of_exec(host: &HostConfig, privileged: bool, kernel: &Kernel) -> Result<Confinement> {
-    let of_container = of_container(host, kernel)?;
+pub(crate) fn exec_confinement(
+    host: &HostConfig,
+    privileged: bool,
+    kernel: &KernelFeatures,
+) -> Result<ProcessConfinement> {
+    let of_container = container_confinement(host, kernel)?;
     let capabilities = if privileged { kernel.capabilities.clone() } else { of_container.capabilities };
-    Ok(Confinement { capabilities, ..of_container })
+    Ok(ProcessConfinement { capabilities, ..of_container })
 }
 
 /// Stores a seccomp profile in `directory` unless it is already there. The file name is a hash of the content and of
@@ -52,7 +56,7 @@ pub(crate) fn of_exec(host: &HostConfig, privileged: bool, kernel: &Kernel) -> R
 ///
 /// # Errors
 /// The file cannot be written.
-pub(crate) fn store_profile(directory: &Path, profile: &Value) -> Result<SeccompProfile> {
+pub(crate) fn store_seccomp_profile(directory: &Path, profile: &Value) -> Result<SeccompProfile> {
     let text = profile.to_string();
     let digest = Sha256::new().chain_update(env!("CARGO_PKG_VERSION")).chain_update(&text).finalize();
     let name = hex::encode(digest);
@@ -84,7 +88,7 @@ pub(crate) struct SecurityOptions {
 ///
 /// # Errors
 /// An option is invalid by Docker's rules.
-pub(crate) fn security_options(options: &[String]) -> Result<SecurityOptions> {
+pub(crate) fn parse_security_options(options: &[String]) -> Result<SecurityOptions> {
     let mut out = SecurityOptions::default();
     for option in options {
         let (key, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
@@ -112,28 +116,28 @@ mod tests {
 
     #[test]
     fn unknown_security_options_are_refused() {
-        assert!(security_options(&["nonsense=1".into()]).is_err());
-        assert!(security_options(&["no-new-privileges".into()]).unwrap().no_new_privileges);
+        assert!(parse_security_options(&["nonsense=1".into()]).is_err());
+        assert!(parse_security_options(&["no-new-privileges".into()]).unwrap().no_new_privileges);
     }
 
     #[test]
     fn a_privileged_container_has_no_filter_and_a_privileged_exec_keeps_its_own() {
         let privileged = HostConfig { privileged: true, ..HostConfig::default() };
-        assert_eq!(of_container(&privileged, &kernel()).unwrap().seccomp, None);
+        assert_eq!(container_confinement(&privileged, &kernel()).unwrap().seccomp, None);
         let profile = r#"seccomp={"defaultAction": "SCMP_ACT_ALLOW"}"#.to_owned();
         let named = HostConfig { security_opt: vec![profile], ..privileged };
-        assert!(of_container(&named, &kernel()).unwrap().seccomp.is_some());
+        assert!(container_confinement(&named, &kernel()).unwrap().seccomp.is_some());
         let plain = HostConfig::default();
-        let exec = of_exec(&plain, true, &kernel()).unwrap();
+        let exec = exec_confinement(&plain, true, &kernel()).unwrap();
         assert_eq!(exec.capabilities, kernel().capabilities);
-        assert_eq!(exec.seccomp, of_container(&plain, &kernel()).unwrap().seccomp);
+        assert_eq!(exec.seccomp, container_confinement(&plain, &kernel()).unwrap().seccomp);
         assert!(exec.seccomp.is_some());
     }
 
     #[test]
     fn equal_profiles_share_a_file_and_others_do_not() {
         let directory = tempfile::tempdir().unwrap();
-        let store = |text: &str| store_profile(directory.path(), &serde_json::from_str(text).unwrap()).unwrap();
+        let store = |text: &str| store_seccomp_profile(directory.path(), &serde_json::from_str(text).unwrap()).unwrap();
         let first = store(r#"{"defaultAction": "SCMP_ACT_ALLOW"}"#);
         assert_eq!(store(r#"{"defaultAction": "SCMP_ACT_ALLOW"}"#), first);
         assert_ne!(store(r#"{"defaultAction": "SCMP_ACT_ERRNO"}"#), first);

@@ -28,33 +28,33 @@ const ALLOWED: [(&str, Option<i64>, Option<i64>, &str); 12] = [
 ///
 /// # Errors
 /// A device does not exist, or a rule is malformed.
-pub(crate) fn oci(host: &HostConfig) -> Result<(Vec<Value>, Vec<Value>)> {
+pub(crate) fn oci_devices_and_cgroup_rules(host: &HostConfig) -> Result<(Vec<Value>, Vec<Value>)> {
     if host.privileged {
         return Ok((host_devices(), vec![json!({"allow": true, "access": "rwm"})]));
     }
     let mut rules = vec![json!({"allow": false, "access": "rwm"})];
-    rules.extend(ALLOWED.iter().map(|(kind, major, minor, access)| cgroup_rule(kind, *major, *minor, access)));
+    rules.extend(ALLOWED.iter().map(|(kind, major, minor, access)| device_cgroup_rule(kind, *major, *minor, access)));
     let mut nodes = Vec::new();
-    for mapping in host.devices.iter().filter(|mapping| !cdi::is_device_name(&mapping.path_on_host)) {
+    for mapping in host.devices.iter().filter(|mapping| !cdi::is_cdi_device_name(&mapping.path_on_host)) {
         let inside =
             if mapping.path_in_container.is_empty() { &mapping.path_on_host } else { &mapping.path_in_container };
         let access = if mapping.cgroup_permissions.is_empty() { "rwm" } else { &mapping.cgroup_permissions };
         if !access.chars().all(|c| matches!(c, 'r' | 'w' | 'm')) {
             return Err(Error::invalid(format!("invalid device mode: {access}")));
         }
-        for node in device_nodes_at(Path::new(&mapping.path_on_host), Path::new(inside))? {
+        for node in find_device_nodes(Path::new(&mapping.path_on_host), Path::new(inside))? {
             let kind = node["type"].as_str().unwrap_or("c").to_owned();
-            rules.push(cgroup_rule(&kind, node["major"].as_i64(), node["minor"].as_i64(), access));
+            rules.push(device_cgroup_rule(&kind, node["major"].as_i64(), node["minor"].as_i64(), access));
             nodes.push(node);
         }
     }
     for text in &host.device_cgroup_rules {
-        rules.push(parse_rule(text)?);
+        rules.push(parse_device_cgroup_rule(text)?);
     }
     Ok((nodes, rules))
 }
 
-fn cgroup_rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str) -> Value {
+fn device_cgroup_rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str) -> Value {
     let mut rule = json!({"allow": true, "type": kind, "access": access});
     for (name, number) in [("major", major), ("minor", minor)] {
         if let Some(number) = number {
@@ -65,7 +65,7 @@ fn cgroup_rule(kind: &str, major: Option<i64>, minor: Option<i64>, access: &str)
 }
 
 /// Parses a device cgroup rule such as `c 1:3 rwm`. `*` matches any number.
-fn parse_rule(text: &str) -> Result<Value> {
+fn parse_device_cgroup_rule(text: &str) -> Result<Value> {
     let bad = || Error::invalid(format!("invalid device cgroup rule format: '{text}'"));
     let mut parts = text.split_ascii_whitespace();
     let kind = parts.next();
@@ -82,14 +82,14 @@ fn parse_rule(text: &str) -> Result<Value> {
     if parts.next().is_some() || !access.chars().all(|c| matches!(c, 'r' | 'w' | 'm')) {
         return Err(bad());
     }
-    Ok(cgroup_rule(kind, number(major)?, number(minor)?, access))
+    Ok(device_cgroup_rule(kind, number(major)?, number(minor)?, access))
 }
 
 /// Returns the device at `path`, or all devices below it if it is a directory.
 ///
 /// # Errors
 /// No device is found.
-fn device_nodes_at(path: &Path, inside: &Path) -> Result<Vec<Value>> {
+fn find_device_nodes(path: &Path, inside: &Path) -> Result<Vec<Value>> {
     let failed = |reason: &str| {
         let path = path.display();
         Error::invalid(format!("error gathering device information while adding custom device \"{path}\": {reason}"))
@@ -147,30 +147,30 @@ mod tests {
 
     #[test]
     fn a_directory_stands_for_the_devices_below_it() {
-        let found = device_nodes_at(Path::new("/dev/pts/../null"), Path::new("/x")).unwrap();
+        let found = find_device_nodes(Path::new("/dev/pts/../null"), Path::new("/x")).unwrap();
         assert_eq!((found.len(), &found[0]["path"]), (1, &json!("/x")));
         let directory = tempfile::tempdir().unwrap();
         assert!(
-            device_nodes_at(directory.path(), directory.path())
+            find_device_nodes(directory.path(), directory.path())
                 .unwrap_err()
                 .message
                 .contains("no device in this directory")
         );
-        assert!(device_nodes_at(Path::new("/dev/no"), Path::new("/x")).unwrap_err().message.contains("no such file"));
+        assert!(find_device_nodes(Path::new("/dev/no"), Path::new("/x")).unwrap_err().message.contains("no such file"));
         // `/dev/pts` exists on any host that runs this test.
-        let found = device_nodes_at(Path::new("/dev/pts"), Path::new("/y")).unwrap();
+        let found = find_device_nodes(Path::new("/dev/pts"), Path::new("/y")).unwrap();
         assert!(found.iter().all(|node| node["path"].as_str().unwrap().starts_with("/y/")));
     }
 
     #[test]
     fn rules_parse_or_are_refused() {
         assert_eq!(
-            parse_rule("c 1:3 rw").unwrap(),
+            parse_device_cgroup_rule("c 1:3 rw").unwrap(),
             json!({"allow": true, "type": "c", "major": 1, "minor": 3, "access": "rw"})
         );
-        assert_eq!(parse_rule("b *:* m").unwrap(), json!({"allow": true, "type": "b", "access": "m"}));
+        assert_eq!(parse_device_cgroup_rule("b *:* m").unwrap(), json!({"allow": true, "type": "b", "access": "m"}));
         for bad in ["", "c 1 rwm", "x 1:2 r", "c 1:2 q", "c 1:2 r r", "c a:b r"] {
-            assert!(parse_rule(bad).is_err(), "{bad}");
+            assert!(parse_device_cgroup_rule(bad).is_err(), "{bad}");
         }
     }
 }

@@ -6,10 +6,10 @@ pub(crate) mod devices;
 pub(crate) mod resources;
 pub(crate) mod seccomp;
 
-use crate::container::user::User;
+use crate::container::user::ProcessUser;
 use crate::container::{cdi, mount_targets};
-use crate::sys::kernel::Kernel;
-use crate::sys::propagation;
+use crate::sys::kernel_features::KernelFeatures;
+use crate::sys::mount_propagation;
 use serde_json::{Value, json};
 use skep_model::Result;
 use skep_model::container::{BindRecursion, ContainerInfo, ExecConfig, MountKind, OverlayMountPoint};
@@ -38,7 +38,7 @@ pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/p
 
 /// The origin of one of a container's namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Namespace {
+pub(crate) enum NamespaceSource {
     /// A new namespace.
     Own,
     /// The container inherits the namespace of its shim process. That is the host's namespace, unless the shim created
@@ -50,30 +50,30 @@ pub(crate) enum Namespace {
 
 /// The configurable namespaces of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Namespaces {
-    pub(crate) network: Namespace,
-    pub(crate) pid: Namespace,
-    pub(crate) ipc: Namespace,
-    pub(crate) uts: Namespace,
-    pub(crate) cgroup: Namespace,
+pub(crate) struct ContainerNamespaces {
+    pub(crate) network: NamespaceSource,
+    pub(crate) pid: NamespaceSource,
+    pub(crate) ipc: NamespaceSource,
+    pub(crate) uts: NamespaceSource,
+    pub(crate) cgroup: NamespaceSource,
 }
 
 /// A host file or directory to bind-mount into the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct BindFile {
+pub(crate) struct HostPathBind {
     pub(crate) source: String,
     pub(crate) target: String,
     pub(crate) readonly: bool,
 }
 
 /// All inputs for building the OCI spec.
-pub(crate) struct SpecInput<'a> {
+pub(crate) struct OciSpecInput<'a> {
     pub(crate) info: &'a ContainerInfo,
-    pub(crate) user: &'a User,
-    pub(crate) kernel: &'a Kernel,
-    pub(crate) namespaces: &'a Namespaces,
+    pub(crate) user: &'a ProcessUser,
+    pub(crate) kernel: &'a KernelFeatures,
+    pub(crate) namespaces: &'a ContainerNamespaces,
     /// Files to mount, such as `/etc/hosts`, secrets and configs.
-    pub(crate) files: &'a [BindFile],
+    pub(crate) files: &'a [HostPathBind],
     /// Extra environment variables as `NAME=value`, such as secrets, that are not stored in the container's state file.
     pub(crate) variables: &'a [String],
     /// For each tmpfs mount target, the permission bits of the image's directory at that path.
@@ -90,13 +90,13 @@ pub(crate) struct SpecInput<'a> {
 ///
 /// # Errors
 /// A setting is invalid.
-pub(crate) fn build(input: &SpecInput<'_>) -> Result<(Value, Vec<String>)> {
+pub(crate) fn build_oci_spec(input: &OciSpecInput<'_>) -> Result<(Value, Vec<String>)> {
     let host = &input.info.host;
-    mount_targets::check(input.info)?;
-    let security = confinement::security_options(&host.security_opt)?;
+    mount_targets::validate_proc_and_sys_targets(input.info)?;
+    let security = confinement::parse_security_options(&host.security_opt)?;
     let mut warnings = security.warnings.clone();
-    let (devices, device_rules) = devices::oci(host)?;
-    let (resources, more) = resources::oci(host, device_rules, input.kernel);
+    let (devices, device_rules) = devices::oci_devices_and_cgroup_rules(host)?;
+    let (resources, more) = resources::oci_resource_limits(host, device_rules, input.kernel);
     warnings.extend(more);
     let (process, more) = oci_process(input, &security)?;
     warnings.extend(more);
@@ -114,7 +114,7 @@ pub(crate) fn build(input: &SpecInput<'_>) -> Result<(Value, Vec<String>)> {
             None => default.iter().map(|&path| path.to_owned()).chain(more.iter().cloned()).collect(),
         }
     };
-    if input.info.mounts.iter().any(|point| propagation::propagates_to_host(&point.propagation)) {
+    if input.info.mounts.iter().any(|point| mount_propagation::propagates_to_host(&point.propagation)) {
         // Otherwise all mounts become slaves of the host's before they enter the container.
         linux["rootfsPropagation"] = "shared".into();
     }
@@ -124,7 +124,7 @@ pub(crate) fn build(input: &SpecInput<'_>) -> Result<(Value, Vec<String>)> {
         .sysctls
         .iter()
         // The shim sets the `net.` sysctls of a network namespace that it creates.
-        .filter(|(name, _)| !name.starts_with("net.") || matches!(input.namespaces.network, Namespace::Of(_)))
+        .filter(|(name, _)| !name.starts_with("net.") || matches!(input.namespaces.network, NamespaceSource::Of(_)))
         .map(|(name, value)| (name.clone(), value.clone().into()))
         .collect();
     if !sysctls.is_empty() {
@@ -137,8 +137,8 @@ pub(crate) fn build(input: &SpecInput<'_>) -> Result<(Value, Vec<String>)> {
         "mounts": oci_mounts(input, security.writable_cgroups),
         "linux": linux,
     });
-    cdi::collect_edits(host, input.device_folders)?.apply(&mut spec)?;
-    if input.namespaces.uts == Namespace::Own {
+    cdi::collect_container_edits(host, input.device_folders)?.apply_to_oci_spec(&mut spec)?;
+    if input.namespaces.uts == NamespaceSource::Own {
         spec["hostname"] = input.hostname.into();
         if !input.info.config.domainname.is_empty() {
             spec["domainname"] = input.info.config.domainname.clone().into();
@@ -147,18 +147,18 @@ pub(crate) fn build(input: &SpecInput<'_>) -> Result<(Value, Vec<String>)> {
     Ok((spec, warnings))
 }
 
-fn oci_process(input: &SpecInput<'_>, security: &confinement::SecurityOptions) -> Result<(Value, Vec<String>)> {
+fn oci_process(input: &OciSpecInput<'_>, security: &confinement::SecurityOptions) -> Result<(Value, Vec<String>)> {
     let ContainerInfo { path, args, config, host, .. } = input.info;
     let mut command = vec![path.clone()];
     command.extend(args.iter().cloned());
-    let (limits, mut warnings) = resources::rlimits(&host.ulimits, input.kernel)?;
-    let (score, warning) = resources::oom_score_adj(host.oom_score_adj, input.kernel);
+    let (limits, mut warnings) = resources::oci_rlimits(&host.ulimits, input.kernel)?;
+    let (score, warning) = resources::clamp_oom_score_adj(host.oom_score_adj, input.kernel);
     warnings.extend(warning);
     let mut process = json!({
         "terminal": config.tty,
         "user": oci_user(input.user),
         "args": command,
-        "env": environment(input.hostname, config.tty, &config.env, input.variables, &input.user.home),
+        "env": build_process_env(input.hostname, config.tty, &config.env, input.variables, &input.user.home),
         "cwd": if config.working_dir.is_empty() { "/" } else { &config.working_dir },
         "rlimits": limits,
     });
@@ -173,22 +173,22 @@ fn oci_process(input: &SpecInput<'_>, security: &confinement::SecurityOptions) -
 }
 
 /// Returns the OCI process of an exec, with the same limits as the container's main process.
-pub(crate) fn exec_process(
+pub(crate) fn oci_process_for_exec(
     info: &ContainerInfo,
     exec: &ExecConfig,
-    user_of_exec: &User,
+    user_of_exec: &ProcessUser,
     hostname: &str,
-    kernel: &Kernel,
+    kernel: &KernelFeatures,
 ) -> Result<Value> {
-    let security = confinement::security_options(&info.host.security_opt)?;
+    let security = confinement::parse_security_options(&info.host.security_opt)?;
     let cwd = [exec.working_dir.as_str(), info.config.working_dir.as_str(), "/"];
-    let (limits, _) = resources::rlimits(&info.host.ulimits, kernel)?;
-    let (score, _) = resources::oom_score_adj(info.host.oom_score_adj, kernel);
+    let (limits, _) = resources::oci_rlimits(&info.host.ulimits, kernel)?;
+    let (score, _) = resources::clamp_oom_score_adj(info.host.oom_score_adj, kernel);
     let mut process = json!({
         "terminal": exec.tty,
         "user": oci_user(user_of_exec),
         "args": exec.cmd,
-        "env": environment(hostname, exec.tty, &info.config.env, &exec.env, &user_of_exec.home),
+        "env": build_process_env(hostname, exec.tty, &info.config.env, &exec.env, &user_of_exec.home),
         "cwd": cwd.iter().find(|path| !path.is_empty()),
         "rlimits": limits,
     });
@@ -203,7 +203,7 @@ pub(crate) fn exec_process(
 
 /// Returns the `user` object of an OCI process. The primary group is also listed as a supplementary group, so that the
 /// process cannot shed it to get around file permissions that deny access to that group.
-fn oci_user(user: &User) -> Value {
+fn oci_user(user: &ProcessUser) -> Value {
     let mut groups = vec![user.gid];
     groups.extend(user.groups.iter().filter(|&&gid| gid != user.gid));
     json!({"uid": user.uid, "gid": user.gid, "additionalGids": groups})
@@ -211,7 +211,7 @@ fn oci_user(user: &User) -> Value {
 
 /// Builds a process's environment from defaults such as `PATH`, then the `NAME=value` entries in `base`, then those in
 /// `own`. A later entry overrides an earlier one with the same name and takes its position in the list.
-fn environment(hostname: &str, tty: bool, base: &[String], own: &[String], home: &str) -> Vec<String> {
+fn build_process_env(hostname: &str, tty: bool, base: &[String], own: &[String], home: &str) -> Vec<String> {
     let mut out = vec![DEFAULT_PATH.to_owned(), format!("HOSTNAME={hostname}")];
     if tty {
         out.push("TERM=xterm".into());
@@ -234,12 +234,12 @@ fn environment(hostname: &str, tty: bool, base: &[String], own: &[String], home:
     out
 }
 
-fn oci_namespaces(wanted: &Namespaces) -> Vec<Value> {
+fn oci_namespaces(wanted: &ContainerNamespaces) -> Vec<Value> {
     let mut out = vec![json!({"type": "mount"})];
-    let mut add = |kind: &str, namespace: &Namespace| match namespace {
-        Namespace::Own => out.push(json!({"type": kind})),
-        Namespace::Of(path) => out.push(json!({"type": kind, "path": path})),
-        Namespace::Inherited => {}
+    let mut add = |kind: &str, namespace: &NamespaceSource| match namespace {
+        NamespaceSource::Own => out.push(json!({"type": kind})),
+        NamespaceSource::Of(path) => out.push(json!({"type": kind, "path": path})),
+        NamespaceSource::Inherited => {}
     };
     add("network", &wanted.network);
     add("pid", &wanted.pid);
@@ -249,7 +249,7 @@ fn oci_namespaces(wanted: &Namespaces) -> Vec<Value> {
     out
 }
 
-fn oci_mounts(input: &SpecInput<'_>, writable_cgroups: bool) -> Vec<Value> {
+fn oci_mounts(input: &OciSpecInput<'_>, writable_cgroups: bool) -> Vec<Value> {
     let host = &input.info.host;
     let mount = |target: &str, kind: &str, source: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": source, "options": options});
     let access = |is_open: bool| if host.privileged || is_open { "rw" } else { "ro" };
@@ -275,8 +275,8 @@ fn oci_mounts(input: &SpecInput<'_>, writable_cgroups: bool) -> Vec<Value> {
     } else if host.ipc_mode != "none" {
         out.push(mount("/dev/shm", "tmpfs", "shm", &["nosuid", "noexec", "nodev", "mode=1777", &shm_size]));
     }
-    let mut own = file_mounts(input);
-    own.extend(user_mounts(input.info, input.covered_modes));
+    let mut own = oci_file_bind_mounts(input);
+    own.extend(user_requested_mounts(input.info, input.covered_modes));
     // Sort parents first so that no mount is hidden. A user's mount replaces ours.
     own.sort_by_key(|mount| {
         mount["destination"].as_str().map_or(0, |path| path.trim_end_matches('/').matches('/').count())
@@ -288,7 +288,7 @@ fn oci_mounts(input: &SpecInput<'_>, writable_cgroups: bool) -> Vec<Value> {
     out
 }
 
-fn file_mounts(input: &SpecInput<'_>) -> Vec<Value> {
+fn oci_file_bind_mounts(input: &OciSpecInput<'_>) -> Vec<Value> {
     let taken = |target: &str| input.info.mounts.iter().any(|mount| mount.destination == target);
     let files = input.files.iter().filter(|file| !taken(&file.target));
     files
@@ -303,13 +303,13 @@ fn file_mounts(input: &SpecInput<'_>) -> Vec<Value> {
 }
 
 /// Returns the targets of tmpfs mounts without a mode. Each inherits the mode of the directory it covers.
-pub(crate) fn tmpfs_without_mode(info: &ContainerInfo) -> impl Iterator<Item = &str> {
+pub(crate) fn tmpfs_targets_without_mode(info: &ContainerInfo) -> impl Iterator<Item = &str> {
     let short = info.host.tmpfs.iter().filter(|(_, options)| !options.split(',').any(|one| one.starts_with("mode=")));
     let long = info.host.mounts.iter().filter(|mount| mount.kind == MountKind::Tmpfs && mount.tmpfs_mode == 0);
     short.map(|(target, _)| target.as_str()).chain(long.map(|mount| mount.target.as_str()))
 }
 
-fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> Vec<Value> {
+fn user_requested_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> Vec<Value> {
     let mode_of = |target: &str| covered_modes.get(target).copied().unwrap_or(0o1777);
     let mut out = Vec::new();
     for point in &info.mounts {
@@ -319,7 +319,7 @@ fn user_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, u32>) -> V
         let propagation = if point.propagation.is_empty() { "rprivate" } else { &point.propagation };
         let mut options = vec![if point.reach == BindRecursion::Alone { "bind" } else { "rbind" }, propagation];
         options.push(if point.rw { "rw" } else { "ro" });
-        if !point.rw && point.reach == BindRecursion::Whole && crate::sys::mounts::has_mount_setattr() {
+        if !point.rw && point.reach == BindRecursion::Whole && crate::sys::detached_mounts::has_mount_setattr() {
             // Otherwise submounts of the source would stay writable.
             options.push("rro");
         }
@@ -381,16 +381,16 @@ mod tests {
     use skep_model::container::{ContainerConfig, HostConfig, MountPoint};
 
     fn build_for(info: &ContainerInfo) -> Value {
-        let namespaces = Namespaces {
-            network: Namespace::Inherited,
-            pid: Namespace::Own,
-            ipc: Namespace::Own,
-            uts: Namespace::Own,
-            cgroup: Namespace::Inherited,
+        let namespaces = ContainerNamespaces {
+            network: NamespaceSource::Inherited,
+            pid: NamespaceSource::Own,
+            ipc: NamespaceSource::Own,
+            uts: NamespaceSource::Own,
+            cgroup: NamespaceSource::Inherited,
         };
-        let input = SpecInput {
+        let input = OciSpecInput {
             info,
-            user: &User { home: "/root".into(), ..Default::default() },
+            user: &ProcessUser { home: "/root".into(), ..Default::default() },
             kernel: &resources::tests::kernel(),
             namespaces: &namespaces,
             files: &[],
@@ -401,14 +401,14 @@ mod tests {
             hostname: "abc",
             device_folders: &[],
         };
-        build(&input).unwrap().0
+        build_oci_spec(&input).unwrap().0
     }
 
     #[test]
     fn environment_has_defaults_and_own_values_in_order() {
         let own = ["PATH=/x".to_owned(), "A=1".to_owned()];
         assert_eq!(
-            environment("h", true, &[], &own, "/root"),
+            build_process_env("h", true, &[], &own, "/root"),
             ["PATH=/x", "HOSTNAME=h", "TERM=xterm", "A=1", "HOME=/root"]
         );
     }
@@ -418,7 +418,7 @@ mod tests {
         let tmpfs = [("/root", ""), ("/new", "size=1m"), ("/own", "mode=0711")];
         let tmpfs = tmpfs.map(|(target, options)| (target.to_owned(), options.to_owned())).into();
         let info = ContainerInfo { host: HostConfig { tmpfs, ..Default::default() }, ..Default::default() };
-        assert_eq!(tmpfs_without_mode(&info).collect::<Vec<_>>(), ["/new", "/root"]);
+        assert_eq!(tmpfs_targets_without_mode(&info).collect::<Vec<_>>(), ["/new", "/root"]);
         let spec = build_for(&info);
         let mode = |target: &str| {
             let mount = spec["mounts"].as_array().unwrap().iter().find(|mount| mount["destination"] == target).unwrap();

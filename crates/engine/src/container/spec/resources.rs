@@ -1,9 +1,9 @@
 //! Converts resource limits to OCI form, omitting those that the kernel does not support.
 
-use crate::sys::kernel::Kernel;
+use crate::sys::kernel_features::KernelFeatures;
 use serde_json::{Map, Value, json};
 use skep_cgroup::ProcessorSet;
-use skep_model::container::{HostConfig, RateKind, Resources, Ulimit};
+use skep_model::container::{BlockIoRateKind, HostConfig, Resources, Ulimit};
 use skep_model::{Error, Result};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
@@ -18,7 +18,7 @@ pub(crate) const NO_IO_WEIGHT: &str =
 ///
 /// # Errors
 /// A limit is invalid (400, with Docker's message).
-pub(crate) fn validate(resources: &Resources, kernel: &Kernel) -> Result<()> {
+pub(crate) fn validate_resource_limits(resources: &Resources, kernel: &KernelFeatures) -> Result<()> {
     let cpus = i64::try_from(kernel.cpus).unwrap_or(i64::MAX);
     if resources.memory_bytes != 0 && resources.memory_bytes < MEMORY_MIN_BYTES {
         return Err(Error::invalid("Minimum memory limit allowed is 6MB"));
@@ -50,14 +50,14 @@ pub(crate) fn validate(resources: &Resources, kernel: &Kernel) -> Result<()> {
         return Err(Error::invalid("range of blkio weight is from 10 to 1000"));
     }
     for limit in &resources.device_rates {
-        block_device(&limit.path)?;
+        block_device_numbers(&limit.path)?;
     }
     validate_cpu_set(&resources.cpuset_cpus, &kernel.processors)
 }
 
 fn validate_cpu_set(set: &str, available: &ProcessorSet) -> Result<()> {
     match ProcessorSet::parse(set) {
-        Some(wanted) if available.includes(&wanted) => Ok(()),
+        Some(wanted) if available.is_superset_of(&wanted) => Ok(()),
         Some(_) => {
             Err(Error::invalid(format!("Requested CPUs are not available - requested {set}, available: {available}")))
         }
@@ -66,16 +66,20 @@ fn validate_cpu_set(set: &str, available: &ProcessorSet) -> Result<()> {
 }
 
 /// Returns the OCI `linux.resources`, and a warning for each limit that this host cannot apply.
-pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (Value, Vec<String>) {
+pub(crate) fn oci_resource_limits(
+    host: &HostConfig,
+    devices: Vec<Value>,
+    kernel: &KernelFeatures,
+) -> (Value, Vec<String>) {
     let mut warnings = Vec::new();
     let resources = &host.resources;
     let mut out = Map::new();
-    if has_controller(kernel, "devices") || kernel.cgroup_v2 {
+    if has_cgroup_controller(kernel, "devices") || kernel.cgroup_v2 {
         out.insert("devices".into(), devices.into());
     }
     let mut put = |controller: &str, feature: &str, name: &str, value: Option<Value>| {
         let Some(value) = value else { return };
-        if has_controller(kernel, controller) {
+        if has_cgroup_controller(kernel, controller) {
             out.insert(name.into(), value);
         } else {
             warnings.push(format!("Your kernel does not support {feature}. Limitation discarded."));
@@ -83,10 +87,15 @@ pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (V
     };
     put("memory", "memory limit capabilities", "memory", memory_limits(resources, kernel));
     put("cpu", "CPU limits", "cpu", cpu_limits(resources, kernel));
-    put("pids", "pids limit capabilities", "pids", pids(resources));
-    let weights = io_weights(resources.blkio_weight, || kernel.io_weight_files());
+    put("pids", "pids limit capabilities", "pids", oci_pids_limit(resources));
+    let weights = io_weight_cgroup_values(resources.blkio_weight, || kernel.io_weight_files());
     let v1_weight = !kernel.cgroup_v2 && !weights.is_empty();
-    put(if kernel.cgroup_v2 { "io" } else { "blkio" }, "Block I/O limits", "blockIO", block_io(resources, v1_weight));
+    put(
+        if kernel.cgroup_v2 { "io" } else { "blkio" },
+        "Block I/O limits",
+        "blockIO",
+        block_io_limits(resources, v1_weight),
+    );
     if let Some(files) = cgroup_v2_overrides(resources, &weights, kernel) {
         out.insert("unified".into(), files);
     }
@@ -94,7 +103,7 @@ pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (V
         warnings.push(NO_IO_WEIGHT.into());
     }
     let set = !resources.cpuset_cpus.is_empty() || !resources.cpuset_mems.is_empty();
-    if set && !has_controller(kernel, "cpuset") {
+    if set && !has_cgroup_controller(kernel, "cpuset") {
         warnings.push("Your kernel does not support cpuset. Cpuset discarded.".into());
     }
     if resources.oom_kill_disable && kernel.cgroup_v2 {
@@ -115,16 +124,16 @@ pub(crate) fn oci(host: &HostConfig, devices: Vec<Value>, kernel: &Kernel) -> (V
     (Value::Object(out), warnings)
 }
 
-fn has_controller(kernel: &Kernel, controller: &str) -> bool {
+fn has_cgroup_controller(kernel: &KernelFeatures, controller: &str) -> bool {
     kernel.controllers.contains(controller)
 }
 
-fn memory_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
+fn memory_limits(resources: &Resources, kernel: &KernelFeatures) -> Option<Value> {
     let mut out = Map::new();
     if resources.memory_bytes > 0 {
         out.insert("limit".into(), resources.memory_bytes.into());
         if kernel.swap_limit {
-            out.insert("swap".into(), swap(resources).into());
+            out.insert("swap".into(), memory_swap_limit(resources).into());
         }
     }
     if resources.memory_reservation_bytes > 0 {
@@ -141,10 +150,13 @@ fn memory_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
 
 /// Returns values to write directly to cgroup v2 files, for two limits that libcontainer gets wrong: it ignores a swap
 /// limit of zero, and it overflows when converting the I/O weight.
-fn cgroup_v2_overrides(resources: &Resources, weights: &[(&str, String)], kernel: &Kernel) -> Option<Value> {
+fn cgroup_v2_overrides(resources: &Resources, weights: &[(&str, String)], kernel: &KernelFeatures) -> Option<Value> {
     let mut files: Map<String, Value> =
         weights.iter().map(|(file, text)| ((*file).into(), text.clone().into())).collect();
-    if has_controller(kernel, "memory") && resources.memory_bytes > 0 && swap(resources) == resources.memory_bytes {
+    if has_cgroup_controller(kernel, "memory")
+        && resources.memory_bytes > 0
+        && memory_swap_limit(resources) == resources.memory_bytes
+    {
         files.insert("memory.swap.max".into(), "0".into());
     }
     (kernel.cgroup_v2 && !files.is_empty()).then_some(Value::Object(files))
@@ -152,7 +164,10 @@ fn cgroup_v2_overrides(resources: &Resources, weights: &[(&str, String)], kernel
 
 /// Converts Docker's block I/O `weight` (10 to 1000, or 0 if unset) to a value for each cgroup weight file that `files`
 /// lists. For `io.weight`, whose range is 1 to 10000, it uses runc's formula.
-pub(crate) fn io_weights(weight: u16, files: impl FnOnce() -> Vec<&'static str>) -> Vec<(&'static str, String)> {
+pub(crate) fn io_weight_cgroup_values(
+    weight: u16,
+    files: impl FnOnce() -> Vec<&'static str>,
+) -> Vec<(&'static str, String)> {
     if weight == 0 {
         return Vec::new();
     }
@@ -162,18 +177,18 @@ pub(crate) fn io_weights(weight: u16, files: impl FnOnce() -> Vec<&'static str>)
 }
 
 /// Returns the OCI block I/O limits, optionally with the weight. Disks that no longer exist are skipped.
-fn block_io(resources: &Resources, with_weight: bool) -> Option<Value> {
+fn block_io_limits(resources: &Resources, with_weight: bool) -> Option<Value> {
     let mut out = Map::new();
     if with_weight {
         out.insert("weight".into(), resources.blkio_weight.into());
     }
     for limit in &resources.device_rates {
-        let Ok((major, minor)) = block_device(&limit.path) else { continue };
+        let Ok((major, minor)) = block_device_numbers(&limit.path) else { continue };
         let name = match limit.kind {
-            RateKind::ReadBytes => "throttleReadBpsDevice",
-            RateKind::WriteBytes => "throttleWriteBpsDevice",
-            RateKind::ReadOperations => "throttleReadIOPSDevice",
-            RateKind::WriteOperations => "throttleWriteIOPSDevice",
+            BlockIoRateKind::ReadBytes => "throttleReadBpsDevice",
+            BlockIoRateKind::WriteBytes => "throttleWriteBpsDevice",
+            BlockIoRateKind::ReadOperations => "throttleReadIOPSDevice",
+            BlockIoRateKind::WriteOperations => "throttleWriteIOPSDevice",
         };
         let entry = json!({"major": major, "minor": minor, "rate": limit.rate});
         if let Some(list) = out.entry(name).or_insert_with(|| json!([])).as_array_mut() {
@@ -184,7 +199,7 @@ fn block_io(resources: &Resources, with_weight: bool) -> Option<Value> {
 }
 
 /// Returns the major and minor number of a block device.
-fn block_device(path: &str) -> Result<(u32, u32)> {
+fn block_device_numbers(path: &str) -> Result<(u32, u32)> {
     let metadata = std::fs::metadata(path).map_err(|error| Error::invalid(format!("{path}: {error}")))?;
     if !metadata.file_type().is_block_device() {
         return Err(Error::invalid(format!("{path} is not a block device")));
@@ -193,7 +208,7 @@ fn block_device(path: &str) -> Result<(u32, u32)> {
 }
 
 /// Returns the memory+swap limit, which defaults to twice the memory limit.
-pub(crate) fn swap(resources: &Resources) -> i64 {
+pub(crate) fn memory_swap_limit(resources: &Resources) -> i64 {
     match resources.memory_swap_bytes {
         0 => resources.memory_bytes.saturating_mul(2),
         set => set,
@@ -212,7 +227,7 @@ pub(crate) fn cpu_quota(resources: &Resources) -> Option<(i64, i64)> {
     })
 }
 
-fn cpu_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
+fn cpu_limits(resources: &Resources, kernel: &KernelFeatures) -> Option<Value> {
     let mut out = Map::new();
     if resources.cpu_shares > 0 {
         out.insert("shares".into(), resources.cpu_shares.max(2).into());
@@ -221,7 +236,7 @@ fn cpu_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
         out.insert("quota".into(), quota.into());
         out.insert("period".into(), period.into());
     }
-    if has_controller(kernel, "cpuset") {
+    if has_cgroup_controller(kernel, "cpuset") {
         for (name, set) in [("cpus", &resources.cpuset_cpus), ("mems", &resources.cpuset_mems)] {
             if !set.is_empty() {
                 out.insert(name.into(), set.clone().into());
@@ -231,7 +246,7 @@ fn cpu_limits(resources: &Resources, kernel: &Kernel) -> Option<Value> {
     (!out.is_empty()).then_some(Value::Object(out))
 }
 
-fn pids(resources: &Resources) -> Option<Value> {
+fn oci_pids_limit(resources: &Resources) -> Option<Value> {
     (resources.pids_limit > 0).then(|| json!({"limit": resources.pids_limit}))
 }
 
@@ -247,7 +262,7 @@ const OPEN_FILES_DEFAULT_MAX: u64 = 1 << 20;
 ///
 /// # Errors
 /// A limit's name is unknown, or its soft value exceeds its hard value.
-pub(crate) fn rlimits(ulimits: &[Ulimit], kernel: &Kernel) -> Result<(Vec<Value>, Vec<String>)> {
+pub(crate) fn oci_rlimits(ulimits: &[Ulimit], kernel: &KernelFeatures) -> Result<(Vec<Value>, Vec<String>)> {
     let mut warnings = Vec::new();
     let mut out = Vec::new();
     for ulimit in ulimits {
@@ -263,7 +278,7 @@ pub(crate) fn rlimits(ulimits: &[Ulimit], kernel: &Kernel) -> Result<(Vec<Value>
                 ulimit.soft, ulimit.hard
             )));
         }
-        let most = kernel.hard_limit(&ulimit.name);
+        let most = kernel.hard_rlimit(&ulimit.name);
         if hard > most {
             warnings.push(format!(
                 "This machine does not allow raising the {} limit to {}. Limited to {most}.",
@@ -286,7 +301,7 @@ pub(crate) fn rlimits(ulimits: &[Ulimit], kernel: &Kernel) -> Result<(Vec<Value>
 }
 
 /// Returns the OOM score adjustment, raised with a warning if the daemon may not set it that low.
-pub(crate) fn oom_score_adj(wanted: i32, kernel: &Kernel) -> (i32, Option<String>) {
+pub(crate) fn clamp_oom_score_adj(wanted: i32, kernel: &KernelFeatures) -> (i32, Option<String>) {
     if wanted >= kernel.oom_score_adj || kernel.sys_resource {
         return (wanted, None);
     }
@@ -298,8 +313,8 @@ pub(crate) fn oom_score_adj(wanted: i32, kernel: &Kernel) -> (i32, Option<String
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) fn kernel() -> Kernel {
-        Kernel {
+    pub(crate) fn kernel() -> KernelFeatures {
+        KernelFeatures {
             capabilities: ["CAP_CHOWN", "CAP_KILL"].iter().map(|&name| name.to_owned()).collect(),
             sys_resource: false,
             hard_limits: vec![("nofile".into(), 20_000), ("core".into(), u64::MAX)],
@@ -318,7 +333,7 @@ pub(crate) mod tests {
     #[test]
     fn impossible_limits_are_refused_in_docker_words() {
         let check = |resources: Resources, text: &str| {
-            assert_eq!(validate(&resources, &kernel()).unwrap_err().message, text);
+            assert_eq!(validate_resource_limits(&resources, &kernel()).unwrap_err().message, text);
         };
         check(Resources { memory_bytes: 1024, ..Default::default() }, "Minimum memory limit allowed is 6MB");
         check(
@@ -337,7 +352,7 @@ pub(crate) mod tests {
             resources: Resources { nano_cpus: 1_500_000_000, pids_limit: 10, ..Default::default() },
             ..Default::default()
         };
-        let (value, warnings) = oci(&host, Vec::new(), &kernel());
+        let (value, warnings) = oci_resource_limits(&host, Vec::new(), &kernel());
         assert_eq!(value["cpu"]["quota"], 150_000);
         assert!(value.get("pids").is_none());
         assert_eq!(warnings.len(), 1);
@@ -346,9 +361,9 @@ pub(crate) mod tests {
     #[test]
     fn memory_without_swap_is_said_in_full_on_cgroup_v2() {
         let check = |cgroup_v2: bool, memory_swap_bytes: i64, expect: Option<&str>| {
-            let kernel = Kernel { cgroup_v2, ..kernel() };
+            let kernel = KernelFeatures { cgroup_v2, ..kernel() };
             let resources = Resources { memory_bytes: 1 << 24, memory_swap_bytes, ..Default::default() };
-            let (value, _) = oci(&HostConfig { resources, ..Default::default() }, Vec::new(), &kernel);
+            let (value, _) = oci_resource_limits(&HostConfig { resources, ..Default::default() }, Vec::new(), &kernel);
             assert_eq!(value.pointer("/unified/memory.swap.max").and_then(Value::as_str), expect);
         };
         check(true, 1 << 24, Some("0"));
@@ -367,9 +382,9 @@ pub(crate) mod tests {
 
     #[test]
     fn the_disk_weight_is_converted_for_each_file() {
-        let kernel = Kernel { cgroup_v2: true, ..kernel() };
+        let kernel = KernelFeatures { cgroup_v2: true, ..kernel() };
         for (weight, expected) in [(10, "1"), (500, "4950"), (1000, "10000")] {
-            let weights = io_weights(weight, || vec!["io.weight", "io.bfq.weight"]);
+            let weights = io_weight_cgroup_values(weight, || vec!["io.weight", "io.bfq.weight"]);
             let files = cgroup_v2_overrides(&Resources::default(), &weights, &kernel).unwrap();
             assert_eq!(files, json!({"io.weight": expected, "io.bfq.weight": weight.to_string()}));
         }
@@ -378,22 +393,23 @@ pub(crate) mod tests {
     #[test]
     fn the_default_limit_of_open_files_is_bounded_and_an_explicit_one_is_not() {
         let unlimited = 1_073_741_816;
-        let kernel = Kernel { open_files: unlimited, hard_limits: vec![("nofile".into(), unlimited)], ..kernel() };
+        let kernel =
+            KernelFeatures { open_files: unlimited, hard_limits: vec![("nofile".into(), unlimited)], ..kernel() };
         let limit = |number: u64| [json!({ "type": "RLIMIT_NOFILE", "soft": number, "hard": number })];
-        assert_eq!(rlimits(&[], &kernel).unwrap().0, limit(1_048_576));
+        assert_eq!(oci_rlimits(&[], &kernel).unwrap().0, limit(1_048_576));
         let ulimit = Ulimit { name: "nofile".into(), soft: 2_000_000, hard: 2_000_000, unknown: Default::default() };
-        assert_eq!(rlimits(&[ulimit], &kernel).unwrap().0, limit(2_000_000));
+        assert_eq!(oci_rlimits(&[ulimit], &kernel).unwrap().0, limit(2_000_000));
     }
 
     #[test]
     fn limits_are_clamped_to_the_hard_limit() {
         let ulimit = Ulimit { name: "nofile".into(), soft: 65_536, hard: 65_536, unknown: Default::default() };
-        let (limits, warnings) = rlimits(&[ulimit], &kernel()).unwrap();
+        let (limits, warnings) = oci_rlimits(&[ulimit], &kernel()).unwrap();
         assert_eq!(limits[0]["soft"], 20_000);
         assert_eq!((limits.len(), warnings.len()), (1, 1));
-        let (limits, _) = rlimits(&[], &kernel()).unwrap();
+        let (limits, _) = oci_rlimits(&[], &kernel()).unwrap();
         assert_eq!(limits, [json!({ "type": "RLIMIT_NOFILE", "soft": 1024, "hard": 20_000 })]);
-        assert_eq!(oom_score_adj(-500, &kernel()).0, 0);
-        assert_eq!(oom_score_adj(500, &kernel()), (500, None));
+        assert_eq!(clamp_oom_score_adj(-500, &kernel()).0, 0);
+        assert_eq!(clamp_oom_score_adj(500, &kernel()), (500, None));
     }
 }

@@ -131,7 +131,7 @@ pub(crate) fn default_profile(capabilities: &BTreeSet<String>) -> Value {
     json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "defaultErrnoRet": EPERM,
-        "architectures": architectures(),
+        "architectures": host_architectures(),
         "syscalls": rules,
     })
 }
@@ -140,15 +140,15 @@ pub(crate) fn default_profile(capabilities: &BTreeSet<String>) -> Value {
 ///
 /// # Errors
 /// The profile is not JSON or has no default action.
-pub(crate) fn custom_profile(text: &str, capabilities: &BTreeSet<String>) -> skep_model::Result<Value> {
+pub(crate) fn parse_custom_profile(text: &str, capabilities: &BTreeSet<String>) -> skep_model::Result<Value> {
     let bad = |why: &str| skep_model::Error::invalid(format!("Decoding seccomp profile failed: {why}"));
     let profile: Value = serde_json::from_str(text).map_err(|error| bad(&error.to_string()))?;
     let default_action = profile["defaultAction"].as_str().ok_or_else(|| bad("no default action"))?;
     let rules = profile["syscalls"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let rules: Vec<Value> = rules.iter().filter_map(|rule| convert_rule(rule, capabilities)).collect();
+    let rules: Vec<Value> = rules.iter().filter_map(|rule| docker_rule_to_oci(rule, capabilities)).collect();
     let mut converted = json!({
         "defaultAction": default_action,
-        "architectures": architectures_of(&profile),
+        "architectures": profile_architectures(&profile),
         "syscalls": rules,
     });
     if let Some(number) = profile["defaultErrnoRet"].as_u64() {
@@ -158,13 +158,13 @@ pub(crate) fn custom_profile(text: &str, capabilities: &BTreeSet<String>) -> ske
 }
 
 /// Returns the architectures that a seccomp profile allows. A system call for any other architecture kills the process.
-fn architectures_of(profile: &Value) -> Value {
+fn profile_architectures(profile: &Value) -> Value {
     let given = |field: &str| profile[field].as_array().filter(|list| !list.is_empty());
     if given("architectures").is_some() {
         return profile["architectures"].clone();
     }
     // Docker's `archMap` lists each architecture with its compatible sub-architectures.
-    let own = architectures().first().copied().unwrap_or_default();
+    let own = host_architectures().first().copied().unwrap_or_default();
     match given("archMap").and_then(|map| map.iter().find(|entry| entry["architecture"] == own)) {
         Some(entry) => {
             let others = entry["subArchitectures"].as_array().into_iter().flatten().cloned();
@@ -183,7 +183,7 @@ fn is_kernel_at_least(wanted: &str) -> bool {
 
 /// Converts a rule of a Docker seccomp profile to OCI form. OCI has no `includes` or `excludes` conditions, so they are
 /// evaluated here, and `None` is returned if the rule does not apply to this container.
-fn convert_rule(rule: &Value, capabilities: &BTreeSet<String>) -> Option<Value> {
+fn docker_rule_to_oci(rule: &Value, capabilities: &BTreeSet<String>) -> Option<Value> {
     let lists = |condition: &str, field: &str| -> Vec<String> {
         let list = rule[condition][field].as_array().map(Vec::as_slice).unwrap_or_default();
         list.iter().filter_map(Value::as_str).map(str::to_owned).collect()
@@ -214,7 +214,7 @@ fn convert_rule(rule: &Value, capabilities: &BTreeSet<String>) -> Option<Value> 
     Some(converted)
 }
 
-fn architectures() -> &'static [&'static str] {
+fn host_architectures() -> &'static [&'static str] {
     if cfg!(target_arch = "x86_64") {
         &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"]
     } else if cfg!(target_arch = "aarch64") {
@@ -264,14 +264,14 @@ mod tests {
 
     #[test]
     fn a_profile_says_for_whom_it_is() {
-        let converted = |profile: Value| custom_profile(&profile.to_string(), &BTreeSet::new()).unwrap();
+        let converted = |profile: Value| parse_custom_profile(&profile.to_string(), &BTreeSet::new()).unwrap();
         let rule =
             |kernel: &str| json!({"names": ["read"], "action": "SCMP_ACT_ALLOW", "includes": {"minKernel": kernel}});
         let profile = converted(json!({"defaultAction": "SCMP_ACT_ERRNO", "architectures": ["SCMP_ARCH_X86_64"],
             "syscalls": [rule("4.8"), rule("999.0")]}));
         assert_eq!(profile["architectures"], json!(["SCMP_ARCH_X86_64"]));
         assert_eq!(profile["syscalls"].as_array().unwrap().len(), 1);
-        let own = architectures()[0];
+        let own = host_architectures()[0];
         let map =
             json!([{"architecture": "SCMP_ARCH_S390X"}, {"architecture": own, "subArchitectures": ["SCMP_ARCH_X86"]}]);
         let profile = converted(json!({"defaultAction": "SCMP_ACT_ALLOW", "archMap": map}));

@@ -2,13 +2,13 @@
 
 use super::super::error::{ImageError, ImageResult};
 use super::super::manifest::Descriptor;
-use super::super::partial_downloads::{self, Writer};
-use super::super::store::{Pin, Store};
-use super::{blocking, on_registry_thread, report, try_report};
+use super::super::partial_downloads::{self, DownloadWriter};
+use super::super::store::{ContentStore, GcPin};
+use super::{report_progress, run_on_blocking_pool, run_on_dedicated_thread, try_report_progress};
 use crate::progress::ProgressSender;
 use bytes::Bytes;
 use reqwest::StatusCode;
-use skep_registry::{Client, Digest, RegistryError, RegistryResult, read_chunk};
+use skep_registry::{Digest, RegistryClient, RegistryError, RegistryResult, read_chunk};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -26,12 +26,12 @@ const REPORTS_PER_LAYER: u64 = 100;
 const REPORT_BYTES_MIN: u64 = 256 * 1024;
 
 /// Returns the back-off before attempt number `attempt`, counted from 1.
-pub(crate) fn backoff(attempt: u32) -> Duration {
+pub(crate) fn retry_delay(attempt: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << attempt.min(10)).min(BACKOFF_MAX)
 }
 
 /// A message to the thread that writes a downloading blob to disk.
-enum WriterMessage {
+enum BlobWriterMessage {
     Data(Bytes),
     /// The registry is sending the blob from the beginning instead of resuming, so the data written so far must be
     /// discarded.
@@ -39,40 +39,40 @@ enum WriterMessage {
 }
 
 /// Downloads a blob unless the store already has it. The returned pin protects the blob from garbage collection.
-pub(crate) async fn download(
-    store: Arc<Store>,
-    client: Arc<Client>,
+pub(crate) async fn download_blob(
+    store: Arc<ContentStore>,
+    client: Arc<RegistryClient>,
     layer: Descriptor,
     progress: ProgressSender,
-) -> RegistryResult<Pin> {
-    let id = layer.digest.short().to_owned();
-    let work_lock = store.work_lock(&layer.digest);
+) -> RegistryResult<GcPin> {
+    let id = layer.digest.short_hex().to_owned();
+    let work_lock = store.lock_for_digest(&layer.digest);
     // If another pull is fetching the same blob, wait for it and reuse the result.
     let turn = work_lock.lock().await;
-    let pin = store.pin(&layer.digest);
+    let pin = store.pin_against_gc(&layer.digest);
     if !store.has_blob(&layer.digest) {
-        let path = partial_downloads::path(store.root(), &layer.digest);
-        let resumed = receive(&client, &layer, &path, &id, &progress).await?;
-        if let Err(error) = resumed.check(&layer) {
-            remove(path.clone()).await;
+        let path = partial_downloads::partial_download_path(store.root_dir(), &layer.digest);
+        let resumed = resume_download(&client, &layer, &path, &id, &progress).await?;
+        if let Err(error) = resumed.verify(&layer) {
+            remove_partial_file(path.clone()).await;
             if resumed.began_at == 0 {
                 return Err(error.into());
             }
             // The resumed part may have been corrupt, so retry from scratch.
-            let restarted = receive(&client, &layer, &path, &id, &progress).await?;
-            if let Err(error) = restarted.check(&layer) {
-                remove(path).await;
+            let restarted = resume_download(&client, &layer, &path, &id, &progress).await?;
+            if let Err(error) = restarted.verify(&layer) {
+                remove_partial_file(path).await;
                 return Err(error.into());
             }
         }
-        try_report(&progress, &id, "Verifying Checksum", 0, 0)?;
-        let path = partial_downloads::path(store.root(), &layer.digest);
+        try_report_progress(&progress, &id, "Verifying Checksum", 0, 0)?;
+        let path = partial_downloads::partial_download_path(store.root_dir(), &layer.digest);
         let store = Arc::clone(&store);
         let digest = layer.digest.clone();
-        blocking(move || store.move_blob_into_store(&path, &digest)).await?;
+        run_on_blocking_pool(move || store.move_blob_into_store(&path, &digest)).await?;
     }
     drop(turn);
-    report(&progress, Some(&id), "Download complete", 0, 0).await?;
+    report_progress(&progress, Some(&id), "Download complete", 0, 0).await?;
     Ok(pin)
 }
 
@@ -85,15 +85,15 @@ struct DownloadedBlob {
 }
 
 impl DownloadedBlob {
-    fn check(&self, layer: &Descriptor) -> ImageResult<()> {
-        check(layer, self.digest.clone(), self.size)
+    fn verify(&self, layer: &Descriptor) -> ImageResult<()> {
+        verify_digest_and_size(layer, self.digest.clone(), self.size)
     }
 }
 
 /// Downloads the rest of a blob into the partial file at `path`. On failure the file is kept for the next attempt to
 /// resume, unless its content is known to be wrong.
-async fn receive(
-    client: &Client,
+async fn resume_download(
+    client: &RegistryClient,
     layer: &Descriptor,
     path: &Path,
     id: &str,
@@ -101,13 +101,13 @@ async fn receive(
 ) -> RegistryResult<DownloadedBlob> {
     let file = path.to_owned();
     let size = layer.size;
-    let out = blocking(move || partial_downloads::open(&file, size)).await?;
-    let began_at = out.bytes();
+    let out = run_on_blocking_pool(move || partial_downloads::open_for_resume(&file, size)).await?;
+    let began_at = out.byte_count();
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let file = path.to_owned();
-    let writer = on_registry_thread(move || write(&file, out, receiver));
+    let writer = run_on_dedicated_thread(move || write_chunks_to_file(&file, out, receiver));
     let fetcher = async {
-        let outcome = fetch(client, layer, id, &sender, progress, began_at).await;
+        let outcome = fetch_blob_with_retries(client, layer, id, &sender, progress, began_at).await;
         drop(sender);
         outcome
     };
@@ -118,19 +118,19 @@ async fn receive(
         Ok((digest, size)) => Ok(DownloadedBlob { digest, size, began_at }),
         Err(failure) => {
             if matches!(failure, RegistryError::Content(_)) {
-                remove(path.to_owned()).await;
+                remove_partial_file(path.to_owned()).await;
             }
             Err(failure)
         }
     }
 }
 
-async fn remove(path: PathBuf) {
+async fn remove_partial_file(path: PathBuf) {
     // A leftover file fails its digest check later or expires after a day.
     let _ = tokio::task::spawn_blocking(move || std::fs::remove_file(path)).await;
 }
 
-fn check(layer: &Descriptor, actual: Digest, size: u64) -> ImageResult<()> {
+fn verify_digest_and_size(layer: &Descriptor, actual: Digest, size: u64) -> ImageResult<()> {
     if actual != layer.digest {
         return Err(ImageError::DigestMismatch { expected: layer.digest.to_string(), actual: actual.to_string() });
     }
@@ -140,24 +140,30 @@ fn check(layer: &Descriptor, actual: Digest, size: u64) -> ImageResult<()> {
     Ok(())
 }
 
-fn write(path: &Path, mut out: Writer, mut pieces: mpsc::Receiver<WriterMessage>) -> ImageResult<(Digest, u64)> {
+fn write_chunks_to_file(
+    path: &Path,
+    mut out: DownloadWriter,
+    mut pieces: mpsc::Receiver<BlobWriterMessage>,
+) -> ImageResult<(Digest, u64)> {
     while let Some(piece) = pieces.blocking_recv() {
         match piece {
-            WriterMessage::Data(data) => out.write_all(&data).map_err(ImageError::file("writing", path))?,
-            WriterMessage::Restart => out = partial_downloads::start_download(path)?,
+            BlobWriterMessage::Data(data) => {
+                out.write_all(&data).map_err(ImageError::wrap_file_error("writing", path))?
+            }
+            BlobWriterMessage::Restart => out = partial_downloads::start_download(path)?,
         }
     }
-    out.flush().map_err(ImageError::file("writing", path))?;
+    out.flush().map_err(ImageError::wrap_file_error("writing", path))?;
     let (_, digest, size) = out.finish();
     Ok((digest, size))
 }
 
 /// Fetches the whole blob, reconnecting and resuming if necessary.
-async fn fetch(
-    client: &Client,
+async fn fetch_blob_with_retries(
+    client: &RegistryClient,
     layer: &Descriptor,
     id: &str,
-    pieces: &mpsc::Sender<WriterMessage>,
+    pieces: &mpsc::Sender<BlobWriterMessage>,
     progress: &ProgressSender,
     began_at: u64,
 ) -> RegistryResult<()> {
@@ -167,34 +173,34 @@ async fn fetch(
     while received < layer.size || layer.size == 0 {
         let before = received;
         tries += 1;
-        let Err(failure) = fetch_once(client, layer, id, pieces, progress, &mut received).await else {
+        let Err(failure) = fetch_blob_once(client, layer, id, pieces, progress, &mut received).await else {
             return Ok(());
         };
         attempt = if received > before { 1 } else { attempt + 1 };
         if !failure.is_transient() || attempt >= client.transfers.attempts_max || tries >= ATTEMPTS_TOTAL_MAX {
             return Err(failure);
         }
-        let pause = backoff(attempt);
+        let pause = retry_delay(attempt);
         tracing::info!(layer = id, %failure, attempt, "a layer download was interrupted and will be resumed");
-        try_report(progress, id, &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)?;
+        try_report_progress(progress, id, &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)?;
         tokio::time::sleep(pause).await;
     }
     Ok(())
 }
 
-async fn fetch_once(
-    client: &Client,
+async fn fetch_blob_once(
+    client: &RegistryClient,
     layer: &Descriptor,
     id: &str,
-    pieces: &mpsc::Sender<WriterMessage>,
+    pieces: &mpsc::Sender<BlobWriterMessage>,
     progress: &ProgressSender,
     received: &mut u64,
 ) -> RegistryResult<()> {
     let closed = |_| RegistryError::from(ImageError::Limit("the layer could not be written".into()));
-    let mut response = client.blob(&layer.digest, *received).await?;
+    let mut response = client.request_blob(&layer.digest, *received).await?;
     if *received > 0 && response.status() != StatusCode::PARTIAL_CONTENT {
         *received = 0;
-        pieces.send(WriterMessage::Restart).await.map_err(closed)?;
+        pieces.send(BlobWriterMessage::Restart).await.map_err(closed)?;
     }
     // The blob's total size according to the registry, if it states one.
     let offered = response.content_length().map(|length| length + *received);
@@ -213,10 +219,10 @@ async fn fetch_once(
             let why = format!("layer {}: more than the {} bytes it should have", layer.digest, layer.size);
             return Err(ImageError::Limit(why).into());
         }
-        pieces.send(WriterMessage::Data(data)).await.map_err(closed)?;
+        pieces.send(BlobWriterMessage::Data(data)).await.map_err(closed)?;
         if *received >= reported + step {
             reported = *received;
-            try_report(progress, id, "Downloading", *received, layer.size)?;
+            try_report_progress(progress, id, "Downloading", *received, layer.size)?;
         }
     }
     if *received < layer.size && offered == Some(*received) {

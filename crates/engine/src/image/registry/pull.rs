@@ -3,18 +3,18 @@
 use super::super::config::ImageConfig;
 use super::super::error::ImageError;
 use super::super::index;
-use super::super::manifest::{self, Descriptor, Manifest, ManifestDocument, Platform};
-use super::super::peer::{ImageDescription, LayerSource};
-use super::super::store::{Pin, Store};
-use super::download::download;
-use super::{blocking, collect_leftovers, report, try_report};
+use super::super::manifest::{self, Descriptor, Manifest, ManifestOrList, Platform};
+use super::super::peer_transfer::{ImageMetadata, LayerSource};
+use super::super::store::{ContentStore, GcPin};
+use super::download::download_blob;
+use super::{remove_transfer_leftovers, report_progress, run_on_blocking_pool, try_report_progress};
 use crate::progress::ProgressSender;
 use futures_util::future::BoxFuture;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result, Timestamp};
 use skep_registry::{
-    Access, Client, Digest, Endpoint, FetchedManifest, Registries, RegistryAuth, RegistryError, RegistryResult,
-    chain_ids, tag_or_digest,
+    Digest, FetchedManifest, RegistryAuth, RegistryClient, RegistryEndpoint, RegistryError, RegistryResult,
+    RegistrySettings, RepositoryAccess, chain_ids, tag_or_digest,
 };
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use tokio::task::JoinSet;
 const EXTRACT_REPORTS: u64 = 50;
 
 /// The parameters of one image pull.
-pub(crate) struct Pull<'a> {
-    pub(crate) store: &'a Arc<Store>,
-    pub(crate) reference: &'a Reference,
+pub(crate) struct ImagePull<'a> {
+    pub(crate) store: &'a Arc<ContentStore>,
+    pub(crate) reference: &'a ImageReference,
     pub(crate) platform: Option<Platform>,
     /// Whether to tag the pulled image with the requested reference, moving that tag from any local image that has it.
     pub(crate) is_named: bool,
@@ -36,56 +36,60 @@ pub(crate) struct Pull<'a> {
 }
 
 /// Pulls an image, trying mirrors first, and returns its ID.
-pub(crate) fn pull<'a>(
-    pull: Pull<'a>,
-    registries: &'a Registries,
+pub(crate) fn pull_image<'a>(
+    pull: ImagePull<'a>,
+    registries: &'a RegistrySettings,
     auth: Option<&'a RegistryAuth>,
 ) -> BoxFuture<'a, Result<Digest>> {
     Box::pin(async move {
         let store = pull.store;
         let reference = pull.reference;
-        for mirror in registries.mirrors_of(reference) {
+        for mirror in registries.mirror_endpoints(reference) {
             // Credentials are for the registry, not for its mirrors.
-            match pull.from(&mirror, None).await {
+            match pull.pull_from_endpoint(&mirror, None).await {
                 Ok(id) => return Ok(id),
-                Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_error()),
+                Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_generic_error()),
                 Err(failure) => {
                     tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed")
                 }
             }
         }
-        let outcome = pull.from(&registries.origin(reference).await, auth).await;
+        let outcome = pull.pull_from_endpoint(&registries.endpoint_for_image(reference).await, auth).await;
         if outcome.is_err() {
-            collect_leftovers(store).await;
+            remove_transfer_leftovers(store).await;
         }
         outcome.map_err(|failure| failure.into_pull_error(reference))
     })
 }
 
-impl Pull<'_> {
-    async fn from(&self, endpoint: &Endpoint, auth: Option<&RegistryAuth>) -> RegistryResult<Digest> {
-        let client = Arc::new(Client::open(endpoint, self.reference, auth, Access::Pull).await?);
+impl ImagePull<'_> {
+    async fn pull_from_endpoint(
+        &self,
+        endpoint: &RegistryEndpoint,
+        auth: Option<&RegistryAuth>,
+    ) -> RegistryResult<Digest> {
+        let client = Arc::new(RegistryClient::open(endpoint, self.reference, auth, RepositoryAccess::Pull).await?);
         let word = tag_or_digest(self.reference);
-        let found = client.manifest(&word).await?;
+        let found = client.fetch_manifest(&word).await?;
         let status = format!("Pulling from {}", self.reference.repository);
-        report(self.progress, Some(&word), &status, 0, 0).await?;
+        report_progress(self.progress, Some(&word), &status, 0, 0).await?;
         let top = found.digest.clone();
         let mut bodies = vec![found.body.clone()];
-        let manifest = self.image_manifest(&client, found, &mut bodies).await?;
+        let manifest = self.resolve_platform_manifest(&client, found, &mut bodies).await?;
         let id = manifest.config.digest.clone();
-        if self.store.index().complete_image(&id).is_none() {
+        if self.store.index().image_if_complete(&id).is_none() {
             self.download_image(&client, &manifest, &bodies).await?;
         } else {
             self.refresh_pull_time(&id).await;
         }
-        let is_changed = !self.is_named || self.set_references(&id, &top, bodies).await?;
-        let name = self.reference.familiar();
+        let is_changed = !self.is_named || self.set_tag_and_digest_refs(&id, &top, bodies).await?;
+        let name = self.reference.to_familiar_string();
         let status = match is_changed {
             true => format!("Status: Downloaded newer image for {name}"),
             false => format!("Status: Image is up to date for {name}"),
         };
-        report(self.progress, None, &format!("Digest: {top}"), 0, 0).await?;
-        report(self.progress, None, &status, 0, 0).await?;
+        report_progress(self.progress, None, &format!("Digest: {top}"), 0, 0).await?;
+        report_progress(self.progress, None, &status, 0, 0).await?;
         Ok(id)
     }
 
@@ -95,50 +99,50 @@ impl Pull<'_> {
         let store = Arc::clone(self.store);
         let id = id.clone();
         let now = self.now;
-        let note = move |index: &mut index::Index| {
-            index.record_added(&id, now);
+        let note = move |index: &mut index::ImageIndex| {
+            index.set_image_added_time(&id, now);
             Ok::<(), ImageError>(())
         };
-        if let Err(failure) = blocking(move || store.change(note)).await {
+        if let Err(failure) = run_on_blocking_pool(move || store.update_index(note)).await {
             tracing::warn!(%failure, "cannot record the time of a pull");
         }
     }
 
     /// Returns the image manifest for the platform being pulled. If `found` is a manifest list, the matching manifest
     /// is fetched, and its raw bytes are appended to `bodies`.
-    async fn image_manifest(
+    async fn resolve_platform_manifest(
         &self,
-        client: &Client,
+        client: &RegistryClient,
         found: FetchedManifest,
         bodies: &mut Vec<Vec<u8>>,
     ) -> RegistryResult<Manifest> {
-        let list = match manifest::parse(&found.body)? {
-            ManifestDocument::Image(manifest) => return require_image_manifest(manifest),
-            ManifestDocument::List(list) => list,
+        let list = match manifest::parse_manifest_or_list(&found.body)? {
+            ManifestOrList::Image(manifest) => return require_image_manifest(manifest),
+            ManifestOrList::List(list) => list,
         };
         let platform = match &self.platform {
             Some(platform) => platform.clone(),
             None => Platform::parse("")?,
         };
-        let chosen = list.choose(&platform).ok_or_else(|| {
+        let chosen = list.best_match_for_platform(&platform).ok_or_else(|| {
             let variant = if platform.variant.is_empty() { "" } else { "/" };
             RegistryError::Other(Error::not_found(format!(
                 "no matching manifest for {}/{}{variant}{} in the manifest list entries",
                 platform.os, platform.architecture, platform.variant
             )))
         })?;
-        let found = client.manifest(&chosen.digest.to_string()).await?;
+        let found = client.fetch_manifest(&chosen.digest.to_string()).await?;
         bodies.push(found.body.clone());
-        match manifest::parse(&found.body)? {
-            ManifestDocument::Image(manifest) => require_image_manifest(manifest),
-            ManifestDocument::List(_) => Err(ImageError::Archive("manifest list inside a manifest list".into()).into()),
+        match manifest::parse_manifest_or_list(&found.body)? {
+            ManifestOrList::Image(manifest) => require_image_manifest(manifest),
+            ManifestOrList::List(_) => Err(ImageError::Archive("manifest list inside a manifest list".into()).into()),
         }
     }
 
     /// Downloads the config and layers and adds the image to the store.
     async fn download_image(
         &self,
-        client: &Arc<Client>,
+        client: &Arc<RegistryClient>,
         manifest: &Manifest,
         bodies: &[Vec<u8>],
     ) -> RegistryResult<()> {
@@ -154,10 +158,11 @@ impl Pull<'_> {
             ))
             .into());
         }
-        let _brought: Vec<Pin> = chain_ids(diff_ids).iter().map(|chain_id| self.store.pin(chain_id)).collect();
+        let _brought: Vec<GcPin> =
+            chain_ids(diff_ids).iter().map(|chain_id| self.store.pin_against_gc(chain_id)).collect();
         if let Some(nearer) = self.nearer {
             nearer
-                .fetch_layers(&ImageDescription {
+                .fetch_layers(&ImageMetadata {
                     config: blob.clone(),
                     manifests: bodies.to_vec(),
                     diff_ids: diff_ids.clone(),
@@ -167,7 +172,7 @@ impl Pull<'_> {
         let _pins = self.download_layers(client, &manifest.layers, diff_ids).await?;
         let store = Arc::clone(self.store);
         let now = self.now;
-        blocking(move || store.add_image(&blob, None, Vec::new(), now)).await?;
+        run_on_blocking_pool(move || store.add_image(&blob, None, Vec::new(), now)).await?;
         Ok(())
     }
 
@@ -180,7 +185,7 @@ impl Pull<'_> {
         Err(RegistryError::Other(Error::not_found(format!(
             "image with reference {} was found but does not match the specified platform: \
              wanted {}/{}, actual: {}/{}",
-            self.reference.familiar(),
+            self.reference.to_familiar_string(),
             platform.os,
             platform.architecture,
             config.os,
@@ -191,26 +196,26 @@ impl Pull<'_> {
     /// Downloads several layers at a time and unpacks them in order.
     pub(super) async fn download_layers(
         &self,
-        client: &Arc<Client>,
+        client: &Arc<RegistryClient>,
         layers: &[Descriptor],
         diff_ids: &[Digest],
-    ) -> RegistryResult<Vec<Pin>> {
+    ) -> RegistryResult<Vec<GcPin>> {
         let chain = chain_ids(diff_ids);
-        let mut pins: Vec<Pin> = chain.iter().map(|chain_id| self.store.pin(chain_id)).collect();
+        let mut pins: Vec<GcPin> = chain.iter().map(|chain_id| self.store.pin_against_gc(chain_id)).collect();
         let slots = Arc::new(Semaphore::new(client.transfers.downloads_max));
         // Dropping the set aborts the downloads, also when this pull is cancelled.
         let mut downloads = JoinSet::new();
         let mut arrivals = Vec::new();
         for (layer, chain_id) in layers.iter().zip(&chain) {
-            let id = layer.digest.short();
+            let id = layer.digest.short_hex();
             if self.store.index().layer(chain_id).is_some() {
-                report(self.progress, Some(id), "Already exists", 0, 0).await?;
+                report_progress(self.progress, Some(id), "Already exists", 0, 0).await?;
                 arrivals.push(None);
                 continue;
             }
-            report(self.progress, Some(id), "Pulling fs layer", 0, 0).await?;
+            report_progress(self.progress, Some(id), "Pulling fs layer", 0, 0).await?;
             let (sender, arrival) = oneshot::channel();
-            let work = download(Arc::clone(self.store), Arc::clone(client), layer.clone(), self.progress.clone());
+            let work = download_blob(Arc::clone(self.store), Arc::clone(client), layer.clone(), self.progress.clone());
             let slots = Arc::clone(&slots);
             downloads.spawn(async move {
                 let _slot = slots.acquire_owned().await;
@@ -223,15 +228,15 @@ impl Pull<'_> {
             let Some(arrival) = arrival else { continue };
             let pin = arrival.await.map_err(|_| RegistryError::Cancelled)??;
             let below = number.checked_sub(1).map(|below| &chain[below]);
-            self.unpack(&layers[number], below, &diff_ids[number]).await?;
+            self.unpack_layer(&layers[number], below, &diff_ids[number]).await?;
             pins.push(pin);
         }
         Ok(pins)
     }
 
-    async fn unpack(&self, layer: &Descriptor, below: Option<&Digest>, diff_id: &Digest) -> RegistryResult<()> {
-        let chain_id = Digest::chain(below, diff_id);
-        let work_lock = self.store.work_lock(&chain_id);
+    async fn unpack_layer(&self, layer: &Descriptor, below: Option<&Digest>, diff_id: &Digest) -> RegistryResult<()> {
+        let chain_id = Digest::chain_id(below, diff_id);
+        let work_lock = self.store.lock_for_digest(&chain_id);
         let turn = work_lock.lock().await;
         // Another pull may have unpacked the layer meanwhile.
         if self.store.index().layer(&chain_id).is_none() {
@@ -240,21 +245,26 @@ impl Pull<'_> {
             let layer = layer.clone();
             let below = below.cloned();
             let diff_id = diff_id.clone();
-            blocking(move || {
+            run_on_blocking_pool(move || {
                 let path = store.blob_path(&layer.digest);
-                let file = std::fs::File::open(&path).map_err(ImageError::file("opening", &path))?;
+                let file = std::fs::File::open(&path).map_err(ImageError::wrap_file_error("opening", &path))?;
                 let watched = ProgressReader::new(file, &layer, progress);
-                store.add_blob_layer(watched, &layer.digest, layer.size, below.as_ref(), &diff_id)
+                store.add_layer_from_blob(watched, &layer.digest, layer.size, below.as_ref(), &diff_id)
             })
             .await?;
         }
         drop(turn);
-        report(self.progress, Some(layer.digest.short()), "Pull complete", 0, 0).await
+        report_progress(self.progress, Some(layer.digest.short_hex()), "Pull complete", 0, 0).await
     }
 
     /// Points the tag and digest references at the image. Returns whether anything changed.
-    async fn set_references(&self, id: &Digest, top: &Digest, manifests: Vec<Vec<u8>>) -> RegistryResult<bool> {
-        let mut names = vec![Reference {
+    async fn set_tag_and_digest_refs(
+        &self,
+        id: &Digest,
+        top: &Digest,
+        manifests: Vec<Vec<u8>>,
+    ) -> RegistryResult<bool> {
+        let mut names = vec![ImageReference {
             registry: self.reference.registry.clone(),
             repository: self.reference.repository.clone(),
             tag: None,
@@ -264,13 +274,13 @@ impl Pull<'_> {
             names.push(index::normalize_reference(self.reference.clone()));
         }
         let index = self.store.index();
-        if names.iter().all(|name| index.reference(name) == Some(id)) {
+        if names.iter().all(|name| index.image_id_for_reference(name) == Some(id)) {
             return Ok(false);
         }
         let store = Arc::clone(self.store);
         let id = id.clone();
         let now = self.now;
-        blocking(move || {
+        run_on_blocking_pool(move || {
             store.store_manifests(&id, &manifests, |index| {
                 names.into_iter().for_each(|name| index.set_reference(name, &id, now))
             })
@@ -306,7 +316,7 @@ struct ProgressReader<R> {
 
 impl<R: Read> ProgressReader<R> {
     fn new(inner: R, layer: &Descriptor, progress: ProgressSender) -> Self {
-        let id = layer.digest.short().to_owned();
+        let id = layer.digest.short_hex().to_owned();
         Self { inner, id, read: 0, total: layer.size, reported: 0, progress }
     }
 }
@@ -318,7 +328,7 @@ impl<R: Read> Read for ProgressReader<R> {
         let is_end = count == 0 && self.reported < self.read;
         if is_end || self.read > self.reported + self.total / EXTRACT_REPORTS {
             self.reported = self.read;
-            try_report(&self.progress, &self.id, "Extracting", self.read, self.total)
+            try_report_progress(&self.progress, &self.id, "Extracting", self.read, self.total)
                 .map_err(|failure| io::Error::other(failure.to_string()))?;
         }
         Ok(count)

@@ -1,23 +1,24 @@
 //! Pushes images to a registry (`docker push`).
 
 use super::super::error::ImageError;
-use super::super::index::{Image, LayerRecord, normalize_reference};
+use super::super::index::{LayerRecord, StoredImage, normalize_reference};
 use super::super::manifest::{
-    DOCKER_CONFIG, DOCKER_LAYER, DOCKER_LIST, DOCKER_MANIFEST, Descriptor, ImageList, Manifest, OCI_CONFIG, OCI_INDEX,
-    OCI_LAYER_GZIP, OCI_LAYER_ZSTD, OCI_MANIFEST, Platform, descriptor,
+    DOCKER_CONFIG, DOCKER_LAYER, DOCKER_LIST, DOCKER_MANIFEST, Descriptor, Manifest, ManifestList, OCI_CONFIG,
+    OCI_INDEX, OCI_LAYER_GZIP, OCI_LAYER_ZSTD, OCI_MANIFEST, Platform, new_descriptor,
 };
-use super::super::store::{Pin, Store};
-use super::download::backoff;
+use super::super::store::{ContentStore, GcPin};
+use super::download::retry_delay;
 use super::plugin::PLUGIN_CONFIG;
-use super::{blocking, report};
+use super::{report_progress, run_on_blocking_pool};
 use crate::progress::{Progress, ProgressSender};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
-use skep_model::image::Reference;
+use skep_model::image::ImageReference;
 use skep_model::{Error, Result, Timestamp};
 use skep_registry::{
-    Access, Client, Digest, IdleDeadline, Registries, RegistryAuth, RegistryError, RegistryResult, UploadStart,
+    Digest, IdleDeadline, RegistryAuth, RegistryClient, RegistryError, RegistryResult, RegistrySettings,
+    RepositoryAccess, UploadStartResponse,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,19 +28,19 @@ const CHUNK_BYTES: usize = 128 * 1024;
 const REPORTS_PER_LAYER: u64 = 50;
 
 /// The state of one image push.
-struct Push<'a> {
-    store: &'a Arc<Store>,
-    client: Client,
-    reference: &'a Reference,
+struct ImagePush<'a> {
+    store: &'a Arc<ContentStore>,
+    client: RegistryClient,
+    reference: &'a ImageReference,
     progress: &'a ProgressSender,
 }
 
 /// Pushes a tag. If `images` is not empty, they are pushed as a manifest list with one image per platform; otherwise
 /// the tag's image is pushed.
-pub(crate) fn push<'a>(
-    store: &'a Arc<Store>,
-    registries: &'a Registries,
-    (reference, images): (&'a Reference, &'a [String]),
+pub(crate) fn push_tag<'a>(
+    store: &'a Arc<ContentStore>,
+    registries: &'a RegistrySettings,
+    (reference, images): (&'a ImageReference, &'a [String]),
     auth: Option<&'a RegistryAuth>,
     progress: &'a ProgressSender,
     now: Timestamp,
@@ -50,24 +51,31 @@ pub(crate) fn push<'a>(
         }
         let reference = &normalize_reference(reference.clone());
         let index = store.index();
-        let image = index.reference(reference).and_then(|id| index.image(id)).cloned().ok_or_else(|| {
-            Error::not_found(format!("An image does not exist locally with the tag: {}", reference.familiar_name()))
-        })?;
+        let image =
+            index.image_id_for_reference(reference).and_then(|id| index.image(id)).cloned().ok_or_else(|| {
+                Error::not_found(format!("An image does not exist locally with the tag: {}", reference.familiar_name()))
+            })?;
         let images = images.iter().map(|id| index.find(id).cloned()).collect::<Result<Vec<_>>>()?;
         let repository = format!("{}/{}", reference.registry, reference.repository);
-        report(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
-        let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Push).await?;
-        let push = Push { store, client, reference, progress };
+        report_progress(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
+        let client = RegistryClient::open(
+            &registries.endpoint_for_image(reference).await,
+            reference,
+            auth,
+            RepositoryAccess::Push,
+        )
+        .await?;
+        let push = ImagePush { store, client, reference, progress };
         let tag = reference.tag.clone().unwrap_or_default();
         let pushed = match images.as_slice() {
-            [] => push.image(&image, &Config::of(store, &image)?, Some(&tag)).await,
+            [] => push.push_image(&image, &ConfigBlob::for_image(store, &image)?, Some(&tag)).await,
             several => push.push_manifest_list(several, &tag).await,
         };
-        let Pushed { digest, size, .. } = pushed.map_err(RegistryError::into_error)?;
-        let name = Reference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
+        let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_generic_error)?;
+        let name = ImageReference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
         let changed = Arc::clone(store);
-        blocking(move || {
-            changed.change(|index| {
+        run_on_blocking_pool(move || {
+            changed.update_index(|index| {
                 // If the image was removed meanwhile, there is no need to record its digest.
                 if index.image(&image.id).is_some() {
                     index.set_reference(name, &image.id, now);
@@ -76,150 +84,157 @@ pub(crate) fn push<'a>(
             })
         })
         .await?;
-        report(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
+        report_progress(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
         let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
-        progress.send(pushed).await.map_err(|_| RegistryError::Cancelled.into_error())
+        progress.send(pushed).await.map_err(|_| RegistryError::Cancelled.into_generic_error())
     })
 }
 
 /// Pushes a managed plugin: the layers of the image that it runs from, and its own config.
 pub(crate) async fn push_plugin(
-    store: &Arc<Store>,
-    registries: &Registries,
-    reference: &Reference,
+    store: &Arc<ContentStore>,
+    registries: &RegistrySettings,
+    reference: &ImageReference,
     (image, config): (&str, Vec<u8>),
     auth: Option<&RegistryAuth>,
     progress: &ProgressSender,
 ) -> Result<()> {
     let image = Arc::clone(store.index().find(image)?);
     let repository = format!("{}/{}", reference.registry, reference.repository);
-    report(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
-    let client = Client::open(&registries.origin(reference).await, reference, auth, Access::Push).await?;
-    let push = Push { store, client, reference, progress };
-    let config = Config { blob: config, media_type: Some(PLUGIN_CONFIG) };
+    report_progress(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
+    let client =
+        RegistryClient::open(&registries.endpoint_for_image(reference).await, reference, auth, RepositoryAccess::Push)
+            .await?;
+    let push = ImagePush { store, client, reference, progress };
+    let config = ConfigBlob { blob: config, media_type: Some(PLUGIN_CONFIG) };
     let tag = reference.tag.clone().unwrap_or_default();
-    let pushed = push.image(&image, &config, Some(&tag)).await;
-    let Pushed { digest, size, .. } = pushed.map_err(RegistryError::into_error)?;
-    report(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
+    let pushed = push.push_image(&image, &config, Some(&tag)).await;
+    let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_generic_error)?;
+    report_progress(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
     Ok(())
 }
 
 /// The config blob of an image or a plugin.
-struct Config {
+struct ConfigBlob {
     blob: Vec<u8>,
     /// The config's media type; `None` for an image config.
     media_type: Option<&'static str>,
 }
 
-impl Config {
-    fn of(store: &Store, image: &Image) -> Result<Self> {
+impl ConfigBlob {
+    fn for_image(store: &ContentStore, image: &StoredImage) -> Result<Self> {
         Ok(Self { blob: store.read_json_blob(&image.id)?, media_type: None })
     }
 }
 
 /// The media type, digest and size of a pushed manifest.
-struct Pushed {
+struct PushedManifest {
     media_type: &'static str,
     digest: Digest,
     size: u64,
 }
 
-impl Push<'_> {
+impl ImagePush<'_> {
     /// Pushes one image per platform and then their manifest list.
-    async fn push_manifest_list(&self, images: &[Arc<Image>], tag: &str) -> RegistryResult<Pushed> {
-        let mut list = ImageList { schema_version: 2, media_type: DOCKER_LIST.into(), manifests: Vec::new() };
+    async fn push_manifest_list(&self, images: &[Arc<StoredImage>], tag: &str) -> RegistryResult<PushedManifest> {
+        let mut list = ManifestList { schema_version: 2, media_type: DOCKER_LIST.into(), manifests: Vec::new() };
         let mut media_type = DOCKER_LIST;
         for image in images {
-            let pushed = self.image(image, &Config::of(self.store, image)?, None).await?;
+            let pushed = self.push_image(image, &ConfigBlob::for_image(self.store, image)?, None).await?;
             if pushed.media_type == OCI_MANIFEST {
                 media_type = OCI_INDEX;
             }
             let found = Descriptor {
-                platform: Some(Platform::of(&image.config)),
-                ..descriptor(pushed.media_type, &pushed.digest, pushed.size)
+                platform: Some(Platform::from_image_config(&image.config)),
+                ..new_descriptor(pushed.media_type, &pushed.digest, pushed.size)
             };
             list.manifests.push(found);
         }
         media_type.clone_into(&mut list.media_type);
-        self.manifest(media_type, &list, Some(tag)).await
+        self.push_manifest(media_type, &list, Some(tag)).await
     }
 
     /// Uploads a manifest under `tag`, or under its digest if there is no tag.
-    async fn manifest(
+    async fn push_manifest(
         &self,
         media_type: &'static str,
         manifest: &impl Serialize,
         tag: Option<&str>,
-    ) -> RegistryResult<Pushed> {
+    ) -> RegistryResult<PushedManifest> {
         let body = serde_json::to_vec(manifest).map_err(|e| ImageError::Archive(e.to_string()))?;
-        let digest = Digest::of(&body);
+        let digest = Digest::compute(&body);
         self.client.put_manifest(tag.unwrap_or(&digest.to_string()), media_type, &body).await?;
-        Ok(Pushed { media_type, digest, size: body.len() as u64 })
+        Ok(PushedManifest { media_type, digest, size: body.len() as u64 })
     }
 
     /// Pushes an image's layers, then its config, then its manifest.
-    async fn image(&self, image: &Image, config: &Config, tag: Option<&str>) -> RegistryResult<Pushed> {
+    async fn push_image(
+        &self,
+        image: &StoredImage,
+        config: &ConfigBlob,
+        tag: Option<&str>,
+    ) -> RegistryResult<PushedManifest> {
         let mut layers = Vec::new();
-        let mut pins = vec![self.store.pin(&image.id)];
+        let mut pins = vec![self.store.pin_against_gc(&image.id)];
         for chain_id in image.chain.iter() {
-            pins.push(self.store.pin(chain_id));
+            pins.push(self.store.pin_against_gc(chain_id));
             let layer = self.store.index().layer(chain_id).cloned();
             layers.push(layer.ok_or_else(|| RegistryError::Other(Error::not_found("the image was removed")))?);
         }
         // Docker shows the topmost layer first.
         for layer in layers.iter().rev() {
-            report(self.progress, Some(layer.diff_id.short()), "Preparing", 0, 0).await?;
+            report_progress(self.progress, Some(layer.diff_id.short_hex()), "Preparing", 0, 0).await?;
         }
         // Collect the futures first: a closure over references is not `Send` for every lifetime.
-        let work: Vec<_> = layers.iter().map(|layer| self.layer(layer)).collect();
-        let sent: Vec<(Sent, Pin)> =
+        let work: Vec<_> = layers.iter().map(|layer| self.push_layer(layer)).collect();
+        let sent: Vec<(PushedLayer, GcPin)> =
             stream::iter(work).buffered(self.client.transfers.uploads_max).try_collect().await?;
-        let id = Digest::of(&config.blob);
+        let id = Digest::compute(&config.blob);
         let size = config.blob.len() as u64;
         if !self.client.has_blob(&id).await? {
-            let config = Blob { digest: &id, size, content: BlobContent::Here(&config.blob), mount_source: None };
-            self.send(id.short(), &config).await?;
+            let config = BlobToPush { digest: &id, size, content: BlobContent::Here(&config.blob), mount_source: None };
+            self.upload_blob_with_retries(id.short_hex(), &config).await?;
         }
-        let (media_type, mut manifest) = manifest(&id, size, sent.iter().map(|(sent, _)| sent));
+        let (media_type, mut manifest) = build_image_manifest(&id, size, sent.iter().map(|(sent, _)| sent));
         if let Some(kind) = config.media_type {
             kind.clone_into(&mut manifest.config.media_type);
         }
-        self.manifest(media_type, &manifest, tag).await
+        self.push_manifest(media_type, &manifest, tag).await
     }
 
-    async fn layer(&self, layer: &Arc<LayerRecord>) -> RegistryResult<(Sent, Pin)> {
-        let id = layer.diff_id.short();
+    async fn push_layer(&self, layer: &Arc<LayerRecord>) -> RegistryResult<(PushedLayer, GcPin)> {
+        let id = layer.diff_id.short_hex();
         // Two pushes must not compress the same layer twice.
-        let work_lock = self.store.work_lock(&layer.chain_id);
+        let work_lock = self.store.lock_for_digest(&layer.chain_id);
         let turn = work_lock.lock().await;
         let store = Arc::clone(self.store);
         let chain_id = layer.chain_id.clone();
         let missing = || ImageError::Archive("the image was removed while it was pushed".into());
-        let (blob, pin) = blocking(move || {
+        let (blob, pin) = run_on_blocking_pool(move || {
             let layer = store.index().layer(&chain_id).cloned().ok_or_else(missing)?;
             store.ensure_compressed_blob(&layer)
         })
         .await?;
         drop(turn);
-        let sent = Sent { digest: blob.digest, size: blob.size, zstd: blob.zstd };
+        let sent = PushedLayer { digest: blob.digest, size: blob.size, zstd: blob.zstd };
         if self.client.has_blob(&sent.digest).await? {
-            report(self.progress, Some(id), "Layer already exists", 0, 0).await?;
+            report_progress(self.progress, Some(id), "Layer already exists", 0, 0).await?;
             return Ok((sent, pin));
         }
-        let mount_source = self.mount_source(&layer.chain_id);
+        let mount_source = self.cross_repo_mount_source(&layer.chain_id);
         let content = BlobContent::File(self.store.blob_path(&sent.digest));
-        let blob = Blob { digest: &sent.digest, size: sent.size, content, mount_source: mount_source.as_deref() };
-        let status = match (self.send(id, &blob).await?, &mount_source) {
+        let blob = BlobToPush { digest: &sent.digest, size: sent.size, content, mount_source: mount_source.as_deref() };
+        let status = match (self.upload_blob_with_retries(id, &blob).await?, &mount_source) {
             (UploadOutcome::Mounted, Some(other)) => format!("Mounted from {other}"),
             _ => "Pushed".to_owned(),
         };
-        report(self.progress, Some(id), &status, 0, 0).await?;
+        report_progress(self.progress, Some(id), &status, 0, 0).await?;
         Ok((sent, pin))
     }
 
     /// Returns another repository of this registry that has the layer, according to earlier pulls and pushes. The
     /// registry can then mount the blob from there, which saves the upload.
-    fn mount_source(&self, chain_id: &Digest) -> Option<String> {
+    fn cross_repo_mount_source(&self, chain_id: &Digest) -> Option<String> {
         let index = self.store.index();
         let images = index.images().filter(|image| image.chain.contains(chain_id));
         let mut names = images.flat_map(|image| image.names.iter()).filter(|name| name.digest.is_some());
@@ -229,10 +244,10 @@ impl Push<'_> {
     }
 
     /// Uploads a blob, retrying transient failures.
-    async fn send(&self, id: &str, blob: &Blob<'_>) -> RegistryResult<UploadOutcome> {
+    async fn upload_blob_with_retries(&self, id: &str, blob: &BlobToPush<'_>) -> RegistryResult<UploadOutcome> {
         let mut attempt = 0;
         loop {
-            let failure = match self.upload(id, blob).await {
+            let failure = match self.upload_blob_once(id, blob).await {
                 Ok(sending) => return Ok(sending),
                 Err(failure) => failure,
             };
@@ -240,21 +255,23 @@ impl Push<'_> {
             if !failure.is_transient() || attempt >= self.client.transfers.attempts_max {
                 return Err(failure);
             }
-            let pause = backoff(attempt);
-            report(self.progress, Some(id), &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0).await?;
+            let pause = retry_delay(attempt);
+            report_progress(self.progress, Some(id), &format!("Retrying in {} seconds", pause.as_secs().max(1)), 0, 0)
+                .await?;
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn upload(&self, id: &str, blob: &Blob<'_>) -> RegistryResult<UploadOutcome> {
-        let UploadStart::At(location) = self.client.start_upload(blob.digest, blob.mount_source).await? else {
+    async fn upload_blob_once(&self, id: &str, blob: &BlobToPush<'_>) -> RegistryResult<UploadOutcome> {
+        let UploadStartResponse::At(location) = self.client.start_upload(blob.digest, blob.mount_source).await? else {
             return Ok(UploadOutcome::Mounted);
         };
         let flow = IdleDeadline::new();
         let body = match &blob.content {
             BlobContent::Here(bytes) => bytes.to_vec().into(),
             BlobContent::File(path) => {
-                upload_body(path.clone(), id.to_owned(), blob.size, self.progress.clone(), flow.clone()).await?
+                file_to_request_body(path.clone(), id.to_owned(), blob.size, self.progress.clone(), flow.clone())
+                    .await?
             }
         };
         self.client.finish_upload(&location, (blob.digest, blob.size), body, &flow).await?;
@@ -263,7 +280,7 @@ impl Push<'_> {
 }
 
 /// A blob to push.
-struct Blob<'a> {
+struct BlobToPush<'a> {
     digest: &'a Digest,
     size: u64,
     content: BlobContent<'a>,
@@ -282,21 +299,21 @@ enum UploadOutcome {
 }
 
 /// The digest, size and compression of a pushed layer.
-struct Sent {
+struct PushedLayer {
     digest: Digest,
     size: u64,
     zstd: bool,
 }
 
 /// Streams a file as a request body and reports upload progress.
-async fn upload_body(
+async fn file_to_request_body(
     path: PathBuf,
     id: String,
     size: u64,
     progress: ProgressSender,
     flow: IdleDeadline,
 ) -> RegistryResult<reqwest::Body> {
-    let file = tokio::fs::File::open(&path).await.map_err(ImageError::file("opening", &path))?;
+    let file = tokio::fs::File::open(&path).await.map_err(ImageError::wrap_file_error("opening", &path))?;
     let step = size / REPORTS_PER_LAYER + 1;
     let state = (ReaderStream::with_capacity(file, CHUNK_BYTES), 0_u64, 0_u64);
     let chunks = stream::try_unfold(state, move |(mut file, mut sent, mut reported)| {
@@ -310,7 +327,7 @@ async fn upload_body(
             if sent >= reported + step || sent == size {
                 reported = sent;
                 let gone = |_| std::io::Error::other("the client stopped reading the progress");
-                report(&progress, Some(&id), "Pushing", sent, size).await.map_err(gone)?;
+                report_progress(&progress, Some(&id), "Pushing", sent, size).await.map_err(gone)?;
             }
             Ok::<_, std::io::Error>(Some((chunk, (file, sent, reported))))
         }
@@ -319,14 +336,14 @@ async fn upload_body(
 }
 
 /// Builds the image manifest: in OCI format if a layer uses zstd, otherwise in Docker's.
-fn manifest<'a>(
+fn build_image_manifest<'a>(
     config: &Digest,
     config_size: u64,
-    layers: impl Iterator<Item = &'a Sent> + Clone,
+    layers: impl Iterator<Item = &'a PushedLayer> + Clone,
 ) -> (&'static str, Manifest) {
     let is_oci = layers.clone().any(|layer| layer.zstd);
     let (media_type, config_type) = if is_oci { (OCI_MANIFEST, OCI_CONFIG) } else { (DOCKER_MANIFEST, DOCKER_CONFIG) };
-    let layer_type = |layer: &Sent| match (is_oci, layer.zstd) {
+    let layer_type = |layer: &PushedLayer| match (is_oci, layer.zstd) {
         (false, _) => DOCKER_LAYER,
         (true, false) => OCI_LAYER_GZIP,
         (true, true) => OCI_LAYER_ZSTD,
@@ -334,8 +351,8 @@ fn manifest<'a>(
     let manifest = Manifest {
         schema_version: 2,
         media_type: media_type.to_owned(),
-        config: descriptor(config_type, config, config_size),
-        layers: layers.map(|layer| descriptor(layer_type(layer), &layer.digest, layer.size)).collect(),
+        config: new_descriptor(config_type, config, config_size),
+        layers: layers.map(|layer| new_descriptor(layer_type(layer), &layer.digest, layer.size)).collect(),
     };
     (media_type, manifest)
 }

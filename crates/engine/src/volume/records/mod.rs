@@ -2,11 +2,11 @@
 
 mod load;
 
-use super::filesystem;
-use super::mount_dirs::MountDirs;
-use super::secrets::{self, Options, SealingKey};
-use crate::directories::{REMOVING_SUFFIX, delete_tree};
-use crate::mutex::lock;
+use super::local_driver_mount;
+use super::mount_dirs::VolumeMountPoints;
+use super::secret_options::{self, DriverOptions, OptionsEncryptionKey};
+use crate::dir_cleanup::{REMOVING_SUFFIX, remove_dir_tree};
+use crate::mutex::lock_ignoring_poison;
 use crate::{dedicated_thread, state_file};
 use serde::{Deserialize, Serialize};
 use skep_model::id::ContainerId;
@@ -23,7 +23,7 @@ pub(super) const DATA: &str = "_data";
 
 /// Who a new volume belongs to, which decides whether it is removed automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ownership<'a> {
+pub(crate) enum VolumeOwnership<'a> {
     Named,
     /// A volume that a user created without a name.
     Anonymous,
@@ -34,16 +34,16 @@ pub(crate) enum Ownership<'a> {
 
 /// The records of all volumes on this host.
 #[derive(Debug)]
-pub(crate) struct Records {
+pub(crate) struct VolumeRecordStore {
     root: PathBuf,
-    table: Mutex<BTreeMap<String, Record>>,
-    pub(super) mount_dirs: MountDirs,
-    key: SealingKey,
+    table: Mutex<BTreeMap<String, StoredVolume>>,
+    pub(super) mount_dirs: VolumeMountPoints,
+    key: OptionsEncryptionKey,
 }
 
 /// A volume's record as stored on disk.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Record {
+struct StoredVolume {
     /// The volume's metadata, with passwords masked.
     #[serde(flatten)]
     info: VolumeInfo,
@@ -56,40 +56,45 @@ struct Record {
 /// The label by which Docker's tools recognise anonymous volumes.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
-impl Records {
+impl VolumeRecordStore {
     /// Loads the volume records. Volumes that need mounting are mounted below `mount_dirs`.
     pub(crate) fn open(root: &Path, mount_dirs: PathBuf) -> Result<Self> {
-        crate::root_dirs::make(root)?;
-        let table = load::load(root);
-        let key = SealingKey::at(root.with_extension("key"));
-        Ok(Self { root: root.to_owned(), table: Mutex::new(table), mount_dirs: MountDirs::new(mount_dirs), key })
+        crate::data_dir_permissions::create_private_dir(root)?;
+        let table = load::load_volume_records(root);
+        let key = OptionsEncryptionKey::from_path(root.with_extension("key"));
+        Ok(Self {
+            root: root.to_owned(),
+            table: Mutex::new(table),
+            mount_dirs: VolumeMountPoints::new(mount_dirs),
+            key,
+        })
     }
 
     /// Returns the named volume, creating its record if needed, and whether it was created.
-    pub(crate) fn ensure(
+    pub(crate) fn find_or_create(
         &self,
         volume: VolumeInfo,
-        options: &Options,
-        use_for: Ownership<'_>,
+        options: &DriverOptions,
+        use_for: VolumeOwnership<'_>,
     ) -> Result<(VolumeInfo, bool)> {
-        let shown = secrets::mask_secrets(options);
-        let sealed_options = if shown == *options { String::new() } else { self.key.seal(&volume.name, options)? };
-        let mut table = lock(&self.table);
+        let shown = secret_options::mask_secrets(options);
+        let sealed_options = if shown == *options { String::new() } else { self.key.encrypt(&volume.name, options)? };
+        let mut table = lock_ignoring_poison(&self.table);
         if let Some(volume) = table.get(&volume.name) {
             return Ok((volume.info.clone(), false));
         }
         let info = VolumeInfo {
             options: shown,
             labels: match use_for {
-                Ownership::Named => volume.labels,
-                Ownership::Container(_) | Ownership::Anonymous => {
+                VolumeOwnership::Named => volume.labels,
+                VolumeOwnership::Container(_) | VolumeOwnership::Anonymous => {
                     [(ANONYMOUS_LABEL.to_owned(), String::new())].into_iter().chain(volume.labels).collect()
                 }
             },
-            anonymous: use_for != Ownership::Named,
+            anonymous: use_for != VolumeOwnership::Named,
             made_for: match use_for {
-                Ownership::Container(id) => id.clone(),
-                Ownership::Named | Ownership::Anonymous => ContainerId::default(),
+                VolumeOwnership::Container(id) => id.clone(),
+                VolumeOwnership::Named | VolumeOwnership::Anonymous => ContainerId::default(),
             },
             ..volume
         };
@@ -101,16 +106,19 @@ impl Records {
         }
         std::fs::create_dir_all(&data)?;
         std::fs::set_permissions(&data, std::fs::Permissions::from_mode(0o755))?;
-        let record = Record { info: info.clone(), sealed_options };
+        let record = StoredVolume { info: info.clone(), sealed_options };
         // A named volume must be durable before it is acknowledged; a container's create syncs its own record.
-        self.write(&record, if use_for == Ownership::Named { Durability::Durable } else { Durability::Whole })?;
+        self.write_record(
+            &record,
+            if use_for == VolumeOwnership::Named { Durability::Durable } else { Durability::Whole },
+        )?;
         table.insert(info.name.clone(), record);
         Ok((info, true))
     }
 
-    fn write(&self, record: &Record, durability: Durability) -> Result<()> {
+    fn write_record(&self, record: &StoredVolume, durability: Durability) -> Result<()> {
         let bytes = serde_json::to_vec(record).map_err(|e| Error::internal(e.to_string()))?;
-        state_file::write(&self.record_dir(&record.info.name).join(RECORD), &bytes, durability)
+        state_file::write_state_file(&self.record_dir(&record.info.name).join(RECORD), &bytes, durability)
     }
 
     /// Returns the directory that holds a volume's record.
@@ -124,7 +132,7 @@ impl Records {
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<VolumeInfo> {
-        lock(&self.table).get(name).map(|record| record.info.clone())
+        lock_ignoring_poison(&self.table).get(name).map(|record| record.info.clone())
     }
 
     /// Returns a volume by name.
@@ -136,45 +144,45 @@ impl Records {
     }
 
     pub(crate) fn list(&self) -> Vec<VolumeInfo> {
-        lock(&self.table).values().map(|record| record.info.clone()).collect()
+        lock_ignoring_poison(&self.table).values().map(|record| record.info.clone()).collect()
     }
 
     /// Returns a volume's options including passwords. Never show these to clients.
-    pub(crate) fn secret_options(&self, name: &str) -> Result<Options> {
-        let record = lock(&self.table).get(name).cloned();
+    pub(crate) fn unmasked_options(&self, name: &str) -> Result<DriverOptions> {
+        let record = lock_ignoring_poison(&self.table).get(name).cloned();
         let record = record.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?;
         if record.sealed_options.is_empty() {
             return Ok(record.info.options);
         }
-        self.key.unseal(name, &record.sealed_options)
+        self.key.decrypt(name, &record.sealed_options)
     }
 
     /// Detaches an anonymous volume from its container, so that it outlives the container.
-    pub(crate) fn keep(&self, name: &str) -> Result<()> {
-        let mut table = lock(&self.table);
+    pub(crate) fn keep_after_container_removal(&self, name: &str) -> Result<()> {
+        let mut table = lock_ignoring_poison(&self.table);
         let Some(volume) = table.get_mut(name).filter(|volume| !volume.info.made_for.is_empty()) else { return Ok(()) };
         let mut kept = volume.clone();
         kept.info.made_for = ContainerId::default();
-        self.write(&kept, Durability::Whole)?;
+        self.write_record(&kept, Durability::Whole)?;
         *volume = kept;
         Ok(())
     }
 
     /// Applies `edit` to a volume's metadata and syncs it to disk. The volume's creation time must equal `created`, so
     /// that a recreated volume of the same name is not changed by mistake.
-    pub(crate) fn edit(
+    pub(crate) fn update_record(
         &self,
         name: &str,
         created: Timestamp,
         edit: impl FnOnce(&mut VolumeInfo),
     ) -> Result<VolumeInfo> {
-        let mut table = lock(&self.table);
+        let mut table = lock_ignoring_poison(&self.table);
         let record = table.get_mut(name).filter(|record| record.info.created == created);
         let record = record.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?;
         let mut edited = record.clone();
         edit(&mut edited.info);
         if edited.info != record.info {
-            self.write(&edited, Durability::Durable)?;
+            self.write_record(&edited, Durability::Durable)?;
             *record = edited;
         }
         Ok(record.info.clone())
@@ -193,18 +201,19 @@ impl Records {
 
     /// Whether the volume must be mounted, because its content is not in a host directory.
     pub(crate) fn needs_mount(volume: &VolumeInfo) -> bool {
-        volume.driver != "local" || !(volume.options.is_empty() || filesystem::is_directory(&volume.options))
+        volume.driver != "local"
+            || !(volume.options.is_empty() || local_driver_mount::is_host_directory_bind(&volume.options))
     }
 
     /// Whether the engine mounts the volume itself rather than through a plugin.
-    pub(crate) fn is_mounted_by_us(&self, volume: &VolumeInfo) -> bool {
-        Path::new(&volume.mountpoint) == self.mount_dirs.of(&volume.name)
+    pub(crate) fn is_mounted_by_engine(&self, volume: &VolumeInfo) -> bool {
+        Path::new(&volume.mountpoint) == self.mount_dirs.mount_point(&volume.name)
     }
 
     /// Returns the host path that containers bind-mount: the volume's directory, its `device`, or its mount point.
-    pub(crate) fn mount_source(&self, volume: &VolumeInfo) -> String {
+    pub(crate) fn bind_mount_source(&self, volume: &VolumeInfo) -> String {
         if Self::needs_mount(volume) {
-            return self.mount_dirs.of(&volume.name).to_string_lossy().into_owned();
+            return self.mount_dirs.mount_point(&volume.name).to_string_lossy().into_owned();
         }
         match volume.options.get("device") {
             Some(device) => device.clone(),
@@ -214,15 +223,15 @@ impl Records {
 
     /// Removes a volume's record and data. The caller must ensure that it is unused.
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
-        let dying = self.forget(name)?;
+        let dying = self.unregister_for_removal(name)?;
         // Delete on a dedicated thread: there may be millions of files, and lookups must not wait.
-        dedicated_thread::run("volume", move || delete_tree(&dying)).await
+        dedicated_thread::spawn_and_wait("volume", move || remove_dir_tree(&dying)).await
     }
 
     /// Unregisters a volume and renames its directory to mark it as being removed. Returns the new path for the caller
     /// to delete. If that deletion does not finish, the next startup completes it.
-    fn forget(&self, name: &str) -> Result<PathBuf> {
-        let mut table = lock(&self.table);
+    fn unregister_for_removal(&self, name: &str) -> Result<PathBuf> {
+        let mut table = lock_ignoring_poison(&self.table);
         if !table.contains_key(name) {
             return Err(Error::not_found(format!("get {name}: no such volume")));
         }
@@ -243,18 +252,18 @@ impl Records {
 mod tests {
     use super::*;
 
-    fn make(volumes: &Records, name: &str, options: &[(&str, &str)]) -> bool {
+    fn make(volumes: &VolumeRecordStore, name: &str, options: &[(&str, &str)]) -> bool {
         let options = options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
         let mountpoint = volumes.data_dir(name).to_string_lossy().into_owned();
         let volume = VolumeInfo { name: name.into(), driver: "local".into(), mountpoint, ..VolumeInfo::default() };
-        volumes.ensure(volume, &options, Ownership::Named).unwrap().1
+        volumes.find_or_create(volume, &options, VolumeOwnership::Named).unwrap().1
     }
 
     #[tokio::test]
     async fn volumes_survive_reopening_and_deletion_removes_them() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("volumes");
-        let open = || Records::open(&root, dir.path().join("mount_dirs")).unwrap();
+        let open = || VolumeRecordStore::open(&root, dir.path().join("mount_dirs")).unwrap();
         let volumes = open();
         assert!(make(&volumes, "data", &[]) && !make(&volumes, "data", &[]));
         let again = open();
@@ -274,8 +283,9 @@ mod tests {
         std::fs::write(root.join("late/volume.json.tmp"), "{").unwrap();
         std::fs::write(root.join("lost/_data/file"), "kept").unwrap();
         std::fs::write(root.join(".gone.removing/_data/file"), "deleted").unwrap();
-        let names = |volumes: &Records| volumes.list().into_iter().map(|volume| volume.name).collect::<Vec<_>>();
-        assert_eq!(names(&Records::open(&root, dir.path().join("mount_dirs")).unwrap()), ["lost"]);
+        let names =
+            |volumes: &VolumeRecordStore| volumes.list().into_iter().map(|volume| volume.name).collect::<Vec<_>>();
+        assert_eq!(names(&VolumeRecordStore::open(&root, dir.path().join("mount_dirs")).unwrap()), ["lost"]);
         let left: Vec<_> = std::fs::read_dir(&root).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(left, ["lost"]);
     }
@@ -284,7 +294,7 @@ mod tests {
     async fn a_volume_may_be_called_like_one_that_is_being_removed() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("volumes");
-        let open = || Records::open(&root, dir.path().join("mount_dirs")).unwrap();
+        let open = || VolumeRecordStore::open(&root, dir.path().join("mount_dirs")).unwrap();
         for name in ["db.removing", "db.v1", "db.v2"] {
             make(&open(), name, &[]);
             std::fs::write(root.join(name).join("_data/file"), name).unwrap();
@@ -303,7 +313,7 @@ mod tests {
     fn damaged(options: &[(&str, &str)], content: bool, damage: fn(&str) -> String) -> (VolumeInfo, Option<String>) {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("volumes");
-        let open = || Records::open(&root, dir.path().join("mount_dirs")).unwrap();
+        let open = || VolumeRecordStore::open(&root, dir.path().join("mount_dirs")).unwrap();
         make(&open(), "data", options);
         if content {
             std::fs::write(root.join("data/_data/file"), "kept").unwrap();
@@ -330,18 +340,18 @@ mod tests {
         // Using an empty directory instead would silently lose the written data.
         let (volume, refusal) = damaged(&[("type", "nfs"), ("device", ":/x")], false, |_| String::new());
         assert!(refusal.unwrap().contains("the location of its content is unknown"));
-        assert!(Records::needs_mount(&volume));
+        assert!(VolumeRecordStore::needs_mount(&volume));
     }
 
     #[test]
     fn a_password_is_found_again_and_is_nowhere_in_clear() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("volumes");
-        let open = || Records::open(&root, dir.path().join("mount_dirs")).unwrap();
+        let open = || VolumeRecordStore::open(&root, dir.path().join("mount_dirs")).unwrap();
         make(&open(), "remote", &[("password", "hush-hush"), ("port", "22")]);
         let volumes = open();
         assert_eq!(volumes.get("remote").unwrap().options["password"], "********");
-        assert_eq!(volumes.secret_options("remote").unwrap()["password"], "hush-hush");
+        assert_eq!(volumes.unmasked_options("remote").unwrap()["password"], "hush-hush");
         let written = std::fs::read_to_string(root.join("remote/volume.json")).unwrap();
         assert!(!written.contains("hush-hush"), "{written}");
     }

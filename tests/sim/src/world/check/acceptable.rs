@@ -21,7 +21,7 @@ impl Check for Acceptable {
             independent: true,
             unknown: Default::default(),
         };
-        let applied = store.apply(store.index() + 1, &command).map_err(|rejection| rejection.to_string())?;
+        let applied = store.apply(store.applied_index() + 1, &command).map_err(|rejection| rejection.to_string())?;
         match applied.dropped.first() {
             None => Ok(()),
             Some(key) => Err(format!("the store refuses {key:?} of a plan made from it")),

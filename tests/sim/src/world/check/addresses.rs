@@ -27,7 +27,7 @@ impl Check for Addresses {
                     if let Some(other) = held.insert((network, *address), id) {
                         return Err(format!("{address} belongs to containers of tasks {other} and {id}"));
                     }
-                    let holder = store.addresses(network).and_then(|used| used.get(address));
+                    let holder = store.allocated_addresses(network).and_then(|used| used.get(address));
                     if let Some(AddressOwner::Service(_) | AddressOwner::Node(_) | AddressOwner::Container { .. }) =
                         holder
                     {

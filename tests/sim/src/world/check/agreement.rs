@@ -24,10 +24,13 @@ impl Check for Agreement {
 
 fn compare(world: &World) -> Verdict {
     let truth = &world.raft.truth;
-    let expect = truth.hash();
+    let expect = truth.snapshot_sha256();
     for (number, manager) in world.managers.iter().enumerate() {
-        if manager.up && manager.store.index() == truth.index() && manager.store.hash() != expect {
-            return Err(format!("manager {number} differs at index {}", truth.index()));
+        if manager.up
+            && manager.store.applied_index() == truth.applied_index()
+            && manager.store.snapshot_sha256() != expect
+        {
+            return Err(format!("manager {number} differs at index {}", truth.applied_index()));
         }
     }
     Ok(())

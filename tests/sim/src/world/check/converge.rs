@@ -2,19 +2,19 @@
 
 use crate::world::World;
 use crate::world::load::is_bad;
-use skep_cluster::assign::assignments;
+use skep_cluster::node_assignments::derive_assignments;
 use skep_cluster::store::Store;
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
 use skep_model::task::{Task, TaskState};
-use skep_model::volume::MovePhase;
+use skep_model::volume::VolumeMovePhase;
 use std::sync::Arc;
 
 /// Returns the first convergence condition that is not met.
 pub fn unmet(world: &World) -> Option<String> {
     let leader = world.raft.leader?;
     let store = &world.managers[leader].store;
-    let lagging = world.managers.iter().position(|manager| manager.store.index() != store.index());
+    let lagging = world.managers.iter().position(|manager| manager.store.applied_index() != store.applied_index());
     if let Some(manager) = lagging {
         return Some(format!("manager {manager} lags"));
     }
@@ -26,7 +26,7 @@ pub fn unmet(world: &World) -> Option<String> {
         if stored.status.state != NodeState::Ready || !world.managers[leader].sessions.contains_key(&number) {
             return Some(format!("node {number} has no session"));
         }
-        let wanted = assignments(store, &node.id);
+        let wanted = derive_assignments(store, &node.id);
         if let Some(difference) = node.kernel.difference(&wanted.network) {
             return Some(format!("node {number}: {difference}"));
         }
@@ -45,11 +45,13 @@ pub fn unmet(world: &World) -> Option<String> {
 
 /// Every database runs, also if its node is drained and no other can take it.
 fn databases_unmet(store: &Store) -> Option<String> {
-    if let Some(task) = store.tasks().find(|task| task.is_wanted() && task.status.state != TaskState::Running) {
+    if let Some(task) = store.tasks().find(|task| task.is_active() && task.status.state != TaskState::Running) {
         return Some(format!("task {} does not run: {}", task.container_name(), task.status.err));
     }
     let mut moves = store.nodes().flat_map(|node| &node.moves);
-    moves.find(|moving| moving.phase != MovePhase::Failed).map(|moving| format!("{:?} are moving", moving.volumes))
+    moves
+        .find(|moving| moving.phase != VolumeMovePhase::Failed)
+        .map(|moving| format!("{:?} are moving", moving.volumes))
 }
 
 fn service_unmet(store: &Store, service: &Arc<Service>) -> Option<String> {
@@ -64,7 +66,7 @@ fn service_unmet(store: &Store, service: &Arc<Service>) -> Option<String> {
     if matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted)) && !blocked(store, service) {
         return Some(format!("service {name} is still being updated"));
     }
-    for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_wanted()) {
+    for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()) {
         if task.status.state < TaskState::Assigned && task.status.err.is_empty() {
             return Some(format!("task {} of {name} waits without a reason", task.id));
         }
@@ -86,7 +88,7 @@ fn is_kept(store: &Store, service: &Service, task: &Task) -> bool {
     if !task.volumes.is_empty() {
         return true;
     }
-    let successor = |other: &&Arc<Task>| other.slot == task.slot && other.id != task.id && other.is_wanted();
+    let successor = |other: &&Arc<Task>| other.slot == task.slot && other.id != task.id && other.is_active();
     let found = store.tasks_of_service(service.id.as_str()).find(successor);
     found.is_some_and(|other| other.status.state < TaskState::Assigned)
 }
@@ -97,7 +99,7 @@ fn is_paused(state: Option<UpdateState>) -> bool {
 
 /// Returns whether an update is blocked by tasks that cannot be scheduled.
 fn blocked(store: &Store, service: &Service) -> bool {
-    store.tasks_of_service(service.id.as_str()).any(|task| task.is_wanted() && task.status.state < TaskState::Assigned)
+    store.tasks_of_service(service.id.as_str()).any(|task| task.is_active() && task.status.state < TaskState::Assigned)
 }
 
 fn done(store: &Store, service: &Service) -> u64 {
@@ -111,7 +113,7 @@ fn count_unmet(store: &Store, service: &Service) -> Option<String> {
     if policy.condition != RestartCondition::Any || policy.max_attempts > 0 {
         return None;
     }
-    let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).filter(|task| task.is_wanted()).collect();
+    let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()).collect();
     let present: std::collections::BTreeSet<(u64, &str)> =
         tasks.iter().map(|task| (task.slot, if task.slot == 0 { task.node_id.as_str() } else { "" })).collect();
     let present = present.len() as u64;

@@ -16,7 +16,7 @@ impl Check for Forward {
 
     fn tick(&mut self, world: &World) -> Verdict {
         let now = &world.raft.truth;
-        if now.index() == self.before.index() {
+        if now.applied_index() == self.before.applied_index() {
             return Ok(());
         }
         for task in now.tasks() {

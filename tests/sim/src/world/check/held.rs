@@ -2,8 +2,8 @@
 //! minute has passed).
 
 use super::{Check, Verdict};
-use skep_cluster::command::{Object, Write};
 use skep_cluster::store::Store;
+use skep_cluster::store_command::{Object, Write};
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
 use skep_model::task::{Task, TaskState};
@@ -29,7 +29,10 @@ impl Check for Held {
             }
             let before = snapshot.task(task.id.as_str());
             let released = before.is_none_or(|before| before.desired_state < TaskState::Running);
-            if released && old_runs(snapshot, task) && before.is_none_or(|b| b.meta.created_at.plus(PATIENCE) > now) {
+            if released
+                && old_runs(snapshot, task)
+                && before.is_none_or(|b| b.meta.created_at.saturating_add(PATIENCE) > now)
+            {
                 return Err(format!("task {} is let go while the one it replaces runs", task.id));
             }
         }

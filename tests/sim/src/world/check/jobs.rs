@@ -3,8 +3,8 @@
 use super::{Check, Verdict};
 use crate::world::World;
 use skep_cluster::Write;
-use skep_cluster::command::Object;
 use skep_cluster::store::Store;
+use skep_cluster::store_command::Object;
 use skep_model::Timestamp;
 use skep_model::service::{Service, ServiceMode};
 use skep_model::task::{Task, TaskState};
@@ -29,10 +29,10 @@ impl Check for Jobs {
 
     fn tick(&mut self, world: &World) -> Verdict {
         let store = &world.raft.truth;
-        if store.index() == self.seen {
+        if store.applied_index() == self.seen {
             return Ok(());
         }
-        self.seen = store.index();
+        self.seen = store.applied_index();
         let jobs = store.services().filter(|service| service.spec.mode.is_job() && !service.pending_delete);
         jobs.into_iter().try_for_each(|service| self.look(store, service))
     }
@@ -68,7 +68,7 @@ impl Jobs {
             *limits = (limits.0.max(max_concurrent), limits.1.max(total_completions));
             let (max_concurrent, total_completions) = *limits;
             // What is still held does not run yet.
-            let let_go = |task: &&&Arc<Task>| task.is_wanted() && task.desired_state == TaskState::Complete;
+            let let_go = |task: &&&Arc<Task>| task.is_active() && task.desired_state == TaskState::Complete;
             let active = tasks.iter().filter(let_go).count() as u64;
             let beyond = tasks.iter().any(|task| task.slot == 0 || task.slot > total_completions);
             if active > max_concurrent || beyond || results.len() as u64 > total_completions {

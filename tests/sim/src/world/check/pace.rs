@@ -1,8 +1,8 @@
 //! Checks that an update never stops more tasks, or has more slots in progress, than its parallelism allows.
 
 use super::{Check, Verdict};
-use skep_cluster::command::{Object, Write};
 use skep_cluster::store::Store;
+use skep_cluster::store_command::{Object, Write};
 use skep_model::Timestamp;
 use skep_model::node::{Availability, NodeState};
 use skep_model::service::{Service, ServiceMode, UpdateState};
@@ -51,7 +51,7 @@ fn slots_under_way(snapshot: &Store, writes: &[Write]) -> Verdict {
         let Some(service) = snapshot.service(id) else { continue };
         let leaves = |task: &Task| {
             let put = |write: &Write| {
-                let stopped = matches!(write, Write::Put { object: Object::Task(new), .. } if !new.is_wanted());
+                let stopped = matches!(write, Write::Put { object: Object::Task(new), .. } if !new.is_active());
                 write.key().id == task.id.as_str() && (stopped || matches!(write, Write::Remove { .. }))
             };
             writes.iter().any(put)
@@ -93,7 +93,7 @@ fn begins_update(snapshot: &Store, task: &Task) -> bool {
         let kept =
             node.is_some_and(|n| n.status.state != NodeState::Down && n.spec.availability == Availability::Active);
         slot(old) == slot(task)
-            && old.is_wanted()
+            && old.is_active()
             && old.status.err.is_empty()
             && kept
             && old.status.state == TaskState::Running
@@ -108,7 +108,7 @@ fn begins_update(snapshot: &Store, task: &Task) -> bool {
 /// Returns whether `task` replaced an older task and no task of its spec version has run or terminated in that slot
 /// yet.
 fn is_unsettled(snapshot: &Store, service: &Service, task: &Task) -> bool {
-    let present = task.spec_version == service.spec_version && task.is_wanted() && task.beside.is_none();
+    let present = task.spec_version == service.spec_version && task.is_active() && task.beside.is_none();
     let same_slot = |other: &&Arc<Task>| slot(other) == slot(task);
     let in_slot: Vec<&Arc<Task>> = snapshot.tasks_of_service(service.id.as_str()).filter(same_slot).collect();
     // A task removed by scaling down is not "replaced" when the service scales up again.
@@ -127,7 +127,7 @@ fn taken_by_update(snapshot: &Store, task: &Task) -> bool {
     };
     let before = snapshot.task(task.id.as_str());
     let told = task.desired_state == TaskState::Shutdown
-        && before.is_some_and(|before| before.is_wanted() && before.status.state == TaskState::Running);
+        && before.is_some_and(|before| before.is_active() && before.status.state == TaskState::Running);
     let node = snapshot.node(task.node_id.as_str());
     let kept =
         node.is_some_and(|node| node.status.state != NodeState::Down && node.spec.availability == Availability::Active);
@@ -135,7 +135,7 @@ fn taken_by_update(snapshot: &Store, task: &Task) -> bool {
     let moved = task.spec.placement != service.spec.task.placement || !task.spec.placement.constraints.is_empty();
     let beside = snapshot.tasks_of_service(service.id.as_str()).any(|other| {
         let same = other.slot == task.slot && (other.slot > 0 || other.node_id == task.node_id);
-        same && other.id != task.id && other.is_wanted()
+        same && other.id != task.id && other.is_active()
     });
     told && kept && !beside && !(global && moved) && *task.spec != service.spec.task && task.status.err.is_empty()
 }

@@ -2,11 +2,11 @@
 
 use super::{Check, Verdict};
 use skep_cluster::Command;
-use skep_cluster::command::{Object, Write};
 use skep_cluster::store::Store;
+use skep_cluster::store_command::{Object, Write};
 use skep_model::Timestamp;
 use skep_model::node::{Availability, Node, NodeState};
-use skep_model::task::{AssignedResource, TaskState};
+use skep_model::task::{AssignedGenericResource, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Placement;
@@ -45,8 +45,8 @@ fn overspent(store: &Store, node: &Node) -> Option<String> {
     for task in store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal()) {
         for (kind, given) in &task.resources {
             match given {
-                AssignedResource::Count(count) => *counts.entry(kind).or_default() += count,
-                AssignedResource::Named(given) => {
+                AssignedGenericResource::Count(count) => *counts.entry(kind).or_default() += count,
+                AssignedGenericResource::Named(given) => {
                     let wanted = task.spec.resources.reserve_generic.get(kind).copied().unwrap_or(0);
                     let twice = given.iter().any(|name| !names.insert((kind, name)));
                     if twice || given.len() as i64 != wanted {
@@ -64,7 +64,7 @@ fn has_room(snapshot: &Store, writes: &[Write], now: Timestamp) -> Verdict {
     let mut store = snapshot.clone();
     let command =
         Command { id: String::new(), at: now, writes: writes.to_vec(), independent: true, unknown: Default::default() };
-    if store.apply(store.index() + 1, &command).is_err() {
+    if store.apply(store.applied_index() + 1, &command).is_err() {
         return Ok(());
     }
     for node in store.nodes() {

@@ -4,8 +4,8 @@
 use super::{Check, Verdict};
 use crate::world::World;
 use skep_cluster::Write;
-use skep_cluster::command::Kind;
 use skep_cluster::store::Store;
+use skep_cluster::store_command::ObjectKind;
 use skep_model::Timestamp;
 use skep_model::node::NodeState;
 use skep_model::service::PublishMode;
@@ -23,7 +23,7 @@ impl Check for Release {
     fn planned(&mut self, snapshot: &Store, writes: &[Write], _now: Timestamp) -> Verdict {
         for write in writes {
             let Write::Remove { key, .. } = write else { continue };
-            if key.kind != Kind::Service {
+            if key.kind != ObjectKind::Service {
                 continue;
             }
             if let Some(task) = snapshot.tasks_of_service(&key.id).find(|task| runs(snapshot, task)) {

@@ -2,8 +2,8 @@
 
 use super::{Check, Verdict};
 use skep_cluster::Write;
-use skep_cluster::command::Object;
 use skep_cluster::store::Store;
+use skep_cluster::store_command::Object;
 use skep_model::Timestamp;
 use skep_model::node::{Availability, NodeState};
 use skep_model::task::{Task, TaskState};
@@ -28,7 +28,7 @@ impl Check for Relief {
 }
 
 fn too_early(snapshot: &Store, task: &Task) -> bool {
-    let Some(before) = snapshot.task(task.id.as_str()).filter(|before| before.is_wanted()) else { return false };
+    let Some(before) = snapshot.task(task.id.as_str()).filter(|before| before.is_active()) else { return false };
     let Some(service) = snapshot.service(task.service_id.as_str()) else { return false };
     let node = snapshot.node(task.node_id.as_str());
     let lost = node.is_none_or(|node| node.status.state == NodeState::Down);
@@ -38,7 +38,7 @@ fn too_early(snapshot: &Store, task: &Task) -> bool {
         || service.pending_delete
         || task.spec_version != service.spec_version
         || before.status.state != TaskState::Running;
-    let heir = |other: &&Arc<Task>| other.beside.as_ref() == Some(&task.id) && other.is_wanted();
+    let heir = |other: &&Arc<Task>| other.beside.as_ref() == Some(&task.id) && other.is_active();
     let heirs: Vec<&Arc<Task>> = snapshot.tasks_of_service(service.id.as_str()).filter(heir).collect();
     let drained = node.is_some_and(|node| node.spec.availability == Availability::Drain);
     let runs = heirs.iter().any(|heir| heir.status.state == TaskState::Running);

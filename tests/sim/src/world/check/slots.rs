@@ -19,7 +19,7 @@ impl Check for Slots {
         for service in store.services() {
             let mut slots: BTreeMap<(u64, &str), Vec<&Arc<Task>>> = BTreeMap::new();
             for task in store.tasks_of_service(service.id.as_str()) {
-                if task.is_wanted() && task.desired_state >= TaskState::Running {
+                if task.is_active() && task.desired_state >= TaskState::Running {
                     let node = if task.slot == 0 { task.node_id.as_str() } else { "" };
                     slots.entry((task.slot, node)).or_default().push(task);
                 }

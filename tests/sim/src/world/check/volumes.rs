@@ -4,12 +4,12 @@
 use super::{Check, Verdict};
 use crate::world::World;
 use crate::world::storage::VOLUME_BYTES;
-use skep_cluster::command::{Object, Write};
 use skep_cluster::store::Store;
+use skep_cluster::store_command::{Object, Write};
 use skep_model::Timestamp;
 use skep_model::node::Node;
 use skep_model::volume::{VolumeMove, VolumeState};
-use skep_model::volume_mounts::SlotMounts;
+use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::BTreeSet;
 
 pub(super) struct Volumes;
@@ -24,7 +24,7 @@ impl Check for Volumes {
         for (number, node) in world.nodes.iter().enumerate() {
             let mut written = BTreeSet::new();
             let running = node.agent.containers().into_iter().filter(|container| container.running);
-            for name in running.flat_map(|container| SlotMounts::of_task(&container.task).names()) {
+            for name in running.flat_map(|container| SlotVolumeMounts::for_task(&container.task).volume_names()) {
                 if !written.insert(name.clone()) {
                     return Err(format!("two tasks write to {name} on node {number}"));
                 }
@@ -46,7 +46,7 @@ impl Check for Volumes {
 
 fn check_move(store: &Store, from: &Node, moving: &VolumeMove) -> Verdict {
     let is_here = |name: &str| {
-        let mut records = store.volumes_named(name).filter(|record| record.state == VolumeState::Created);
+        let mut records = store.volumes_by_name(name).filter(|record| record.state == VolumeState::Created);
         records.any(|record| {
             record.node == from.id && from.copies.get(name).is_some_and(|copy| copy.created == record.copy)
         })

@@ -14,11 +14,11 @@ use crate::world::World;
 use skep_cluster::store::Store;
 use skep_cluster::{edit, volumes};
 use skep_model::Timestamp;
-use skep_model::inventory::Inventory;
 use skep_model::node::Node;
+use skep_model::node_inventory::NodeInventory;
 use skep_model::task::Task;
-use skep_model::volume::{MovePhase, VolumeCopy, VolumeMove};
-use skep_model::volume_mounts::SlotMounts;
+use skep_model::volume::{VolumeCopy, VolumeMove, VolumeMovePhase};
+use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ impl Storage {
                 }
             }
         }
-        for mark in volumes::stale_marks(&store) {
+        for mark in volumes::pending_staleness_updates(&store) {
             let node = number_of(world, mark.node.as_str());
             let copy = self.disks[node].get_mut(&mark.volume).filter(|copy| copy.created == mark.created);
             if let Some(copy) = copy.filter(|_| is_reachable(world, leader, node)) {
@@ -112,7 +112,7 @@ impl Storage {
             if own.conditions.refused_tasks.contains(task.id.as_str()) && !container.running {
                 continue;
             }
-            for name in SlotMounts::of_task(task).names() {
+            for name in SlotVolumeMounts::for_task(task).volume_names() {
                 let last_row = self.ensure(node, &name).last_row;
                 if container.running {
                     self.write_row(world, task, (node, &name), last_row);
@@ -125,7 +125,7 @@ impl Storage {
         let acknowledged = self.acknowledged.get(name).copied().unwrap_or(0);
         if last_row != acknowledged {
             // A replaced task gets no more requests, even if it has not been told to stop yet.
-            if !world.raft.truth.task(task.id.as_str()).is_some_and(|task| task.is_wanted()) {
+            if !world.raft.truth.task(task.id.as_str()).is_some_and(|task| task.is_active()) {
                 return;
             }
             if !self.given_up.remove(name) {
@@ -174,13 +174,13 @@ impl Storage {
             (name.clone(), copy)
         };
         let has_details = world.sabotage != Some(Sabotage::TrustTheName);
-        let report = Inventory {
+        let report = NodeInventory {
             volumes: self.disks[node].keys().cloned().collect(),
             copies: self.disks[node].iter().filter(|_| has_details).map(describe).collect(),
             volume_space_bytes: Some(if self.full_node == Some(node) { VOLUME_BYTES / 2 } else { 100 * VOLUME_BYTES }),
-            ..Inventory::default()
+            ..NodeInventory::default()
         };
-        let writes = edit::node_volumes(store, &world.nodes[node].id, &report).unwrap_or_default();
+        let writes = edit::record_node_volumes(store, &world.nodes[node].id, &report).unwrap_or_default();
         if !writes.is_empty() {
             world.propose(leader, writes, false, Origin::Fact);
         }
@@ -193,35 +193,37 @@ impl Storage {
         let are_reachable = is_reachable(world, leader, source) && is_reachable(world, leader, target);
         let fails = !are_reachable || (!world.healed && self.dice.chance(MOVE_FAILS_PER_MILLE));
         let next = match moving.phase {
-            MovePhase::Copying | MovePhase::Stopping if fails => MovePhase::Failed,
-            MovePhase::Copying => {
+            VolumeMovePhase::Copying | VolumeMovePhase::Stopping if fails => VolumeMovePhase::Failed,
+            VolumeMovePhase::Copying => {
                 if world.sabotage == Some(Sabotage::NoLastPass) {
                     self.copy(moving, source, target);
                 }
-                MovePhase::Stopping
+                VolumeMovePhase::Stopping
             }
-            MovePhase::Stopping => {
-                let is_running = |task: &Arc<Task>| !task.status.state.is_terminal() && volumes::is_leaving(task, from);
+            VolumeMovePhase::Stopping => {
+                let is_running = |task: &Arc<Task>| {
+                    !task.status.state.is_terminal() && volumes::are_volumes_leaving_node(task, from)
+                };
                 if store.tasks_of_node(from.id.as_str()).any(is_running) {
                     return;
                 }
                 if world.sabotage != Some(Sabotage::NoLastPass) && !self.copy(moving, source, target) {
-                    MovePhase::Failed
+                    VolumeMovePhase::Failed
                 } else if self.is_reported(store, moving, target) {
-                    MovePhase::Removing
+                    VolumeMovePhase::Removing
                 } else {
                     return;
                 }
             }
-            MovePhase::Removing => {
+            VolumeMovePhase::Removing => {
                 return self.remove_unused(world, leader, source, &|name, _| moving.volumes.contains(name));
             }
-            MovePhase::Failed => {
+            VolumeMovePhase::Failed => {
                 return self.remove_unused(world, leader, target, &|_, copy| copy.moved_by == moving.id);
             }
         };
         let now = world.clock(leader);
-        if let Ok(writes) = edit::advance_move(store, &from.id, moving, (Some(next), "it failed"), now) {
+        if let Ok(writes) = edit::advance_volume_move(store, &from.id, moving, (Some(next), "it failed"), now) {
             world.propose(leader, writes, false, Origin::Fact);
         }
     }
@@ -278,5 +280,5 @@ fn is_mounted(world: &World, node: usize, name: &str) -> bool {
         .agent
         .containers()
         .iter()
-        .any(|container| SlotMounts::of_task(&container.task).names().contains(name))
+        .any(|container| SlotVolumeMounts::for_task(&container.task).volume_names().contains(name))
 }

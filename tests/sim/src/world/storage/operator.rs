@@ -7,7 +7,7 @@ use crate::raft::Origin;
 use crate::sabotage::Sabotage;
 use crate::world::World;
 use skep_cluster::store::Store;
-use skep_cluster::volumes::{self, CopyStatus};
+use skep_cluster::volumes::{self, VolumeCopyStatus};
 use skep_cluster::{Object, Write, edit};
 use skep_model::Result;
 use skep_model::container::{Mount, MountKind};
@@ -87,7 +87,8 @@ impl Operator {
                 let record = self.dice.pick(&records)?;
                 let to = world.nodes[node].id.clone();
                 return Some(
-                    edit::move_volume(store, &record.name, &record.node, &to, &mut world.ids).map(|(_, writes)| writes),
+                    edit::start_volume_move(store, &record.name, &record.node, &to, &mut world.ids)
+                        .map(|(_, writes)| writes),
                 );
             }
             // Mounting the volume on the wrong node creates an empty copy.
@@ -138,7 +139,7 @@ impl Operator {
         leader: usize,
         store: &Store,
     ) -> Option<Result<Vec<Write>>> {
-        let record = store.volumes_named("data").find(|record| !record.node.is_empty())?;
+        let record = store.volumes_by_name("data").find(|record| !record.node.is_empty())?;
         let node = number_of(world, record.node.as_str());
         if self.may_lack_service || is_mounted(world, node, "data") {
             return None;
@@ -164,17 +165,18 @@ fn give_up(
     store: &Store,
     dice: &mut Dice,
 ) -> Option<Result<Vec<Write>>> {
-    let copies = volumes::list(store);
-    let is_lost = |copy: &&volumes::ListedCopy| {
-        copy.status == CopyStatus::Missing
-            || (copy.status == CopyStatus::Current && copy.node_state == Some(NodeState::Down))
+    let copies = volumes::list_volume_copies(store);
+    let is_lost = |copy: &&volumes::VolumeListEntry| {
+        copy.status == VolumeCopyStatus::Missing
+            || (copy.status == VolumeCopyStatus::Current && copy.node_state == Some(NodeState::Down))
     };
     let name = &copies.iter().find(is_lost)?.name;
-    let other =
-        copies.iter().find(|copy| copy.name == *name && matches!(copy.status, CopyStatus::Stale | CopyStatus::Unknown));
+    let other = copies
+        .iter()
+        .find(|copy| copy.name == *name && matches!(copy.status, VolumeCopyStatus::Stale | VolumeCopyStatus::Unknown));
     let now = world.clock(leader);
     let writes = match other.filter(|_| dice.chance(500)) {
-        Some(other) => edit::use_copy(store, (name, None), &other.node_id, now, &mut world.ids),
+        Some(other) => edit::set_current_volume_copy(store, (name, None), &other.node_id, now, &mut world.ids),
         None => edit::abandon_volume(store, (name, None), now, &mut world.ids),
     };
     if writes.is_ok() {
@@ -194,13 +196,14 @@ fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store
         spec.task.placement.constraints.clear();
         return Some(edit::update_service(store, &service.id, service.meta.version, spec, false, now));
     }
-    let copies = volumes::list(store);
-    for stale in copies.iter().filter(|copy| copy.status == CopyStatus::Stale) {
+    let copies = volumes::list_volume_copies(store);
+    for stale in copies.iter().filter(|copy| copy.status == VolumeCopyStatus::Stale) {
         let node = number_of(world, stale.node_id.as_str());
         storage.remove_unused(world, leader, node, &|name, _| name == stale.name);
     }
-    let is_split = |node: &str| store.volumes_named("wal").any(|wal| !wal.node.is_empty() && wal.node.as_str() != node);
-    let needs_any_node = store.volumes_named("data").any(|data| is_split(data.node.as_str()))
+    let is_split =
+        |node: &str| store.volumes_by_name("wal").any(|wal| !wal.node.is_empty() && wal.node.as_str() != node);
+    let needs_any_node = store.volumes_by_name("data").any(|data| is_split(data.node.as_str()))
         || store.nodes().all(|node| node.spec.availability == Availability::Drain);
     if let Some(node) = store.nodes().find(|node| needs_any_node && node.spec.availability == Availability::Drain) {
         let spec = NodeSpec { availability: Availability::Active, ..node.spec.clone() };
@@ -209,7 +212,7 @@ fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store
     if needs_any_node {
         storage.full_node = None;
     }
-    let missing = copies.iter().find(|copy| copy.status == CopyStatus::Missing)?;
+    let missing = copies.iter().find(|copy| copy.status == VolumeCopyStatus::Missing)?;
     storage.given_up.insert(missing.name.clone());
     Some(edit::abandon_volume(store, (&missing.name, None), now, &mut world.ids))
 }

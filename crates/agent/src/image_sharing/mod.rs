@@ -1,0 +1,248 @@
+//! Image sharing between nodes. Reports this node's images and volumes to the leader, consults the leader before
+//! pruning images, sends images to other nodes and fetches images from them.
+
+mod direct_connection;
+mod fetch_image;
+mod layer_source;
+mod volume_inventory;
+
+use crate::swarm_view::SwarmView;
+use async_trait::async_trait;
+use direct_connection::ImageTransferListener;
+pub(crate) use fetch_image::FetchOutcome;
+pub(crate) use layer_source::SwarmLayerSource;
+use skep_engine::image::AllowedImageContent;
+use skep_engine::{Engine, ImagePruneGuard, VolumeWatcher};
+use skep_identity::Identity;
+use skep_model::id::NodeId;
+use skep_model::image::ImageInfo;
+use skep_model::node_inventory::NodeInventory;
+use skep_proto::codec::{decode, encode};
+use skep_proto::dispatcher::Encoded;
+use skep_proto::dispatcher::inventories_client::InventoriesClient;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+use tokio::io::DuplexStream;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+use volume_inventory::VolumeUsageMeter;
+pub(crate) use volume_inventory::verify_assigned_volumes;
+
+/// Timeout for one call to the leader, including connecting.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the response to a user's volume change waits for the change to be reported to the leader.
+const CHANGE_REPORT_MAX: Duration = Duration::from_secs(3);
+/// Interval for polling this node's images and volumes, since not every change emits an event.
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
+/// Pause after a report that failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Maximum number of images in a report to the leader, because a message is limited to 4 MiB. Named images take
+/// priority.
+const IMAGES_MAX: usize = 5_000;
+const LAYERS_MAX: usize = 50_000;
+
+pub(crate) struct ImageSharing {
+    engine: Engine,
+    identity: Identity,
+    direct_listener: ImageTransferListener,
+    view: OnceLock<watch::Receiver<SwarmView>>,
+    /// The last report of this node's images and volumes that the leader accepted in full, with the number of the
+    /// session in which it was sent. The mutex is held while reporting, so that an older report cannot overtake a newer
+    /// one.
+    reported: tokio::sync::Mutex<Option<(u64, NodeInventory)>>,
+    /// One lock for each image that is being fetched: many tasks wait for one transfer.
+    fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// Notified when a pull has unpacked a layer, so that the layer can be reported for other nodes that may be waiting
+    /// for it. The engine emits no event for this.
+    pub(crate) layer_came: Notify,
+    meter: VolumeUsageMeter,
+}
+
+impl ImageSharing {
+    /// Starts sharing images with other nodes. For as long as the returned value lives, the engine consults it before
+    /// pruning an image.
+    pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
+        let direct_listener = ImageTransferListener::new(identity.clone(), address);
+        let sharing = Arc::new(Self {
+            engine,
+            identity,
+            direct_listener,
+            view: OnceLock::new(),
+            reported: Default::default(),
+            fetches: Mutex::default(),
+            layer_came: Notify::new(),
+            meter: VolumeUsageMeter::default(),
+        });
+        sharing.engine.set_image_prune_guard(Arc::<Self>::downgrade(&sharing));
+        sharing.engine.set_volume_watcher(Arc::<Self>::downgrade(&sharing));
+        sharing
+    }
+
+    pub(crate) async fn run_volume_measuring_loop(&self) {
+        self.meter.run_measuring_loop(&self.engine).await;
+    }
+
+    /// Reports the inventory at the start of each session, and whenever images or volumes change.
+    pub(crate) async fn run_inventory_report_loop(&self, view: watch::Receiver<SwarmView>) {
+        let mut view = self.view.get_or_init(|| view).clone();
+        let (_, mut events) = self.engine.events().subscribe(None);
+        loop {
+            let session = view.borrow().sessions;
+            let is_connected = view.borrow().connected;
+            let pause = match self.send_inventory_report().await {
+                Err(status) if is_connected && status.code() != Code::Unimplemented => {
+                    tracing::debug!(%status, "the leader did not accept the inventory of images and volumes");
+                    RETRY_PAUSE
+                }
+                _ => POLL_INTERVAL,
+            };
+            let changed = async {
+                loop {
+                    match events.recv().await {
+                        Ok(event) if event.kind == "image" => return,
+                        Ok(event)
+                            if event.kind == "volume"
+                                && matches!(event.action.as_str(), "create" | "destroy" | "unmount") =>
+                        {
+                            return;
+                        }
+                        Ok(_) => {}
+                        Err(RecvError::Lagged(_)) => return,
+                        Err(RecvError::Closed) => std::future::pending().await,
+                    }
+                }
+            };
+            tokio::select! {
+                () = changed => events = events.resubscribe(),
+                () = self.layer_came.notified() => {}
+                () = self.meter.changed.notified() => {}
+                () = tokio::time::sleep(pause) => {}
+                Ok(_) = view.wait_for(|view| view.connected && (view.sessions != session || !is_connected)) => {}
+            }
+        }
+    }
+
+    /// Reports this node's images and volumes to the leader immediately. On failure, the reporting loop retries.
+    pub(crate) async fn report_inventory_now(&self) {
+        if let Err(error) = self.send_inventory_report().await {
+            tracing::debug!(%error, "cannot report the inventory now");
+        }
+    }
+
+    /// Makes sure that the leader knows of a task's newly created volumes. Otherwise, if this node were lost after the
+    /// task had written data, the swarm would restart the task on another node with empty volumes.
+    pub(crate) async fn report_new_volumes(&self) -> skep_model::Result<()> {
+        self.send_inventory_report().await.map_err(|status| {
+            skep_model::Error::unavailable(format!("cannot report a new volume to the leader: {}", status.message()))
+        })
+    }
+
+    async fn send_inventory_report(&self) -> Result<(), Status> {
+        let mut reported = self.reported.lock().await;
+        let (session, leader) = self.current_session()?;
+        let mut images = self.engine.images().image_inventory();
+        images.sort_by_key(|held| held.names.is_empty());
+        images.truncate(IMAGES_MAX);
+        let (copies, volume_space_bytes) = self.meter.describe_volumes(&self.engine);
+        let volumes = copies.keys().cloned().collect();
+        let layers = self.engine.images().layer_keys().into_iter().take(LAYERS_MAX).collect();
+        let present = (session, NodeInventory { images, volumes, copies, volume_space_bytes, layers });
+        if reported.as_ref() == Some(&present) {
+            return Ok(());
+        }
+        *reported = None;
+        let call = async { self.connect_to_leader(&leader).await?.report(Encoded { value: encode(&present.1) }).await };
+        let is_whole: bool = decode(&with_call_timeout(call).await?.into_inner().value)?;
+        *reported = is_whole.then_some(present);
+        Ok(())
+    }
+
+    /// Returns the current session's number and the leader's address.
+    fn current_session(&self) -> Result<(u64, String), Status> {
+        let view = self.view.get().map(|view| view.borrow()).filter(|view| view.connected);
+        view.map(|view| (view.sessions, view.leader.clone()))
+            .ok_or_else(|| Status::unavailable("there is no session with a manager"))
+    }
+
+    /// Opens a separate connection to the leader, so that session heartbeats do not queue behind an image.
+    async fn connect_to_leader(&self, leader: &str) -> Result<InventoriesClient<Channel>, Status> {
+        let channel =
+            self.identity.connect_to_manager(leader).await.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(InventoriesClient::new(channel))
+    }
+
+    /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
+    pub(crate) async fn send_image(&self, granted: AllowedImageContent<'_>, receiver: NodeId, tunnel: DuplexStream) {
+        let sent = match self.direct_listener.offer_direct_connection(&receiver, tunnel).await {
+            // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
+            Ok((Some(direct), _tunnel)) => self.engine.images().send_to_peer(granted, Box::new(direct)).await,
+            Ok((None, tunnel)) => self.engine.images().send_to_peer(granted, Box::new(tunnel)).await,
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = sent {
+            tracing::warn!(?granted, node = %receiver, %error, "sending an image failed");
+        }
+    }
+}
+
+async fn with_call_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    timeout(CALL_TIMEOUT, Box::pin(call)).await.map_err(|_| Status::unavailable("the leader does not respond"))?
+}
+
+#[async_trait]
+impl VolumeWatcher for ImageSharing {
+    async fn on_volumes_changed(&self) {
+        if timeout(CHANGE_REPORT_MAX, self.report_inventory_now()).await.is_err() {
+            tracing::debug!("cannot report the changed volumes to the leader yet");
+        }
+    }
+}
+
+#[async_trait]
+impl ImagePruneGuard for ImageSharing {
+    async fn images_to_keep(&self, images: &[ImageInfo]) -> BTreeSet<String> {
+        let ids: BTreeSet<&str> = images.iter().map(|image| image.id.as_str()).collect();
+        let asked = async {
+            self.send_inventory_report().await?;
+            let response = self
+                .connect_to_leader(&self.current_session()?.1)
+                .await?
+                .release(Encoded { value: encode(&ids) })
+                .await?;
+            Ok(decode(&response.into_inner().value)?)
+        };
+        match with_call_timeout(asked).await {
+            Ok(needed) => needed,
+            Err(status) if status.code() == Code::Unimplemented => BTreeSet::new(),
+            Err(status) => {
+                tracing::warn!(
+                    reason = status.message(),
+                    "cannot reach the leader: the prune keeps images that are in no registry"
+                );
+                images.iter().filter(|image| image.repo_digests.is_empty()).map(|image| image.id.clone()).collect()
+            }
+        }
+    }
+
+    async fn is_kept_on_another_node(&self, id: &str) -> bool {
+        let asked = async {
+            self.send_inventory_report().await?;
+            let response = self
+                .connect_to_leader(&self.current_session()?.1)
+                .await?
+                .release_copy(Encoded { value: encode(&id) })
+                .await?;
+            Ok(decode(&response.into_inner().value)?)
+        };
+        // A leader before 0.4 does not know the call.
+        with_call_timeout(asked).await.unwrap_or_else(|status| {
+            tracing::debug!(%status, image = id, "cannot ask the leader whether another node has an image");
+            false
+        })
+    }
+}

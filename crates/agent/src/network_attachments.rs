@@ -1,0 +1,152 @@
+//! Attachments of standalone containers to swarm networks.
+//!
+//! An attachment is requested before its container is created, and kept while a container uses it. The node sends the
+//! managers its full list of requests whenever the list changes.
+
+use crate::executor::Executor;
+use crate::network_reconciler::NetworkReconciler;
+use ipnet::IpNet;
+use skep_engine::events::Event;
+use skep_model::id::{AttachmentId, NetworkId, format_swarm_object_id};
+use skep_model::node::{AttachmentRequest, GrantedAttachments};
+use skep_model::{Error, ErrorKind, Result};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{broadcast, watch};
+
+/// Timeout for the managers to grant an attachment.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before retrying a request that cannot be granted yet.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+type AttachmentRequests = BTreeMap<AttachmentId, AttachmentRequest>;
+
+/// Handle for attaching this node's standalone containers to swarm networks. Cheap to clone.
+#[derive(Clone)]
+pub struct NetworkAttachments {
+    executor: Arc<dyn Executor>,
+    network: Arc<NetworkReconciler>,
+    /// Attachment requests for containers that are still being created.
+    pending: Arc<watch::Sender<AttachmentRequests>>,
+    /// The managers' most recent response to this node's attachment requests.
+    attached: Arc<watch::Sender<GrantedAttachments>>,
+}
+
+/// An attachment to a network that is set up on this node. Dropping it releases the attachment, unless a container uses
+/// it by then.
+pub struct AttachmentGuard {
+    pub id: AttachmentId,
+    pub network: NetworkId,
+    pub addresses: Vec<IpNet>,
+    pending: Arc<watch::Sender<AttachmentRequests>>,
+}
+
+impl Drop for AttachmentGuard {
+    fn drop(&mut self) {
+        self.pending.send_modify(|pending| {
+            pending.remove(&self.id);
+        });
+    }
+}
+
+impl NetworkAttachments {
+    pub(crate) fn new(executor: Arc<dyn Executor>, network: Arc<NetworkReconciler>) -> Self {
+        Self { executor, network, pending: Arc::default(), attached: Arc::default() }
+    }
+
+    /// Requests an attachment for a container that is about to be created.
+    ///
+    /// # Errors
+    /// The network does not exist, is not attachable, or does not have the requested address. `Unavailable` if no
+    /// manager responds.
+    pub async fn request(&self, request: AttachmentRequest) -> Result<AttachmentGuard> {
+        let id = AttachmentId(format_swarm_object_id(rand::random()));
+        let mut attached = self.attached.subscribe();
+        self.pending.send_modify(|pending| {
+            pending.insert(id.clone(), request.clone());
+        });
+        let pending = self.pending.clone();
+        let mut given =
+            AttachmentGuard { id: id.clone(), network: NetworkId::default(), addresses: Vec::new(), pending };
+        let is_final = |error: &Error| error.kind != ErrorKind::Unavailable;
+        let decided = attached.wait_for(|attached| {
+            attached.attachments.contains_key(&id) || attached.refused.get(&id).is_some_and(is_final)
+        });
+        // Use the latest response, whether or not the wait timed out.
+        let _ = tokio::time::timeout(GRANT_TIMEOUT, decided).await;
+        let last = self.attached.borrow().clone();
+        let attachment = last.attachments.get(&id).cloned().ok_or_else(|| {
+            let silence =
+                || Error::unavailable(format!("no manager responded to the request for network {}", request.network));
+            last.refused.get(&id).cloned().unwrap_or_else(silence)
+        })?;
+        given.network = attachment.network;
+        given.addresses = attachment.addresses;
+        self.network.wait_for_network(&given.network).await?;
+        Ok(given)
+    }
+
+    /// Returns all attachments that this node currently needs.
+    pub(crate) fn requested_attachments(&self) -> AttachmentRequests {
+        // Read the pending ones first: a container may take over its attachment between the two reads.
+        let mut requests = self.pending.borrow().clone();
+        requests.extend(self.executor.standalone_attachments());
+        requests
+    }
+
+    /// Records the managers' response to this node's attachment requests.
+    pub(crate) fn record_granted(&self, attached: GrantedAttachments) {
+        for (id, error) in &attached.refused {
+            tracing::debug!(attachment = %id, %error, "a container is not attached to its network");
+        }
+        self.attached.send_replace(attached);
+    }
+
+    /// Subscribes to changes of the attachments that this node needs.
+    pub(crate) fn subscribe_to_changes(&self) -> AttachmentChanges {
+        AttachmentChanges { pending: self.pending.subscribe(), events: self.executor.container_events() }
+    }
+}
+
+/// A subscription returned by [`NetworkAttachments::subscribe_to_changes`].
+pub(crate) struct AttachmentChanges {
+    pending: watch::Receiver<AttachmentRequests>,
+    events: Option<broadcast::Receiver<Event>>,
+}
+
+impl AttachmentChanges {
+    /// Waits until the attachments that this node needs may have changed. If `ask_again` is set because a request must
+    /// be retried, waits no longer than the retry delay.
+    pub(crate) async fn wait_for_change(&mut self, ask_again: bool) {
+        let pause = if ask_again { RETRY_DELAY } else { Duration::MAX };
+        tokio::select! {
+            changed = self.pending.changed() => if changed.is_err() { std::future::pending::<()>().await },
+            () = wait_for_container_change(&mut self.events) => {}
+            () = tokio::time::sleep(pause) => {}
+        }
+    }
+}
+
+/// Waits for the next container event of one of these kinds: create, remove, start, exit, rename, network connect or
+/// network disconnect.
+async fn wait_for_container_change(events: &mut Option<broadcast::Receiver<Event>>) {
+    use broadcast::error::RecvError;
+    let Some(events) = events else { return std::future::pending().await };
+    loop {
+        match events.recv().await {
+            Ok(event) => {
+                let action = (event.kind, event.action.as_str());
+                if matches!(
+                    action,
+                    ("container", "create" | "destroy" | "rename" | "start" | "die")
+                        | ("network", "connect" | "disconnect")
+                ) {
+                    return;
+                }
+            }
+            Err(RecvError::Lagged(_)) => return,
+            Err(RecvError::Closed) => return std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! Reconciles the node's network with the swarm's desired state, and lets tasks wait for the networks they need.
+
+use crate::executor::Executor;
+use crate::swarm_view::SwarmView;
+use crate::task_readiness::drain_timeout;
+use skep_model::id::{NetworkId, TaskId};
+use skep_model::network_state::{ClusterNetState, IngressBackend};
+use skep_model::service::PublishMode;
+use skep_model::task::Task;
+use skep_model::{Error, Result};
+use skep_recurring::{Backoff, LogLimiter};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
+/// How long a task waits for its networks before it fails with a transient error and retries.
+const NETWORKS_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Time without a session after which this node assumes that it may have missed new DNS names. It is longer than an
+/// ordinary leader change takes.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The network state that was last applied to the kernel.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct AppliedNetworkState {
+    generation: Option<u64>,
+    networks: BTreeSet<String>,
+}
+
+/// Handle to the network reconciler, whose loop is `run`.
+#[derive(Debug)]
+pub(crate) struct NetworkReconciler {
+    wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
+    /// This node's tasks that have terminated but that the managers still list as load balancer backends.
+    ended: Mutex<BTreeSet<TaskId>>,
+    applied: watch::Sender<AppliedNetworkState>,
+    /// The generation (sequence number) of the newest assignments that this node has received.
+    assigned: watch::Sender<u64>,
+    /// The highest generation (sequence number) of the network state that a stopping task needs all nodes to apply, so
+    /// that they no longer send it connections.
+    awaited: watch::Sender<u64>,
+    /// The network state generation that all nodes have applied, according to a manager.
+    everywhere: watch::Sender<u64>,
+    resync: Notify,
+}
+
+impl NetworkReconciler {
+    pub(crate) fn new() -> Self {
+        Self {
+            wanted: watch::Sender::new(None),
+            ended: Mutex::default(),
+            applied: watch::Sender::default(),
+            assigned: watch::Sender::default(),
+            awaited: watch::Sender::default(),
+            everywhere: watch::Sender::default(),
+            resync: Notify::new(),
+        }
+    }
+
+    /// Records the generation (sequence number) of the assignments that this node has just applied. A stopping task
+    /// waits until the other nodes have applied that generation too, so that they no longer send it connections.
+    pub(crate) fn record_assigned_generation(&self, generation: u64) {
+        self.assigned.send_replace(generation);
+    }
+
+    /// Waits until the network state applied to the kernel has a generation other than the one last `reported` to the
+    /// manager, and returns that generation.
+    pub(crate) async fn wait_for_applied_generation(&self, reported: Option<u64>) -> u64 {
+        let mut applied = self.applied.subscribe();
+        let next = applied.wait_for(|applied| applied.generation.is_some() && applied.generation != reported).await;
+        match next.map(|applied| applied.generation) {
+            Ok(Some(generation)) => generation,
+            // The sender lives as long as `self`.
+            Ok(None) | Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Waits until a stopping task needs confirmation that all nodes have applied a network state generation, and
+    /// returns that generation.
+    pub(crate) async fn next_generation_to_confirm(&self) -> u64 {
+        let mut awaited = self.awaited.subscribe();
+        let next = awaited.wait_for(|awaited| *awaited > *self.everywhere.borrow()).await;
+        match next.map(|awaited| *awaited) {
+            Ok(generation) => generation,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Records that all nodes have applied the network state of `generation`.
+    pub(crate) fn record_applied_by_all_nodes(&self, generation: u64) {
+        self.everywhere.send_if_modified(|known| {
+            let newer = generation > *known;
+            *known = generation.max(*known);
+            newer
+        });
+    }
+
+    /// Waits until no node's load balancer sends new connections to a stopping task. The wait is limited, since nodes
+    /// and managers may be unreachable.
+    pub(crate) async fn wait_until_task_drained(&self, task: &Task) {
+        self.drain_task_with_timeout(task, drain_timeout(task)).await;
+    }
+
+    async fn drain_task_with_timeout(&self, task: &Task, max: Duration) {
+        if !is_load_balanced(task) {
+            return;
+        }
+        let generation = *self.assigned.borrow();
+        self.awaited.send_if_modified(|awaited| {
+            let later = generation > *awaited;
+            *awaited = generation.max(*awaited);
+            later
+        });
+        let mut everywhere = self.everywhere.subscribe();
+        let known = everywhere.wait_for(|known| *known >= generation);
+        if tokio::time::timeout(max, known).await.is_err() {
+            tracing::warn!(task = %task.id, "stopping a task although some nodes' load balancers still route to it");
+        }
+    }
+
+    /// Replaces the desired network state.
+    pub(crate) fn set_desired_state(&self, mut state: ClusterNetState) {
+        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        ended.retain(|task| is_active_backend(&state, task));
+        ended.iter().for_each(|task| remove_backend(&mut state, task));
+        self.wanted.send_if_modified(|wanted| {
+            let changed = wanted.as_deref() != Some(&state);
+            if changed {
+                *wanted = Some(Arc::new(state));
+            }
+            changed
+        });
+    }
+
+    /// Removes a terminated task from this node's load balancers and DNS. This is done locally because the managers,
+    /// which do the same for all nodes, cannot act without a quorum.
+    pub(crate) fn remove_ended_task(&self, task: &TaskId) {
+        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
+        self.wanted.send_if_modified(|wanted| {
+            let Some(state) = wanted.as_mut().filter(|state| is_active_backend(state, task)) else { return false };
+            remove_backend(Arc::make_mut(state), task);
+            ended.insert(task.clone());
+            true
+        });
+    }
+
+    /// Resends the network state after netd has restarted.
+    pub(crate) fn resend_state_to_netd(&self) {
+        self.resync.notify_one();
+    }
+
+    /// Tells this node's DNS servers whenever the node has been disconnected from the managers for longer than `max`,
+    /// since they may then lack new names. Returns when the session loop stops.
+    pub(crate) async fn watch_manager_outage(
+        &self,
+        executor: &dyn Executor,
+        mut view: watch::Receiver<SwarmView>,
+        max: Duration,
+    ) {
+        let note = async |are_silent| {
+            if let Err(error) = executor.set_managers_unreachable(are_silent).await {
+                tracing::warn!(%error, are_silent, "cannot notify the DNS servers of the manager outage");
+            }
+        };
+        loop {
+            let mut assigned = self.assigned.subscribe();
+            if tokio::time::timeout(max, view.wait_for(|view| view.connected)).await.is_err() {
+                note(true).await;
+                if view.wait_for(|view| view.connected).await.is_err() {
+                    return;
+                }
+            }
+            // A session starts with a complete set of assignments. If none arrives, the known state is as good as
+            // before.
+            let _ = tokio::time::timeout(max, assigned.changed()).await;
+            note(false).await;
+            if view.wait_for(|view| !view.connected).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Waits until all overlay networks of the task are set up on this node.
+    pub(crate) async fn wait_for_task_networks(&self, task: &Task) -> Result<()> {
+        self.wait_for_task_networks_timeout(task, NETWORKS_WAIT_MAX).await
+    }
+
+    /// Waits until the overlay network `id` is set up on this node.
+    pub(crate) async fn wait_for_network(&self, id: &NetworkId) -> Result<()> {
+        self.wait_for_networks_timeout(&[id], NETWORKS_WAIT_MAX).await
+    }
+
+    async fn wait_for_task_networks_timeout(&self, task: &Task, max: Duration) -> Result<()> {
+        let attached = task.attachments.iter().filter(|attachment| !attachment.addresses.is_empty());
+        self.wait_for_networks_timeout(&attached.map(|attachment| &attachment.network).collect::<Vec<_>>(), max).await
+    }
+
+    async fn wait_for_networks_timeout(&self, ids: &[&NetworkId], max: Duration) -> Result<()> {
+        let missing = |applied: &AppliedNetworkState| {
+            ids.iter().find(|id| !applied.networks.contains(id.as_str())).map(ToString::to_string)
+        };
+        let mut applied = self.applied.subscribe();
+        let waited = tokio::time::timeout(max, applied.wait_for(|applied| missing(applied).is_none()));
+        if waited.await.is_ok_and(|outcome| outcome.is_ok()) {
+            return Ok(());
+        }
+        let missing = missing(&self.applied.borrow()).unwrap_or_default();
+        Err(Error::unavailable(format!("network {missing} has not reached this node yet")))
+    }
+
+    /// Applies each new desired state until `stop` is cancelled.
+    pub(crate) async fn run(&self, executor: Arc<dyn Executor>, stop: CancellationToken) {
+        let mut wanted = self.wanted.subscribe();
+        let mut backoff = RETRY_BACKOFF;
+        let troubles = LogLimiter::default();
+        loop {
+            let state = wanted.borrow_and_update().clone();
+            let failed = match state {
+                Some(state) => !self.apply_desired_state(executor.as_ref(), &state, &troubles).await,
+                None => false,
+            };
+            let pause = if failed {
+                backoff.next_delay()
+            } else {
+                backoff.reset();
+                Duration::MAX
+            };
+            tokio::select! {
+                () = stop.cancelled() => return,
+                changed = wanted.changed() => if changed.is_err() { return },
+                () = self.resync.notified() => {}
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    async fn apply_desired_state(
+        &self,
+        executor: &dyn Executor,
+        state: &ClusterNetState,
+        troubles: &LogLimiter,
+    ) -> bool {
+        match executor.apply_network_state(state).await {
+            Ok(()) => {
+                let networks = state.networks.iter().map(|network| network.id.0.clone()).collect();
+                self.applied.send_replace(AppliedNetworkState { generation: Some(state.generation), networks });
+                if troubles.record_success() {
+                    tracing::info!(generation = state.generation, "the swarm's network state is applied again");
+                }
+                true
+            }
+            Err(error) => {
+                if troubles.record_failure(&error, std::time::Instant::now()).is_some() {
+                    tracing::warn!(generation = state.generation, %error, "cannot apply the swarm's network state");
+                }
+                false
+            }
+        }
+    }
+}
+
+/// Whether this node's load balancers send new connections to the local task `task`. False if the task is already
+/// draining.
+fn is_active_backend(state: &ClusterNetState, task: &TaskId) -> bool {
+    let mut behind_names = state.services.iter().flat_map(|service| &service.backends);
+    let mut behind_ports = state.ingress.iter().flat_map(|port| &port.backends);
+    behind_names.any(|backend| backend.task == *task && backend.weight > 0)
+        || behind_ports
+            .any(|backend| matches!(backend, IngressBackend::Local { task: own, draining: false, .. } if own == task))
+}
+
+fn remove_backend(state: &mut ClusterNetState, task: &TaskId) {
+    for service in &mut state.services {
+        service.backends.retain(|backend| backend.task != *task);
+    }
+    for port in &mut state.ingress {
+        port.backends.retain(|backend| !matches!(backend, IngressBackend::Local { task: own, .. } if own == task));
+    }
+}
+
+/// Whether a load balancer on any node may forward connections to the task.
+pub(crate) fn is_load_balanced(task: &Task) -> bool {
+    let published = task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);
+    published || task.attachments.iter().any(|attachment| !attachment.addresses.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeExecutor, overlay_network};
+    use skep_model::network_state::DesiredIngressPort;
+    use skep_model::task::TaskAttachment;
+
+    fn state(generation: u64, ids: &[&str]) -> ClusterNetState {
+        ClusterNetState {
+            generation,
+            networks: ids.iter().map(|id| overlay_network(id)).collect(),
+            ..ClusterNetState::default()
+        }
+    }
+
+    fn task(network: &str) -> Task {
+        let addresses = vec!["10.0.1.2/24".parse().unwrap()];
+        Task {
+            attachments: vec![TaskAttachment { network: network.into(), addresses, ..TaskAttachment::default() }],
+            ..Task::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn tasks_wait_for_their_networks_and_failures_are_retried() {
+        let executor = Arc::new(FakeExecutor::default());
+        executor.fail_next_network_updates(2);
+        let reconciler = Arc::new(NetworkReconciler::new());
+        let stop = CancellationToken::new();
+        let running = tokio::spawn({
+            let reconciler = reconciler.clone();
+            let executor = executor.clone();
+            let stop = stop.clone();
+            async move { reconciler.run(executor, stop).await }
+        });
+        reconciler.set_desired_state(state(1, &["n1"]));
+        reconciler.wait_for_task_networks(&task("n1")).await.unwrap();
+        let late = reconciler.wait_for_task_networks_timeout(&task("n2"), Duration::from_millis(10)).await.unwrap_err();
+        assert_eq!(late.message, "network n2 has not reached this node yet");
+        reconciler.set_desired_state(state(2, &["n1", "n2"]));
+        assert_eq!(reconciler.wait_for_applied_generation(Some(1)).await, 2);
+        assert_eq!(executor.applied_network_generations(), [1, 2]);
+        reconciler.set_desired_state(state(2, &["n1", "n2"]));
+        reconciler.resend_state_to_netd();
+        reconciler.set_desired_state(state(3, &["n1"]));
+        while reconciler.wait_for_applied_generation(Some(2)).await != 3 {}
+        let reported = executor.applied_network_generations();
+        assert!(reported == [1, 2, 3] || reported == [1, 2, 2, 3] || reported == [1, 2, 3, 3], "{reported:?}");
+        stop.cancel();
+        running.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn name_servers_know_when_managers_are_silent_until_the_next_assignments() {
+        let executor = FakeExecutor::default();
+        let reconciler = NetworkReconciler::new();
+        let session = watch::Sender::new(SwarmView::default());
+        let connect = |connected| drop(session.send_replace(SwarmView { connected, ..SwarmView::default() }));
+        let test = async {
+            let mut reported = executor.silences.subscribe();
+            reported.wait_for(|reported| *reported == [true]).await.unwrap();
+            connect(true);
+            reconciler.record_assigned_generation(1);
+            reported.wait_for(|reported| *reported == [true, false]).await.unwrap();
+            connect(false);
+            reported.wait_for(|reported| *reported == [true, false, true]).await.unwrap();
+        };
+        tokio::select! {
+            () = test => {}
+            () = reconciler.watch_manager_outage(&executor, session.subscribe(), Duration::from_millis(20)) => panic!("it ended"),
+            () = tokio::time::sleep(Duration::from_secs(10)) => panic!("{:?}", executor.silences.borrow()),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_task_in_balancers_waits_for_all_nodes_and_not_for_ever() {
+        let reconciler = NetworkReconciler::new();
+        reconciler.record_assigned_generation(7);
+        reconciler.wait_until_task_drained(&Task::default()).await;
+        assert_eq!(*reconciler.awaited.borrow(), 0, "nobody balances to a task without networks and ports");
+        let task = task("n1");
+        let drained = async {
+            reconciler.wait_until_task_drained(&task).await;
+            *reconciler.everywhere.borrow()
+        };
+        let manager = async {
+            assert_eq!(reconciler.next_generation_to_confirm().await, 7);
+            reconciler.record_applied_by_all_nodes(6);
+            assert_eq!(reconciler.next_generation_to_confirm().await, 7, "older news is no answer");
+            reconciler.record_applied_by_all_nodes(8);
+        };
+        assert_eq!(tokio::join!(drained, manager).0, 8);
+        reconciler.wait_until_task_drained(&task).await;
+        reconciler.record_assigned_generation(9);
+        reconciler.drain_task_with_timeout(&task, Duration::from_millis(5)).await;
+        assert_eq!(*reconciler.everywhere.borrow(), 8, "given up");
+    }
+
+    #[test]
+    fn an_ended_task_stays_out_of_the_balancers_while_managers_still_list_it() {
+        let local = |task: &str| IngressBackend::Local {
+            task: task.into(),
+            container: task.into(),
+            draining: false,
+            target_port: None,
+        };
+        let listing = |generation, tasks: &[&str]| {
+            let port = DesiredIngressPort {
+                service: "web".into(),
+                published_port: 8080,
+                target_port: 80,
+                protocol: skep_model::network::Protocol::Tcp,
+                by_source: false,
+                backends: tasks.iter().copied().map(local).collect(),
+            };
+            ClusterNetState { generation, ingress: vec![port], ..ClusterNetState::default() }
+        };
+        let reconciler = NetworkReconciler::new();
+        reconciler.set_desired_state(listing(1, &["a", "b"]));
+        reconciler.remove_ended_task(&"a".into());
+        assert_eq!(reconciler.wanted.borrow().as_deref(), Some(&listing(1, &["b"])));
+        reconciler.set_desired_state(listing(2, &["a", "b", "c"]));
+        assert_eq!(reconciler.wanted.borrow().as_deref(), Some(&listing(2, &["b", "c"])));
+        reconciler.set_desired_state(listing(3, &["b"]));
+        assert!(reconciler.ended.lock().unwrap().is_empty());
+    }
+}

@@ -1,0 +1,97 @@
+//! Manager endpoints for named volumes across the swarm. Several nodes can have a volume of the same name, each of
+//! which is called a copy. The endpoints list the copies, move a volume to another node, and choose which copy services
+//! use.
+
+use super::cross_node::node_hostname;
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, no_content_response, ok_json};
+use crate::extractors::{NameParam, QueryParams};
+use axum::Router;
+use axum::extract::State;
+use axum::routing::{get, post};
+use serde_json::{Value, json};
+use skep_manager::ControlApi;
+use skep_manager::volumes::{VolumeCopyStatus, VolumeListEntry};
+use skep_model::Timestamp;
+
+pub(crate) fn routes() -> Router<ApiBackend> {
+    Router::new()
+        .route("/skep/volumes", get(list))
+        .route("/skep/volumes/{name}/move", post(move_volume))
+        .route("/skep/volumes/{name}/use", post(set_current_volume_copy))
+        .route("/skep/volumes/{name}/abandon", post(abandon_volume))
+        .route("/skep/volumes/{name}/backed-up", post(record_backup))
+}
+
+/// Lists the named volumes on all nodes, including nodes that are down. With `?all`, also lists volumes that services
+/// are meant to use but that are missing from their node or not yet created.
+async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let mut copies = control.list_volume_copies();
+    copies.retain(|copy| {
+        query.get_bool("all") || !matches!(copy.status, VolumeCopyStatus::Missing | VolumeCopyStatus::New)
+    });
+    ok_json(&copies.iter().map(|copy| volume_copy_json(&control, copy)).collect::<Vec<_>>())
+}
+
+fn volume_copy_json(control: &ControlApi, copy: &VolumeListEntry) -> Value {
+    let moving = copy.moving.as_ref().map(|moving| {
+        json!({"ID": moving.id, "To": node_hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
+    });
+    let record = copy.record.as_ref();
+    let time = |at: Timestamp| at.is_set().then(|| at.to_rfc3339());
+    json!({
+        "Name": copy.name,
+        "ID": record.map(|record| &record.id),
+        "Copy": copy.status.as_str(),
+        "NodeID": copy.node_id,
+        "Node": copy.hostname,
+        "NodeState": copy.node_state,
+        "Services": copy.services,
+        "LastUser": record.map(|record| &record.last_user),
+        "IdleSince": record.and_then(|record| time(record.idle_since)),
+        "Size": copy.size_bytes,
+        "BackedUpAt": record.and_then(|record| time(record.backed_up_at)),
+        "Move": moving,
+        "DrainObstacle": record.and_then(|record| control.drain_blocked_reason(record)),
+    })
+}
+
+async fn move_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let from = control.node(query.get("from"))?;
+    let to = control.node(query.get("to"))?;
+    let moving = control.start_volume_move(&name, &from.id, &to.id).await?;
+    ok_json(&json!({"ID": moving.id, "Volumes": moving.volumes, "ToNodeID": to.id}))
+}
+
+async fn set_current_volume_copy(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let node = control.node(query.get("node"))?;
+    control.set_current_volume_copy(&name, query.get_nonempty("from"), &node.id).await?;
+    no_content_response()
+}
+
+async fn abandon_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    backend.swarm.manager_handle()?.abandon_volume(&name, query.get_nonempty("from")).await?;
+    no_content_response()
+}
+
+/// Records that the swarm volume with the ID in `?id=` has just been backed up. The client that downloaded the backup
+/// calls this, because only it knows whether the backup was saved successfully.
+async fn record_backup(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    backend.swarm.manager_handle()?.record_backup_time(&[query.get("id").into()], skep_os::now()).await?;
+    no_content_response()
+}

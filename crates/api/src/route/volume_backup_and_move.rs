@@ -1,0 +1,140 @@
+//! skep's additions to `/volumes` for backing up a volume, restoring it, and transferring its data when it moves to
+//! another node. They are served by the node that holds the volume.
+
+use crate::backend::ApiBackend;
+use crate::drain_request_body::body_reader;
+use crate::error::{HandlerResult, no_content_response, ok_json};
+use crate::extractors::{NameParam, QueryParams};
+use crate::node_forwarding::is_task_container;
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::routing::{get, post};
+use http::{StatusCode, header};
+use serde_json::json;
+use skep_engine::container::RemoveOptions;
+use skep_engine::volume::VolumeMovePass;
+use skep_model::Error;
+use tokio::io::AsyncRead;
+use tokio_util::io::ReaderStream;
+
+pub(crate) const PREFIX: &str = "/skep/volumes/";
+const CHUNK_BYTES: usize = 64 << 10;
+/// Response header that names the volume holding the data replaced by a restore.
+const REPLACED_HEADER: &str = "skep-replaced-volume";
+
+/// Returns the volume backup and restore routes, which ordinary API clients call.
+pub(crate) fn public_routes() -> Router<ApiBackend> {
+    Router::new().route("/skep/volumes/{name}/backup", get(back_up_volume).put(restore_volume))
+}
+
+/// Returns the routes that only the leader calls.
+pub(crate) fn leader_only_routes() -> Router<ApiBackend> {
+    Router::new()
+        .route("/skep/volumes/{name}/size", get(volume_size))
+        .route("/skep/volumes/{name}/space", get(get_available_space))
+        .route("/skep/volumes/{name}/pass", get(send_volume).put(receive_volume).delete(abort_move))
+        .route("/skep/volumes/{name}/moved", post(remove_moved_volume))
+}
+
+fn streaming_response(content: Box<dyn AsyncRead + Send + Unpin>) -> HandlerResult {
+    let body = Body::from_stream(ReaderStream::with_capacity(content, CHUNK_BYTES));
+    Ok(([(header::CONTENT_TYPE, "application/zstd")], body).into_response())
+}
+
+async fn back_up_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    streaming_response(backend.engine.volume_backup(&name, query.get("command")).await?)
+}
+
+async fn restore_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+    body: Body,
+) -> HandlerResult {
+    match backend.engine.volume_restore(&name, query.get_bool("force"), body_reader(body)).await? {
+        Some(kept) => Ok((StatusCode::NO_CONTENT, [(REPLACED_HEADER, kept)]).into_response()),
+        None => no_content_response(),
+    }
+}
+
+async fn volume_size(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    ok_json(&json!({"Bytes": backend.engine.volume_size_on_disk(&name).await?}))
+}
+
+/// Reports the disk space available for moving a volume to this node. The query parameter `with` names further volumes
+/// that move together with it.
+async fn get_available_space(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let mut names = query.get_all("with");
+    names.push(name);
+    let space = backend.engine.disk_space_for_volume_move(names).await?;
+    ok_json(&json!({"FreeBytes": space.free_bytes, "ReserveBytes": space.reserve_bytes}))
+}
+
+fn parse_move_pass(query: &QueryParams) -> VolumeMovePass {
+    VolumeMovePass {
+        move_id: query.get("move").to_owned(),
+        is_last: query.get_bool("last"),
+        has_no_sparse_limit: query.get_bool("sparse"),
+    }
+}
+
+async fn send_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let containers = backend.engine.list_containers();
+    if let Some(other) =
+        containers.iter().find(|info| !is_task_container(info) && info.mounts.iter().any(|mount| mount.name == name))
+    {
+        let other = other.name.trim_start_matches('/');
+        return Err(Error::conflict(format!(
+            "volume {name} is in use by container {other}, which would not move with it"
+        ))
+        .into());
+    }
+    streaming_response(backend.engine.send_volume_move_pass(&name, parse_move_pass(&query)).await?)
+}
+
+async fn receive_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+    body: Body,
+) -> HandlerResult {
+    backend.engine.receive_volume_move_pass(&name, parse_move_pass(&query), body_reader(body)).await?;
+    no_content_response()
+}
+
+async fn abort_move(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    backend.engine.abort_volume_move(&name, query.get("move")).await?;
+    no_content_response()
+}
+
+/// Removes a volume that was moved to another node, along with the stopped task containers that still mount it.
+async fn remove_moved_volume(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
+    for info in backend.engine.list_containers() {
+        if is_task_container(&info)
+            && !info.state.status.is_running()
+            && info.mounts.iter().any(|mount| mount.name == name)
+        {
+            backend.engine.remove_container(info.id.as_str(), RemoveOptions { force: false, volumes: true }).await?;
+        }
+    }
+    backend.engine.volume_remove(&name, true).await?;
+    no_content_response()
+}

@@ -1,0 +1,62 @@
+//! Applies the flags for skep-specific service settings, which are stored as `skep.*` labels.
+
+use crate::flags::service_extensions::ExtensionFlags;
+use crate::table_cell::format_cell;
+use anyhow::Result;
+use serde_json::Value;
+use skep_api_types::service::ServiceSpec;
+use skep_model::https_routing::{HttpsRoute, ROUTES_LABEL};
+
+/// The suffix that marks a `--publish` value as an HTTPS route.
+const HTTPS: &str = "/https";
+
+pub(super) fn is_https_route(published: &str) -> bool {
+    published.ends_with(HTTPS)
+}
+
+pub(super) fn apply_extension_flags(spec: &mut Value, flags: &ExtensionFlags) {
+    flags.to_labels().for_each(|(label, value)| set_label(spec, &label, value));
+}
+
+fn set_label(spec: &mut Value, label: &str, value: String) {
+    match spec["Labels"].as_object_mut() {
+        Some(labels) if value.is_empty() => {
+            labels.remove(label);
+        }
+        _ if value.is_empty() => {}
+        _ => spec["Labels"][label] = value.into(),
+    }
+}
+
+/// Edits the HTTPS routes in a service spec. `add` and `remove` hold `--publish` values, of which only those ending in
+/// `/https` are used. Two routes are the same if their host and path match.
+pub(super) fn update_https_routes(spec: &mut Value, add: &[String], remove: &[String]) -> Result<()> {
+    let routes = |given: &[String]| {
+        given.iter().filter_map(|text| text.strip_suffix(HTTPS)).map(HttpsRoute::parse).collect::<Result<Vec<_>, _>>()
+    };
+    let added = routes(add)?;
+    let removed = routes(remove)?;
+    if added.is_empty() && removed.is_empty() {
+        return Ok(());
+    }
+    let mut all =
+        HttpsRoute::from_labels(&[(ROUTES_LABEL.to_owned(), format_cell(&spec["Labels"][ROUTES_LABEL]))].into())?;
+    all.retain(|route| {
+        !added.iter().chain(&removed).any(|other| (&other.host, &other.path) == (&route.host, &route.path))
+    });
+    let texts: Vec<String> =
+        all.iter().chain(&added).map(|HttpsRoute { host, path, port }| format!("{host}{path}:{port}")).collect();
+    set_label(spec, ROUTES_LABEL, texts.join(","));
+    Ok(())
+}
+
+/// Formats a service's HTTPS routes for the ports column of `service ls`.
+pub(super) fn format_https_routes(spec: &ServiceSpec) -> Vec<String> {
+    let label = spec.labels.get(ROUTES_LABEL).cloned().unwrap_or_default();
+    let routes = HttpsRoute::from_labels(&[(ROUTES_LABEL.to_owned(), label)].into());
+    routes
+        .unwrap_or_default()
+        .iter()
+        .map(|HttpsRoute { host, path, port }| format!("{host}{path}->{port}{HTTPS}"))
+        .collect()
+}

@@ -1,0 +1,70 @@
+//! Loads the compose files given on the command line, using this process's environment and working directory.
+
+use crate::flags::stack::ComposeFileFlags;
+use anyhow::{Context, Result, anyhow};
+use skep_compose::{ComposeFileInput, FILE_BYTES_MAX, FileReader, LoadRequest, Project};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+/// Reads files from the local filesystem.
+pub(crate) struct LocalFileReader;
+
+impl FileReader for LocalFileReader {
+    fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}
+
+/// Loads the compose files. Warns on stderr about unsupported options.
+///
+/// # Errors
+/// A file is unreadable or invalid.
+pub(super) fn load_compose_files(flags: &ComposeFileFlags, interpolate: bool) -> Result<Project> {
+    let mut inputs = Vec::new();
+    for name in &flags.compose_file {
+        let text = if name == "-" { Some(read_stdin()?) } else { None };
+        inputs.push(ComposeFileInput { path: name.into(), text });
+    }
+    let here = std::env::current_dir().context("the working directory is gone")?;
+    let directory = match flags.compose_file.first().map(String::as_str) {
+        None | Some("-") => here,
+        Some(first) => here.join(first).parent().map_or_else(|| here.clone(), Path::to_path_buf),
+    };
+    let environment: BTreeMap<String, String> = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect();
+    let profiles = flags.profile.clone();
+    let request =
+        LoadRequest { inputs, directory: canonical_dir(&directory), environment, profiles, interpolate, local: None };
+    let project = skep_compose::load(&request, &LocalFileReader)?;
+    print_warnings(&project);
+    Ok(project)
+}
+
+fn print_warnings(project: &Project) {
+    let ignored: Vec<&str> = project.ignored_keys().collect();
+    if !ignored.is_empty() {
+        eprintln!("Ignoring unsupported options: {}\n", ignored.join(", "));
+    }
+    for name in project.unset_variables() {
+        eprintln!("The \"{name}\" variable is not set. Defaulting to a blank string.");
+    }
+}
+
+pub(crate) fn read_stdin() -> Result<String> {
+    let mut bytes = Vec::new();
+    io::stdin().lock().take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).context("standard input")?;
+    if bytes.len() > FILE_BYTES_MAX {
+        return Err(anyhow!("-: the file is larger than {FILE_BYTES_MAX} bytes"));
+    }
+    String::from_utf8(bytes).map_err(|_| anyhow!("-: not a text in UTF-8"))
+}
+
+/// Canonicalizes the compose file's directory, so that relative paths resolve to the same strings on every deployment.
+fn canonical_dir(directory: &Path) -> PathBuf {
+    directory.canonicalize().unwrap_or_else(|_| directory.to_path_buf())
+}

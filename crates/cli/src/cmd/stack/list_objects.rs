@@ -1,0 +1,72 @@
+//! Lists the objects that have a stack's label.
+
+use crate::client::{build_query_string, encode_filters};
+use crate::response::DecodedWithJson;
+use crate::{Client, CommandResult};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use skep_api_types::network::Network;
+use skep_api_types::secret::SecretOrConfig;
+use skep_api_types::service::Service;
+use skep_compose::NAMESPACE_LABEL;
+use std::collections::BTreeMap;
+
+/// Lists a stack's objects of one kind (`services`, `tasks`, `networks`, `secrets` or `configs`). Services include
+/// their task counts.
+///
+/// # Errors
+/// A filter is malformed, or the daemon returns an error.
+pub(super) async fn list_stack_objects<T: DeserializeOwned>(
+    client: &Client,
+    kind: &str,
+    stack: &str,
+    filters: &[String],
+) -> CommandResult<Vec<T>> {
+    let mut filters = filters.to_vec();
+    filters.push(format!("label={NAMESPACE_LABEL}={stack}"));
+    let status = if kind == "services" { "true" } else { "" };
+    client
+        .get_decoded(&format!(
+            "/{kind}{}",
+            build_query_string(&[("status", status), ("filters", &encode_filters(&filters)?)])
+        ))
+        .await
+}
+
+/// A stack's service as the daemon has stored it.
+pub(super) type StoredService = DecodedWithJson<Service>;
+
+/// Fetches a stack's services, keyed by name.
+pub(super) async fn fetch_services_by_name(
+    client: &Client,
+    stack: &str,
+) -> CommandResult<BTreeMap<String, StoredService>> {
+    let mut services = BTreeMap::new();
+    for json in list_stack_objects::<Value>(client, "services", stack, &[]).await? {
+        let service = StoredService::decode(json)?;
+        services.insert(service.spec.name.clone(), service);
+    }
+    Ok(services)
+}
+
+/// Fetches the IDs of a stack's `services`, `networks`, `secrets` or `configs`, keyed by name.
+pub(super) async fn fetch_ids_by_name(
+    client: &Client,
+    kind: &str,
+    stack: &str,
+) -> CommandResult<BTreeMap<String, String>> {
+    Ok(match kind {
+        "services" => {
+            let services: Vec<Service> = list_stack_objects(client, kind, stack, &[]).await?;
+            services.into_iter().map(|service| (service.spec.name, service.id)).collect()
+        }
+        "networks" => {
+            let networks: Vec<Network> = list_stack_objects(client, kind, stack, &[]).await?;
+            networks.into_iter().map(|network| (network.name, network.id)).collect()
+        }
+        _ => {
+            let objects: Vec<SecretOrConfig> = list_stack_objects(client, kind, stack, &[]).await?;
+            objects.into_iter().map(|object| (object.spec.name, object.id)).collect()
+        }
+    })
+}

@@ -1,0 +1,115 @@
+//! Completes a stack's service specs with the IDs and digests that only the daemon knows.
+
+use super::list_objects::StoredService;
+use crate::client::encode_path_segment;
+use crate::cmd::{pull_push, service};
+use crate::flags::stack::DeployFlags;
+use crate::table_cell::format_cell;
+use crate::{Client, CommandError, CommandResult};
+use anyhow::anyhow;
+use serde_json::Value;
+use skep_api_types::network::Network;
+use skep_api_types::secret::SecretOrConfig;
+use skep_compose::{IMAGE_LABEL, SecretOrConfigSpec, StackService};
+use std::collections::BTreeMap;
+
+/// Returns a service's spec with the IDs of its secrets and configs and the image digest filled in. `to_come` lists
+/// secrets and configs that the deployment has yet to create, so their absence is not an error.
+pub(super) async fn resolve_spec(
+    client: &Client,
+    flags: &DeployFlags,
+    wanted: &StackService,
+    old: Option<&StoredService>,
+    to_come: &[&SecretOrConfigSpec],
+) -> CommandResult<Value> {
+    let mut spec = wanted.spec.clone();
+    resolve_secret_or_config_ids(client, &mut spec, "Secrets", "Secret", to_come).await?;
+    resolve_secret_or_config_ids(client, &mut spec, "Configs", "Config", to_come).await?;
+    resolve_image(client, flags, wanted, old, &mut spec).await?;
+    if let Some(old) = old {
+        spec["TaskTemplate"]["ForceUpdate"] = old.spec.task_template.force_update.into();
+    }
+    Ok(spec)
+}
+
+/// Pins the image to its registry digest, or keeps the digest from an earlier deployment, according to
+/// `--resolve-image`.
+async fn resolve_image(
+    client: &Client,
+    flags: &DeployFlags,
+    wanted: &StackService,
+    old: Option<&StoredService>,
+    spec: &mut Value,
+) -> CommandResult {
+    let unchanged = old.filter(|old| old.spec.labels.get(IMAGE_LABEL) == Some(&wanted.image));
+    match (flags.resolve_image.as_str(), unchanged) {
+        ("changed" | "never", Some(old)) => {
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = old.spec.task_template.image().into();
+            let platforms = &old.spec_json()["TaskTemplate"]["Placement"]["Platforms"];
+            if platforms.is_array() {
+                spec["TaskTemplate"]["Placement"]["Platforms"] = platforms.clone();
+            }
+            Ok(())
+        }
+        ("never", None) => {
+            spec["TaskTemplate"]["ContainerSpec"]["Image"] = pull_push::with_default_tag(&wanted.image).into();
+            Ok(())
+        }
+        _ => service::pin_image_digest(client, spec).await,
+    }
+}
+
+/// Checks whether a service's image tag has been rebuilt on a swarm node since the last deployment, and returns the new
+/// image's ID if so.
+///
+/// If the stored service `old` is not yet pinned to an image ID, only an image built on a worker counts. Such an image
+/// needs pinning because tasks cannot fetch it by name.
+pub(super) async fn find_rebuilt_image(
+    client: &Client,
+    flags: &DeployFlags,
+    old: &StoredService,
+    spec: &Value,
+) -> CommandResult<Option<String>> {
+    let image = format_cell(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);
+    if flags.resolve_image != "always" || image.contains('@') {
+        return Ok(None);
+    }
+    let present = old.pinned_image_id();
+    let built = service::find_built_image(client, &image, &old.id).await?;
+    let is_new = built.image_id.as_deref() != present && (present.is_some() || built.worker.is_some());
+    Ok(built.image_id.filter(|_| is_new))
+}
+
+/// Sets the IDs in a spec's secret or config references, by looking up their names.
+async fn resolve_secret_or_config_ids(
+    client: &Client,
+    spec: &mut Value,
+    field: &str,
+    kind: &str,
+    to_come: &[&SecretOrConfigSpec],
+) -> CommandResult {
+    let name_field = format!("{kind}Name");
+    let id_field = format!("{kind}ID");
+    let word = kind.to_lowercase();
+    let references = spec["TaskTemplate"]["ContainerSpec"][field].as_array_mut();
+    for reference in references.into_iter().flatten() {
+        let name = format_cell(&reference[&name_field]);
+        let found = client.get_decoded::<SecretOrConfig>(&format!("/{word}s/{}", encode_path_segment(&name))).await;
+        match found {
+            Ok(found) if found.spec.name == name => reference[&id_field] = found.id.into(),
+            Ok(_) | Err(CommandError::Api(_)) if to_come.iter().any(|object| object.name == name) => {}
+            Ok(_) => return Err(anyhow!("{word} not found: {name}").into()),
+            Err(CommandError::Api(error)) if error.status == 404 => {
+                return Err(anyhow!("{word} not found: {name}").into());
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn fetch_network_ids(client: &Client) -> CommandResult<BTreeMap<String, String>> {
+    let networks: Vec<Network> = client.get_decoded("/networks").await?;
+    let swarm = networks.into_iter().filter(|network| network.scope == "swarm");
+    Ok(swarm.map(|network| (network.name, network.id)).collect())
+}

@@ -1,0 +1,117 @@
+//! Warns about service data that `volume rm`, `volume prune` and `node rm` would destroy, and asks for confirmation on
+//! a terminal.
+
+use super::swarm_volumes::{VolumeCopyRow, try_list_volume_copies};
+use crate::client::{build_query_string, encode_filters, encode_path_segment};
+use crate::cmd::ask_confirmation;
+use crate::flags::{PruneFlags, RemoveFlags};
+use crate::{Client, CommandResult, terminal};
+use anyhow::anyhow;
+use skep_api_types::object_metadata::ObjectId;
+use skep_api_types::volume::{Volume, VolumeList};
+
+/// Whether to prompt the user. Both stdin and stdout must be terminals, so that scripts that capture the output are
+/// never prompted.
+fn can_prompt(force: bool) -> bool {
+    !force && terminal::input_is_terminal() && terminal::output_is_terminal()
+}
+
+pub(super) async fn confirm_volume_removal(client: &Client, flags: &RemoveFlags) -> CommandResult {
+    if !can_prompt(flags.force) {
+        return Ok(());
+    }
+    let mut lost = list_unused_service_volumes(client, &[]).await?;
+    lost.retain(|(name, _)| flags.names.contains(name));
+    if lost.is_empty() || ask_confirmation(false, &describe_removal(&lost)) {
+        return Ok(());
+    }
+    Err(anyhow!("nothing was removed").into())
+}
+
+/// Returns the warning for the confirmation prompt of `volume prune`.
+pub(super) async fn build_prune_warning(client: &Client, flags: &PruneFlags) -> CommandResult<String> {
+    if !flags.all {
+        return Ok("This will remove anonymous local volumes not used by at least one container.".to_owned());
+    }
+    let warning = "This will remove all local volumes not used by at least one container.".to_owned();
+    if !can_prompt(flags.force) {
+        return Ok(warning);
+    }
+    let labels: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("label=")).cloned().collect();
+    let lost = list_unused_service_volumes(client, &labels).await?;
+    Ok(if lost.is_empty() { warning } else { format!("{warning}\n{}", describe_removal(&lost)) })
+}
+
+fn describe_removal(lost: &[(String, String)]) -> String {
+    let lines: String = lost.iter().map(|(name, facts)| format!("\n  - {name} ({facts})")).collect();
+    format!(
+        "This deletes the data of services:{lines}\nA service that names one of these volumes waits until you restore or \
+         abandon it."
+    )
+}
+
+/// Lists the volumes on this node that no container uses but that may hold a service's latest data. Returns each
+/// volume's name and a description for the warning.
+async fn list_unused_service_volumes(client: &Client, labels: &[String]) -> CommandResult<Vec<(String, String)>> {
+    let given = [labels, &["dangling=true".to_owned()]].concat();
+    let unused: VolumeList = client
+        .get_decoded(&format!("/volumes{}", build_query_string(&[("filters", &encode_filters(&given)?)])))
+        .await?;
+    let own_id = client.fetch_system_info().await?.swarm.node_id;
+    let swarm = try_list_volume_copies(client).await?;
+    let facts = |volume: &Volume| match &swarm {
+        Some(all) => {
+            let is_it = |copy: &&VolumeCopyRow| {
+                copy.may_hold_newest_data() && copy.node_id() == own_id && volume.name == copy.name()
+            };
+            all.iter().find(is_it).map(describe_volume_copy)
+        }
+        // A worker only has the status that its tasks and the leader recorded on the volume.
+        None => {
+            let used_by = volume.status.used_by.as_ref().filter(|_| volume.status.stale_since.is_none());
+            used_by.map(|slot| format!("last used by {slot}"))
+        }
+    };
+    Ok(unused.volumes.iter().filter_map(|volume| Some((volume.name.clone(), facts(volume)?))).collect())
+}
+
+fn describe_volume_copy(copy: &VolumeCopyRow) -> String {
+    if !copy.is_current() {
+        return "the current copy is missing, so this may be the newest".to_owned();
+    }
+    let facts = [
+        copy.describe_users().replace(['(', ')'], ""),
+        copy.format_size(),
+        format!("last backup: {}", copy.format_last_backup()),
+    ];
+    facts.into_iter().filter(|fact| !fact.is_empty()).collect::<Vec<_>>().join(", ")
+}
+
+/// Asks for confirmation before removing nodes that hold the latest data of a service's volume. Without a terminal,
+/// prints a warning instead of asking.
+pub(crate) async fn confirm_node_removal(client: &Client, nodes: &[String], force: bool) -> CommandResult {
+    let mut current = try_list_volume_copies(client).await?.unwrap_or_default();
+    current.retain(VolumeCopyRow::may_hold_newest_data);
+    let mut lines = String::new();
+    for name in nodes.iter().filter(|_| !current.is_empty()) {
+        // The removal itself reports a missing node.
+        let Ok(node) = client.get_decoded::<ObjectId>(&format!("/nodes/{}", encode_path_segment(name))).await else {
+            continue;
+        };
+        for copy in current.iter().filter(|copy| node.id == copy.node_id()) {
+            lines.push_str(&format!("\n  - {} on {} ({})", copy.name(), copy.node_name(), describe_volume_copy(copy)));
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let warning = format!(
+        "The only current copy of these volumes leaves the swarm with its node:{lines}\nA service that stays with one \
+         of them waits until that machine joins again, or you restore or abandon the volume."
+    );
+    if !can_prompt(force) {
+        eprintln!("WARNING: {warning}");
+        return Ok(());
+    }
+    if ask_confirmation(false, &warning) { Ok(()) } else { Err(anyhow!("nothing was removed").into()) }
+}

@@ -1,0 +1,370 @@
+//! `volume ls --swarm`, `move`, `use` and `abandon`. A named volume can have a separate copy on each node; these
+//! subcommands show the copies and control which one services use.
+
+use crate::client::{build_query_string, encode_path_segment};
+use crate::cmd::run_for_each_name;
+use crate::flags::ListFlags;
+use crate::flags::network::{VolumeAbandonFlags, VolumeMoveFlags, VolumeUseFlags};
+use crate::format::PrintableList;
+use crate::{Client, CommandError, CommandResult, humanize, raw_format};
+use anyhow::anyhow;
+use serde_json::{Value, json};
+use skep_api_types::object_metadata::ObjectId;
+use skep_api_types::volume::{MoveStarted, VolumeCopy, VolumeMove as MoveState};
+use skep_units::size;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// One node's copy of a named volume, as a row of `volume ls --swarm`.
+#[derive(Debug, Clone)]
+pub(super) struct VolumeCopyRow(VolumeCopy);
+
+impl VolumeCopyRow {
+    pub(super) fn name(&self) -> String {
+        self.0.name.clone()
+    }
+
+    pub(super) fn node_name(&self) -> String {
+        self.0.node.clone()
+    }
+
+    pub(super) fn node_id(&self) -> String {
+        self.0.node_id.clone()
+    }
+
+    /// Returns the ID of the managers' record of this volume copy, or `None` if they have no record of it.
+    pub(super) fn record_id(&self) -> Option<&str> {
+        self.0.record_id.as_deref()
+    }
+
+    /// Whether this is the copy of the volume that services use, even if its node is down.
+    pub(super) fn is_current(&self) -> bool {
+        self.0.state == "current"
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.0.state == "stale"
+    }
+
+    /// Whether this node's copy of the volume may hold a service's newest data, because services use it or its state is
+    /// unknown.
+    pub(super) fn may_hold_newest_data(&self) -> bool {
+        self.is_current() || self.0.state == "unknown"
+    }
+
+    /// Whether services should use this copy of the volume, but it no longer exists.
+    pub(super) fn is_missing(&self) -> bool {
+        self.0.state == "missing"
+    }
+
+    /// Whether the volume's data was given up with `volume abandon`, and no task has recreated the volume yet.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.0.state == "new" && self.node_id().is_empty()
+    }
+
+    /// Whether the volume's data is fully present on this copy's node: it is not missing, yet to be created, still
+    /// being transferred or being removed.
+    pub(super) fn exists(&self) -> bool {
+        !matches!(self.0.state.as_str(), "missing" | "new" | "arriving")
+            && self.0.moving.as_ref().is_none_or(|moving| moving.phase != "removing")
+    }
+
+    pub(super) fn is_reachable(&self) -> bool {
+        self.0.node_state.as_ref().is_some_and(|state| state != "down")
+    }
+
+    pub(super) fn services(&self) -> Vec<String> {
+        self.0.services.clone()
+    }
+
+    /// Formats the names of the services that use the volume. If there are none, names the replica that used it last,
+    /// as in `(was db.1)`.
+    pub(super) fn describe_users(&self) -> String {
+        let last_user = &self.0.last_user;
+        match self.services().join(", ") {
+            services if services.is_empty() && !last_user.is_empty() => format!("(was {last_user})"),
+            services => services,
+        }
+    }
+
+    pub(super) fn format_size(&self) -> String {
+        self.0.size.map(size::format_decimal).unwrap_or_default()
+    }
+
+    pub(super) fn format_last_backup(&self) -> String {
+        match &self.0.backed_up_at {
+            Some(at) => humanize::format_time_ago(at, chrono::Utc::now()),
+            None if self.record_id().is_some() => "never".to_owned(),
+            None => String::new(),
+        }
+    }
+
+    fn format_status(&self) -> String {
+        match (self.0.node_state.as_deref(), &self.0.drain_obstacle, &self.0.moving) {
+            _ if self.is_abandoned() => "abandoned; the next task starts empty".to_owned(),
+            (None, ..) => "its node is not in the swarm".to_owned(),
+            (Some("down"), ..) => "its node is down".to_owned(),
+            _ if self.is_missing() => "see skep service why".to_owned(),
+            (_, Some(obstacle), _) => format!("stays on its drained node: {obstacle}"),
+            (_, None, None) => String::new(),
+            (_, None, Some(moving)) => format_move_state(moving),
+        }
+    }
+}
+
+pub(super) async fn list_volume_copies(client: &Client) -> CommandResult<Vec<VolumeCopyRow>> {
+    let listed: Vec<VolumeCopy> = client.get_decoded("/skep/volumes?all=1").await?;
+    Ok(listed.into_iter().map(VolumeCopyRow).collect())
+}
+
+/// Lists all volume copies in the swarm. Returns `None` if this node is not a manager.
+pub(super) async fn try_list_volume_copies(client: &Client) -> CommandResult<Option<Vec<VolumeCopyRow>>> {
+    match list_volume_copies(client).await {
+        Err(CommandError::Api(error)) if matches!(error.status, 404 | 503) => Ok(None),
+        listed => listed.map(Some),
+    }
+}
+
+pub(super) async fn list_swarm_volumes(client: &Client, flags: &ListFlags) -> CommandResult {
+    let row = |copy: &VolumeCopyRow| {
+        json!({
+            "Name": copy.name(), "ID": copy.record_id().unwrap_or_default(), "Node": copy.node_name(), "Owner": copy.describe_users(),
+            "Services": copy.services().join(", "), "Copy": copy.0.state, "Size": copy.format_size(),
+            "LastBackup": copy.format_last_backup(), "Status": copy.format_status(),
+        })
+    };
+    let mut copies = list_volume_copies(client).await?;
+    copies.sort_by_key(|copy| (copy.name(), copy.node_name()));
+    let rows = copies.iter().map(row).collect();
+    let columns = [
+        ("Name", "VOLUME NAME"),
+        ("Node", "NODE"),
+        ("Owner", "OWNER"),
+        ("Copy", "COPY"),
+        ("Size", "SIZE"),
+        ("LastBackup", "LAST BACKUP"),
+        ("Status", "STATUS"),
+    ];
+    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
+}
+
+/// After a node is set to drain, warns about each volume that cannot be moved to another node, because the tasks that
+/// use it keep running on the drained node.
+pub(crate) async fn warn_of_blocked_drain(client: &Client, node: &str) -> CommandResult {
+    let all = try_list_volume_copies(client).await?.unwrap_or_default();
+    let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0.drain_obstacle.as_ref()?))).peekable();
+    if blocked.peek().is_none() {
+        return Ok(());
+    }
+    let id = client.get_decoded::<ObjectId>(&format!("/nodes/{}", encode_path_segment(node))).await?.id;
+    for (copy, obstacle) in blocked.filter(|(copy, _)| copy.node_id() == id) {
+        let volume = copy.name();
+        let owner = copy.describe_users();
+        let node = copy.node_name();
+        eprintln!("WARNING: volume {volume} cannot move, so {owner} stays on node {node} for now: {obstacle}");
+    }
+    Ok(())
+}
+
+/// Warns if a previous stack with the compose project's name left its volumes on another node.
+pub(crate) async fn warn_of_volumes_on_other_nodes(client: &Client, project: &str) -> CommandResult {
+    // A proxy in front of the daemon may reject this path, which must not stop the project.
+    let Ok(mut all) = list_volume_copies(client).await else { return Ok(()) };
+    all.retain(|copy| copy.is_current() && copy.name().starts_with(&format!("{project}_")));
+    if all.is_empty() {
+        return Ok(());
+    }
+    let info = client.fetch_system_info().await?;
+    for copy in all.iter().filter(|copy| info.swarm.node_id != copy.node_id()) {
+        let volume = copy.name();
+        let node = copy.node_name();
+        let here = &info.name;
+        eprintln!(
+            "WARNING: the swarm's volume {volume} is on node {node}, and this project gets a separate one without that \
+             data. To use that data here, first run skep volume move {volume} {here}"
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn use_volume_copy(client: &Client, flags: &VolumeUseFlags) -> CommandResult {
+    set_current_volume_copy(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
+    println!("{}", flags.volume);
+    Ok(())
+}
+
+/// Makes the copy of `volume` on `node` the one that services use.
+pub(super) async fn set_current_volume_copy(
+    client: &Client,
+    volume: &str,
+    node: &str,
+    from: Option<&str>,
+) -> CommandResult {
+    let options = build_query_string(&[("node", node), ("from", from.unwrap_or_default())]);
+    client.post(&format!("/skep/volumes/{}/use{options}", encode_path_segment(volume)), Value::Null).await?;
+    Ok(())
+}
+
+pub(super) async fn abandon_volumes(client: &Client, flags: &VolumeAbandonFlags) -> CommandResult {
+    let options = &build_query_string(&[("from", flags.from.as_deref().unwrap_or_default())]);
+    run_for_each_name(&flags.volumes, |volume| async move {
+        client.post(&format!("/skep/volumes/{}/abandon{options}", encode_path_segment(volume)), Value::Null).await?;
+        let all = list_volume_copies(client).await?;
+        let left: Vec<String> =
+            all.iter().filter(|copy| copy.name() == volume && copy.is_stale()).map(VolumeCopyRow::node_name).collect();
+        if !left.is_empty() {
+            eprintln!(
+                "The old data of volume {volume} is still on {}. No task starts empty there until you remove it with \
+                 skep volume rm {volume}.",
+                left.join(", ")
+            );
+        }
+        Ok(Some(volume.to_owned()))
+    })
+    .await
+}
+
+/// Lists the copies of `volume` that the managers have recorded as holding its latest data, even if they have since
+/// disappeared from their nodes. If any of them is in use by a service, the unused ones are left out.
+pub(super) fn current_volume_copies<'a>(all: &'a [VolumeCopyRow], volume: &str) -> Vec<&'a VolumeCopyRow> {
+    let mut found: Vec<&VolumeCopyRow> =
+        all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
+    if found.iter().any(|copy| !copy.services().is_empty()) {
+        found.retain(|copy| !copy.services().is_empty());
+    }
+    found
+}
+
+/// Finds the copy of `volume` that holds its latest data, or else its only copy in the swarm. Fails if several nodes
+/// qualify. `flag` is the command-line option that the error suggests for choosing a node.
+pub(super) fn resolve_volume_copy<'a>(
+    all: &'a [VolumeCopyRow],
+    volume: &str,
+    flag: &str,
+) -> CommandResult<Option<&'a VolumeCopyRow>> {
+    let mut found = current_volume_copies(all, volume);
+    if found.is_empty() {
+        found = all.iter().filter(|copy| copy.name() == volume && copy.exists()).collect();
+    }
+    if found.len() > 1 {
+        let nodes: Vec<String> = found.iter().map(|copy| copy.node_name()).collect();
+        return Err(anyhow!("volume {volume} is on the nodes {}: name one with {flag}", nodes.join(", ")).into());
+    }
+    Ok(found.pop())
+}
+
+pub(super) fn missing_copy_error(copy: &VolumeCopyRow) -> CommandError {
+    let volume = copy.name();
+    let node = copy.node_name();
+    anyhow!("the current copy of volume {volume}, last seen on node {node}, is missing: see skep volume ls --swarm")
+        .into()
+}
+
+pub(super) async fn move_volume(client: &Client, flags: &VolumeMoveFlags) -> CommandResult {
+    let volume = &flags.volume;
+    let from = match &flags.from {
+        Some(from) => from.clone(),
+        None => match resolve_volume_copy(&list_volume_copies(client).await?, volume, "--from")? {
+            None => return Err(anyhow!("no node has a volume {volume} on its disk").into()),
+            Some(copy) if copy.is_missing() => return Err(missing_copy_error(copy)),
+            Some(copy) => copy.node_id(),
+        },
+    };
+    let path = format!(
+        "/skep/volumes/{}/move{}",
+        encode_path_segment(volume),
+        build_query_string(&[("from", &from), ("to", &flags.node)])
+    );
+    let started: MoveStarted = client.post_decoded(&path, Value::Null).await?;
+    if !flags.detach {
+        show_move_progress(client, volume, &started).await?;
+    }
+    for volume in &started.volumes {
+        println!("{volume}");
+    }
+    Ok(())
+}
+
+/// Prints each phase of a volume move until it finishes.
+async fn show_move_progress(client: &Client, volume: &str, started: &MoveStarted) -> CommandResult {
+    let mut last_printed = String::new();
+    loop {
+        let all = list_volume_copies(client).await?;
+        let Some(moving) = all.iter().filter_map(|copy| copy.0.moving.as_ref()).find(|moving| moving.id == started.id)
+        else {
+            return check_move_completed(&all, volume, started);
+        };
+        if moving.phase == "failed" {
+            return Err(anyhow!("volume {volume} stays where it is: {}", moving.error).into());
+        }
+        let state = format_move_state(moving);
+        if state != last_printed {
+            eprintln!("{state}");
+        }
+        last_printed = state;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Checks that a volume exists on the target node after its move has ended.
+///
+/// The end of a move does not prove success: a move also disappears from the volume list if its node is removed, or if
+/// it failed and a node drain replaced it with another move.
+fn check_move_completed(all: &[VolumeCopyRow], volume: &str, started: &MoveStarted) -> CommandResult {
+    // A manager of version 0.3 does not name the target.
+    let Some(target) = started.to_node_id.as_deref() else { return Ok(()) };
+    if all.iter().any(|copy| copy.name() == volume && copy.node_id() == target && copy.exists()) {
+        return Ok(());
+    }
+    Err(anyhow!("the move of volume {volume} ended before it had arrived: see skep volume ls --swarm").into())
+}
+
+fn format_move_state(moving: &MoveState) -> String {
+    let to = &moving.to;
+    match moving.phase.as_str() {
+        "copying" => format!("copying to {to} while its tasks run"),
+        "stopping" => format!("stopping its tasks and copying the rest to {to}"),
+        "removing" => format!("moved to {to}; removing the old copy"),
+        _ => format!("its move to {to} failed: {}", moving.error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::response::decode_test_json;
+
+    fn node_meant(rows: &[(&str, &str)]) -> Result<Option<String>, String> {
+        let copy = |(node, role): &(&str, &str)| {
+            VolumeCopyRow(decode_test_json(json!({"Name": "pg", "Node": node, "Copy": role})))
+        };
+        let all: Vec<VolumeCopyRow> = rows.iter().map(copy).collect();
+        resolve_volume_copy(&all, "pg", "--node")
+            .map(|found| found.map(VolumeCopyRow::node_name))
+            .map_err(|failure| failure.to_string())
+    }
+
+    #[test]
+    fn a_copy_that_a_service_uses_comes_before_that_of_a_previous_replica() {
+        let copy = |node: &str, services: &[&str]| {
+            VolumeCopyRow(decode_test_json(
+                json!({"Name": "pg", "Node": node, "Copy": "current", "Services": services}),
+            ))
+        };
+        let all = [copy("one", &[]), copy("two", &["db"])];
+        assert_eq!(
+            current_volume_copies(&all, "pg").into_iter().map(VolumeCopyRow::node_name).collect::<Vec<_>>(),
+            ["two"]
+        );
+    }
+
+    #[test]
+    fn a_name_means_the_current_copy_even_if_that_is_gone() {
+        assert_eq!(node_meant(&[("one", "stale"), ("two", "current")]), Ok(Some("two".into())));
+        assert_eq!(node_meant(&[("one", "stale"), ("two", "missing")]), Ok(Some("two".into())));
+        assert_eq!(node_meant(&[("one", "unused"), ("two", "arriving")]), Ok(Some("one".into())));
+        assert_eq!(node_meant(&[]), Ok(None));
+        assert!(node_meant(&[("one", "current"), ("two", "current")]).unwrap_err().contains("name one with --node"));
+    }
+}

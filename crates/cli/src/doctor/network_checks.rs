@@ -1,0 +1,56 @@
+//! The network checks of `skep doctor`. They report the daemon's network failures, conflicts with the host's network
+//! setup, and network cards that are known to break VXLAN. Does no I/O.
+
+use super::finding::{Finding, Severity};
+use super::host_facts::HostFacts;
+use crate::table_cell::format_cell;
+use serde_json::Value;
+
+/// The prefix of those warnings in the `/info` response that come from skep's network daemon.
+const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
+/// The text in a network warning that separates the description of the failure from the commands that fix it.
+const REMEDY_SEPARATOR: &str = ": type ";
+/// Substrings that identify warnings about a host firewall which blocks container traffic and which skep cannot
+/// reconfigure.
+const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
+/// The phrase at which the daemon's warning about an nftables table owned by another program is split. The text after
+/// it is the suggested fix.
+const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
+
+pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {
+    let warnings = facts.daemon.iter().filter_map(|info| info["Warnings"].as_array()).flatten();
+    let failures =
+        warnings.filter_map(|warning| warning.as_str()?.strip_prefix(NETD_WARNING_PREFIX)).map(failure_to_finding);
+    let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
+    let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict_to_finding);
+    failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_nic_finding(card))).collect()
+}
+
+fn failure_to_finding(line: &str) -> Finding {
+    let (found, remedy) = match line.split_once(OWNED_TABLE_SEPARATOR) {
+        Some((_, remedy)) => (line[..line.len() - remedy.len()].trim_end_matches([':', ' ']), remedy),
+        None => line.split_once(REMEDY_SEPARATOR).unwrap_or((line, "skep network verify")),
+    };
+    if FIREWALL_REFUSES.iter().any(|words| found.contains(words)) {
+        let cost = "containers cannot connect beyond this host, or their published ports are closed";
+        return Finding::failed(Severity::Problem, "network", found, cost, remedy);
+    }
+    Finding::failed(Severity::Warning, "network", found, "connections to or from containers may fail", remedy)
+}
+
+fn conflict_to_finding(finding: &Value) -> Finding {
+    let subject = format_cell(&finding["Subject"]);
+    let found = format_cell(&finding["Found"]);
+    let level = match finding["Level"].as_str() {
+        Some("note") => return Finding::ok(&subject, format!("{found}; {}", format_cell(&finding["Remedy"]))),
+        Some("problem") => Severity::Problem,
+        _ => Severity::Warning,
+    };
+    Finding::failed(level, &subject, found, &format_cell(&finding["Cost"]), format_cell(&finding["Remedy"]))
+}
+
+fn vmware_nic_finding(card: &str) -> Finding {
+    let cost = "the card may compute wrong VXLAN checksums: pings between nodes work, but services do not respond";
+    let remedy = format!("if so: ethtool -K {card} tx-checksum-ip-generic off");
+    Finding::failed(Severity::Warning, card, "a vmxnet3 card", cost, remedy)
+}

@@ -1,0 +1,257 @@
+//! Swarm checks from a manager's view: quorum, unreachable managers and nodes, clock skew and certificates. Does no
+//! I/O.
+
+use super::finding::{Finding, Severity};
+use crate::table_cell::format_cell;
+use chrono::{DateTime, Utc};
+use serde_json::Value;
+
+/// Maximum clock skew between nodes. More makes the timestamps in logs and events misleading.
+const CLOCK_SKEW_SECONDS_MAX: i64 = 5;
+/// The smallest fraction of its lifetime that a node certificate should have left. Certificates are renewed after 50%
+/// to 80% of their lifetime, so a smaller remainder means that renewal has failed.
+const CERT_LIFETIME_LEFT_MIN: f64 = 0.15;
+/// The default lifetime of node certificates.
+const CERT_LIFETIME_SECONDS: f64 = 90.0 * 24.0 * 3600.0;
+
+/// The API responses that the swarm checks evaluate.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SwarmFacts {
+    /// The response of `GET /nodes`.
+    pub(super) nodes: Value,
+    /// The response of `GET /skep/nodes/health`.
+    pub(super) health: Value,
+    /// The response of `GET /swarm`.
+    pub(super) swarm: Value,
+    /// The response of `GET /services`.
+    pub(super) services: Value,
+    /// The response of `GET /skep/volumes?all=1`.
+    pub(super) volumes: Value,
+}
+
+/// Runs the swarm checks of `skep doctor`. `section` is the `Swarm` object of `/info`, and `facts` is available only on
+/// a manager.
+///
+/// Returns nothing for a node outside a swarm, and only the membership state for a worker.
+pub(super) fn run_swarm_checks(section: &Value, facts: Option<&SwarmFacts>, now: DateTime<Utc>) -> Vec<Finding> {
+    let state = format_cell(&section["LocalNodeState"]);
+    let error = format_cell(&section["Error"]);
+    match (state.as_str(), facts) {
+        ("" | "inactive", _) if error.is_empty() => Vec::new(),
+        ("locked", _) => {
+            let cost = "this manager neither votes nor serves swarm requests";
+            vec![Finding::failed(Severity::Problem, "swarm", "locked", cost, "skep swarm unlock")]
+        }
+        (_, _) if !error.is_empty() => {
+            let cost = "this node gets no tasks";
+            vec![Finding::failed(Severity::Problem, "swarm", error, cost, "see the daemon's log")]
+        }
+        (_, Some(facts)) => {
+            let mut found = check_managers(facts);
+            found.extend(check_nodes(facts));
+            found.extend(check_clock_skew(facts));
+            found.extend(check_certificates(facts, now));
+            found.extend(super::volume_checks::run_volume_checks(&facts.services, &facts.volumes));
+            found
+        }
+        (state, None) => {
+            vec![Finding::ok("swarm", format!("{state}, a worker: run the doctor on a manager to check the swarm"))]
+        }
+    }
+}
+
+fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn node_name(node: &Value) -> String {
+    let host =
+        format_cell(if node["Hostname"].is_null() { &node["Description"]["Hostname"] } else { &node["Hostname"] });
+    if host.is_empty() { format_cell(&node["ID"]) } else { host }
+}
+
+fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
+    let managers: Vec<&Value> = array_items(&facts.nodes).filter(|node| node["ManagerStatus"].is_object()).collect();
+    let is_away = |node: &&&Value| node["ManagerStatus"]["Reachability"] != "reachable";
+    let away: Vec<String> = managers
+        .iter()
+        .filter(is_away)
+        .map(|node| format!("{} ({})", node_name(node), format_cell(&node["ManagerStatus"]["Addr"])))
+        .collect();
+    let all = managers.len();
+    let reachable = managers.len() - away.len();
+    let count = if all == 1 { "1 manager".to_owned() } else { format!("{all} managers") };
+    if facts.health["Leader"] == false {
+        let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
+        return vec![Finding::failed(
+            Severity::Problem,
+            "managers",
+            format!("no majority: {reachable} of {all} answers{missing}"),
+            "the swarm cannot be changed and failed tasks are not replaced; running tasks continue",
+            "start the other managers; if they are permanently lost: skep swarm init --force-new-cluster here",
+        )];
+    }
+    // A quorum needs more than half of the managers.
+    let spare = reachable.saturating_sub(all / 2 + 1);
+    let cost = match spare {
+        0 => "if one more manager fails, the swarm loses its quorum".to_owned(),
+        spare => format!("{spare} more may fail without losing the quorum"),
+    };
+    if !away.is_empty() {
+        let remedy = "start skep there and open 2377/tcp; if the node is permanently lost: skep node rm --force NAME";
+        let found = format!("{} of {count} cannot be reached", away.join(", "));
+        return vec![Finding::failed(Severity::Warning, "managers", found, &cost, remedy)];
+    }
+    if all == 2 {
+        return vec![Finding::failed(
+            Severity::Warning,
+            "managers",
+            count,
+            &cost,
+            "add a third manager: skep node promote NAME",
+        )];
+    }
+    vec![Finding::ok("managers", if all == 1 { count } else { format!("{count}, all answer") })]
+}
+
+fn check_nodes(facts: &SwarmFacts) -> Vec<Finding> {
+    let mut all = 0;
+    let mut found = Vec::new();
+    for node in array_items(&facts.nodes) {
+        all += 1;
+        let state = format_cell(&node["Status"]["State"]);
+        if state == "ready" {
+            continue;
+        }
+        let message = format_cell(&node["Status"]["Message"]);
+        let reason = if message.is_empty() { message } else { format!(" ({message})") };
+        found.push(Finding::failed(
+            Severity::Warning,
+            &format!("node {}", node_name(node)),
+            format!("{state}{reason}"),
+            "its tasks are rescheduled to other nodes that have capacity",
+            "start skep there; if the node is permanently lost: skep node rm NAME",
+        ));
+    }
+    if found.is_empty() {
+        found.push(Finding::ok("nodes", format!("{all}, all ready")));
+    }
+    found
+}
+
+/// Reports nodes whose clock differs too much from this manager's. The check cannot tell which of the two clocks is
+/// wrong.
+fn check_clock_skew(facts: &SwarmFacts) -> Vec<Finding> {
+    let apart = array_items(&facts.health["Nodes"]).filter_map(|node| {
+        let ahead = node["ClockAheadSeconds"].as_i64().filter(|ahead| ahead.abs() > CLOCK_SKEW_SECONDS_MAX)?;
+        let way = if ahead > 0 { "ahead of" } else { "behind" };
+        Some(Finding::failed(
+            Severity::Warning,
+            &format!("clock of {}", node_name(node)),
+            format!("{} s {way} this manager's", ahead.abs()),
+            "timestamps in logs and events are misleading; with an hour of skew, certificates are rejected",
+            "set the wrong clock, and enable time synchronisation",
+        ))
+    });
+    apart.collect()
+}
+
+fn check_certificates(facts: &SwarmFacts, now: DateTime<Utc>) -> Vec<Finding> {
+    let life = facts.swarm["Spec"]["CAConfig"]["NodeCertExpiry"].as_f64().filter(|life| *life > 0.0);
+    let life = life.map_or(CERT_LIFETIME_SECONDS, |nanoseconds| nanoseconds / 1e9);
+    let ending = array_items(&facts.health["Nodes"]).filter_map(|node| {
+        let until = DateTime::parse_from_rfc3339(node["CertificateExpiry"].as_str()?).ok()?.with_timezone(&Utc);
+        let left = (until - now).num_seconds();
+        if left as f64 > life * CERT_LIFETIME_LEFT_MIN {
+            return None;
+        }
+        let found = match left {
+            ..=0 => format!("ended {}", until.format("%Y-%m-%d %H:%M UTC")),
+            _ => format!("ends {} and is not renewed", until.format("%Y-%m-%d %H:%M UTC")),
+        };
+        Some(Finding::failed(
+            Severity::Warning,
+            &format!("certificate of {}", node_name(node)),
+            found,
+            "a node with an expired certificate cannot connect to the swarm",
+            "check that the node reaches a manager and restart its daemon; after expiry, run skep swarm leave there and rejoin",
+        ))
+    });
+    ending.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn facts() -> SwarmFacts {
+        let node = |name: &str, reachable: &str| {
+            json!({"ID": name, "Description": {"Hostname": name}, "Status": {"State": "ready"},
+                "ManagerStatus": {"Reachability": reachable, "Addr": "10.0.0.1:2377"}})
+        };
+        let health = |name: &str| json!({"ID": name, "Hostname": name, "ClockAheadSeconds": 0, "CertificateExpiry": "2027-03-01T00:00:00Z"});
+        SwarmFacts {
+            nodes: json!([node("n1", "reachable"), node("n2", "reachable"), node("n3", "reachable")]),
+            health: json!({"Leader": true, "Nodes": [health("n1"), health("n2"), health("n3")]}),
+            swarm: json!({"Spec": {"CAConfig": {"NodeCertExpiry": 7_776_000_000_000_000_u64}}}),
+            ..SwarmFacts::default()
+        }
+    }
+
+    /// Asserts the findings that are not ok, as `level subject: found`.
+    fn check(change: impl FnOnce(&mut SwarmFacts), expect: &[&str]) {
+        let mut facts = facts();
+        change(&mut facts);
+        let now = "2026-12-24T00:00:00Z".parse().unwrap();
+        let found = run_swarm_checks(&json!({"LocalNodeState": "active"}), Some(&facts), now);
+        let bad: Vec<String> = found
+            .iter()
+            .filter(|finding| finding.level != Severity::Ok)
+            .map(|finding| format!("{} {}: {}", finding.level.as_str(), finding.subject, finding.found))
+            .collect();
+        assert_eq!(bad, expect);
+        assert!(found.iter().all(|finding| finding.level == Severity::Ok || !finding.remedy.is_empty()), "{found:?}");
+    }
+
+    #[test]
+    fn a_whole_swarm_has_nothing_to_say() {
+        check(|_| {}, &[]);
+        assert_eq!(run_swarm_checks(&json!({"LocalNodeState": "inactive"}), None, Utc::now()), []);
+    }
+
+    #[test]
+    fn managers_and_nodes_that_are_away_are_named() {
+        let away = |facts: &mut SwarmFacts, at: usize| {
+            facts.nodes[at]["ManagerStatus"]["Reachability"] = "unreachable".into();
+        };
+        check(|facts| away(facts, 2), &["warning managers: n3 (10.0.0.1:2377) of 3 managers cannot be reached"]);
+        check(
+            |facts| {
+                away(facts, 1);
+                away(facts, 2);
+                facts.health["Leader"] = false.into();
+            },
+            &[
+                "problem managers: no majority: 1 of 3 answers; n2 (10.0.0.1:2377), n3 (10.0.0.1:2377) cannot be reached",
+            ],
+        );
+        check(
+            |facts| facts.nodes[1]["Status"] = json!({"State": "down", "Message": "heartbeat failure"}),
+            &["warning node n2: down (heartbeat failure)"],
+        );
+        check(|facts| facts.nodes = json!([facts.nodes[0], facts.nodes[1]]), &["warning managers: 2 managers"]);
+    }
+
+    #[test]
+    fn clocks_and_certificates_are_looked_at() {
+        check(
+            |facts| facts.health["Nodes"][1]["ClockAheadSeconds"] = json!(-93),
+            &["warning clock of n2: 93 s behind this manager's"],
+        );
+        check(
+            |facts| facts.health["Nodes"][0]["CertificateExpiry"] = "2026-12-30T00:00:00Z".into(),
+            &["warning certificate of n1: ends 2026-12-30 00:00 UTC and is not renewed"],
+        );
+    }
+}

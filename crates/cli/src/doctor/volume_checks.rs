@@ -1,0 +1,70 @@
+//! The checks of `skep doctor` for the volumes of swarm services, based on a manager's API responses. Does no I/O.
+
+use super::finding::{Finding, Severity};
+use crate::table_cell::format_cell;
+use serde_json::Value;
+
+pub(super) fn run_volume_checks(services: &Value, volumes: &Value) -> Vec<Finding> {
+    let risks = services.as_array().into_iter().flatten().filter_map(check_concurrent_writers);
+    risks.chain(volumes.as_array().into_iter().flatten().filter_map(check_volume_copy)).collect()
+}
+
+fn check_concurrent_writers(service: &Value) -> Option<Finding> {
+    service["Skep"].get("VolumeRisk")?;
+    let name = format_cell(&service["Spec"]["Name"]);
+    Some(Finding::failed(
+        Severity::Warning,
+        &format!("service {name}"),
+        "is updated start-first, so two tasks write to its volume at once",
+        "an update can corrupt a database",
+        format!("skep service update --volumes exclusive {name}; if several writers are fine, --volumes shared"),
+    ))
+}
+
+fn check_volume_copy(copy: &Value) -> Option<Finding> {
+    let service = format_cell(copy["Services"].get(0)?);
+    let subject = format!("volume {}", format_cell(&copy["Name"]));
+    let node = format_cell(&copy["Node"]);
+    let remedy = format!("skep service why {service}");
+    let waits = format!("service {service} has no access to its data");
+    if copy["Copy"] == "missing" {
+        return Some(Finding::failed(
+            Severity::Problem,
+            &subject,
+            format!("missing, last seen on node {node}"),
+            &waits,
+            &remedy,
+        ));
+    }
+    if copy["NodeState"] == "down" {
+        return Some(Finding::failed(
+            Severity::Warning,
+            &subject,
+            format!("on node {node}, which is down"),
+            &waits,
+            &remedy,
+        ));
+    }
+    let found = format!("stays on drained node {node}: {}", copy["DrainObstacle"].as_str()?);
+    let remedy = format!("let another node take it, or skep service stop {service} before the node goes down");
+    Some(Finding::failed(Severity::Warning, &subject, found, "its tasks keep running there", &remedy))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_volumes_that_a_service_needs_are_reported() {
+        let services = json!([{"Spec": {"Name": "old"}, "Skep": {"VolumeRisk": "text"}}, {"Spec": {"Name": "new"}}]);
+        let volumes = json!([
+            {"Name": "lost", "Node": "two", "Copy": "missing", "Services": ["db"]},
+            {"Name": "forgotten", "Node": "two", "Copy": "missing", "Services": []},
+            {"Name": "fine", "Node": "one", "Copy": "current", "NodeState": "ready", "Services": ["web"]},
+        ]);
+        let subjects: Vec<String> =
+            run_volume_checks(&services, &volumes).into_iter().map(|finding| finding.subject).collect();
+        assert_eq!(subjects, ["service old", "volume lost"]);
+    }
+}

@@ -1,0 +1,388 @@
+//! Determines which nodes a command affects, so that only their assignment streams are woken. Must account for every
+//! input of [`crate::assign_task_to_node`].
+
+use crate::https_routing_table::has_https_routes;
+use crate::node_assignments::{
+    accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening,
+    may_have_network_endpoints,
+};
+use crate::store::Store;
+use crate::store_command::{Command, ObjectKey, ObjectKind};
+use skep_model::https_routing::SECRETS_PREFIX;
+use skep_model::id::{NetworkId, NodeId};
+use skep_model::node::{Node, NodeState, Role};
+use skep_model::service::{ClusterNetwork, Service};
+use skep_model::task::{Task, TaskState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The nodes whose assignments or session messages may have changed. May include too many nodes, but never too few.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct AffectedNodes {
+    /// Whether the assignments of all nodes may have changed.
+    pub everyone: bool,
+    /// Nodes whose assignments may have changed.
+    pub nodes: BTreeSet<NodeId>,
+    /// The networks that changed. A node's assignments are affected if one of these is, or was, among the networks that
+    /// it depends on; see [`crate::node_assignments::networks_affecting_node`].
+    pub networks: BTreeSet<NetworkId>,
+    /// Whether every node needs a new session message. This is the case after a change to the cluster object, or to a
+    /// node that is a manager or is being promoted.
+    pub all_sessions: bool,
+    /// Nodes whose sessions are affected because their own node object changed.
+    pub sessions: BTreeSet<NodeId>,
+}
+
+/// The previous state of the objects that a command changes.
+#[derive(Debug, Default)]
+pub struct ObjectsBeforeCommand(Vec<(ObjectKey, ObjectBeforeCommand)>);
+
+#[derive(Debug)]
+enum ObjectBeforeCommand {
+    Node(Option<Arc<Node>>),
+    Service(Option<Arc<Service>>),
+    Task(Option<Arc<Task>>),
+    Network(Option<Arc<ClusterNetwork>>),
+    /// A secret or config, and whether it existed.
+    File(bool),
+    Cluster,
+    /// A volume. Its previous state is not needed, because nodes learn of volumes only through their tasks.
+    Volume,
+}
+
+impl ObjectsBeforeCommand {
+    /// Captures the objects that `command` writes. Must be called before the command is applied.
+    pub fn capture(store: &Store, command: &Command) -> Self {
+        let known = |key: &ObjectKey| match key.kind {
+            ObjectKind::Node => ObjectBeforeCommand::Node(store.node(&key.id).cloned()),
+            ObjectKind::Service => ObjectBeforeCommand::Service(store.service(&key.id).cloned()),
+            ObjectKind::Task => ObjectBeforeCommand::Task(store.task(&key.id).cloned()),
+            ObjectKind::Network => ObjectBeforeCommand::Network(store.network(&key.id).cloned()),
+            ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {
+                ObjectBeforeCommand::File(store.get(key).is_some())
+            }
+            ObjectKind::Cluster => ObjectBeforeCommand::Cluster,
+            ObjectKind::Volume => ObjectBeforeCommand::Volume,
+        };
+        let keys = command.writes.iter().map(crate::store_command::Write::key);
+        Self(keys.map(|key| (key.clone(), known(&key))).collect())
+    }
+
+    /// Compares with the store after the command was applied, and returns the affected nodes.
+    pub fn find_affected_nodes(&self, after: &Store) -> AffectedNodes {
+        let mut audience = AffectedNodes::default();
+        for (key, known) in &self.0 {
+            match known {
+                ObjectBeforeCommand::Volume => {}
+                ObjectBeforeCommand::Node(old) => audience.add_for_node_change(after, &key.id, old.as_deref()),
+                ObjectBeforeCommand::Service(old) => {
+                    audience.add_for_service_change(old.as_deref(), after.service(&key.id).map(|s| &**s))
+                }
+                ObjectBeforeCommand::Task(old) => {
+                    audience.add_for_task_change(after, old.as_deref(), after.task(&key.id).map(|t| &**t))
+                }
+                ObjectBeforeCommand::Network(old) => {
+                    audience.add_for_network_change(old.as_deref(), after.network(&key.id).map(|n| &**n))
+                }
+                // No node has a new one yet, and tasks that use it cause their own change. But every proxy needs the
+                // HTTPS secrets.
+                ObjectBeforeCommand::File(was_there) => {
+                    let is_for_https =
+                        after.secret(&key.id).is_some_and(|new| new.spec.name.starts_with(SECRETS_PREFIX));
+                    audience.everyone |= *was_there || is_for_https;
+                }
+                ObjectBeforeCommand::Cluster => {
+                    audience.everyone = true;
+                    audience.all_sessions = true;
+                }
+            }
+        }
+        audience
+    }
+}
+
+impl AffectedNodes {
+    /// Returns a value that marks all nodes as affected, for when it is unknown what changed.
+    pub fn all() -> Self {
+        Self { everyone: true, all_sessions: true, ..Self::default() }
+    }
+
+    /// Whether no node is affected.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn add_for_node_change(&mut self, after: &Store, id: &str, old: Option<&Node>) {
+        let new = after.node(id).map(|node| &**node);
+        self.nodes.insert(id.into());
+        self.sessions.insert(id.into());
+        self.all_sessions |= old.and_then(manager_role_fields) != new.and_then(manager_role_fields);
+        if old.map(|node| &node.container_attachments) != new.map(|node| &node.container_attachments) {
+            let attachments = old.into_iter().chain(new).flat_map(|node| node.container_attachments.values());
+            self.networks.extend(attachments.map(|attachment| attachment.network.clone()));
+        }
+        if old.map(node_fields_seen_by_peers) == new.map(node_fields_seen_by_peers) {
+            return;
+        }
+        for node in old.into_iter().chain(new) {
+            self.networks.extend(node.attachments.keys().chain(node.attachments_ipv6.keys()).cloned());
+        }
+        for task in after.tasks_of_node(id).filter(|task| may_have_network_endpoints(task)) {
+            self.add_nodes_that_see_task(after, task);
+        }
+    }
+
+    fn add_for_task_change(&mut self, after: &Store, old: Option<&Task>, new: Option<&Task>) {
+        for task in old.into_iter().chain(new).filter(|task| !task.node_id.is_empty()) {
+            self.nodes.insert(task.node_id.clone());
+        }
+        if old.map(task_fields_seen_by_peers) != new.map(task_fields_seen_by_peers) {
+            old.into_iter().chain(new).for_each(|task| self.add_nodes_that_see_task(after, task));
+        }
+    }
+
+    /// Adds the nodes that can see this task through its networks, ports or routes.
+    fn add_nodes_that_see_task(&mut self, after: &Store, task: &Task) {
+        self.networks.extend(task.attachments.iter().map(|attachment| attachment.network.clone()));
+        let service = after.service(task.service_id.as_str());
+        self.everyone |= !task.endpoint.ports.is_empty()
+            || service.is_some_and(|service| has_ingress_port(service) || has_https_routes(service));
+    }
+
+    fn add_for_service_change(&mut self, old: Option<&Service>, new: Option<&Service>) {
+        let [routed, routes] =
+            [old, new].map(|service| service.filter(|s| has_https_routes(s)).map(|s| &s.spec.labels));
+        self.everyone |= routed != routes;
+        let face = |service: Option<&Service>| {
+            let spec =
+                service.map(|s| (s.spec.task.networks.clone(), s.spec.name.clone(), s.spec.has_session_affinity()));
+            (service.map(|s| (s.endpoint.clone(), s.pending_delete)), spec)
+        };
+        if face(old) == face(new) {
+            return;
+        }
+        for service in old.into_iter().chain(new) {
+            let targets = service.spec.task.networks.iter().map(|network| NetworkId(network.target.clone()));
+            self.networks.extend(targets);
+            self.networks.extend(service.endpoint.virtual_ips.iter().map(|vip| vip.network.clone()));
+            self.everyone |= has_ingress_port(service);
+        }
+    }
+
+    fn add_for_network_change(&mut self, old: Option<&ClusterNetwork>, new: Option<&ClusterNetwork>) {
+        let face = |network: Option<&ClusterNetwork>| {
+            // The last allocated address only matters to the managers.
+            network.map(|n| ClusterNetwork {
+                meta: Default::default(),
+                last_address: None,
+                last_address_ipv6: None,
+                ..n.clone()
+            })
+        };
+        if face(old) == face(new) {
+            return;
+        }
+        for network in old.into_iter().chain(new) {
+            self.networks.insert(network.id.clone());
+            self.everyone |= network.spec.ingress;
+        }
+    }
+}
+
+/// Returns the role-related fields of a node that is a manager or is being promoted, for detecting changes. Returns
+/// `None` for a worker.
+fn manager_role_fields(node: &Node) -> Option<impl PartialEq + use<'_>> {
+    let is_manager = node.manager_status.is_some() || node.role == Role::Manager || node.spec.role == Role::Manager;
+    is_manager.then_some((&node.manager_status, node.role, node.spec.role))
+}
+
+/// Returns the fields of a node that are visible to other nodes.
+fn node_fields_seen_by_peers(node: &Node) -> impl PartialEq + use<'_> {
+    let addresses = &node.description.addresses;
+    let attachments = (&node.attachments, &node.attachments_ipv6);
+    (&node.data_path_address, addresses, attachments, node.status.state == NodeState::Down)
+}
+
+/// Returns the fields of a task that are visible to other nodes.
+fn task_fields_seen_by_peers(task: &Task) -> impl PartialEq + use<'_> {
+    let status = &task.status;
+    let has_names = status.state == TaskState::Running || is_started_but_not_listening(task);
+    let aliases = has_names.then(|| (status.state, container_aliases(task)));
+    (status.has_ipv6(), may_have_network_endpoints(task), aliases, accepts_new_connections(task), &task.attachments)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_assignments::{derive_assignments, networks_affecting_node};
+    use crate::testing::{TestCluster, replicated_spec};
+    use skep_model::network::NetworkSpec;
+    use skep_model::node::Availability;
+    use skep_model::secret::SecretSpec;
+    use skep_model::service::{AFFINITY_BY_ADDRESS, AFFINITY_LABEL, NetworkAttachmentConfig, PortConfig, ServiceMode};
+
+    const NODES: usize = 5;
+
+    /// A test world that recomputes all assignments after each step, to check that nodes outside the audience are
+    /// unchanged.
+    struct Watched {
+        world: TestCluster,
+        /// Number of node notifications over all steps.
+        notified: usize,
+    }
+
+    impl Watched {
+        fn step(&mut self, change: impl FnOnce(&mut TestCluster)) {
+            let before = self.world.store.clone();
+            change(&mut self.world);
+            let after = &self.world.store;
+            // The command is not available here, so infer its writes from the differences.
+            let kinds =
+                [ObjectKind::Node, ObjectKind::Service, ObjectKind::Task, ObjectKind::Network, ObjectKind::Secret];
+            let keys: BTreeSet<ObjectKey> =
+                kinds.into_iter().flat_map(|kind| keys(&before, kind).chain(keys(after, kind))).collect();
+            let known = |key: &ObjectKey| match key.kind {
+                ObjectKind::Node => ObjectBeforeCommand::Node(before.node(&key.id).cloned()),
+                ObjectKind::Service => ObjectBeforeCommand::Service(before.service(&key.id).cloned()),
+                ObjectKind::Task => ObjectBeforeCommand::Task(before.task(&key.id).cloned()),
+                ObjectKind::Network => ObjectBeforeCommand::Network(before.network(&key.id).cloned()),
+                ObjectKind::Volume => ObjectBeforeCommand::Volume,
+                ObjectKind::Secret | ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Unknown => {
+                    ObjectBeforeCommand::File(before.get(key).is_some())
+                }
+            };
+            let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
+            let audience = ObjectsBeforeCommand(changed.map(|key| (key.clone(), known(&key))).collect())
+                .find_affected_nodes(after);
+            for number in 1..=NODES {
+                let node = NodeId(format!("n{number}"));
+                let interests: BTreeSet<NetworkId> = networks_affecting_node(&before, &node);
+                let named = audience.everyone
+                    || audience.nodes.contains(&node)
+                    || interests.intersection(&audience.networks).next().is_some();
+                self.notified += usize::from(named);
+                if !named {
+                    assert_eq!(
+                        derive_assignments(&before, &node),
+                        derive_assignments(after, &node),
+                        "{node}: {audience:?}"
+                    );
+                }
+            }
+        }
+    }
+
+    fn keys(store: &Store, kind: ObjectKind) -> Box<dyn Iterator<Item = ObjectKey> + '_> {
+        let key = move |id: &str| ObjectKey::new(kind, id);
+        match kind {
+            ObjectKind::Node => Box::new(store.nodes().map(move |node| key(node.id.as_str()))),
+            ObjectKind::Service => Box::new(store.services().map(move |service| key(service.id.as_str()))),
+            ObjectKind::Task => Box::new(store.tasks().map(move |task| key(task.id.as_str()))),
+            ObjectKind::Network => Box::new(store.networks().map(move |network| key(network.id.as_str()))),
+            ObjectKind::Secret => Box::new(store.secrets().map(move |secret| key(secret.id.as_str()))),
+            ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Volume | ObjectKind::Unknown => {
+                Box::new(std::iter::empty())
+            }
+        }
+    }
+
+    fn on_network(name: &str, network: &str, replicas: u64) -> skep_model::service::ServiceSpec {
+        let mut web = replicated_spec(name, replicas);
+        web.task.networks.push(NetworkAttachmentConfig { target: network.into(), ..Default::default() });
+        web
+    }
+
+    /// Runs and checks single steps of the nodes and the leader until both are idle.
+    fn work(watched: &mut Watched) {
+        for _ in 0..200 {
+            watched.step(|world| drop(world.plan_once()));
+            let Some((task, state)) = watched.world.next_task_states().into_iter().next() else {
+                if watched.world.plan_once().writes.is_empty() {
+                    return;
+                }
+                continue;
+            };
+            watched.step(|world| world.report_task_state(&task, state));
+        }
+        panic!("nodes and leader never rest");
+    }
+
+    #[test]
+    fn nodes_outside_the_audience_have_unchanged_assignments() {
+        let mut watched = Watched { world: TestCluster::with_nodes(NODES), notified: 0 };
+        for name in ["one", "two"] {
+            let net = NetworkSpec { name: name.into(), attachable: true, ..NetworkSpec::default() };
+            watched.step(|world| {
+                let (_, writes) = crate::edit::create_network(&world.store, net, world.now, &mut world.ids).unwrap();
+                world.apply_writes(writes).unwrap();
+            });
+        }
+        work(&mut watched);
+        for (node, count) in [("n4", 1), ("n5", 2), ("n4", 0), ("n5", 0)] {
+            watched.step(|world| world.request_attachments(node, "one", count));
+            work(&mut watched);
+        }
+        watched.step(|world| world.request_attachments("n1", "two", 1));
+        let mut published = on_network("published", "one", 2);
+        published.endpoint.ports.push(PortConfig { target_port: 80, ..PortConfig::default() });
+        let mut ids = Vec::new();
+        for spec in [replicated_spec("plain", 3), on_network("quiet", "two", 2), published] {
+            watched.step(|world| ids.push(world.create_service(spec)));
+            work(&mut watched);
+        }
+        let failing = watched.world.running_tasks(&ids[2])[0].clone();
+        watched.step(|world| world.report_task_state(&failing, TaskState::Failed));
+        work(&mut watched);
+        watched.world.advance_clock(10);
+        work(&mut watched);
+        for state in [NodeState::Disconnected, NodeState::Down, NodeState::Ready] {
+            watched.step(|world| world.set_node_state("n2", state));
+            work(&mut watched);
+        }
+        for availability in [Availability::Drain, Availability::Active] {
+            watched.step(|world| world.set_availability("n3", availability));
+            work(&mut watched);
+        }
+        watched.step(|world| world.update_service(&ids[0], |spec| spec.mode = ServiceMode::Replicated { replicas: 5 }));
+        work(&mut watched);
+        watched.step(|world| {
+            world.update_service(&ids[1], |spec| {
+                spec.endpoint.ports.push(PortConfig { target_port: 81, ..PortConfig::default() })
+            })
+        });
+        work(&mut watched);
+        watched.step(|world| world.update_service(&ids[1], |spec| spec.endpoint.ports.clear()));
+        work(&mut watched);
+        let affinity = (AFFINITY_LABEL.to_owned(), AFFINITY_BY_ADDRESS.to_owned());
+        watched.step(|world| world.update_service(&ids[1], |spec| spec.labels.extend([affinity])));
+        work(&mut watched);
+        for id in &ids {
+            watched.step(|world| world.remove_service(id));
+            work(&mut watched);
+        }
+    }
+
+    #[test]
+    fn a_task_without_ports_and_networks_concerns_its_own_node_alone() {
+        let mut watched = Watched { world: TestCluster::with_nodes(NODES), notified: 0 };
+        watched.step(|world| drop(world.create_service(replicated_spec("plain", 5))));
+        work(&mut watched);
+        // Assigned to five nodes at once; then two reports each.
+        assert_eq!(watched.notified, NODES + 2 * NODES);
+    }
+
+    #[test]
+    fn a_new_secret_concerns_no_node_and_a_changed_one_all() {
+        let mut world = TestCluster::with_nodes(2);
+        let secret = SecretSpec { name: "key".into(), data: b"x".to_vec(), ..SecretSpec::default() };
+        let (id, writes) = crate::edit::create_secret(&world.store, secret.clone(), &mut world.ids).unwrap();
+        let command = Command { writes, ..Command::default() };
+        assert!(ObjectsBeforeCommand::capture(&world.store, &command).find_affected_nodes(&world.store).is_empty());
+        world.apply_writes(command.writes).unwrap();
+        let version = world.store.secret(id.as_str()).unwrap().meta.version;
+        let changed = SecretSpec { data: b"y".to_vec(), ..secret };
+        let writes = crate::edit::update_secret(&world.store, &id, version, changed).unwrap();
+        let command = Command { writes, ..Command::default() };
+        assert!(ObjectsBeforeCommand::capture(&world.store, &command).find_affected_nodes(&world.store).everyone);
+    }
+}

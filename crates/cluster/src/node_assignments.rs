@@ -1,0 +1,496 @@
+//! Derives a node's assignments: exactly what its own tasks need, nothing else.
+
+mod tasks_dns_entries;
+
+use crate::overlay_network::{IpFamily, is_overlay};
+use crate::store::{AddressOwner, Store};
+use ipnet::IpNet;
+use ring::hmac;
+use skep_model::cluster::SecretBytes;
+use skep_model::https_routing::ProxyRoutingTable;
+use skep_model::id::{NetworkId, NodeId};
+use skep_model::network::{NetworkSpec, mac_from_ip};
+use skep_model::network_state::{
+    ClusterNetState, DesiredIngressPort, DesiredNetwork, DesiredService, IngressBackend, NetworkKind,
+    PeerEncryptionKeys, RemoteEndpoint, ServiceBackend, Subnet,
+};
+use skep_model::node::{ContainerAttachment, Node, NodeState};
+use skep_model::secret::{Config, Secret};
+use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, PullCredentials, Service};
+use skep_model::task::{Task, TaskState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use tasks_dns_entries::build_tasks_dns_entries;
+
+/// Network option that sets the MTU.
+pub(crate) const MTU_OPTION: &str = "com.docker.network.driver.mtu";
+
+pub(crate) const ENCRYPTED_OPTION: &str = "encrypted";
+/// Maximum length of a DNS label.
+const LABEL_LENGTH_MAX: usize = 63;
+
+/// The complete desired state of one node.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Assignments {
+    /// The tasks assigned to the node. Terminated tasks stay here until they are pruned from the task history, so that
+    /// their containers can still be inspected; the node must never start them. The node must stop and remove any task
+    /// that is not listed.
+    pub tasks: BTreeMap<String, Arc<Task>>,
+    /// The secrets used by the node's tasks that are meant to run.
+    pub secrets: BTreeMap<String, Arc<Secret>>,
+    pub configs: BTreeMap<String, Arc<Config>>,
+    /// The node's desired network state. Its `generation` (sequence number) is filled in later, by the dispatcher that
+    /// sends it to the node.
+    pub network: ClusterNetState,
+    pub proxy: ProxyRoutingTable,
+}
+
+/// Derives a node's assignments from the store.
+pub fn derive_assignments(store: &Store, node: &NodeId) -> Assignments {
+    let mut assignments = Assignments::default();
+    for task in store.tasks_of_node(node.as_str()) {
+        if task.status.state == TaskState::Orphaned {
+            continue;
+        }
+        if task.is_active() {
+            assignments.tasks.insert(task.id.0.clone(), Arc::clone(task));
+            add_secrets_and_configs(store, task, &mut assignments);
+        } else {
+            assignments.tasks.insert(task.id.0.clone(), strip_registry_credentials(task));
+        }
+    }
+    if let Some(node) = store.node(node.as_str()) {
+        assignments.network = derive_network_state(store, node);
+        assignments.proxy = crate::https_routing_table::build_proxy_table(store, node, |task| {
+            is_running_on_live_node(store, task) && accepts_new_connections(task)
+        });
+    }
+    assignments
+}
+
+/// Strips the registry credentials, for a task that will pull nothing more.
+fn strip_registry_credentials(task: &Arc<Task>) -> Arc<Task> {
+    if task.spec.container.pull_auth.is_empty() {
+        return Arc::clone(task);
+    }
+    let mut bare = Task::clone(task);
+    Arc::make_mut(&mut bare.spec).container.pull_auth = PullCredentials::default();
+    Arc::new(bare)
+}
+
+fn add_secrets_and_configs(store: &Store, task: &Task, assignments: &mut Assignments) {
+    for reference in &task.spec.container.secrets {
+        if let Some(secret) = store.secret(reference.secret_id.as_str()) {
+            assignments.secrets.insert(secret.id.0.clone(), Arc::clone(secret));
+        }
+    }
+    for reference in &task.spec.container.configs {
+        if let Some(config) = store.config(reference.config_id.as_str()) {
+            assignments.configs.insert(config.id.0.clone(), Arc::clone(config));
+        }
+    }
+}
+
+fn derive_network_state(store: &Store, node: &Node) -> ClusterNetState {
+    let networks = overlays_needed_by_node(store, node);
+    let port = store.cluster().map_or(0, |cluster| cluster.data_path_port);
+    let own_addresses = |attachments: &BTreeMap<NetworkId, IpNet>| {
+        let known = attachments.iter().filter(|(id, _)| networks.iter().any(|network| network.id == **id));
+        known.map(|(id, net)| (id.clone(), *net)).collect()
+    };
+    let services = networks.iter().filter(|network| !network.spec.ingress);
+    let serving = nodes_with_ingress_tasks(store);
+    let mut state = ClusterNetState {
+        generation: 0,
+        data_path_address: data_path_address(node),
+        remotes: remote_endpoints(store, node, &networks, &serving),
+        load_balancer_addresses: own_addresses(&node.attachments),
+        load_balancer_addresses_ipv6: own_addresses(&node.attachments_ipv6),
+        node_addresses: routing_mesh_peer_addresses(store, node, &serving),
+        services: services.flat_map(|network| services_on_network(store, network)).collect(),
+        ingress: ingress_ports(store, node),
+        networks: networks.iter().map(|network| to_desired_network(network, port)).collect(),
+        keys: PeerEncryptionKeys::new(),
+    };
+    state.keys = derive_peer_encryption_keys(store, &state);
+    // Sort so that equal states compare equal and deltas can be computed.
+    state.sort();
+    state
+}
+
+/// Derives a pairwise key for each peer that shares an encrypted network with the node. A pair's keys reveal nothing
+/// about the traffic between other nodes.
+fn derive_peer_encryption_keys(store: &Store, state: &ClusterNetState) -> PeerEncryptionKeys {
+    let (Some(cluster), Some(own)) = (store.cluster(), state.data_path_address) else {
+        return PeerEncryptionKeys::new();
+    };
+    let encrypted = state.networks.iter().filter(|network| network.encrypted);
+    let peers: BTreeSet<IpAddr> =
+        encrypted.flat_map(|network| state.remote_endpoints_on(&network.id)).map(|remote| remote.tunnel).collect();
+    let mut keys = PeerEncryptionKeys::new();
+    for overlay_key in &cluster.overlay_keys {
+        let root = hmac::Key::new(hmac::HMAC_SHA256, &overlay_key.key.0);
+        for peer in &peers {
+            let one = own.min(*peer);
+            let other = own.max(*peer);
+            let key = hmac::sign(&root, format!("skep overlay between {one} and {other}").as_bytes());
+            keys.entry(*peer).or_default().push(SecretBytes(key.as_ref().to_vec()));
+        }
+    }
+    keys
+}
+
+/// Returns the overlays used by the node's containers, plus the ingress network.
+fn overlays_needed_by_node(store: &Store, node: &Node) -> Vec<Arc<ClusterNetwork>> {
+    let mut ids = networks_used_by_node(store, node);
+    ids.extend(store.ingress_network().map(|network| &network.id));
+    let networks = ids.into_iter().filter_map(|id| store.network(id.as_str()));
+    networks.filter(|network| is_overlay(network) && network.vni != 0).cloned().collect()
+}
+
+/// Returns the networks of the node's containers, both of tasks and standalone.
+pub(crate) fn networks_used_by_node<'a>(store: &'a Store, node: &'a Node) -> BTreeSet<&'a NetworkId> {
+    let tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
+    let interfaces = tasks.flat_map(|task| task.attachments.iter().map(|interface| &interface.network));
+    interfaces.chain(node.container_attachments.values().map(|interface| &interface.network)).collect()
+}
+
+fn to_desired_network(network: &ClusterNetwork, vxlan_port: u16) -> DesiredNetwork {
+    let subnets =
+        network.spec.ipam.iter().filter_map(|config| Some(Subnet { net: config.subnet?, gateway: config.gateway }));
+    let vni = network.vni;
+    let kind = match network.spec.ingress {
+        true => NetworkKind::Mesh { vni, vxlan_port },
+        false => NetworkKind::Overlay { vni, vxlan_port },
+    };
+    DesiredNetwork {
+        id: network.id.clone(),
+        name: network.spec.name.clone(),
+        kind,
+        subnets: subnets.collect(),
+        internal: network.spec.internal,
+        mtu: network.spec.options.get(MTU_OPTION).and_then(|mtu| mtu.parse().ok()).unwrap_or(0),
+        dns: true,
+        encrypted: is_network_encrypted(&network.spec),
+    }
+}
+
+/// Whether the network's traffic between nodes is encrypted. Only the option's presence counts, not its value.
+pub(crate) fn is_network_encrypted(spec: &NetworkSpec) -> bool {
+    spec.options.contains_key(ENCRYPTED_OPTION)
+}
+
+/// Returns a node's tunnel address, if it has reported one.
+fn data_path_address(node: &Node) -> Option<IpAddr> {
+    node.data_path_address.parse().ok()
+}
+
+/// Lists, for each of `networks`, the load balancer and task endpoints on nodes other than `own`.
+///
+/// `serving` are the nodes that run a task behind an ingress port. On the ingress network, such a node needs the
+/// endpoints of all nodes, while any other node needs only those of the `serving` nodes.
+fn remote_endpoints(
+    store: &Store,
+    own: &Node,
+    networks: &[Arc<ClusterNetwork>],
+    serving: &BTreeSet<&NodeId>,
+) -> BTreeMap<NetworkId, Vec<RemoteEndpoint>> {
+    let knows_all = serving.contains(&own.id);
+    let mut remotes: BTreeMap<NetworkId, Vec<RemoteEndpoint>> = BTreeMap::new();
+    for network in networks {
+        let holders = match network.spec.ingress && !knows_all {
+            true => balancer_addresses_of_nodes(store, network, serving),
+            false => network_addresses_by_node(store, network),
+        };
+        let others = holders.into_iter().filter(|(node, _)| node.id != own.id);
+        let endpoints = others.filter_map(|(node, addresses)| {
+            let tunnel = data_path_address(node)?;
+            let mac = mac_from_ip(*addresses.first()?);
+            Some(RemoteEndpoint { addresses, mac, tunnel })
+        });
+        remotes.insert(network.id.clone(), endpoints.collect());
+    }
+    remotes
+}
+
+type NodeAddresses<'a> = (&'a Arc<Node>, Vec<IpAddr>);
+
+/// Returns the load balancer addresses of `nodes` on a network, in time proportional to `nodes` rather than to the
+/// network's size.
+fn balancer_addresses_of_nodes<'a>(
+    store: &'a Store,
+    network: &ClusterNetwork,
+    nodes: &BTreeSet<&NodeId>,
+) -> Vec<NodeAddresses<'a>> {
+    let nodes = nodes.iter().filter_map(|id| store.node(id.as_str()));
+    nodes.map(|node| (node, node_balancer_addresses(node, network))).collect()
+}
+
+/// Returns the addresses of every load balancer, task and standalone container on a network, each paired with its node.
+fn network_addresses_by_node<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeAddresses<'a>> {
+    let used = store.allocated_addresses(network.id.as_str()).into_iter().flatten();
+    let holders = used.filter_map(|(address, holder)| {
+        let (node, addresses) = match holder {
+            AddressOwner::Node(id) => {
+                let node = store.node(id)?;
+                (node, node_balancer_addresses(node, network))
+            }
+            AddressOwner::Task(id) => {
+                let task = store.task(id).filter(|task| may_have_network_endpoints(task))?;
+                let interfaces = task.attachments.iter().filter(|interface| interface.network == network.id);
+                let addresses = interfaces.flat_map(|interface| interface.addresses.iter().map(IpNet::addr)).collect();
+                (store.node(task.node_id.as_str())?, addresses)
+            }
+            AddressOwner::Container { node, attachment } => {
+                let (node, interface) = find_container_attachment(store, node, attachment)?;
+                (node, interface.addresses.iter().map(IpNet::addr).collect())
+            }
+            AddressOwner::Service(_) => return None,
+        };
+        // A holder appears once per address; keep only its first entry.
+        (addresses.first() == Some(address)).then_some((node, addresses))
+    });
+    holders.collect()
+}
+
+fn find_container_attachment<'a>(
+    store: &'a Store,
+    node: &str,
+    id: &str,
+) -> Option<(&'a Arc<Node>, &'a ContainerAttachment)> {
+    let node = store.node(node)?;
+    node.container_attachments.get(id).map(|interface| (node, interface))
+}
+
+fn node_balancer_addresses(node: &Node, network: &ClusterNetwork) -> Vec<IpAddr> {
+    let held = [&node.attachments, &node.attachments_ipv6];
+    held.iter().filter_map(|held| held.get(&network.id)).map(IpNet::addr).collect()
+}
+
+/// Returns the addresses of the other nodes with which the node `own` may exchange routing mesh traffic.
+fn routing_mesh_peer_addresses(store: &Store, own: &Node, serving: &BTreeSet<&NodeId>) -> BTreeSet<IpAddr> {
+    let known: Vec<&Arc<Node>> = match serving.contains(&own.id) {
+        true => store.nodes().collect(),
+        false => serving.iter().filter_map(|id| store.node(id.as_str())).collect(),
+    };
+    let others = known.into_iter().filter(|node| node.id != own.id);
+    others.flat_map(|node| node.description.addresses.iter().copied()).collect()
+}
+
+/// Returns the nodes that have a task behind an ingress port, whether or not the task is ready yet.
+fn nodes_with_ingress_tasks(store: &Store) -> BTreeSet<&NodeId> {
+    let services = store.services_with_ingress_ports().into_iter();
+    let tasks = services.flat_map(|service| store.tasks_of_service(service.id.as_str()));
+    tasks.filter(|task| may_have_network_endpoints(task)).map(|task| &task.node_id).collect()
+}
+
+/// Returns the networks whose endpoints affect a node: those of its containers, and the ingress network if it serves a
+/// published port. The dispatcher recomputes the node's assignments when one of them changes.
+pub fn networks_affecting_node(store: &Store, node: &NodeId) -> BTreeSet<NetworkId> {
+    let Some(node) = store.node(node.as_str()) else { return BTreeSet::new() };
+    let mut ids: BTreeSet<NetworkId> = networks_used_by_node(store, node).into_iter().cloned().collect();
+    let mut tasks = store.tasks_of_node(node.id.as_str()).filter(|task| !task.status.state.is_terminal());
+    let publishes = |task: &Arc<Task>| store.service(task.service_id.as_str()).is_some_and(|s| has_ingress_port(s));
+    if tasks.any(publishes) {
+        ids.extend(store.ingress_network().map(|mesh| mesh.id.clone()));
+    }
+    ids
+}
+
+/// Whether a service has an allocated ingress port.
+pub(crate) fn has_ingress_port(service: &Service) -> bool {
+    let mut ports = service.endpoint.ports.iter();
+    ports.any(|port| port.publish_mode == PublishMode::Ingress && port.published_port != 0)
+}
+
+/// Whether the task's container may exist and hold its addresses: from assignment until termination.
+pub(crate) fn may_have_network_endpoints(task: &Task) -> bool {
+    task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
+}
+
+/// Names, virtual addresses and backends of the services on a network.
+fn services_on_network(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
+    let mut found = Vec::new();
+    let owners = services_with_tasks_on_network(store, network);
+    for service in store.services() {
+        let config = service.spec.task.networks.iter().find(|config| config.target == network.id.as_str());
+        if config.is_none() && !owners.contains(service.id.as_str()) {
+            continue;
+        }
+        let backends = service_backends(store, service, &network.id);
+        let has_vip = service.endpoint.spec.mode == EndpointMode::Vip;
+        let vip = |family| {
+            let vips = service.endpoint.virtual_ips.iter().filter(|vip| has_vip && vip.network == network.id);
+            vips.map(|vip| vip.address.addr()).find(|address| IpFamily::from_address(*address) == family)
+        };
+        // A service that is being removed or moved off the network keeps its name while tasks still run there.
+        if backends.is_empty() && (service.pending_delete || config.is_none()) {
+            continue;
+        }
+        found.push(DesiredService {
+            id: service.id.clone(),
+            name: service.spec.name.clone(),
+            aliases: config.map(|config| config.aliases.clone()).unwrap_or_default(),
+            network: network.id.clone(),
+            vip: vip(IpFamily::V4),
+            vip_ipv6: vip(IpFamily::V6),
+            by_source: service.spec.has_session_affinity(),
+            backends,
+        });
+    }
+    found.extend(container_dns_entries(store, network));
+    found.extend(build_tasks_dns_entries(store, &found));
+    found
+}
+
+/// Returns DNS entries for standalone containers, which are resolved by name like services.
+fn container_dns_entries(store: &Store, network: &ClusterNetwork) -> Vec<DesiredService> {
+    let holders = store.allocated_addresses(network.id.as_str()).into_iter().flat_map(BTreeMap::values);
+    let ids = holders.filter_map(|holder| match holder {
+        AddressOwner::Container { node, attachment } => Some((&**node, &**attachment)),
+        AddressOwner::Task(_) | AddressOwner::Node(_) | AddressOwner::Service(_) => None,
+    });
+    // A container appears once per address, so deduplicate.
+    let ids: BTreeSet<(&str, &str)> = ids.collect();
+    let found = ids.into_iter().filter_map(|(node, attachment)| {
+        let (node, interface) = find_container_attachment(store, node, attachment)?;
+        let (name, aliases) = interface.names.split_first().filter(|_| node.status.state != NodeState::Down)?;
+        let backend = |net: &IpNet| ServiceBackend {
+            task: attachment.into(),
+            address: net.addr(),
+            name: name.clone(),
+            aliases: Vec::new(),
+            weight: 1,
+        };
+        Some(DesiredService {
+            id: attachment.into(),
+            name: name.clone(),
+            aliases: aliases.to_vec(),
+            network: network.id.clone(),
+            vip: None,
+            vip_ipv6: None,
+            by_source: false,
+            backends: interface.addresses.iter().map(backend).collect(),
+        })
+    });
+    found.collect()
+}
+
+/// Ids of services with a task on a network.
+fn services_with_tasks_on_network<'a>(store: &'a Store, network: &ClusterNetwork) -> BTreeSet<&'a str> {
+    let holders = store.allocated_addresses(network.id.as_str()).into_iter().flat_map(BTreeMap::values);
+    let tasks = holders.filter_map(|holder| match holder {
+        AddressOwner::Task(id) => store.task(id),
+        AddressOwner::Node(_) | AddressOwner::Service(_) | AddressOwner::Container { .. } => None,
+    });
+    tasks.map(|task| task.service_id.as_str()).collect()
+}
+
+fn service_backends(store: &Store, service: &Service, network: &NetworkId) -> Vec<ServiceBackend> {
+    let mut backends = Vec::new();
+    let has_balancer = service.endpoint.spec.mode == EndpointMode::Vip;
+    let has_names = |task: &&Arc<Task>| {
+        is_running_on_live_node(store, task) || (is_started_but_not_listening(task) && is_on_live_node(store, task))
+    };
+    for task in store.tasks_of_service(service.id.as_str()).filter(has_names) {
+        let interfaces = task.attachments.iter().filter(|interface| interface.network == *network);
+        let addresses = interfaces.flat_map(|interface| interface.addresses.iter().map(IpNet::addr));
+        backends.extend(addresses.map(|address| ServiceBackend {
+            task: task.id.clone(),
+            address,
+            name: task.container_name(),
+            aliases: container_aliases(task),
+            weight: u16::from(accepts_new_connections(task) && !(has_balancer && is_started_but_not_listening(task))),
+        }));
+    }
+    backends
+}
+
+/// Returns the DNS aliases of a task's container. The container's host name is included only if it is a single DNS
+/// label, because the node reports it, and a name with dots could impersonate another container.
+pub(crate) fn container_aliases(task: &Task) -> Vec<String> {
+    let Some(container) = &task.status.container else { return Vec::new() };
+    let is_label = |name: &str| !name.is_empty() && name.len() <= LABEL_LENGTH_MAX && !name.contains('.');
+    let short_id = container.container_id.short_id();
+    let hostname = container.hostname.as_str();
+    let hostname = Some(hostname).filter(|name| is_label(name) && *name != short_id);
+    std::iter::once(short_id).chain(hostname).map(str::to_owned).collect()
+}
+
+/// Whether the task is running on a node that is not known to be down.
+fn is_running_on_live_node(store: &Store, task: &Task) -> bool {
+    task.status.state == TaskState::Running && is_on_live_node(store, task)
+}
+
+fn is_on_live_node(store: &Store, task: &Task) -> bool {
+    store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
+}
+
+/// Whether a task without a health check has started its process, but is not yet used by load balancers because it does
+/// not listen yet.
+pub(crate) fn is_started_but_not_listening(task: &Task) -> bool {
+    task.status.state == TaskState::Starting
+        && task.status.container.as_ref().is_some_and(|container| container.awaits_ports)
+        && accepts_new_connections(task)
+}
+
+/// Whether the task accepts new connections. A stopping or unhealthy task is draining and only keeps its existing ones.
+pub(crate) fn accepts_new_connections(task: &Task) -> bool {
+    task.desired_state <= TaskState::Complete && !task.status.draining
+}
+
+/// Lists all ingress ports with their backends. Every such port is open on every node.
+fn ingress_ports(store: &Store, node: &Node) -> Vec<DesiredIngressPort> {
+    let mut ingress = Vec::new();
+    for service in store.services_with_ingress_ports() {
+        let ports = service.endpoint.ports.iter();
+        for port in ports.filter(|port| port.publish_mode == PublishMode::Ingress && port.published_port != 0) {
+            ingress.push(DesiredIngressPort {
+                service: service.id.clone(),
+                published_port: port.published_port,
+                target_port: port.target_port,
+                protocol: port.protocol,
+                by_source: service.spec.has_session_affinity(),
+                backends: ingress_backends(store, service, port, node),
+            });
+        }
+    }
+    ingress
+}
+
+/// Lists the backends of an ingress port. During a service update, tasks may have different target ports, or not
+/// publish the port at all.
+fn ingress_backends(store: &Store, service: &Service, port: &PortConfig, node: &Node) -> Vec<IngressBackend> {
+    let is_it = |own: &&PortConfig| {
+        (own.publish_mode, own.published_port, own.protocol) == (port.publish_mode, port.published_port, port.protocol)
+    };
+    let running = store.tasks_of_service(service.id.as_str()).filter(|task| is_running_on_live_node(store, task));
+    let publishing = running.filter_map(|task| Some((task, task.endpoint.ports.iter().find(is_it)?.target_port)));
+    let backends = publishing.filter_map(|(task, target_port)| {
+        ingress_backend(store, task, (target_port != port.target_port).then_some(target_port), node)
+    });
+    backends.collect()
+}
+
+fn ingress_backend(store: &Store, task: &Task, target_port: Option<u16>, node: &Node) -> Option<IngressBackend> {
+    if task.node_id == node.id {
+        let container = task.status.container.as_ref()?.container_id.clone();
+        let draining = !accepts_new_connections(task);
+        return Some(IngressBackend::Local { task: task.id.clone(), container, draining, target_port });
+    }
+    if !accepts_new_connections(task) {
+        return None;
+    }
+    let node_address = routing_mesh_address(store, store.node(task.node_id.as_str())?)?;
+    Some(IngressBackend::Remote { task: task.id.clone(), node_address, ipv6: task.status.has_ipv6() })
+}
+
+fn routing_mesh_address(store: &Store, node: &Node) -> Option<IpAddr> {
+    let mesh = store.ingress_network()?;
+    node.attachments.get(&mesh.id).map(IpNet::addr)
+}
+
+#[cfg(test)]
+#[path = "node_assignments_tests.rs"]
+mod tests;

@@ -1,0 +1,9 @@
+//! Decides whether a task fits a node, and says what the node lacks if it does not.
+
+mod node_load;
+mod scheduler_filters;
+mod unmet_requirements;
+
+pub(crate) use node_load::{FAILURES_WINDOW, NodeLoad, NodeLoads};
+pub(crate) use scheduler_filters::{SchedulerFilters, format_failed_filter, no_suitable_node_message};
+pub(crate) use unmet_requirements::{explain_unschedulable, format_node_names, node_display_name};

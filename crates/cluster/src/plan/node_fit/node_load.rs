@@ -1,0 +1,193 @@
+//! The tasks, resources and host ports in use on each node.
+
+use crate::store::Store;
+use skep_model::Timestamp;
+use skep_model::network::Protocol;
+use skep_model::node::Node;
+use skep_model::service::PublishMode;
+use skep_model::task::{AssignedGenericResource, Task, TaskState};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Number of recent failures of a service's tasks on a node after which the node is avoided.
+const FAILURES_TO_AVOID: u32 = 5;
+pub(crate) const FAILURES_WINDOW: Duration = Duration::from_secs(300);
+
+pub(crate) struct NodeLoad {
+    pub(crate) node: Arc<Node>,
+    /// Number of tasks that are meant to keep running.
+    pub(crate) active: u32,
+    pub(crate) nano_cpus_left: i64,
+    pub(crate) memory_bytes_left: i64,
+    counted_left: BTreeMap<String, i64>,
+    named_left: BTreeMap<String, BTreeSet<String>>,
+    pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
+    /// Whether the node was assigned a task in this plan.
+    pub(crate) is_touched: bool,
+}
+
+/// The resources and host ports that a task takes from its node.
+pub(crate) struct TaskReservation {
+    pub(crate) nano_cpus: i64,
+    pub(crate) memory_bytes: i64,
+    pub(crate) generic: BTreeMap<String, i64>,
+    pub(crate) host_ports: BTreeSet<(Protocol, u16)>,
+}
+
+impl TaskReservation {
+    pub(crate) fn from_task(task: &Task) -> Self {
+        let resources = &task.spec.resources;
+        Self {
+            nano_cpus: resources.reserve_nano_cpus,
+            memory_bytes: resources.reserve_memory_bytes,
+            generic: resources.reserve_generic.clone(),
+            host_ports: task_host_ports(task).collect(),
+        }
+    }
+}
+
+/// The load of every node, sorted by node id.
+pub(crate) struct NodeLoads(pub(crate) Vec<NodeLoad>);
+
+impl NodeLoads {
+    pub(crate) fn from_store(store: &Store) -> Self {
+        Self(store.nodes().map(|node| NodeLoad::for_node(store, node)).collect())
+    }
+
+    pub(crate) fn index_of_node(&self, node: &str) -> Option<usize> {
+        self.0.binary_search_by(|load| load.node.id.as_str().cmp(node)).ok()
+    }
+
+    /// Counts a service's active tasks on each node.
+    pub(crate) fn service_task_counts(&self, store: &Store, service: &str) -> Vec<u32> {
+        self.task_and_failure_counts(store, service, None, Timestamp::NEVER).0
+    }
+
+    /// Returns two counts for each node: the service's active tasks there, and the recent failures there of its tasks
+    /// with `spec_version`. A failure count is returned as zero if it is too low for the scheduler to avoid the node.
+    pub(crate) fn task_and_failure_counts(
+        &self,
+        store: &Store,
+        service: &str,
+        spec_version: Option<u64>,
+        now: Timestamp,
+    ) -> (Vec<u32>, Vec<u32>) {
+        let mut counts = vec![0; self.0.len()];
+        let mut failures = vec![0; self.0.len()];
+        for task in store.tasks_of_service(service).filter(|task| task.status.state >= TaskState::Assigned) {
+            let Some(at) = self.index_of_node(task.node_id.as_str()) else { continue };
+            counts[at] += u32::from(task.is_active());
+            let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+            let recent = Some(task.spec_version) == spec_version && task.ended_at.saturating_add(FAILURES_WINDOW) > now;
+            failures[at] += u32::from(failed && recent);
+        }
+        failures.iter_mut().filter(|count| **count < FAILURES_TO_AVOID).for_each(|count| *count = 0);
+        (counts, failures)
+    }
+}
+
+impl NodeLoad {
+    fn for_node(store: &Store, node: &Arc<Node>) -> Self {
+        let description = &node.description;
+        let mut load = Self {
+            node: Arc::clone(node),
+            active: 0,
+            nano_cpus_left: description.nano_cpus,
+            memory_bytes_left: description.memory_bytes,
+            counted_left: description.generic_resources.clone(),
+            named_left: description.named_resources.clone(),
+            host_ports: BTreeSet::new(),
+            is_touched: false,
+        };
+        store.tasks_of_node(node.id.as_str()).for_each(|task| load.add_task(task));
+        load
+    }
+
+    /// Adds a task to the load. Its reservations count until it has terminated, even while it is stopping.
+    fn add_task(&mut self, task: &Task) {
+        self.active += u32::from(task.is_active());
+        if task.status.state.is_terminal() {
+            return;
+        }
+        self.subtract_resources(task.spec.resources.reserve_nano_cpus, task.spec.resources.reserve_memory_bytes);
+        for (kind, count) in &task.spec.resources.reserve_generic {
+            match task.resources.get(kind) {
+                Some(AssignedGenericResource::Named(names)) => {
+                    let left = self.named_left.entry(kind.clone()).or_default();
+                    left.retain(|name| !names.contains(name));
+                }
+                Some(AssignedGenericResource::Count(_)) | None => {
+                    self.subtract_generic_resource(kind, *count);
+                }
+            }
+        }
+        self.host_ports.extend(task_host_ports(task));
+    }
+
+    /// Subtracts CPU and memory from the node's free resources. Saturates, since nodes may report arbitrary values.
+    fn subtract_resources(&mut self, nano_cpus: i64, memory_bytes: i64) {
+        self.nano_cpus_left = self.nano_cpus_left.saturating_sub(nano_cpus);
+        self.memory_bytes_left = self.memory_bytes_left.saturating_sub(memory_bytes);
+    }
+
+    fn subtract_generic_resource(&mut self, kind: &str, count: i64) {
+        let left = self.counted_left.entry(kind.to_owned()).or_default();
+        *left = left.saturating_sub(count);
+    }
+
+    /// Returns the free amount of a generic resource.
+    pub(crate) fn remaining_generic_resource(&self, kind: &str) -> i64 {
+        match self.named_left.get(kind) {
+            Some(names) => i64::try_from(names.len()).unwrap_or(i64::MAX),
+            None => self.counted_left.get(kind).copied().unwrap_or(0),
+        }
+    }
+
+    /// Reserves resources for a task that passed the filters, and returns the generic resources it gets. Named
+    /// resources are assigned in order.
+    pub(crate) fn reserve_resources(
+        &mut self,
+        reservation: &TaskReservation,
+    ) -> BTreeMap<String, AssignedGenericResource> {
+        self.active += 1;
+        self.subtract_resources(reservation.nano_cpus, reservation.memory_bytes);
+        self.host_ports.extend(&reservation.host_ports);
+        let take = |(kind, count): (&String, &i64)| {
+            let given = match self.named_left.get_mut(kind) {
+                Some(left) => {
+                    let names: BTreeSet<String> =
+                        left.iter().take(usize::try_from(*count).unwrap_or(0)).cloned().collect();
+                    left.retain(|name| !names.contains(name));
+                    AssignedGenericResource::Named(names)
+                }
+                None => {
+                    self.subtract_generic_resource(kind, *count);
+                    AssignedGenericResource::Count(*count)
+                }
+            };
+            (kind.clone(), given)
+        };
+        reservation.generic.iter().map(take).collect()
+    }
+
+    /// Returns the node's value for the label of a spread placement preference. A missing label counts as empty.
+    pub(crate) fn spread_label_value(&self, key: &str) -> &str {
+        let lower = key.to_ascii_lowercase();
+        let (labels, prefix) = if lower.starts_with("engine.labels.") {
+            (&self.node.description.engine_labels, "engine.labels.".len())
+        } else if lower.starts_with("node.labels.") {
+            (&self.node.spec.labels, "node.labels.".len())
+        } else {
+            return "";
+        };
+        labels.get(&key[prefix..]).map_or("", String::as_str)
+    }
+}
+
+/// Ports the task binds on its own node.
+fn task_host_ports(task: &Task) -> impl Iterator<Item = (Protocol, u16)> + '_ {
+    let ports = task.endpoint.ports.iter();
+    let bound = ports.filter(|port| port.publish_mode == PublishMode::Host && port.published_port != 0);
+    bound.map(|port| (port.protocol, port.published_port))
+}

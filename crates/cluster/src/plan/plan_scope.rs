@@ -1,0 +1,131 @@
+//! The objects that a plan looks at, derived from the keys that changed.
+
+use super::eviction::has_reservations;
+use super::rolling_update::is_update_in_progress;
+use super::task_slots::{can_node_keep_tasks, placement_allows_node};
+use crate::store::Store;
+use crate::store_command::{ObjectKey, ObjectKind};
+use skep_model::service::Service;
+use skep_model::task::{Task, TaskState};
+use skep_model::volume::Volume;
+use skep_model::volume_mounts::has_named_volume;
+use std::collections::BTreeSet;
+
+#[derive(Debug, Default)]
+pub(super) struct PlanScope {
+    pub(super) services: BTreeSet<String>,
+    /// Nodes that changed, and whose tasks may have to be evicted.
+    pub(super) nodes: BTreeSet<String>,
+    /// Nodes whose tasks changed, and whose load balancer addresses may have to be updated.
+    pub(super) balancers: BTreeSet<String>,
+    /// Services that are converged and need no work in this round.
+    pub(super) calm: BTreeSet<String>,
+    /// Services that this plan has rolled back, and jobs for which it has started a run. Their tasks are left to the
+    /// next plan.
+    pub(super) postponed: BTreeSet<String>,
+}
+
+impl PlanScope {
+    pub(super) fn from_changed_keys(store: &Store, dirty: &BTreeSet<ObjectKey>) -> Self {
+        let mut scope = Self::default();
+        if dirty.is_empty() || dirty.iter().any(|key| key.kind == ObjectKind::Cluster) {
+            scope.include_all(store);
+        } else {
+            dirty.iter().for_each(|key| scope.include_changed_object(store, key));
+        }
+        scope.balancers.extend(scope.nodes.iter().cloned());
+        scope
+    }
+
+    /// Includes all services and nodes, even removed ones that tasks still refer to.
+    fn include_all(&mut self, store: &Store) {
+        self.services.extend(store.services().map(|service| service.id.0.clone()));
+        self.nodes.extend(store.nodes().map(|node| node.id.0.clone()));
+        self.balancers.extend(store.volumes().map(|volume| volume.node.0.clone()));
+        for task in store.tasks() {
+            if !self.services.contains(task.service_id.as_str()) {
+                self.services.insert(task.service_id.0.clone());
+            }
+            if !task.node_id.is_empty() && !self.nodes.contains(task.node_id.as_str()) {
+                self.nodes.insert(task.node_id.0.clone());
+            }
+        }
+    }
+
+    fn include_changed_object(&mut self, store: &Store, key: &ObjectKey) {
+        match key.kind {
+            ObjectKind::Service => {
+                self.services.insert(key.id.clone());
+            }
+            ObjectKind::Task => {
+                let Some(task) = store.task(&key.id) else { return };
+                self.services.insert(task.service_id.0.clone());
+                if task.node_id.is_empty() {
+                    return;
+                }
+                self.balancers.insert(task.node_id.0.clone());
+                // Tasks of other services may be held until this task releases a volume.
+                if task.status.state.is_terminal() && has_named_volume(&task.spec) {
+                    let others = store.tasks_of_node(task.node_id.as_str());
+                    let held = others.filter(|other| other.desired_state < TaskState::Running);
+                    self.services.extend(held.map(|other| other.service_id.0.clone()));
+                }
+                // The task that this one should replace may need another successor.
+                if let Some(old) = task.beside.as_ref().and_then(|id| store.task(id.as_str())) {
+                    self.nodes.insert(old.node_id.0.clone());
+                }
+                // The write that evicts the task may have lost a race with its status report.
+                if !can_skip_eviction_check(store, task) {
+                    self.nodes.insert(task.node_id.0.clone());
+                }
+            }
+            ObjectKind::Node => {
+                self.nodes.insert(key.id.clone());
+                self.services.extend(store.tasks_of_node(&key.id).map(|task| task.service_id.0.clone()));
+                // A stopped service, or a job between its runs, has no task on the node of its volumes.
+                store.volumes_of_node(&key.id).for_each(|volume| self.include_services_using_volume(store, volume));
+                // An update may wait for a node that can take its volumes.
+                let updating =
+                    store.services().filter(|service| is_update_in_progress(service) && !service.homes.is_empty());
+                self.services.extend(updating.map(|service| service.id.0.clone()));
+                let global = store.services().filter(|service| service.spec.mode.is_one_task_per_node());
+                self.services.extend(global.map(|service| service.id.0.clone()));
+            }
+            ObjectKind::Network => {
+                let uses = |service: &&std::sync::Arc<Service>| {
+                    service.spec.task.networks.iter().any(|network| network.target == key.id)
+                };
+                self.services.extend(store.services().filter(uses).map(|service| service.id.0.clone()));
+                // The network changes with every allocation; nodes that already have an address are unaffected.
+                if let Some(mesh) = store.ingress_network().filter(|network| network.id.as_str() == key.id) {
+                    let without = store.nodes().filter(|node| !node.attachments.contains_key(&mesh.id));
+                    self.nodes.extend(without.map(|node| node.id.0.clone()));
+                }
+            }
+            ObjectKind::Volume => {
+                let Some(volume) = store.volume(&key.id) else { return };
+                self.balancers.insert(volume.node.0.clone());
+                self.include_services_using_volume(store, volume);
+            }
+            ObjectKind::Cluster | ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {}
+        }
+    }
+
+    fn include_services_using_volume(&mut self, store: &Store, volume: &Volume) {
+        let users = volume.users.keys().filter_map(|name| store.service_by_name(name));
+        self.services.extend(users.map(|service| service.id.0.clone()));
+    }
+}
+
+/// Whether a quick check shows that a task need not be evicted from its node. Always false for a task with resource
+/// reservations, because those must be checked together with all other tasks of the node.
+fn can_skip_eviction_check(store: &Store, task: &Task) -> bool {
+    let reserves = has_reservations(&task.spec.resources);
+    let Some(node) = store.node(task.node_id.as_str()) else { return false };
+    let is_granted = task.spec.container.host_access.required_grants().is_subset(&node.description.grants);
+    !reserves
+        && is_granted
+        && node.moves.is_empty()
+        && can_node_keep_tasks(node)
+        && placement_allows_node(store, task, node)
+}

@@ -1,0 +1,111 @@
+//! The reaper, which deletes removed tasks, old task history, and services and networks marked for removal.
+
+use super::draft_plan::DraftPlan;
+use super::task_slots::{SlotTasks, active_tasks, completed_in_current_iteration, may_still_be_running, tasks_by_slot};
+use crate::secret_config_history::unused_previous_versions;
+use crate::store_command::{ObjectKey, ObjectKind};
+use skep_model::service::{Service, UpdateState};
+use skep_model::task::{Task, TaskState};
+use std::sync::Arc;
+
+/// Minimum number of old tasks kept per replica during a rolling update, because the update counts its failures from
+/// those tasks.
+const HISTORY_DURING_UPDATE_MIN: usize = 5;
+
+/// Marks all tasks of a removed service for removal.
+pub(super) fn mark_service_tasks_for_removal(draft: &mut DraftPlan<'_>, service: &str) {
+    let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service).cloned().collect();
+    tasks.iter().for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Remove));
+}
+
+/// Deletes a service's obsolete tasks, and the service itself if it is marked for removal and its tasks have stopped.
+pub(super) fn reap_service(draft: &mut DraftPlan<'_>, id: &str) {
+    let service = draft.store.service(id).cloned();
+    reap_tasks(draft, service.as_deref(), id);
+    let Some(service) = service.filter(|service| service.pending_delete) else { return };
+    let running = draft.store.tasks_of_service(id).filter(|task| may_still_be_running(&draft.store, task)).count();
+    if running > 0 {
+        draft
+            .record_wait_reason(|| format!("service {} goes when its {running} tasks have stopped", service.spec.name));
+        return;
+    }
+    // Tasks on nodes that are down keep their addresses, but must not block ports and names.
+    draft.add_action_to_report(|| format!("service {} is removed", service.spec.name));
+    draft.remove_object(ObjectKey::new(ObjectKind::Service, id));
+}
+
+fn reap_tasks(draft: &mut DraftPlan<'_>, service: Option<&Service>, id: &str) {
+    if !draft.store.tasks_of_service(id).any(|task| is_task_stopped(task)) {
+        return;
+    }
+    let all = tasks_by_slot(&draft.store, id);
+    let limit = service.map_or(Some(0), |service| task_history_limit(draft, service));
+    for slot in all.values() {
+        let (gone, history): (SlotTasks, SlotTasks) = slot
+            .iter()
+            .filter(|task| is_task_stopped(task) && !is_kept_as_job_result(service, task))
+            .cloned()
+            .partition(|t| is_excluded_from_history(t));
+        gone.iter().for_each(|task| draft.remove_task(task));
+        // As in Docker Swarm, current tasks count towards the limit too.
+        let present = slot.len() - gone.len() - history.len();
+        // Keep the last task of an unfilled slot, since it records why the slot is not filled.
+        let is_filled = active_tasks(slot).next().is_some();
+        let kept = limit.map(|limit| limit.saturating_sub(present).max(usize::from(!is_filled)));
+        let excess = kept.map_or(0, |kept| history.len().saturating_sub(kept));
+        history[..excess].iter().for_each(|task| draft.remove_task(task));
+    }
+}
+
+/// Whether the task is meant to stop and cannot be running.
+fn is_task_stopped(task: &Task) -> bool {
+    let state = task.status.state;
+    task.desired_state > TaskState::Complete && (state < TaskState::Assigned || state.is_terminal())
+}
+
+/// Whether the task records a job's successful completion, and so must not be pruned with the task history yet.
+fn is_kept_as_job_result(service: Option<&Service>, task: &Task) -> bool {
+    task.desired_state != TaskState::Remove
+        && service.is_some_and(|service| completed_in_current_iteration(service, task))
+}
+
+/// Whether a stopped task is deleted immediately instead of being kept as history.
+fn is_excluded_from_history(task: &Task) -> bool {
+    task.desired_state == TaskState::Remove || task.status.state < TaskState::Assigned
+}
+
+/// Returns how many tasks to keep per slot; `None` keeps all.
+fn task_history_limit(draft: &DraftPlan<'_>, service: &Service) -> Option<usize> {
+    let limit = draft.store.cluster().map_or(0, |cluster| cluster.spec.task_history_retention_limit);
+    let limit = usize::try_from(limit).ok()?;
+    let attempts = service.spec.task.restart.max_attempts;
+    let limit = if attempts > 0 { usize::try_from(attempts).unwrap_or(limit).saturating_add(1) } else { limit };
+    let state = service.update_status.as_ref().map(|status| status.state);
+    let updating = matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted));
+    Some(if updating { limit.max(HISTORY_DURING_UPDATE_MIN) } else { limit })
+}
+
+/// Deletes the networks that are marked for removal and are no longer in use.
+pub(super) fn reap_networks(draft: &mut DraftPlan<'_>) {
+    let leaving: Vec<String> = draft.store.networks().filter(|n| n.pending_delete).map(|n| n.id.0.clone()).collect();
+    for id in leaving {
+        if draft.store.allocated_addresses(&id).is_none_or(std::collections::BTreeMap::is_empty) {
+            draft.remove_object(ObjectKey::new(ObjectKind::Network, &id));
+        } else {
+            draft.record_wait_reason(|| format!("network {id} goes when its last address is free"));
+        }
+    }
+}
+
+/// Removes previous versions of secrets and configs that no service can be rolled back to.
+pub(super) fn reap_old_secrets_and_configs(draft: &mut DraftPlan<'_>) {
+    let mut unused = unused_previous_versions(&draft.store);
+    if unused.is_empty() {
+        return;
+    }
+    // Removals are applied first, so the store would refuse to remove a version that this very plan stops using. The
+    // write to the service causes another plan, which removes it.
+    let unused_before = unused_previous_versions(draft.original_store());
+    unused.retain(|key| unused_before.contains(key));
+    unused.into_iter().for_each(|key| draft.remove_object(key));
+}

@@ -1,0 +1,189 @@
+//! The scheduler, which assigns PENDING tasks to nodes or records why no node is suitable.
+
+mod spread_tree;
+mod volume_bound_tasks;
+
+use super::draft_plan::DraftPlan;
+use super::node_fit::{NodeLoad, NodeLoads, SchedulerFilters, no_suitable_node_message, node_display_name};
+use super::volume_affinity;
+use super::waiting_tasks::{WaitingTask, WaitingTasks};
+use crate::store::Store;
+use crate::volumes;
+use skep_model::id::NodeId;
+use skep_model::node::Node;
+use skep_model::task::{AssignedGenericResource, Task, TaskState};
+use skep_model::volume_mounts::{SlotVolumeMounts, has_named_volume};
+use spread_tree::SpreadTree;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub(super) fn schedule_pending_tasks(draft: &mut DraftPlan<'_>, waiters: WaitingTasks) {
+    let mut alike: Vec<(String, Vec<WaitingTask>)> = Vec::new();
+    let mut preassigned = Vec::new();
+    for (service, tasks) in waiters {
+        let pending = tasks.into_iter().filter(|task| task.is_pending);
+        let (bound, mut free): (Vec<_>, Vec<_>) = pending.partition(|task| task.has_node);
+        preassigned.extend(bound.iter().filter_map(|task| draft.store.task(&task.id).cloned()));
+        free.sort_by(|a, b| (a.spec_version, a.slot, &a.id).cmp(&(b.spec_version, b.slot, &b.id)));
+        // Tasks of the same service and spec version are scheduled as a group.
+        while let Some(first) = free.first() {
+            let end = free.partition_point(|task| task.spec_version == first.spec_version);
+            let rest = free.split_off(end);
+            alike.push((service.clone(), std::mem::replace(&mut free, rest)));
+        }
+    }
+    if alike.is_empty() && preassigned.is_empty() {
+        return;
+    }
+    let mut loads = NodeLoads::from_store(&draft.store);
+    for task in preassigned {
+        schedule_preassigned_task(draft, &mut loads, &task);
+    }
+    for (service, tasks) in alike {
+        let tasks: Vec<&str> = tasks.iter().map(|task| task.id.as_str()).collect();
+        match draft.store.service(&service).filter(|service| volumes::has_volume_affinity(service)).cloned() {
+            Some(bound) => volume_bound_tasks::schedule_volume_bound_tasks(draft, &mut loads, &bound, &tasks),
+            None => spread_tasks_over_nodes(draft, &mut loads, &service, &tasks, &BTreeSet::new()),
+        }
+    }
+}
+
+/// Returns the reason why a task must not be assigned to `node` yet, if another task there still writes to its volume.
+/// A task whose desired state is READY is exempt, because it only fetches its image and does not start until the other
+/// task has stopped.
+fn volume_writer_wait_reason(store: &Store, task: &Task, node: &str) -> Option<String> {
+    if task.desired_state < TaskState::Running {
+        return None;
+    }
+    let (old, volume) = volumes::find_stopping_writer(store, task, node)?;
+    Some(format!("task {} has not stopped writing to volume {volume} yet", old.container_name()))
+}
+
+/// Assigns a task to the node that was chosen at its creation, if that node is suitable. Such a task belongs to a
+/// global service or is being moved, so it cannot run anywhere else.
+fn schedule_preassigned_task(draft: &mut DraftPlan<'_>, loads: &mut NodeLoads, task: &Task) {
+    let filters = SchedulerFilters::for_task(&draft.store, task);
+    let Some(at) = loads.index_of_node(task.node_id.as_str()) else { return };
+    if let Some(reason) = volume_writer_wait_reason(&draft.store, task, task.node_id.as_str()) {
+        return mark_unschedulable(draft, task.id.as_str(), &format!("no suitable node ({reason})"));
+    }
+    let own = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_active();
+    let of_service = draft.store.tasks_of_node(task.node_id.as_str()).filter(own).count();
+    let load = &mut loads.0[at];
+    match filters.find_failed_filter(load, u32::try_from(of_service).unwrap_or(u32::MAX)) {
+        None => {
+            let resources = load.reserve_resources(&filters.reservation);
+            let message = "scheduler confirmed task can run on preassigned node";
+            assign_task_to_node(draft, task.id.as_str(), load, resources, message);
+        }
+        // Abandon the move; the task it would have replaced keeps running.
+        Some(failed) if task.beside.is_some() => {
+            draft.add_action_to_report(|| {
+                format!("task {} is not moved to {}: {}", task.id, task.node_id, no_suitable_node_message(&[failed]))
+            });
+            draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
+        }
+        Some(failed) => mark_unschedulable(draft, task.id.as_str(), &no_suitable_node_message(&[failed])),
+    }
+}
+
+/// Spreads tasks of the same spec over the nodes. The nodes in `stale` are excluded, because they have a copy of the
+/// tasks' volumes that must not be used.
+fn spread_tasks_over_nodes(
+    draft: &mut DraftPlan<'_>,
+    loads: &mut NodeLoads,
+    service: &str,
+    tasks: &[&str],
+    stale: &BTreeSet<NodeId>,
+) {
+    let Some(first) = tasks.first().and_then(|id| draft.store.task(id)).cloned() else { return };
+    let filters = SchedulerFilters::for_task(&draft.store, &first);
+    let spec_version = draft.store.service(service).map(|service| service.spec_version);
+    let all_wait = draft.store.task_count_of_service(service) == tasks.len();
+    let (mut counts, failures) = if all_wait {
+        (vec![0; loads.0.len()], vec![0; loads.0.len()])
+    } else {
+        loads.task_and_failure_counts(&draft.store, service, spec_version, draft.now)
+    };
+    let spread = &first.spec.placement.spread;
+    let mut tree = SpreadTree::build(loads, &counts, &failures, spread, |at| {
+        filters.is_node_eligible(&loads.0[at].node) && !stale.contains(&loads.0[at].node.id)
+    });
+    let has_volumes = has_named_volume(&first.spec);
+    let mut left = tasks.iter();
+    while let Some(id) = left.as_slice().first() {
+        let writer = |node: &NodeId| volume_writer_wait_reason(&draft.store, draft.store.task(id)?, node.as_str());
+        let fits = |at: usize| {
+            filters.has_capacity_on_node(&loads.0[at], counts[at])
+                && !(has_volumes && writer(&loads.0[at].node.id).is_some())
+        };
+        let Some(at) = tree.pick_node(&fits) else { break };
+        counts[at] += 1;
+        let load = &mut loads.0[at];
+        let resources = load.reserve_resources(&filters.reservation);
+        assign_task_to_node(draft, id, load, resources, "scheduler assigned task to node");
+        left.next();
+    }
+    if left.as_slice().is_empty() {
+        return;
+    }
+    let failed: Vec<_> =
+        loads.0.iter().zip(&counts).filter_map(|(load, count)| filters.find_failed_filter(load, *count)).collect();
+    let suitable =
+        loads.0.iter().zip(&counts).filter(|(load, count)| filters.find_failed_filter(load, **count).is_none());
+    let suitable: Vec<&Node> = suitable.map(|(load, _)| &*load.node).collect();
+    for id in left {
+        let reason = volume_conflict_reason(&draft.store, id, &suitable, stale);
+        mark_unschedulable(
+            draft,
+            id,
+            &reason.map_or_else(|| no_suitable_node_message(&failed), |reason| format!("no suitable node ({reason})")),
+        );
+    }
+}
+
+/// Explains which volume conflict keeps a task off the nodes that pass all filters.
+fn volume_conflict_reason(store: &Store, task: &str, suitable: &[&Node], stale: &BTreeSet<NodeId>) -> Option<String> {
+    let task = store.task(task).filter(|_| !suitable.is_empty())?;
+    let writer = suitable.iter().find_map(|node| volume_writer_wait_reason(store, task, node.id.as_str()));
+    writer.or_else(|| {
+        let node = suitable.iter().find(|node| stale.contains(&node.id))?;
+        let volume = SlotVolumeMounts::for_task(task)
+            .volume_names()
+            .into_iter()
+            .find(|volume| volume_affinity::must_new_volume_avoid_node(store, node, volume))?;
+        let host = node_display_name(node);
+        Some(format!(
+            "node {host} has an old copy of volume {volume}: to start empty, remove it there with skep volume rm \
+             {volume}; to keep it, run skep volume use {volume} {host}"
+        ))
+    })
+}
+
+fn assign_task_to_node(
+    draft: &mut DraftPlan<'_>,
+    task: &str,
+    load: &mut NodeLoad,
+    resources: BTreeMap<String, AssignedGenericResource>,
+    message: &str,
+) {
+    let now = draft.now;
+    let node = &load.node.id;
+    if !load.is_touched {
+        load.is_touched = true;
+        draft.mark_node_tasks_changed(node.as_str());
+    }
+    draft.change_task_without_marking_node(task, |task| {
+        task.node_id.clone_from(node);
+        task.resources = resources;
+        task.status.state = TaskState::Assigned;
+        task.status.timestamp = now;
+        task.status.message = message.into();
+        task.status.err.clear();
+    });
+}
+
+fn mark_unschedulable(draft: &mut DraftPlan<'_>, task: &str, reason: &str) {
+    draft.record_wait_reason(|| format!("task {task}: {reason}"));
+    draft.set_task_error_message(task, reason);
+}

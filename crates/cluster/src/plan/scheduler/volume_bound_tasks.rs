@@ -1,0 +1,173 @@
+//! Schedules tasks that must run on the node that has their volumes.
+
+use super::{assign_task_to_node, mark_unschedulable, spread_tasks_over_nodes, volume_writer_wait_reason};
+use crate::plan::draft_plan::DraftPlan;
+use crate::plan::node_fit::{self, NodeLoads, SchedulerFilters, node_display_name};
+use crate::plan::placement_constraint;
+use crate::plan::task_slots::is_task_stopping;
+use crate::plan::volume_affinity::{self, RelocationOutcome, VolumePlacement};
+use crate::store::Store;
+use crate::volumes::{self, find_volume_move, task_volumes_on_node};
+use skep_model::node::{Availability, Node, NodeState};
+use skep_model::service::Service;
+use skep_model::task::{Task, TaskState};
+use skep_model::volume::VolumeMovePhase;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Assigns each task to the node that has its volumes, or lets it wait for that node. Those with new volumes are placed
+/// like any other task.
+pub(super) fn schedule_volume_bound_tasks(
+    draft: &mut DraftPlan<'_>,
+    loads: &mut NodeLoads,
+    service: &Service,
+    tasks: &[&str],
+) {
+    let mut free = Vec::new();
+    for id in tasks.iter().copied() {
+        let Some(task) = draft.store.task(id).cloned() else { continue };
+        let waits = match volume_affinity::decide_volume_placement(&draft.store, service, &task) {
+            VolumePlacement::Anywhere { except } if except.is_empty() => {
+                free.push(id);
+                None
+            }
+            VolumePlacement::Anywhere { except } => {
+                spread_tasks_over_nodes(draft, loads, service.id.as_str(), &[id], &except);
+                claim_volumes_if_assigned(draft, service, id);
+                None
+            }
+            VolumePlacement::At { node, name } => assign_to_volume_node(draft, loads, service, &task, (&node, &name)),
+            VolumePlacement::Excluded { node, volumes } => {
+                Some(move_volumes_off_excluded_node(draft, service, &task, &node, volumes))
+            }
+            VolumePlacement::Split { from, volumes, to, may_move } => {
+                Some(move_volumes_to_one_node(draft, service, &task, (&from, &to), volumes, may_move))
+            }
+            VolumePlacement::Unavailable(reason) => Some(reason),
+        };
+        if let Some(reason) = waits {
+            mark_unschedulable(draft, id, &format!("no suitable node ({reason})"));
+        }
+    }
+    spread_tasks_over_nodes(draft, loads, service.id.as_str(), &free, &BTreeSet::new());
+    free.into_iter().for_each(|id| claim_volumes_if_assigned(draft, service, id));
+}
+
+fn claim_volumes_if_assigned(draft: &mut DraftPlan<'_>, service: &Service, id: &str) {
+    if draft.store.task(id).is_some_and(|task| task.status.state == TaskState::Assigned) {
+        volume_affinity::claim_task_volumes(draft, service, id);
+    }
+}
+
+/// Assigns a task to the node that has its volume, or returns the reason why it must wait.
+fn assign_to_volume_node(
+    draft: &mut DraftPlan<'_>,
+    loads: &mut NodeLoads,
+    service: &Service,
+    task: &Task,
+    (node, volume): (&Node, &str),
+) -> Option<String> {
+    let at = loads.index_of_node(node.id.as_str())?;
+    let filters = SchedulerFilters::for_task(&draft.store, task);
+    // The task being replaced in an update does not count against the limits, since there is no other node to use.
+    let is_sibling =
+        |other: &&Arc<Task>| other.service_id == task.service_id && other.slot != task.slot && other.is_active();
+    let siblings = draft.store.tasks_of_node(node.id.as_str()).filter(is_sibling).count();
+    let load = &mut loads.0[at];
+    let siblings = u32::try_from(siblings).unwrap_or(u32::MAX);
+    let failed = match volumes::node_has_volume(node, volume) {
+        true => filters.failed_filter_ignoring_drain(load, siblings),
+        false => filters.find_failed_filter(load, siblings),
+    };
+    let unfit = failed
+        .map(|failed| node_fit::format_failed_filter(failed, 1))
+        .or_else(|| old_task_wait_reason(&draft.store, task, node));
+    if unfit.is_none() && !volumes::are_volumes_leaving_node(task, node) {
+        let resources = load.reserve_resources(&filters.reservation);
+        assign_task_to_node(
+            draft,
+            task.id.as_str(),
+            load,
+            resources,
+            "scheduler assigned task to the node of its volumes",
+        );
+        volume_affinity::claim_task_volumes(draft, service, task.id.as_str());
+        return None;
+    }
+    let state = describe_node_state(&draft.store, task, node, &unfit.unwrap_or_default());
+    Some(format!("volume {volume} is on node {}, {state}", node_display_name(node)))
+}
+
+/// Returns the reason why a task must not be assigned to `node` yet, if an old task of the same slot, or another writer
+/// of its volume, has not stopped there. This can happen after the node was down. A task that is held in the READY
+/// state is exempt, so that it can already fetch its image.
+fn old_task_wait_reason(store: &Store, task: &Task, node: &Node) -> Option<String> {
+    let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
+    let is_predecessor =
+        |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_task_stopping(old);
+    let overlaps = !is_held && store.tasks_of_node(node.id.as_str()).any(is_predecessor);
+    overlaps
+        .then(|| "the former task has not stopped yet".to_owned())
+        .or_else(|| volume_writer_wait_reason(store, task, node.id.as_str()))
+}
+
+fn describe_node_state(store: &Store, task: &Task, node: &Node, unfit: &str) -> String {
+    let stopping = find_volume_move(node, &task_volumes_on_node(task, node))
+        .filter(|moving| moving.phase == VolumeMovePhase::Stopping);
+    match (stopping, node.status.state, node.spec.availability) {
+        (_, NodeState::Down, _) => "which is down".to_owned(),
+        (Some(moving), ..) => {
+            format!(
+                "and moves to {}",
+                store.node(moving.to.as_str()).map_or(moving.to.as_str(), |to| node_display_name(to))
+            )
+        }
+        (_, _, Availability::Pause) => "which is paused".to_owned(),
+        _ if node.description.shutting_down => "which is shutting down".to_owned(),
+        (_, NodeState::Unknown | NodeState::Disconnected, _) => "which has not reported yet".to_owned(),
+        (_, NodeState::Ready, _) => format!("but {unfit}"),
+    }
+}
+
+fn move_volumes_off_excluded_node(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    task: &Task,
+    node: &Node,
+    volumes: BTreeSet<String>,
+) -> String {
+    let volume = volumes.first().cloned().unwrap_or_default();
+    let outcome = match volume_affinity::relocate_volumes(draft, node, volumes, Some((service, task.slot)), None) {
+        RelocationOutcome::Moving(to) => format!("and moves to {to}"),
+        RelocationOutcome::Blocked(reason) => format!("and cannot move: {reason}"),
+    };
+    format!("volume {volume} is on node {}, which the constraints exclude, {outcome}", node_display_name(node))
+}
+
+/// Moves a task's volumes onto one node if allowed, and returns the reason why the task waits.
+fn move_volumes_to_one_node(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    task: &Task,
+    (from, to): (&Node, &Node),
+    volumes: BTreeSet<String>,
+    may_move: bool,
+) -> String {
+    let volume = volumes.first().cloned().unwrap_or_default();
+    let here = node_display_name(from);
+    let there = node_display_name(to);
+    if !may_move {
+        return format!(
+            "volume {volume} is on node {here}, and the other volumes on node {there}: bring them together with skep \
+             volume move {volume} {there}"
+        );
+    }
+    // If the constraints exclude both nodes, the volumes move to a third.
+    let only = placement_constraint::node_satisfies_placement(&task.spec.placement, to).then_some(to);
+    match volume_affinity::relocate_volumes(draft, from, volumes, Some((service, task.slot)), only) {
+        RelocationOutcome::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),
+        RelocationOutcome::Blocked(reason) => {
+            format!("volume {volume} is on node {here}, and cannot join the other volumes on node {there}: {reason}")
+        }
+    }
+}

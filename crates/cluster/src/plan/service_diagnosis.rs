@@ -1,0 +1,179 @@
+//! Implements `service why`, which explains what a service is waiting for. It draws on the planners' reports, the
+//! tasks' statuses, and the slots that are no longer restarted.
+
+use super::failure_causes::explain_service_failures;
+use super::task_slots::{
+    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, current_job_iteration, decide_slot_restart, tasks_by_slot,
+};
+use super::{ReconcilePlan, run_planners, volume_affinity};
+use crate::id_source::IdSource;
+use crate::store::Store;
+use crate::store_command::{ObjectKey, ObjectKind};
+use skep_model::Timestamp;
+use skep_model::node::NodeState;
+use skep_model::service::{RestartCondition, Service, ServiceMode, UpdateState};
+use skep_model::task::{Task, TaskState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Why one task is not in its desired state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TaskDiagnosis {
+    pub task: Arc<str>,
+    /// The slot name, such as `web.2`.
+    pub name: String,
+    pub state: TaskState,
+    pub desired_state: TaskState,
+    /// Host name or id of the task's node; empty if it has none.
+    pub node: String,
+    /// What the task is waiting for, or why it exited.
+    pub reason: String,
+}
+
+/// The reasons why a service has not converged, as shown by `service why`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ServiceDiagnosis {
+    pub service: String,
+    /// One line stating how many tasks are running.
+    pub summary: String,
+    /// The likely causes, such as how the most recent tasks ended and which requirements the nodes do not meet.
+    pub causes: Vec<String>,
+    /// The conditions that the planners wait for.
+    pub waiting: Vec<String>,
+    pub tasks: Vec<TaskDiagnosis>,
+}
+
+/// An id source for dry-run plans.
+struct DryRunIds(u128);
+
+impl IdSource for DryRunIds {
+    fn next_u128(&mut self) -> u128 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+/// Explains why a service has not converged. Works on any manager, by doing a dry-run plan and keeping only its report.
+pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> ServiceDiagnosis {
+    let dirty = BTreeSet::from([ObjectKey::new(ObjectKind::Service, service.id.as_str())]);
+    let ReconcilePlan { report, .. } = run_planners(store, &dirty, now, &mut DryRunIds(0));
+    let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).collect();
+    let named = [format!("service {}:", service.spec.name), format!("service {} ", service.spec.name)];
+    let about = |line: &&String| {
+        named.iter().any(|name| line.starts_with(name.as_str()))
+            || tasks.iter().any(|task| line.contains(task.id.as_str()))
+    };
+    let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
+    waiting.extend(describe_abandoned_slots(store, service, now));
+    waiting.dedup();
+    let mut reasons: Vec<TaskDiagnosis> =
+        tasks.iter().filter_map(|task| diagnose_task(store, service, task, now)).collect();
+    reasons.sort_by(|a, b| (a.name.len(), &a.name, &a.task).cmp(&(b.name.len(), &b.name, &b.task)));
+    ServiceDiagnosis {
+        service: service.spec.name.clone(),
+        summary: format_task_count_summary(service, &tasks),
+        causes: [
+            volume_affinity::explain_volume_problems(store, service),
+            explain_service_failures(store, service, now),
+        ]
+        .concat(),
+        waiting,
+        tasks: reasons,
+    }
+}
+
+fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String {
+    let running = tasks.iter().filter(|task| task.is_active() && task.status.state == TaskState::Running).count();
+    let wanted = tasks.iter().filter(|task| task.is_active()).count();
+    let done = |task: &&&Arc<Task>| {
+        task.status.state == TaskState::Complete && task.job_iteration == current_job_iteration(service)
+    };
+    let mut text = match service.spec.mode {
+        ServiceMode::Replicated { replicas } => format!("{running} of {replicas} tasks run"),
+        ServiceMode::Global => format!("{running} of {wanted} tasks run"),
+        ServiceMode::ReplicatedJob { total_completions, .. } => {
+            let done = tasks.iter().filter(done).count();
+            format!("{done} of {total_completions} tasks are completed, {running} run")
+        }
+        ServiceMode::GlobalJob => {
+            let done = tasks.iter().filter(done).count();
+            format!("{done} tasks are completed, {running} of {wanted} run")
+        }
+    };
+    if service.pending_delete {
+        text.push_str("; it is being removed");
+    }
+    if let Some(status) = &service.update_status {
+        let shown = !matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
+        text.push_str(&if shown { format!("; {}", status.message) } else { String::new() });
+    }
+    text
+}
+
+/// Returns one line for every slot that is not being restarted.
+fn describe_abandoned_slots(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (key, slot) in tasks_by_slot(store, service.id.as_str()) {
+        let result = slot.iter().any(|task| super::task_slots::completed_in_current_iteration(service, task));
+        if active_tasks(&slot).next().is_some() || result {
+            continue;
+        }
+        lines.extend(describe_abandoned_slot(service, &key, &slot, now));
+    }
+    lines
+}
+
+fn describe_abandoned_slot(service: &Service, key: &SlotKey, slot: &SlotTasks, now: Timestamp) -> Option<String> {
+    let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove)?;
+    let SlotRestartDecision::Finished { until } = decide_slot_restart(service, key, slot, now) else { return None };
+    let policy = &service.spec.task.restart;
+    let cause = match (until, policy.condition) {
+        (Some(at), _) => {
+            format!("{} attempts were made; the next may begin at {}", policy.max_attempts, at.to_rfc3339())
+        }
+        (None, RestartCondition::None) => "its restart condition is none".into(),
+        (None, _) if last.status.state == TaskState::Complete => "it completed successfully".into(),
+        (None, RestartCondition::OnFailure | RestartCondition::Any) => {
+            format!("all {} attempts were made", policy.max_attempts)
+        }
+    };
+    let error = if last.status.err.is_empty() { String::new() } else { format!(" ({})", last.status.err) };
+    Some(format!("{}: {}{error} and not started again: {cause}", last.slot_name(), last.status.state.as_str()))
+}
+
+/// Explains why a task is not in its desired state. Returns `None` if it is in that state, or is only kept as task
+/// history.
+fn diagnose_task(store: &Store, service: &Service, task: &Task, now: Timestamp) -> Option<TaskDiagnosis> {
+    let stopping = task.desired_state > TaskState::Complete;
+    let over = task.status.state.is_terminal() || (stopping && task.status.state < TaskState::Assigned);
+    let there = task.status.state == TaskState::Running && !stopping;
+    if over || there {
+        return None;
+    }
+    let node = store.node(task.node_id.as_str());
+    let away = node.is_some_and(|node| node.status.state == NodeState::Down);
+    let since = now.duration_since(task.status.timestamp).as_secs();
+    let reason = match (stopping, task.status.state) {
+        (true, _) if away => "it should stop, but its node is down".into(),
+        (true, _) => "it should stop, but its node has not confirmed that yet".into(),
+        (false, _) if !task.status.err.is_empty() => task.status.err.clone(),
+        (false, TaskState::New) => format!("waits for its addresses and ports since {since} s"),
+        (false, TaskState::Pending) => format!("waits for a node since {since} s"),
+        (false, TaskState::Starting) if service.spec.task.container.healthcheck.is_some() => {
+            format!("waits for its first successful health check since {since} s")
+        }
+        (false, TaskState::Starting) if !task.endpoint.ports.is_empty() => {
+            format!("waits until its process listens on its published ports since {since} s")
+        }
+        (false, state) => task.start_delay_reason(now).unwrap_or_else(|| format!("{} since {since} s", state.as_str())),
+    };
+    let host = node.map(|node| node.description.hostname.clone()).filter(|name| !name.is_empty());
+    Some(TaskDiagnosis {
+        task: task.id.as_str().into(),
+        name: task.slot_name(),
+        state: task.status.state,
+        desired_state: task.desired_state,
+        node: host.unwrap_or_else(|| task.node_id.0.clone()),
+        reason,
+    })
+}

@@ -1,0 +1,338 @@
+//! Parses the `skep.*` labels of services. These settings are labels because Docker's clients have no fields for them,
+//! but do preserve labels in `service update`. An empty value is the same as no label.
+
+use crate::cron_schedule::CronSchedule;
+use skep_model::container::DeviceMapping;
+use skep_model::host_access::HostAccess;
+use skep_model::https_routing::{ROUTES_LABEL, SECRET_LABEL};
+use skep_model::id::NodeId;
+use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
+use skep_model::service::ServiceSpec;
+use skep_model::stored::UnknownFields;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The label that names the stack of a service.
+pub(crate) const STACK_LABEL: &str = "com.docker.stack.namespace";
+
+type Labels = BTreeMap<String, String>;
+
+pub(crate) const SCHEDULE: &str = "skep.schedule";
+pub(crate) const ZONE: &str = "skep.schedule-zone";
+const MISSED: &str = "skep.schedule-missed";
+const OVERLAP: &str = "skep.schedule-overlap";
+const BODY_MAX: &str = "skep.https-max-body";
+const TIMEOUT: &str = "skep.https-timeout";
+const PRIVILEGED: &str = "skep.privileged";
+const DEVICES: &str = "skep.devices";
+const GPUS: &str = "skep.gpus";
+const SHM_SIZE: &str = "skep.shm-size";
+const IPC: &str = "skep.ipc";
+const PID: &str = "skep.pid";
+const SECURITY_OPT: &str = "skep.security-opt";
+const FOLLOW_TAG: &str = "skep.follow-tag";
+const FOLLOW_TAG_NODES: &str = "skep.follow-tag-nodes";
+const VOLUMES: &str = "skep.volumes";
+pub(crate) const BACKUP: &str = "skep.backup";
+const BACKUP_TO: &str = "skep.backup-to";
+const BACKUP_KEEP: &str = "skep.backup-keep";
+const BACKUP_COMMAND: &str = "skep.backup-command";
+const BACKUP_SECRET: &str = "skep.backup-secret";
+/// Prefix of swarm-cronjob's labels.
+pub(crate) const CRONJOB: &str = "swarm.cronjob.";
+
+/// The service labels that need skep 0.3 or later on all nodes. Each entry pairs a main label with the labels that set
+/// its options and have no effect without it.
+const GROUPS: [(&str, &[&str]); 11] = [
+    (SCHEDULE, &[MISSED, OVERLAP]),
+    (ROUTES_LABEL, &[SECRET_LABEL, BODY_MAX, TIMEOUT]),
+    (BACKUP, &[BACKUP_TO, BACKUP_KEEP, BACKUP_COMMAND, BACKUP_SECRET]),
+    (PRIVILEGED, &[]),
+    (DEVICES, &[]),
+    (GPUS, &[]),
+    (SHM_SIZE, &[]),
+    (IPC, &[]),
+    (PID, &[]),
+    (SECURITY_OPT, &[]),
+    (FOLLOW_TAG, &[FOLLOW_TAG_NODES]),
+];
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+const BACKUPS_KEPT_DEFAULT: usize = 7;
+const FOLLOW_PERIOD_MIN: Duration = Duration::from_secs(1);
+
+pub(crate) fn non_empty_label<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
+    labels.get(key).map(|value| value.trim()).filter(|value| !value.is_empty())
+}
+
+/// Reads a label with `parse`; `expected` describes the values that it takes.
+fn parse_label<T>(
+    labels: &Labels,
+    key: &str,
+    expected: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, String> {
+    let wrong = |value: &str| format!("label {key}: {value:?} is not {expected}");
+    non_empty_label(labels, key).map(|value| parse(value).ok_or_else(|| wrong(value))).transpose()
+}
+
+fn parse_choice_label<T: Copy>(labels: &Labels, key: &str, choices: &[(&str, T)]) -> Result<Option<T>, String> {
+    let words: Vec<&str> = choices.iter().map(|(word, _)| *word).collect();
+    let find = |value: &str| choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(value)).map(|(_, it)| *it);
+    parse_label(labels, key, &words.join(" or "), find)
+}
+
+fn parse_size_label(labels: &Labels, key: &str) -> Result<u64, String> {
+    let parse = |value: &str| skep_units::size::parse(value).and_then(|bytes| u64::try_from(bytes).ok());
+    Ok(parse_label(labels, key, "a size such as 256m", parse)?.unwrap_or(0))
+}
+
+fn split_list_label<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &'a str> {
+    non_empty_label(labels, key)
+        .into_iter()
+        .flat_map(|value| value.split(','))
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+}
+
+/// Returns the first label that needs skep 0.3 or later on all nodes.
+pub(crate) fn first_label_requiring_v0_3(labels: &Labels) -> Option<&'static str> {
+    GROUPS.into_iter().map(|(key, _)| key).find(|key| non_empty_label(labels, key).is_some())
+}
+
+/// Validates those `skep.*` service labels that are not converted into fields of the service spec.
+///
+/// # Errors
+/// A label is malformed.
+pub(crate) fn validate_labels(labels: &Labels) -> Result<(), String> {
+    parse_https_limits(labels)?;
+    parse_tag_poll_interval(labels)?;
+    parse_backup_plan(labels)?;
+    parse_volume_policy(labels).map(drop)
+}
+
+/// Returns a warning for each label that has no effect because another label is missing.
+pub fn ineffective_label_warnings(labels: &Labels) -> Vec<String> {
+    let unused = GROUPS.into_iter().filter(|(key, _)| non_empty_label(labels, key).is_none());
+    let pairs = unused.flat_map(|(key, others)| others.iter().map(move |other| (key, *other)));
+    let given = pairs.filter(|(_, other)| non_empty_label(labels, other).is_some());
+    given.map(|(key, other)| format!("label {other} has no effect without {key}")).collect()
+}
+
+pub(crate) fn parse_host_access(labels: &Labels) -> Result<HostAccess, String> {
+    let count = |value: &str| if value == "all" { Some(-1) } else { value.parse().ok().filter(|count| *count >= 0) };
+    let mode = |key, choices: &[&'static str]| {
+        let choices: Vec<_> = choices.iter().map(|word| (*word, *word)).collect();
+        parse_choice_label(labels, key, &choices).map(|mode| mode.unwrap_or_default().to_owned())
+    };
+    Ok(HostAccess {
+        privileged: parse_choice_label(labels, PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
+        devices: split_list_label(labels, DEVICES).map(parse_device).collect::<Result<_, _>>()?,
+        gpus: parse_label(labels, GPUS, "a number or all", count)?.unwrap_or(0),
+        shm_size: parse_size_label(labels, SHM_SIZE)?,
+        ipc_mode: mode(IPC, &["host", "private", "shareable", "none"])?,
+        pid_mode: mode(PID, &["host"])?,
+        security_opt: split_list_label(labels, SECURITY_OPT).map(parse_security_option).collect::<Result<_, _>>()?,
+        unknown: UnknownFields::NONE,
+    })
+}
+
+/// Parses a device as `HOST[:CONTAINER][:rwm]` or a CDI name.
+fn parse_device(text: &str) -> Result<DeviceMapping, String> {
+    let is_access = |word: &str| !word.is_empty() && word.chars().all(|letter| "rwm".contains(letter));
+    let is_cdi = !text.starts_with('/') && text.split_once('=').is_some_and(|(kind, _)| kind.contains('/'));
+    let (host, inside, access) = match text.split(':').collect::<Vec<_>>()[..] {
+        _ if is_cdi => (text, text, "rwm"),
+        [host] => (host, host, "rwm"),
+        [host, access] if is_access(access) => (host, host, access),
+        [host, inside] => (host, inside, "rwm"),
+        [host, inside, access] => (host, inside, access),
+        _ => ("", "", ""),
+    };
+    let is_path = host.starts_with('/') && inside.starts_with('/') && is_access(access);
+    if !is_cdi && !is_path {
+        return Err(format!("label {DEVICES}: {text:?} is not /dev/NAME[:/dev/INSIDE][:rwm] or vendor.com/class=NAME"));
+    }
+    let path_on_host = host.to_owned();
+    let path_in_container = inside.to_owned();
+    Ok(DeviceMapping {
+        path_on_host,
+        path_in_container,
+        cgroup_permissions: access.to_owned(),
+        unknown: UnknownFields::NONE,
+    })
+}
+
+fn parse_security_option(text: &str) -> Result<String, String> {
+    match text.split_once(['=', ':']).unwrap_or((text, "true")) {
+        ("no-new-privileges", "true") => Ok("no-new-privileges".to_owned()),
+        (key @ ("apparmor" | "label"), value) if value != "true" => Ok(format!("{key}={value}")),
+        ("seccomp", "unconfined") => Ok("seccomp=unconfined".to_owned()),
+        _ => Err(format!(
+            "label {SECURITY_OPT}: {text:?} is not no-new-privileges, seccomp=unconfined, apparmor=PROFILE or label=PART"
+        )),
+    }
+}
+
+/// Parses a job's schedule settings from its labels. The result has no run times or run history yet.
+pub(crate) fn parse_schedule(labels: &Labels) -> Result<Option<JobSchedule>, String> {
+    let Some(pattern) = non_empty_label(labels, SCHEDULE) else { return Ok(None) };
+    let overlaps =
+        [("skip", RunOverlapPolicy::Skip), ("queue", RunOverlapPolicy::Queue), ("replace", RunOverlapPolicy::Replace)];
+    Ok(Some(JobSchedule {
+        pattern: pattern.to_owned(),
+        zone: non_empty_label(labels, ZONE).unwrap_or_default().to_owned(),
+        skips_missed: parse_choice_label(labels, MISSED, &[("run", false), ("skip", true)])?.unwrap_or(false),
+        overlap: parse_choice_label(labels, OVERLAP, &overlaps)?.unwrap_or_default(),
+        ..JobSchedule::default()
+    }))
+}
+
+/// Parses the labels of the swarm-cronjob tool into a schedule and the number of replicas per run. The schedule's cron
+/// pattern is empty unless `swarm.cronjob.enable` is true.
+pub(crate) fn parse_cronjob_labels(labels: &Labels) -> (JobSchedule, u64) {
+    let value = |key: &str| non_empty_label(labels, &format!("{CRONJOB}{key}"));
+    // Go's spellings of `true`.
+    let is_on = |key: &str| matches!(value(key), Some("1" | "t" | "T" | "true" | "True" | "TRUE"));
+    let schedule = JobSchedule {
+        pattern: value("schedule").filter(|_| is_on("enable")).unwrap_or_default().to_owned(),
+        zone: non_empty_label(labels, ZONE).unwrap_or_default().to_owned(),
+        skips_missed: true,
+        overlap: if is_on("skip-running") { RunOverlapPolicy::Skip } else { RunOverlapPolicy::Replace },
+        ..JobSchedule::default()
+    };
+    (schedule, value("replicas").and_then(|count| count.parse().ok()).filter(|count| *count > 0).unwrap_or(1))
+}
+
+/// Returns the maximum request body size (0 for unlimited) and the timeout for a response to begin.
+pub(crate) fn parse_https_limits(labels: &Labels) -> Result<(u64, Duration), String> {
+    let span = |value: &str| skep_units::duration::parse(value).filter(|span| !span.is_zero());
+    Ok((
+        parse_size_label(labels, BODY_MAX)?,
+        parse_label(labels, TIMEOUT, "a time such as 90s", span)?.unwrap_or(TIMEOUT_DEFAULT),
+    ))
+}
+
+/// Returns how often the managers check whether the service's image tag points to a new image.
+///
+/// # Errors
+/// The label is malformed.
+pub fn parse_tag_poll_interval(labels: &Labels) -> Result<Option<Duration>, String> {
+    let span = |value: &str| skep_units::duration::parse(value).filter(|span| *span >= FOLLOW_PERIOD_MIN);
+    parse_label(labels, FOLLOW_TAG, "a time such as 5m", span)
+}
+
+/// Resolves the names of the nodes whose image builds a service deploys automatically, as given in its labels, to node
+/// ids; see [`ServiceSpec::followed_nodes`]. A name that the previous spec, `before`, already resolved keeps its node
+/// id.
+///
+/// # Errors
+/// A new name is not the id or host name of exactly one node.
+pub fn resolve_followed_nodes(
+    store: &crate::Store,
+    labels: &Labels,
+    before: Option<&ServiceSpec>,
+) -> Result<BTreeMap<String, NodeId>, String> {
+    let find = |name: &str| {
+        let bound = before.and_then(|before| before.followed_nodes.get(name));
+        if let Some(id) = bound.or_else(|| store.node(name).map(|node| &node.id)) {
+            return Ok(id.clone());
+        }
+        match store.nodes().filter(|node| node.description.hostname == name).collect::<Vec<_>>()[..] {
+            [node] => Ok(node.id.clone()),
+            [] => Err(format!("label {FOLLOW_TAG_NODES}: there is no node {name}: give a host name or id of node ls")),
+            _ => Err(format!("label {FOLLOW_TAG_NODES}: several nodes have the host name {name}: give the node's id")),
+        }
+    };
+    let names = split_list_label(labels, FOLLOW_TAG_NODES).filter(|_| non_empty_label(labels, FOLLOW_TAG).is_some());
+    names.map(|name| Ok((name.to_owned(), find(name)?))).collect()
+}
+
+/// A service's volume policy, from its `skep.volumes` label.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct VolumePolicy {
+    /// Whether tasks may run on any node, instead of being scheduled on the node that has their volumes and waiting for
+    /// it.
+    pub(crate) runs_anywhere: bool,
+    /// Whether a new task may write to a volume while the old one still does; `None` if the label does not say.
+    pub(crate) is_shared: Option<bool>,
+}
+
+pub(crate) fn parse_volume_policy(labels: &Labels) -> Result<VolumePolicy, String> {
+    let mut words: Vec<String> = split_list_label(labels, VOLUMES).map(str::to_ascii_lowercase).collect();
+    words.sort();
+    let (runs_anywhere, is_shared) = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => (false, None),
+        ["stay" | "exclusive"] | ["exclusive", "stay"] => (false, Some(false)),
+        ["shared"] | ["shared", "stay"] => (false, Some(true)),
+        ["anywhere"] => (true, None),
+        ["anywhere", "exclusive"] => (true, Some(false)),
+        ["anywhere", "shared"] => (true, Some(true)),
+        _ => {
+            let value = non_empty_label(labels, VOLUMES).unwrap_or_default();
+            return Err(format!(
+                "label {VOLUMES}: {value:?} is not stay or anywhere, exclusive or shared, or one of each with a comma"
+            ));
+        }
+    };
+    Ok(VolumePolicy { runs_anywhere, is_shared })
+}
+
+/// A service's scheduled backups, from its `skep.backup*` labels.
+#[derive(Debug, Clone)]
+pub struct BackupPlan {
+    /// The schedule as written in the label.
+    pub schedule: String,
+    pub timetable: CronSchedule,
+    /// Destination: a directory on the volume's node, or a bucket URL.
+    pub to: String,
+    /// Number of backups to keep per volume and node.
+    pub keep: usize,
+    /// Command to run in the containers before the backup. If empty, the containers are paused instead.
+    pub command: String,
+    /// Name of the secret with the bucket's keys.
+    pub secret: String,
+}
+
+/// Parses a service's backup plan, or returns `None` if it has none.
+///
+/// # Errors
+/// A label is malformed or missing.
+pub fn parse_backup_plan(labels: &Labels) -> Result<Option<BackupPlan>, String> {
+    let Some(pattern) = non_empty_label(labels, BACKUP) else { return Ok(None) };
+    let text = |key: &str| non_empty_label(labels, key).unwrap_or_default().to_owned();
+    let timetable = CronSchedule::parse(pattern, &text(ZONE)).map_err(|reason| format!("label {BACKUP}: {reason}"))?;
+    let to = text(BACKUP_TO);
+    let secret = text(BACKUP_SECRET);
+    let is_url = to.starts_with("https://") || to.starts_with("http://");
+    // Do not quote the value: it may contain a password.
+    if !to.starts_with('/') && (!is_url || to.contains('@')) {
+        return Err(format!(
+            "label {BACKUP_TO}: give a directory such as /mnt/backups, or https://HOST/BUCKET[/DIRECTORY]"
+        ));
+    }
+    if is_url && secret.is_empty() {
+        return Err(format!("label {BACKUP_SECRET}: name the secret with the keys of the bucket"));
+    }
+    let keep =
+        parse_label(labels, BACKUP_KEEP, "a number above 0", |value| value.parse().ok().filter(|count| *count > 0))?;
+    let keep = keep.unwrap_or(BACKUPS_KEPT_DEFAULT);
+    Ok(Some(BackupPlan { schedule: pattern.to_owned(), timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
+}
+
+/// Lists the names of the secrets that a service's labels refer to, as written there and without looking them up.
+pub(crate) fn referenced_secret_names(labels: &Labels) -> impl Iterator<Item = &str> {
+    let used = [(ROUTES_LABEL, SECRET_LABEL), (BACKUP, BACKUP_SECRET)].into_iter();
+    used.filter_map(|(feature, key)| non_empty_label(labels, feature).and_then(|_| non_empty_label(labels, key)))
+}
+
+/// Finds a secret that a label names. In a stack the name may be the one in the compose file.
+pub fn find_referenced_secret<'a>(
+    store: &'a crate::Store,
+    labels: &Labels,
+    name: &str,
+) -> Option<&'a skep_model::secret::Secret> {
+    let scoped =
+        non_empty_label(labels, STACK_LABEL).and_then(|stack| store.secret_by_name(&format!("{stack}_{name}")));
+    scoped.or_else(|| store.secret_by_name(name)).map(|secret| &**secret)
+}

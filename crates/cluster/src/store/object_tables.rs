@@ -1,0 +1,83 @@
+//! One table for each kind of object.
+
+use super::cow_table::CowTable;
+use super::inline_id::InlineId;
+use crate::stored_object::{Object, ObjectKey, ObjectKind, UnknownObject, with_kinds};
+use serde::de::MapAccess;
+use serde::ser::SerializeMap;
+use std::sync::Arc;
+
+macro_rules! tables {
+    ($($kind:ident($type:ty) $name:ident $table:ident,)*) => {
+        #[derive(Debug, Clone, Default, PartialEq)]
+        pub(super) struct ObjectTables {
+            $(pub(super) $table: CowTable<$type>,)*
+            pub(super) unknown: CowTable<UnknownObject>,
+        }
+
+        impl ObjectTables {
+            /// Counts the entries that [`Self::write`] writes.
+            pub(super) fn snapshot_entry_count(&self) -> usize {
+                [$(ObjectKind::$kind),*].into_iter().filter(|kind| self.is_kind_in_snapshot(*kind)).count()
+            }
+
+            /// Whether a kind appears in snapshots. An empty volume table is omitted, so that the snapshot matches that
+            /// of earlier versions.
+            fn is_kind_in_snapshot(&self, kind: ObjectKind) -> bool {
+                kind != ObjectKind::Volume || self.volumes.len() > 0
+            }
+
+            pub(super) fn get(&self, key: &ObjectKey) -> Option<Object> {
+                match key.kind {
+                    $(ObjectKind::$kind => self.$table.get(&key.id).cloned().map(Object::$kind),)*
+                    ObjectKind::Unknown => self.unknown.get(&key.id).cloned().map(Object::Unknown),
+                }
+            }
+
+            pub(super) fn insert(&mut self, object: Object) {
+                match object {
+                    $(Object::$kind(object) => self.$table.insert(InlineId::new(object.id.as_str()), object),)*
+                    Object::Unknown(object) => {
+                        self.unknown.insert(InlineId::new(&ObjectKey::for_unknown_kind(&object.kind, &object.id).id), object);
+                    }
+                }
+            }
+
+            pub(super) fn remove(&mut self, key: &ObjectKey) {
+                match key.kind {
+                    $(ObjectKind::$kind => self.$table.remove(&key.id),)*
+                    ObjectKind::Unknown => self.unknown.remove(&key.id),
+                }
+            }
+
+            pub(super) fn objects(&self) -> Vec<Object> {
+                let mut all = Vec::new();
+                $(all.extend(self.$table.values().cloned().map(Object::$kind));)*
+                all.extend(self.unknown.values().cloned().map(Object::Unknown));
+                all
+            }
+
+            /// Writes one snapshot entry per known kind: a list of objects, or the single cluster object.
+            pub(super) fn write_snapshot_entries<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
+                $(if const { matches!(ObjectKind::$kind, ObjectKind::Cluster) } {
+                    map.serialize_entry(stringify!($name), &self.$table.values().next())?;
+                } else if self.is_kind_in_snapshot(ObjectKind::$kind) {
+                    map.serialize_entry(stringify!($table), &self.$table.values().collect::<Vec<_>>())?;
+                })*
+                Ok(())
+            }
+
+            /// Reads the value of a snapshot's entry, if `name` is that of a known kind.
+            pub(super) fn read_snapshot_entry<'de, A: MapAccess<'de>>(name: &str, map: &mut A) -> Result<Option<Vec<Object>>, A::Error> {
+                Ok(Some(match name {
+                    "cluster" => map.next_value::<Option<_>>()?.into_iter().map(Object::Cluster).collect(),
+                    $(stringify!($table) => {
+                        map.next_value::<Vec<Arc<$type>>>()?.into_iter().map(Object::$kind).collect()
+                    })*
+                    _ => return Ok(None),
+                }))
+            }
+        }
+    };
+}
+with_kinds!(tables);

@@ -1,0 +1,165 @@
+//! Queries on the swarm's volume records, and updates shared by edits and planners.
+
+use super::{has_volume_affinity, node_has_volume, task_volumes_on_node};
+use crate::store::Store;
+use skep_model::Timestamp;
+use skep_model::node::{Node, NodeState};
+use skep_model::service::Service;
+use skep_model::volume::{Volume, VolumeState};
+use skep_model::volume_mounts::SlotVolumeMounts;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Maximum number of outdated copies of a volume that the swarm's record of it remembers. A small limit is enough,
+/// because the node that has such a copy also records that it is outdated, as soon as that node is up.
+const SUPERSEDED_MAX: usize = 16;
+
+/// Whether the copy of a volume that services use is available on its node, and if not, why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VolumeAvailability {
+    /// The copy does not exist yet; the next task creates it empty.
+    NotCreated,
+    Present,
+    /// The node had the copy at its last report, and is down.
+    NodeDown,
+    NodeRemoved,
+    /// The node no longer has the copy, or has a different volume of that name.
+    Missing,
+    /// Services have been switched back to a copy of the volume that was once outdated. Its node still flags the copy
+    /// as outdated, so it is unavailable until the node clears the flag.
+    Unmarking,
+    /// The node knows that its copy of the volume is outdated, although the swarm's record, which is older, still
+    /// selects that copy. This happens after the swarm is restored from an old backup.
+    Superseded,
+}
+
+pub(crate) fn volume_availability(store: &Store, record: &Volume) -> VolumeAvailability {
+    if record.state == VolumeState::Reserved {
+        return VolumeAvailability::NotCreated;
+    }
+    let Some(node) = store.node(record.node.as_str()) else { return VolumeAvailability::NodeRemoved };
+    if !node_has_current_copy(record, node) {
+        return VolumeAvailability::Missing;
+    }
+    match volume_stale_since(node, &record.name) {
+        marked if marked > record.chosen_at => VolumeAvailability::Superseded,
+        _ if node.status.state == NodeState::Down => VolumeAvailability::NodeDown,
+        marked if marked.is_set() => VolumeAvailability::Unmarking,
+        _ => VolumeAvailability::Present,
+    }
+}
+
+/// Whether `node` has the very copy of the volume that `record` tells services to use. For nodes older than version
+/// 0.4, only the volume's name is compared.
+pub(crate) fn node_has_current_copy(record: &Volume, node: &Node) -> bool {
+    let reported = node.copies.get(&record.name);
+    record.node == node.id
+        && node_has_volume(node, &record.name)
+        && (!record.copy.is_set() || reported.is_none_or(|copy| copy.created == record.copy))
+}
+
+/// Whether the volume `name` on `node` is known to have been replaced by another copy.
+pub(crate) fn is_volume_copy_stale(store: &Store, node: &Node, name: &str) -> bool {
+    if !node.volumes.contains(name)
+        || find_volume_record_on_node(store, node, name).is_some_and(|record| node_has_current_copy(record, node))
+    {
+        return false;
+    }
+    let Some(copy) = node.copies.get(name) else { return !node_has_volume(node, name) };
+    copy.stale_since.is_set() || store.volumes_by_name(name).any(|record| record.superseded.contains(&copy.created))
+}
+
+fn volume_stale_since(node: &Node, name: &str) -> Timestamp {
+    node.copies.get(name).map_or(Timestamp::NEVER, |copy| copy.stale_since)
+}
+
+/// Finds the record of the volume `name` that services use on `node`, or that is about to be created there.
+pub(crate) fn find_volume_record_on_node<'a>(store: &'a Store, node: &Node, name: &str) -> Option<&'a Arc<Volume>> {
+    store.volumes_by_node_and_name(node.id.as_str(), name).min_by_key(|record| !node_has_current_copy(record, node))
+}
+
+/// Whether replica number `slot` of the service named `service` uses the volume, or has used it.
+pub(crate) fn is_volume_used_by_slot(record: &Volume, service: &str, slot: u64) -> bool {
+    record.users.get(service).is_some_and(|slots| slots.contains(&slot))
+}
+
+/// Lists the slots of existing services whose next task would mount the volume. A slot need not have a task now.
+pub(crate) fn slots_mounting_volume<'a>(
+    store: &'a Store,
+    record: &'a Volume,
+) -> impl Iterator<Item = (&'a Arc<Service>, u64)> {
+    let services = record.users.iter().filter_map(|(name, slots)| Some((store.service_by_name(name)?, slots)));
+    let slots = services.flat_map(|(service, slots)| slots.iter().map(move |slot| (service, *slot)));
+    slots.filter(|(service, slot)| {
+        SlotVolumeMounts::for_service_slot(service, *slot).volume_names().contains(&record.name)
+    })
+}
+
+/// Extends `volumes` with all volumes on `node` that must move with them because a slot uses them together. Based on
+/// the records, so it also covers stopped and removed services and jobs between runs.
+pub(crate) fn volumes_used_together(store: &Store, node: &Node, mut volumes: BTreeSet<String>) -> BTreeSet<String> {
+    let mut uses = volume_groups_on_node(store, node);
+    while let Some(at) = uses.iter().position(|used| !used.is_disjoint(&volumes)) {
+        volumes.append(&mut uses.swap_remove(at));
+    }
+    volumes
+}
+
+/// Lists the sets of volumes that one slot or task uses on `node`.
+fn volume_groups_on_node(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
+    let mut by_slot = BTreeMap::<(&str, u64), BTreeSet<String>>::new();
+    for record in store.volumes_of_node(node.id.as_str()).filter(|record| node_has_current_copy(record, node)) {
+        for (name, slots) in &record.users {
+            let service = store.service_by_name(name);
+            let counts = |slot: u64| match service {
+                Some(service) => {
+                    has_volume_affinity(service)
+                        && SlotVolumeMounts::for_service_slot(service, slot).volume_names().contains(&record.name)
+                }
+                None => slot > 0,
+            };
+            for slot in slots.iter().copied().filter(|slot| counts(*slot)) {
+                by_slot.entry((name, slot)).or_default().insert(record.name.clone());
+            }
+        }
+    }
+    let tasks = store.tasks_of_node(node.id.as_str()).filter(|task| task.is_active());
+    by_slot.into_values().chain(tasks.map(|task| task_volumes_on_node(task, node))).collect()
+}
+
+/// Changes a volume record so that services use the copy on `node`, and remembers the previous copy as superseded.
+pub(crate) fn set_current_copy(record: &mut Volume, node: &Node, now: Timestamp) {
+    let created = node.copies.get(&record.name).map_or(Timestamp::NEVER, |copy| copy.created);
+    if record.state == VolumeState::Created && record.copy.is_set() {
+        record.superseded.push(record.copy);
+    }
+    record.superseded.retain(|copy| *copy != created);
+    let excess = record.superseded.len().saturating_sub(SUPERSEDED_MAX);
+    record.superseded.drain(..excess);
+    // Choices must be ordered even if this leader's clock is behind that of the previous one.
+    record.chosen_at = now.max(Timestamp(record.chosen_at.0 + 1)).max(volume_stale_since(node, &record.name));
+    record.state = VolumeState::Created;
+    record.node.clone_from(&node.id);
+    record.copy = created;
+    record.size_bytes = None;
+    apply_node_report(record, node);
+}
+
+/// Updates a volume record from what its node last reported about the volume.
+pub(crate) fn apply_node_report(record: &mut Volume, node: &Node) {
+    record.hostname.clone_from(&node.description.hostname);
+    if !node_has_current_copy(record, node) {
+        return;
+    }
+    let copy = node.copies.get(&record.name);
+    // A reservation is for a new volume. The node may have had a stale one that the planner did not know of.
+    if record.state == VolumeState::Reserved && copy.is_some_and(|copy| copy.stale_since.is_set()) {
+        return;
+    }
+    record.state = VolumeState::Created;
+    if let Some(copy) = copy {
+        record.copy = copy.created;
+        record.backups_since = record.backups_since.max(copy.restored_at);
+        record.size_bytes = copy.size_bytes.or(record.size_bytes);
+    }
+}

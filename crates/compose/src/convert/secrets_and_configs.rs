@@ -1,0 +1,165 @@
+//! Converts secrets and configs, and the services' references to them.
+
+use super::{SecretOrConfigSpec, StackNamespace};
+use crate::error::Result;
+use crate::file_reader::{FileReader, read_bytes};
+use crate::project::Project;
+use crate::units;
+use crate::yaml_tree::Node;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value as Json;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Maximum size of a secret or config that is sent to the daemon. The swarm enforces its own, lower limit.
+const CONTENT_BYTES_MAX: usize = 4 << 20;
+/// The default file mode of secrets and configs.
+const MODE_DEFAULT: u32 = 0o444;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SecretOrConfigKind {
+    Secret,
+    Config,
+}
+
+impl SecretOrConfigKind {
+    const fn section_name(self) -> &'static str {
+        match self {
+            Self::Secret => "secrets",
+            Self::Config => "configs",
+        }
+    }
+
+    const fn singular_name(self) -> &'static str {
+        match self {
+            Self::Secret => "secret",
+            Self::Config => "config",
+        }
+    }
+}
+
+/// Returns the secrets or configs to create, which excludes external ones.
+///
+/// # Errors
+/// The content of a secret or config is missing or cannot be read.
+pub(super) fn convert_secrets_or_configs(
+    project: &Project,
+    kind: SecretOrConfigKind,
+    namespace: &StackNamespace<'_>,
+    files: &dyn FileReader,
+) -> Result<Vec<SecretOrConfigSpec>> {
+    let mut all = Vec::new();
+    for (key, node) in project.section_entries(kind.section_name()) {
+        if node.get_bool_or_false("external")? {
+            continue;
+        }
+        let name = secret_or_config_name(node, key, namespace);
+        let mut body = json!({"Name": name, "Labels": namespace.labels_with_namespace(node.get("labels"))});
+        let driver = node.get_string_or_empty("driver");
+        if driver.is_empty() {
+            let content = read_content(project, kind, key, node, files)?;
+            // In an update, empty data would mean "keep the existing content".
+            if content.is_empty() {
+                return Err(node.error_at_node(&format!(
+                    "{} {key}: its content is empty, which a swarm does not store",
+                    kind.singular_name()
+                )));
+            }
+            body["Data"] = STANDARD.encode(content).into();
+        } else if node.get("file").is_some() {
+            let word = kind.singular_name();
+            let message = format!("{word} {key}: {word}.driver and {word}.file conflict; only use {word}.driver");
+            return Err(node.error_at_node(&message));
+        } else {
+            body["Driver"] = json!({"Name": driver, "Options": super::mapping_to_string_map(node.get("driver_opts"))});
+        }
+        if let Some(template) = node.get("template_driver").and_then(Node::as_text) {
+            body["Templating"] = json!({ "Name": template });
+        }
+        all.push(SecretOrConfigSpec { name, body });
+    }
+    Ok(all)
+}
+
+fn read_content(
+    project: &Project,
+    kind: SecretOrConfigKind,
+    key: &str,
+    node: &Node,
+    files: &dyn FileReader,
+) -> Result<Vec<u8>> {
+    let sources: Vec<&str> = ["file", "environment", "content"].into_iter().filter(|k| node.get(k).is_some()).collect();
+    let what = format!("{} {key}", kind.singular_name());
+    match sources.as_slice() {
+        ["file"] => read_bytes(files, Path::new(&node.get_string_or_empty("file")), CONTENT_BYTES_MAX),
+        ["content"] => Ok(node.get_string_or_empty("content").into_bytes()),
+        ["environment"] => {
+            let variable = node.get_string_or_empty("environment");
+            let missing = || node.error_at_node(&format!("{what}: environment variable {variable} is not set"));
+            project.env_variable(&variable).map(|value| value.as_bytes().to_vec()).ok_or_else(missing)
+        }
+        [] => Err(node.error_at_node(&format!("{what}: file, environment or external is needed"))),
+        _ => Err(node.error_at_node(&format!("{what}: {} conflict; only use one", sources.join(" and ")))),
+    }
+}
+
+/// Returns the inline or environment-sourced content of a secret or config.
+///
+/// # Errors
+/// It has no content source, or more than one.
+pub(super) fn inline_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
+    let kind = if section == SecretOrConfigKind::Secret.section_name() {
+        SecretOrConfigKind::Secret
+    } else {
+        SecretOrConfigKind::Config
+    };
+    let nothing = crate::file_reader::EmptyFileReader;
+    read_content(project, kind, key, node, &nothing)
+}
+
+/// Converts a service's secret or config references to the API's format, sorted by name. They contain only names, so
+/// the caller must look up and fill in the IDs.
+///
+/// # Errors
+/// A reference is undefined, or two have the same target.
+pub(super) fn convert_service_references(
+    project: &Project,
+    kind: SecretOrConfigKind,
+    service: &Node,
+    namespace: &StackNamespace<'_>,
+) -> Result<Vec<Json>> {
+    let mut all: Vec<(String, Json)> = Vec::new();
+    let mut targets = BTreeSet::new();
+    for node in service.get(kind.section_name()).map_or(&[][..], Node::list_items) {
+        let source = node.get_string_or_empty("source");
+        let Some(defined) = project.find_definition(kind.section_name(), &source) else {
+            return Err(node.error_at_node(&format!("undefined {} \"{source}\"", kind.singular_name())));
+        };
+        let or = |key: &str, default: &str| {
+            Some(node.get_string_or_empty(key)).filter(|t| !t.is_empty()).unwrap_or_else(|| default.to_owned())
+        };
+        let target = or("target", &source);
+        if !targets.insert(target.clone()) {
+            return Err(
+                node.error_at_node(&format!("duplicate {} target for {source} not allowed", kind.singular_name()))
+            );
+        }
+        let mode = node.get("mode").map_or(Ok(MODE_DEFAULT), units::parse_file_mode)?;
+        let file = json!({"Name": target, "UID": or("uid", "0"), "GID": or("gid", "0"), "Mode": mode});
+        let name = secret_or_config_name(defined, &source, namespace);
+        let wire = match kind {
+            SecretOrConfigKind::Secret => json!({"File": file, "SecretID": "", "SecretName": name}),
+            SecretOrConfigKind::Config => json!({"File": file, "ConfigID": "", "ConfigName": name}),
+        };
+        all.push((name, wire));
+    }
+    all.sort_by(|a, b| a.0.cmp(&b.0));
+    Ok(all.into_iter().map(|(_, wire)| wire).collect())
+}
+
+fn secret_or_config_name(node: &Node, key: &str, namespace: &StackNamespace<'_>) -> String {
+    let name = node.get_string_or_empty("name");
+    if name.is_empty() { namespace.prefixed_name(key) } else { name }
+}

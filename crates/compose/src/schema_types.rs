@@ -1,0 +1,71 @@
+//! Types that describe the keys of the compose schema.
+
+/// The kind of value that a key takes.
+#[derive(Clone, Copy)]
+pub(crate) enum ValueShape {
+    Any,
+    Scalar,
+    /// A scalar of a type other than string.
+    Typed(ScalarType),
+    /// A string or a list of strings.
+    Words,
+    List(&'static ValueShape),
+    /// A list of `key=value` or a mapping of scalars.
+    Pairs,
+    /// A mapping with a fixed set of keys.
+    Table(&'static [SchemaKey]),
+    /// A mapping with user-defined keys.
+    Names(&'static ValueShape),
+    /// The value may have any of these shapes. It is validated against the first one that matches its YAML type
+    /// (scalar, list or mapping).
+    Either(&'static [ValueShape]),
+}
+
+/// The schema type of a scalar, regardless of how it is written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ScalarType {
+    Flag,
+    Integer,
+    Number,
+    /// A size: `64m`.
+    Bytes,
+    /// A duration: `1m30s`.
+    Duration,
+    /// A file's mode: `0440`.
+    Mode,
+}
+
+/// Whether a compose file key is supported in swarm stacks, in single-host projects, or not at all.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeySupport {
+    Both,
+    /// The key is supported only by projects that run on one host without a swarm.
+    Local,
+    /// The key is supported only by single-host projects. For a stack its value is not even validated, as in the Docker
+    /// CLI.
+    Unread,
+    Unsupported,
+}
+
+/// Whether a compose file is loaded for a swarm stack or for containers on a single host.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum DeploymentKind {
+    Stack,
+    Local,
+}
+
+impl KeySupport {
+    pub(crate) fn is_ignored_by(self, purpose: DeploymentKind) -> bool {
+        match self {
+            Self::Both => false,
+            Self::Local | Self::Unread => purpose == DeploymentKind::Stack,
+            Self::Unsupported => true,
+        }
+    }
+}
+
+pub(crate) struct SchemaKey {
+    pub(crate) name: &'static str,
+    pub(crate) shape: ValueShape,
+    pub(crate) used: KeySupport,
+}

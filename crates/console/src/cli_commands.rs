@@ -1,0 +1,95 @@
+//! Runs the few CLI commands whose logic lives in the client rather than the API, so the console behaves like the CLI.
+
+use crate::response::{HttpError, HttpResult, http_error};
+use crate::users::UserRole;
+use http::StatusCode;
+use serde_json::{Value, json};
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Timeout for a command. It is long because a deployment waits for the services that others depend on.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
+static RUNNING: Semaphore = Semaphore::const_new(4);
+
+/// The path of the skep binary, and the flags that select its daemon.
+#[derive(Debug, Clone)]
+pub struct CliRunner {
+    pub path: PathBuf,
+    pub flags: Vec<OsString>,
+}
+
+/// Returns the CLI arguments for the console action `verb` with the parameters `given`, and the user role needed to run
+/// it. Returns `None` for an unknown action.
+///
+/// The `diff` action changes nothing but is still denied to read-only users, because a compose file can read files on
+/// the host.
+fn cli_args_and_required_role(verb: &str, given: &Value) -> Option<(Vec<String>, UserRole)> {
+    let text = |key: &str| given[key].as_str().unwrap_or_default();
+    let image = format!("--image={}", text("image"));
+    let mut cli_args = match verb {
+        "doctor" => return Some((vec!["doctor".into(), "--format=json".into()], UserRole::Look)),
+        "diff" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--diff"],
+        "deploy" => vec!["stack", "deploy", "--compose-file=compose.yaml", "--detach"],
+        "remove-stack" => vec!["stack", "rm", "--detach"],
+        "update" => vec!["service", "update", "--detach", &image],
+        _ => return None,
+    };
+    cli_args.extend((given["prune"] == true).then_some("--prune"));
+    Some((cli_args.into_iter().chain(["--", text("name")]).map(str::to_owned).collect(), UserRole::Change))
+}
+
+impl CliRunner {
+    /// Runs a command in a temporary directory that holds only the uploaded compose file. The command continues if the
+    /// browser disconnects.
+    pub(crate) async fn run(&self, verb: &str, given: &Value, role: UserRole) -> HttpResult<Value> {
+        let Some((cli_args, needed)) = cli_args_and_required_role(verb, given) else {
+            return http_error(StatusCode::NOT_FOUND, "no such command");
+        };
+        if needed == UserRole::Change && role != UserRole::Change {
+            return http_error(StatusCode::FORBIDDEN, "the role \"look\" is read-only");
+        }
+        let Ok(place) = RUNNING.try_acquire() else {
+            return http_error(
+                StatusCode::TOO_MANY_REQUESTS,
+                "four commands are running: try again when one has ended",
+            );
+        };
+        // Prefer a tmpfs, because the file may contain passwords.
+        let directory =
+            tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).map_err(HttpError::bad_gateway)?;
+        let file = tempfile::NamedTempFile::new_in(&directory).map_err(HttpError::bad_gateway)?;
+        std::fs::write(&file, given["file"].as_str().unwrap_or_default()).map_err(HttpError::bad_gateway)?;
+        file.persist(directory.path().join("compose.yaml")).map_err(HttpError::bad_gateway)?;
+        let mut command = tokio::process::Command::new(&self.path);
+        command.args(&self.flags).args(cli_args).current_dir(&directory).stdin(Stdio::null()).kill_on_drop(true);
+        let running = tokio::spawn(async move {
+            let _held = (place, directory);
+            tokio::time::timeout(COMMAND_TIMEOUT, command.output()).await
+        });
+        let done = running
+            .await
+            .map_err(HttpError::bad_gateway)?
+            .map_err(HttpError::bad_gateway)?
+            .map_err(HttpError::bad_gateway)?;
+        let [output, errors] = [done.stdout, done.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        Ok(json!({"ok": done.status.success(), "output": output, "errors": errors}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_never_becomes_a_flag() {
+        let (cli_args, role) =
+            cli_args_and_required_role("update", &json!({"name": "--help", "image": "--force"})).unwrap();
+        assert_eq!(
+            (cli_args.join(" ").as_str(), role),
+            ("service update --detach --image=--force -- --help", UserRole::Change)
+        );
+    }
+}

@@ -1,0 +1,38 @@
+//! Parses the skep-specific daemon options: the host privileges that services may use, automatic image pruning, and
+//! ACME certificates.
+
+use anyhow::{Context, Result, ensure};
+use skep_model::host_access::GRANT_KEYWORDS;
+use skep_upkeep::AcmeSettings;
+use std::collections::BTreeSet;
+
+const ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
+
+pub(super) fn parse_allowed_host_access(given: &[String]) -> Result<BTreeSet<String>> {
+    let words: BTreeSet<String> =
+        given.iter().flat_map(|text| text.split(',')).map(|word| word.trim().to_owned()).collect();
+    for word in &words {
+        let is_device = word.starts_with('/') || word.split_once('=').is_some_and(|(kind, _)| kind.contains('/'));
+        let known = GRANT_KEYWORDS.join(", ");
+        ensure!(
+            is_device || GRANT_KEYWORDS.contains(&word.as_str()),
+            "invalid allow-service {word:?}: want {known}, a device's path or its CDI name"
+        );
+    }
+    Ok(words)
+}
+
+pub(super) fn parse_percentage(text: &str) -> Result<u8> {
+    let percent = text.trim_end_matches('%').trim().parse().ok().filter(|percent| (1..100).contains(percent));
+    percent.with_context(|| format!("invalid prune-images-at {text:?}: want a percentage from 1 to 99"))
+}
+
+pub(super) fn parse_acme_settings<'a>(text: impl Fn(&str) -> Option<&'a str>) -> Result<AcmeSettings> {
+    let directory = text("acme-directory").unwrap_or(ACME_DIRECTORY).to_owned();
+    ensure!(
+        directory.starts_with("https://"),
+        "invalid acme-directory {directory:?}: want a URL that begins with https://"
+    );
+    let ca = text("acme-ca").map(std::path::absolute).transpose().context("invalid acme-ca")?;
+    Ok(AcmeSettings { directory, email: text("acme-email").unwrap_or_default().to_owned(), ca })
+}

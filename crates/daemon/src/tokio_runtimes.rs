@@ -1,0 +1,105 @@
+//! The daemon's async runtimes: their thread counts and scheduling priorities.
+
+use anyhow::{Context, Result};
+use rustix::process::{getpriority_process, setpriority_process};
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::runtime::{Builder, Runtime};
+
+/// Number of worker threads of the tokio runtime that runs the engine and the agent. There are several because some may
+/// be blocked on disk I/O.
+const WORKERS: usize = 4;
+/// The minimum and maximum number of worker threads of a high-priority tokio runtime. Within this range, it gets one
+/// thread per CPU core.
+const PREFERRED_WORKERS: RangeInclusive<usize> = 2..=4;
+/// Maximum number of threads for blocking file operations. The limit bounds the memory used by their stacks.
+const BLOCKING_MAX: usize = 64;
+/// Niceness of latency-sensitive threads; see setpriority(2). They get a higher priority so that a container that logs
+/// or computes at full speed cannot cause a Raft election or stall the API.
+const PREFERRED_NICENESS: i32 = -10;
+
+/// Separate runtimes for the daemon's components, so that none waits for another's work.
+pub(crate) struct DaemonRuntimes {
+    /// Runs the engine, the agent and the code that connects the components.
+    pub(crate) containers: Runtime,
+    /// Serves API clients.
+    pub(crate) api: Runtime,
+    pub(crate) manager: Runtime,
+}
+
+impl DaemonRuntimes {
+    /// Starts the three runtimes.
+    ///
+    /// # Errors
+    /// Threads cannot be created.
+    pub(crate) fn start() -> Result<Self> {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let preferred = cpus.clamp(*PREFERRED_WORKERS.start(), *PREFERRED_WORKERS.end());
+        Ok(Self {
+            containers: build_runtime("skep", WORKERS, 0)?,
+            // Only the workers get high priority. The blocking threads compress images.
+            api: build_runtime("skep-api", preferred, preferred)?,
+            manager: build_runtime("skep-manager", preferred, usize::MAX)?,
+        })
+    }
+
+    /// Shuts the runtimes down without waiting for work that is still blocked after the orderly shutdown.
+    pub(crate) fn shut_down(self) {
+        for runtime in [self.api, self.containers, self.manager] {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Builds a tokio runtime with `workers` worker threads, and raises the scheduling priority of the first `preferred`
+/// threads that start. Those are always workers, because tokio starts its permanent workers before any threads for
+/// blocking calls.
+fn build_runtime(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime> {
+    let given = getpriority_process(None).unwrap_or(0);
+    let started = AtomicUsize::new(0);
+    let begin = move || {
+        // A new thread inherits the niceness of the thread that spawned it.
+        let is_preferred = started.fetch_add(1, Ordering::Relaxed) < preferred;
+        set_niceness(if is_preferred { PREFERRED_NICENESS } else { given });
+    };
+    Builder::new_multi_thread()
+        .worker_threads(workers)
+        .max_blocking_threads(BLOCKING_MAX)
+        .thread_name(name)
+        .on_thread_start(begin)
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")
+}
+
+/// Sets the niceness of the calling thread. On Linux, niceness is per thread.
+fn set_niceness(niceness: i32) {
+    // Without the required privilege, all threads keep the same priority.
+    if let Err(error) = setpriority_process(None, niceness) {
+        tracing::debug!(%error, niceness, "cannot set the priority of a thread");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the niceness of a worker thread and of a blocking thread that it spawns.
+    fn niceness(runtime: &Runtime) -> (i32, i32) {
+        let niceness = || getpriority_process(None).unwrap();
+        let work = async move { (niceness(), tokio::task::spawn_blocking(niceness).await.unwrap()) };
+        runtime.block_on(runtime.spawn(work)).unwrap()
+    }
+
+    #[test]
+    fn async_threads_have_priority_over_blocking_threads() {
+        let given = getpriority_process(None).unwrap();
+        let allowed = std::thread::spawn(|| setpriority_process(None, PREFERRED_NICENESS).is_ok()).join().unwrap();
+        let preferred = if allowed { PREFERRED_NICENESS } else { given };
+        let runtimes = DaemonRuntimes::start().unwrap();
+        assert_eq!(niceness(&runtimes.containers), (given, given));
+        assert_eq!(niceness(&runtimes.api), (preferred, given));
+        assert_eq!(niceness(&runtimes.manager), (preferred, preferred));
+        runtimes.shut_down();
+    }
+}

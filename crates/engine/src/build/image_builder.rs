@@ -1,0 +1,209 @@
+//! The image builder's state that all builds share, and pruning of the build caches.
+
+use super::cache_mounts::{CacheMountInfo, CacheMounts};
+use super::step_cache;
+use crate::build::BuildStepContainers;
+use crate::image::ImageStore;
+use crate::image_usage::{ImageManager, treat_images_as_in_use};
+use crate::shared_state::SharedEngineState;
+use crate::task_spawner::AsyncTaskSpawner;
+use skep_model::{Error, Result, Timestamp};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The directory of cache mounts, relative to the data root.
+const DIRECTORY: &str = "build/cache";
+
+/// The builder: its caches, and the images and containers that it works with. Cheap to clone.
+#[derive(Clone)]
+pub struct ImageBuilder {
+    caches: Arc<CacheMounts>,
+    images: Arc<ImageManager>,
+    containers: Arc<BuildStepContainers>,
+    tasks: Arc<AsyncTaskSpawner>,
+}
+
+/// Options for pruning the build cache.
+#[derive(Debug, Clone, Default)]
+pub struct PruneOptions {
+    /// Whether to also clear the cache of build step results, and remove the images that only that cache references.
+    pub all: bool,
+    /// How many bytes of the most recently used caches to keep.
+    pub keep_bytes: u64,
+    /// Prunes only caches unused since this time.
+    pub unused_since: Option<Timestamp>,
+    /// Prunes only caches whose ID has this prefix.
+    pub id: Option<String>,
+}
+
+/// The IDs that a build cache prune removed, and the bytes that it freed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PruneReport {
+    pub ids: Vec<String>,
+    pub bytes: u64,
+}
+
+impl ImageBuilder {
+    /// Opens the builder's state on disk. Blocks briefly.
+    pub(crate) fn open(
+        shared: &SharedEngineState,
+        images: Arc<ImageManager>,
+        containers: Arc<BuildStepContainers>,
+    ) -> Self {
+        Self {
+            caches: Arc::new(CacheMounts::open(shared.config.data_root.join(DIRECTORY))),
+            images,
+            containers,
+            tasks: shared.tasks.clone(),
+        }
+    }
+
+    pub(super) fn images(&self) -> &ImageStore {
+        self.images.store()
+    }
+
+    pub(super) fn tag_image(&self, image: &str, name: &str) -> Result<()> {
+        self.images.tag(image, name)
+    }
+
+    pub(super) fn step_containers(&self) -> &BuildStepContainers {
+        &self.containers
+    }
+
+    pub(super) fn tokio_runtime(&self) -> &tokio::runtime::Handle {
+        self.tasks.runtime()
+    }
+
+    pub(super) fn cache_mounts(&self) -> &Arc<CacheMounts> {
+        &self.caches
+    }
+
+    /// Lists the caches of `RUN --mount=type=cache`, least recently used first.
+    ///
+    /// # Errors
+    /// The task that measures their sizes panics or is cancelled.
+    pub async fn list_cache_mounts(&self) -> Result<Vec<CacheMountInfo>> {
+        let caches = Arc::clone(&self.caches);
+        tokio::task::spawn_blocking(move || caches.list()).await.map_err(convert_join_error)
+    }
+}
+
+/// Removes the build caches that `options` selects and no build is using. Images whose IDs are in `needed` are never
+/// removed.
+pub(crate) async fn prune_build_cache(
+    builds: ImageBuilder,
+    options: PruneOptions,
+    needed: BTreeSet<String>,
+) -> Result<PruneReport> {
+    tokio::task::spawn_blocking(move || {
+        let mut pruned = prune_cache_mounts(&builds.caches, &options)?;
+        if options.all && options.id.is_none() && options.unused_since.is_none() {
+            let steps = prune_step_cache(&builds, &needed)?;
+            pruned.ids.extend(steps.ids);
+            pruned.bytes += steps.bytes;
+        }
+        Ok(pruned)
+    })
+    .await
+    .map_err(convert_join_error)?
+}
+
+fn prune_cache_mounts(caches: &CacheMounts, options: &PruneOptions) -> Result<PruneReport> {
+    let mut pruned = PruneReport::default();
+    for record in select_caches_to_prune(&caches.list(), options) {
+        let removed = caches
+            .remove(&record.id)
+            .map_err(|error| Error::from(error).context(format!("remove the build cache {}", record.id)))?;
+        if removed {
+            pruned.bytes += record.size;
+            pruned.ids.push(record.id.clone());
+        }
+    }
+    Ok(pruned)
+}
+
+/// Selects the caches to prune from `records`, which are sorted least recently used first. Pure.
+fn select_caches_to_prune<'a>(records: &'a [CacheMountInfo], options: &PruneOptions) -> Vec<&'a CacheMountInfo> {
+    let mut left: u64 = records.iter().map(|record| record.size).sum();
+    let mut select_for_pruning = Vec::new();
+    for record in records {
+        let spared = record.in_use
+            || left <= options.keep_bytes && options.keep_bytes > 0
+            || options.unused_since.is_some_and(|since| record.last_used >= since)
+            || options.id.as_ref().is_some_and(|id| !record.id.starts_with(id.as_str()));
+        if !spared {
+            left -= record.size;
+            select_for_pruning.push(record);
+        }
+    }
+    select_for_pruning
+}
+
+/// Clears the step cache and removes its images that are untagged and unused.
+fn prune_step_cache(builds: &ImageBuilder, needed: &BTreeSet<String>) -> Result<PruneReport> {
+    let images = builds.images();
+    let known = step_cache::clear_step_cache(images.root_dir()).map_err(Error::from)?;
+    let before = images.total_layer_bytes();
+    let mut pruned = PruneReport::default();
+    for id in known {
+        let Ok(image) = images.resolve(&id) else { continue };
+        let is_used = builds
+            .step_containers()
+            .container_index()
+            .list_excluding_plugins()
+            .iter()
+            .any(|container| container.image_id == image.id);
+        // An image that others are based on stays; that is not an error.
+        if image.repo_tags.is_empty()
+            && image.repo_digests.is_empty()
+            && !is_used
+            && builds
+                .images
+                .remove_and_emit_events(|images, in_use| {
+                    images.remove(&id, false, &treat_images_as_in_use(needed, in_use))
+                })
+                .is_ok()
+        {
+            pruned.ids.push(id);
+        }
+    }
+    pruned.bytes = before.saturating_sub(images.total_layer_bytes());
+    Ok(pruned)
+}
+
+fn convert_join_error(error: tokio::task::JoinError) -> Error {
+    Error::internal(format!("cannot inspect the build cache: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(id: &str, last_used: i64, size: u64, in_use: bool) -> CacheMountInfo {
+        CacheMountInfo {
+            id: id.into(),
+            description: String::new(),
+            created: Timestamp(1),
+            last_used: Timestamp(last_used),
+            uses: 1,
+            in_use,
+            size,
+        }
+    }
+
+    fn check(options: &PruneOptions, expect: &[&str]) {
+        let records = [record("a", 1, 10, false), record("b", 2, 20, true), record("c", 3, 30, false)];
+        let ids: Vec<&str> =
+            select_caches_to_prune(&records, options).iter().map(|record| record.id.as_str()).collect();
+        assert_eq!(ids, expect, "{options:?}");
+    }
+
+    #[test]
+    fn what_is_used_or_wanted_stays() {
+        check(&PruneOptions::default(), &["a", "c"]);
+        check(&PruneOptions { keep_bytes: 50, ..PruneOptions::default() }, &["a"]);
+        check(&PruneOptions { keep_bytes: 60, ..PruneOptions::default() }, &[]);
+        check(&PruneOptions { unused_since: Some(Timestamp(3)), ..PruneOptions::default() }, &["a"]);
+        check(&PruneOptions { id: Some("c".into()), ..PruneOptions::default() }, &["c"]);
+    }
+}

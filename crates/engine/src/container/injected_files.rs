@@ -1,0 +1,81 @@
+//! Injects in-memory files such as secrets and configs into a container. They are stored in memory that is never
+//! swapped: a `noswap` tmpfs, or a ramfs on older kernels.
+
+use crate::container::spec::HostPathBind;
+use crate::container::{user, volume_subpaths};
+use crate::paths::normalize_absolute_path;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use skep_model::container::InjectedFile;
+use skep_model::{Error, Result};
+use std::fs::{OpenOptions, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+const DIRECTORY: &str = "files";
+/// The directory that a container with `--ipc shareable` mounts at `/dev/shm`.
+pub(crate) const SHARED_MEMORY: &str = "shm";
+
+/// Writes `files` below `run_dir` and returns their bind mounts.
+pub(crate) fn write_injected_files(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<HostPathBind>> {
+    if files.is_empty() {
+        return Ok(Vec::new());
+    }
+    let dir = run_dir.join(DIRECTORY);
+    std::fs::create_dir_all(&dir)?;
+    std::fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
+    mount_unswappable_fs(&dir)?;
+    let mut out = Vec::new();
+    for (number, file) in files.iter().enumerate() {
+        user::validate_uids_and_gids([file.uid, file.gid])
+            .map_err(|error| error.context(format!("owner of {}", file.target)))?;
+        let path = dir.join(number.to_string());
+        let mut open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+        open.write_all(&file.data)?;
+        fchown(&open, Some(file.uid), Some(file.gid))?;
+        open.set_permissions(Permissions::from_mode(file.mode))?;
+        let source = path.to_string_lossy().into_owned();
+        out.push(HostPathBind { source, target: normalize_absolute_path(&file.target), readonly: true });
+    }
+    Ok(out)
+}
+
+/// Formats a secret that is injected as an environment variable as `NAME=value`.
+pub(crate) fn format_env_variable(file: &InjectedFile) -> Result<String> {
+    let name = file.variable.as_deref().unwrap_or_default();
+    match std::str::from_utf8(&file.data) {
+        Ok(text) if !text.contains('\0') => Ok(format!("{name}={text}")),
+        _ => Err(Error::invalid(format!("the secret for the variable {name} is not text: mount it as a file"))),
+    }
+}
+
+/// Mounts the `/dev/shm` tmpfs that a container shares with others.
+pub(crate) fn mount_shared_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf> {
+    let dir = run_dir.join(SHARED_MEMORY);
+    std::fs::create_dir_all(&dir)?;
+    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+    let options = format!("mode=1777,size={bytes}");
+    mount(Some("shm"), &dir, Some("tmpfs"), flags, Some(options.as_str()))
+        .map_err(|errno| Error::internal(format!("mount shared memory: {errno}")))?;
+    Ok(dir)
+}
+
+/// Unmounts everything that may be mounted in a run directory.
+pub(crate) fn unmount_run_dir_mounts(run_dir: &Path) {
+    let own = [DIRECTORY, SHARED_MEMORY, "rootfs"].map(|name| run_dir.join(name));
+    // The shim's mounts propagate to the host if the container shares a directory above the exec root (`rshared`).
+    // Removing the run directory must not delete the files in them.
+    let subpaths = std::fs::read_dir(run_dir.join(volume_subpaths::DIRECTORY)).into_iter().flatten().flatten();
+    for path in own.into_iter().chain(subpaths.map(|entry| entry.path())) {
+        // Fails with EINVAL or ENOENT once nothing is mounted there.
+        while umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+    }
+}
+
+fn mount_unswappable_fs(dir: &Path) -> Result<()> {
+    let flags = MsFlags::MS_NODEV | MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+    // `noswap` requires Linux 6.4.
+    let mounted = mount(Some("skep-files"), dir, Some("tmpfs"), flags, Some("mode=700,noswap"));
+    let mounted = mounted.or_else(|_| mount(Some("skep-files"), dir, Some("ramfs"), flags, Some("mode=700")));
+    mounted.map_err(|errno| Error::internal(format!("mount memory for secrets: {errno}")))
+}

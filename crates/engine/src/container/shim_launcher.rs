@@ -1,0 +1,290 @@
+//! Prepares the run directory of a shim (OCI bundle, configuration, network files) and spawns it.
+
+use crate::config::EngineConfig;
+use crate::container::index::Container;
+use crate::container::spec::{self, ContainerNamespaces, HostPathBind, NamespaceSource, confinement};
+use crate::container::volume_subpaths::VolumeSubpathMounts;
+use crate::container::{
+    AppArmorProfiles, ContainerFilesystems, ContainerIndex, image_mounts, injected_files, log_driver, shim_client,
+    sysctls,
+};
+use crate::data_dir_permissions;
+use crate::network::endpoints::ContainerNetworkSetup;
+use crate::network::env_for_all_links;
+use crate::paths::EnginePaths;
+use crate::shared_state::SharedEngineState;
+use crate::sys::kernel_features::KernelFeatures;
+use crate::sys::process::ShimBinary;
+use skep_model::container::ContainerInfo;
+use skep_model::shim_protocol::{
+    ProcessStartRecord, SeccompProfile, ShimConfig, ShimLogConfig, ShimProcessKind, UserNamespaceConfig,
+};
+use skep_model::{Error, Result};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The file in a container's run directory that stores the addresses and ports reserved for its current run.
+const PLAN: &str = "network.json";
+/// The subdirectory of the exec root where a shim mounts a container's files under `userns-remap`, so that the remapped
+/// users can reach them. It looks empty outside that shim's mount namespace.
+const USERS_DIR: &str = "users";
+
+/// Launches the shims of containers and execs.
+pub(crate) struct ShimLauncher {
+    program: ShimBinary,
+    apparmor: Arc<AppArmorProfiles>,
+    registry: Arc<ContainerIndex>,
+    overlays: Arc<ContainerFilesystems>,
+    config: Arc<EngineConfig>,
+    kernel: Arc<KernelFeatures>,
+    paths: Arc<EnginePaths>,
+}
+
+impl ShimLauncher {
+    pub(crate) fn new(
+        shared: &SharedEngineState,
+        registry: Arc<ContainerIndex>,
+        overlays: Arc<ContainerFilesystems>,
+    ) -> Self {
+        Self {
+            program: ShimBinary::open(&shared.config.program, shared.config.monitor),
+            apparmor: Arc::new(AppArmorProfiles::load()),
+            registry,
+            overlays,
+            config: shared.config.clone(),
+            kernel: shared.kernel.clone(),
+            paths: shared.paths.clone(),
+        }
+    }
+
+    pub(crate) fn apparmor(&self) -> &Arc<AppArmorProfiles> {
+        &self.apparmor
+    }
+
+    /// Returns the loaded AppArmor profile for a container's processes, if they get one.
+    pub(super) async fn apparmor_profile(&self, info: &ContainerInfo) -> Result<Option<String>> {
+        let apparmor = self.apparmor.clone();
+        let profile = info.apparmor_profile.clone();
+        let prepared = tokio::task::spawn_blocking(move || apparmor.resolve_profile(&profile)).await;
+        prepared.map_err(|error| Error::internal(error.to_string()))?
+    }
+
+    pub(super) async fn spawn(&self, run_dir: &Path, config: &ShimConfig) -> Result<shim_client::ReadyShim> {
+        shim_client::spawn_shim(&self.program, run_dir, config).await
+    }
+
+    /// Writes the files needed to start a container, such as its OCI bundle, to the container's run directory. Returns
+    /// the configuration for its shim.
+    pub(super) async fn prepare_container_start(
+        &self,
+        container: &Container,
+        info: &ContainerInfo,
+        plan: &ContainerNetworkSetup,
+        subpaths: &VolumeSubpathMounts,
+    ) -> Result<ShimConfig> {
+        // Read these before their PIDs go into the spec, so that the shim notices an exit in between.
+        let joined = self.joined_namespace_owners(info)?;
+        let run_dir = self.paths.container_run_dir(&info.id);
+        self.prepare_run_dir(container, info, plan, subpaths, &run_dir)?;
+        Ok(ShimConfig { subpaths: subpaths.prepare_for_shim(&run_dir)?, joined, ..self.shim_config(info, plan).await? })
+    }
+
+    /// Returns the main processes of the other containers whose namespaces this container joins, as with `--pid
+    /// container:NAME`.
+    fn joined_namespace_owners(&self, info: &ContainerInfo) -> Result<Vec<ProcessStartRecord>> {
+        let mut joined = Vec::new();
+        for name in namespace_owner_ids(info) {
+            let other = self.registry.find_info(name)?;
+            // `resolve_namespaces` rejects a stopped container, with Docker's message.
+            if other.state.pid != 0 {
+                joined.push(shim_client::identify_main_process(&self.paths.container_run_dir(&other.id), &other)?);
+            }
+        }
+        Ok(joined)
+    }
+
+    /// Writes the OCI bundle, the injected files and the container's network files.
+    fn prepare_run_dir(
+        &self,
+        container: &Container,
+        info: &ContainerInfo,
+        plan: &ContainerNetworkSetup,
+        subpaths: &VolumeSubpathMounts,
+        run_dir: &Path,
+    ) -> Result<()> {
+        std::fs::create_dir_all(run_dir.join("rootfs"))?;
+        std::fs::set_permissions(run_dir, std::fs::Permissions::from_mode(0o700))?;
+        std::fs::create_dir_all(self.paths.libcontainer_state_dir())?;
+        let mut shown = self.write_network_files(info, plan)?;
+        let (variables, given): (Vec<_>, Vec<_>) =
+            container.injected_files()?.into_iter().partition(|file| file.variable.is_some());
+        shown.extend(injected_files::write_injected_files(run_dir, &given)?);
+        let mut variables = variables.iter().map(injected_files::format_env_variable).collect::<Result<Vec<_>>>()?;
+        variables.extend(env_for_all_links(&|name| self.registry.find_info(name), info));
+        let user = self.overlays.resolve_container_user(info)?;
+        let namespaces = self.resolve_namespaces(info)?;
+        let shared_memory = self.prepare_shared_shm_dir(info, run_dir)?;
+        let covered_modes = self.overlays.tmpfs_mount_point_modes(info)?;
+        let hostname = &info.config.hostname;
+        let (spec, _) = spec::build_oci_spec(&spec::OciSpecInput {
+            info: &subpaths.rewrite_mount_sources(image_mounts::image_mounts_to_binds(info, run_dir)),
+            user: &user,
+            kernel: &self.kernel,
+            namespaces: &namespaces,
+            files: &shown,
+            variables: &variables,
+            covered_modes: &covered_modes,
+            shared_memory: shared_memory.as_deref(),
+            cgroup_path: &self.paths.cgroup_path(info),
+            hostname,
+            device_folders: &self.config.defaults.device_folders,
+        })?;
+        shim_client::write_json_atomically(&run_dir.join(PLAN), plan)?;
+        shim_client::write_json_atomically(&run_dir.join("config.json"), &spec)
+    }
+
+    async fn shim_config(&self, info: &ContainerInfo, plan: &ContainerNetworkSetup) -> Result<ShimConfig> {
+        let log = if info.host.log_config.driver == "none" {
+            None
+        } else {
+            let (max_size_bytes, max_files) = log_driver::rotation_limits(&info.host.log_config)?;
+            let forward = log_driver::shim_log_forwarding(info).await?;
+            let details = log_driver::log_line_attributes(info);
+            Some(ShimLogConfig { path: self.paths.log_path(info), max_size_bytes, max_files, details, forward })
+        };
+        let confinement = confinement::container_confinement(&info.host, &self.kernel)?;
+        Ok(ShimConfig {
+            container_id: info.id.0.clone(),
+            target: ShimProcessKind::Init,
+            runtime_root: self.paths.libcontainer_state_dir(),
+            terminal: info.config.tty,
+            console_size: info.host.console_size,
+            open_stdin: info.config.open_stdin,
+            stdin_once: info.config.stdin_once,
+            log,
+            rootfs: Some(self.overlays.overlay_dirs(info)?),
+            images: self.overlays.prepare_image_mounts(info)?,
+            subpaths: Vec::new(),
+            joined: Vec::new(),
+            users: self.userns_config(info)?,
+            new_network_namespace: plan.new_namespace,
+            init: info.host.init.unwrap_or(false),
+            shared_process_namespace: !info.host.pid_mode.is_empty() && info.host.pid_mode != "private",
+            shared_mounts: crate::sys::mount_propagation::shared_bind_mount_sources(&info.mounts)?,
+            network_sysctls: sysctls::sysctls_for_new_netns(info, plan.new_namespace),
+            capabilities: confinement.capabilities,
+            seccomp: self.store_seccomp_profile(confinement.seccomp.as_ref())?,
+            apparmor_profile: self.apparmor_profile(info).await?,
+        })
+    }
+
+    /// Stores a seccomp profile where the shim can read it.
+    pub(super) fn store_seccomp_profile(&self, profile: Option<&serde_json::Value>) -> Result<Option<SeccompProfile>> {
+        let directory = self.config.exec_root.join("seccomp");
+        profile.map(|profile| confinement::store_seccomp_profile(&directory, profile)).transpose()
+    }
+
+    /// Returns the user namespace that the shim sets up under `userns-remap`.
+    pub(super) fn userns_config(&self, info: &ContainerInfo) -> Result<Option<UserNamespaceConfig>> {
+        let Some(range) = self.config.defaults.userns_range(&info.host).filter(|_| info.plugin.is_empty()) else {
+            return Ok(None);
+        };
+        let place = self.config.exec_root.join(USERS_DIR);
+        data_dir_permissions::create_private_dir(&place)?;
+        // Joining another container's namespaces requires being in the user namespace that owns them.
+        let other = namespace_owner_ids(info).next();
+        let other = other.map(|other| self.registry.find(other).map(|other| other.info().state.pid)).transpose()?;
+        let namespace = other.filter(|pid| *pid != 0).map(|pid| format!("/proc/{pid}/ns/user").into());
+        Ok(Some(UserNamespaceConfig { range, namespace, place, own_files: self.config.data_root.clone() }))
+    }
+
+    fn resolve_namespaces(&self, info: &ContainerInfo) -> Result<ContainerNamespaces> {
+        let of_other = |mode: &str, kind: &str| -> Result<NamespaceSource> {
+            let Some(other) = mode.strip_prefix("container:") else {
+                return Ok(if mode == "host" { NamespaceSource::Inherited } else { NamespaceSource::Own });
+            };
+            let other = self.registry.find_info(other)?;
+            if other.state.pid == 0 {
+                return Err(Error::conflict(format!("cannot join {kind} of a non running container: {}", other.id)));
+            }
+            Ok(NamespaceSource::Of(format!("/proc/{}/ns/{kind}", other.state.pid)))
+        };
+        let network = match of_other(&info.host.network_mode, "net")? {
+            // The shim has already created the network namespace.
+            NamespaceSource::Own => NamespaceSource::Inherited,
+            other => other,
+        };
+        Ok(ContainerNamespaces {
+            network,
+            pid: of_other(&info.host.pid_mode, "pid")?,
+            ipc: {
+                self.require_shareable_ipc(&info.host.ipc_mode)?;
+                of_other(&info.host.ipc_mode, "ipc")?
+            },
+            uts: of_other(&info.host.uts_mode, "uts")?,
+            cgroup: of_other(&info.host.cgroupns_mode, "cgroup")?,
+        })
+    }
+
+    /// Returns the host directory to mount at `/dev/shm` if the container uses `--ipc shareable` or joins another
+    /// container's IPC namespace.
+    fn prepare_shared_shm_dir(&self, info: &ContainerInfo, run_dir: &Path) -> Result<Option<PathBuf>> {
+        if let Some(other) = info.host.ipc_mode.strip_prefix("container:") {
+            let shared =
+                self.paths.container_run_dir(&self.registry.find_info(other)?.id).join(injected_files::SHARED_MEMORY);
+            return Ok(shared.is_dir().then_some(shared));
+        }
+        let offers = info.host.ipc_mode == "shareable";
+        offers.then(|| injected_files::mount_shared_memory(run_dir, info.host.shm_size)).transpose()
+    }
+
+    /// Rejects `--ipc container:NAME` unless that container's IPC namespace is shareable.
+    fn require_shareable_ipc(&self, mode: &str) -> Result<()> {
+        let Some(other) = mode.strip_prefix("container:") else { return Ok(()) };
+        let other = self.registry.find_info(other)?;
+        if matches!(other.host.ipc_mode.as_str(), "private" | "none") {
+            let hint = "non-shareable IPC (hint: use IpcMode:shareable for the donor container)";
+            return Err(Error::conflict(format!("cannot join IPC of container {}: {hint}", other.id)));
+        }
+        Ok(())
+    }
+
+    /// Writes `hostname`, `hosts` and `resolv.conf` and returns their bind mounts.
+    fn write_network_files(&self, info: &ContainerInfo, plan: &ContainerNetworkSetup) -> Result<Vec<HostPathBind>> {
+        let readonly = info.host.readonly_rootfs;
+        let hostname = format!("{}\n", info.config.hostname);
+        let files = [
+            (&info.resolv_conf_path, "/etc/resolv.conf", &plan.resolv_conf),
+            (&info.hostname_path, "/etc/hostname", &hostname),
+            (&info.hosts_path, "/etc/hosts", &plan.hosts),
+        ];
+        let mut out = Vec::new();
+        for (path, target, text) in files {
+            std::fs::write(path, text)?;
+            out.push(HostPathBind { source: path.clone(), target: target.into(), readonly });
+        }
+        Ok(out)
+    }
+}
+
+/// Returns the ids of the containers whose namespaces a container joins.
+pub(crate) fn namespace_owner_ids(info: &ContainerInfo) -> impl Iterator<Item = &str> {
+    let modes = [&info.host.network_mode, &info.host.pid_mode, &info.host.ipc_mode];
+    modes.into_iter().filter_map(|mode| mode.strip_prefix("container:"))
+}
+
+/// Unmounts and removes a run directory.
+pub(crate) fn remove_run_dir(run_dir: &Path) {
+    injected_files::unmount_run_dir_mounts(run_dir);
+    if let Err(error) = std::fs::remove_dir_all(run_dir)
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(dir = %run_dir.display(), %error, "cannot remove run directory");
+    }
+}
+
+pub(crate) fn read_network_plan(run_dir: &Path) -> Result<ContainerNetworkSetup> {
+    let bytes = std::fs::read(run_dir.join(PLAN))?;
+    serde_json::from_slice(&bytes).map_err(|error| Error::internal(format!("{PLAN}: {error}")))
+}

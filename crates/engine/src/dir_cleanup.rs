@@ -1,0 +1,76 @@
+//! Lists and removes the directories of containers, volumes and other objects. A crash never leaves a half-removed
+//! directory under its original name.
+
+use skep_model::{Error, Result};
+use std::path::Path;
+
+/// The name suffix of a directory that is being removed.
+pub(crate) const REMOVING_SUFFIX: &str = ".removing";
+/// Maximum attempts to remove a directory that is still being written to.
+const REMOVE_TRIES: usize = 3;
+
+/// Returns the names of the subdirectories of `dir`, and an error if the listing may be incomplete.
+pub(crate) fn list_subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<()>) {
+    let mut names = Vec::new();
+    let mut complete = Ok(());
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return (names, Ok(())),
+        Err(error) => return (names, Err(error)),
+        Ok(entries) => entries,
+    };
+    for entry in entries {
+        match entry.and_then(|entry| Ok((entry.file_type()?.is_dir(), entry.file_name()))) {
+            Ok((true, name)) => names.extend(name.into_string()),
+            Ok((false, _)) => {}
+            Err(error) => complete = Err(error),
+        }
+    }
+    (names, complete)
+}
+
+/// Whether a directory name ends in `.removing`, the suffix of directories that are being deleted.
+///
+/// This proves a deletion only if the name also starts with a dot. Otherwise the directory may be left over from a
+/// deletion by an older version, or may simply be named that way.
+pub(crate) fn has_removal_suffix(name: &str) -> bool {
+    name.ends_with(REMOVING_SUFFIX)
+}
+
+/// Recursively removes a leftover directory without renaming it first. A failure is only logged, because it merely
+/// wastes disk space.
+pub(crate) fn remove_dir_best_effort(dir: &Path) {
+    if let Err(error) = std::fs::remove_dir_all(dir)
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::debug!(path = %dir.display(), %error, "cannot remove leftover files");
+    }
+}
+
+/// Removes a directory tree. Succeeds if it does not exist.
+pub(crate) fn remove_dir_tree(dir: &Path) -> Result<()> {
+    let gone = |error: &std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
+    // Rename first, so that a directory under its original name is always complete.
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    let dying = if has_removal_suffix(&name) && name.starts_with('.') {
+        dir.to_owned()
+    } else {
+        // No object's name begins with a dot.
+        dir.with_file_name(format!(".{name}{REMOVING_SUFFIX}"))
+    };
+    match std::fs::rename(dir, &dying) {
+        Err(error) if gone(&error) => {}
+        Err(error) => return Err(Error::internal(format!("{}: {error}", dir.display()))),
+        Ok(()) => {}
+    }
+    let mut removed = std::fs::remove_dir_all(&dying);
+    for _ in 1..REMOVE_TRIES {
+        // A writer that opened a file by the old name may have added an entry, so retry.
+        if removed.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::DirectoryNotEmpty) {
+            removed = std::fs::remove_dir_all(&dying);
+        }
+    }
+    match removed {
+        Err(error) if !gone(&error) => Err(Error::internal(format!("{}: {error}", dir.display()))),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,256 @@
+//! The engine's operations that copy a volume's content to or from this node: restoring a backup, and sending or
+//! receiving a volume that moves between nodes.
+
+use super::Engine;
+use crate::dedicated_thread;
+use crate::image::archive_stream::{self, ArchiveStream};
+use crate::sys::disk_space::DiskSpace;
+use crate::timeout_stream::BlockingTimeoutStream;
+use crate::volume::archive::{VolumeMoveHeader, VolumeMovePass};
+use crate::volume::disk_usage::size_on_disk;
+use crate::volume::driver::check_volume_name;
+use crate::volume::locks::LockPurpose;
+use skep_model::volume::VolumeInfo;
+use skep_model::{Error, ErrorKind, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use tokio::io::AsyncRead;
+use tokio::runtime::Handle;
+
+/// The label on a volume that was moved here from another node. It holds the ID of that move, so that a retry of the
+/// same move may overwrite the volume.
+const MOVE_LABEL: &str = "skep.moved-by";
+/// The label on a volume that was created to keep the data which a restore replaced. Its value is the name of the
+/// restored volume.
+const REPLACED_LABEL: &str = "skep.replaced";
+
+/// Decides whether a restore, or a move from another node, may overwrite an existing volume of the same name.
+#[derive(Clone, Copy)]
+enum ReplacePolicy<'a> {
+    EmptyVolume,
+    Anything,
+    /// Only a volume that an earlier attempt of the same move created may be replaced. Holds the move's ID.
+    SameMove(&'a str),
+}
+
+impl Engine {
+    /// Cleans up after backups, restores and moves that the previous daemon left unfinished.
+    pub(super) async fn clean_up_interrupted_copies(&self) {
+        self.containers.end_abandoned_backup_pauses().await;
+        self.volumes.copies.discard_staged_content("");
+    }
+
+    /// Atomically restores a volume from a tar stream, creating the volume if needed. Existing content is replaced only
+    /// with `force`; it is then preserved in a new volume, whose name is returned.
+    pub async fn volume_restore(
+        &self,
+        name: &str,
+        force: bool,
+        tar: impl AsyncRead + Send + Unpin + 'static,
+    ) -> Result<Option<String>> {
+        check_volume_name(name)?;
+        let engine = self.clone();
+        let name = name.to_owned();
+        let tar = BlockingTimeoutStream::new(tar);
+        let replaces = if force { ReplacePolicy::Anything } else { ReplacePolicy::EmptyVolume };
+        dedicated_thread::spawn_and_wait("volume", move || {
+            engine.volumes.copies.run_exclusive_transfer(&name, || engine.restore_volume_from_tar(&name, replaces, tar))
+        })
+        .await
+    }
+
+    fn restore_volume_from_tar(
+        &self,
+        name: &str,
+        replaces: ReplacePolicy<'_>,
+        tar: impl Read,
+    ) -> Result<Option<String>> {
+        let copies = &self.volumes.copies;
+        self.check_volume_replaceable(name, replaces)?;
+        let unpacked = copies.unpack_to_staging_dir(name, &BTreeSet::new(), tar);
+        let unpacked =
+            unpacked.map_err(|error| Error::from(error).context(format!("volume {name} was not restored")))?;
+        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
+        let restored = self.ensure_destination_volume(name, replaces, BTreeMap::new()).and_then(|data| {
+            if !unpacked.has_root {
+                copies.copy_root_dir_attributes(name, &data)?;
+            }
+            // Record this before the swap: a spurious timestamp only keeps some backups longer.
+            let created = block_on(self.require_local_volume(name))?.created;
+            let volume = self.volumes.update_record(name, created, |volume| volume.restored_at = skep_os::now())?;
+            let kept = self.swap_in_and_keep_old_data(name, &data)?;
+            block_on(self.notify_volume_watcher(&volume));
+            Ok(kept)
+        });
+        restored.inspect_err(|_| copies.discard_staged_content(name))
+    }
+
+    /// Replaces the volume's directory `data` with the content unpacked for a restore. If the volume was not empty, its
+    /// old content is kept in a new volume, whose name is returned.
+    fn swap_in_and_keep_old_data(&self, name: &str, data: &Path) -> Result<Option<String>> {
+        let copies = &self.volumes.copies;
+        if is_dir_empty(data) {
+            copies.swap_in_staged_content(name, data)?;
+            return Ok(None);
+        }
+        let kept = self.volume_name_for_old_data(name);
+        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [kept.clone()].into()));
+        let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
+        let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
+            .map_err(|error| error.context(format!("cannot keep the present content of volume {name}")))?;
+        // Move the new content into the new volume first, then exchange the two volumes' directories in one step. That
+        // way a crash never leaves the old content among the unpacked files, which startup removes.
+        let replaced_data = Path::new(&replaced.mountpoint);
+        let swapped = copies
+            .swap_in_staged_content(name, replaced_data)
+            .and_then(|()| copies.exchange_directories(replaced_data, data));
+        swapped.map_err(|error| Error::from(error).context(format!("volume {name} (see also volume {kept})")))?;
+        Ok(Some(kept))
+    }
+
+    fn volume_name_for_old_data(&self, name: &str) -> String {
+        let taken: BTreeSet<String> = self.volume_list().into_iter().map(|volume| volume.name).collect();
+        let first = format!("{name}-replaced-{}", skep_os::now().to_chrono().format("%Y%m%dT%H%M%SZ"));
+        let mut candidate = first.clone();
+        let mut number = 1;
+        while taken.contains(&candidate) {
+            number += 1;
+            candidate = format!("{first}-{number}");
+        }
+        candidate
+    }
+
+    /// Returns a volume's disk usage in bytes.
+    pub async fn volume_size_on_disk(&self, name: &str) -> Result<u64> {
+        let directory = PathBuf::from(self.require_local_volume(name).await?.mountpoint);
+        dedicated_thread::spawn_and_wait("volume", move || Ok(size_on_disk(&directory)?)).await
+    }
+
+    /// Returns the disk space available for moving the volumes `names` to this node. Data left by an earlier attempt to
+    /// move them counts as free space.
+    pub async fn disk_space_for_volume_move(&self, names: Vec<String>) -> Result<DiskSpace> {
+        names.iter().try_for_each(|name| check_volume_name(name))?;
+        let volumes = self.volumes.clone();
+        dedicated_thread::spawn_and_wait("volume", move || Ok(volumes.copies.available_disk_space(&names)?)).await
+    }
+
+    /// Streams the content of a volume that is moving to another node. A move has two passes: the first sends
+    /// everything, and the last sends what has changed since. The last pass fails if a running container uses the
+    /// volume.
+    pub async fn send_volume_move_pass(&self, name: &str, pass: VolumeMovePass) -> Result<ArchiveStream> {
+        let VolumeInfo { name, mountpoint, labels, .. } = self.require_local_volume(name).await?;
+        if pass.is_last {
+            self.check_volume_not_in_use(&name)?;
+        }
+        let volumes = self.volumes.clone();
+        archive_stream::stream_archive_from_thread(move |out| {
+            volumes.copies.send_move_pass((&name, Path::new(&mountpoint)), &VolumeMoveHeader { labels }, &pass, out)
+        })
+    }
+
+    /// Receives the stream from [`Engine::send_volume_move_pass`] for a volume that is moving to this node. A move copies the
+    /// data in two passes, and the volume is created after the last one.
+    pub async fn receive_volume_move_pass(
+        &self,
+        name: &str,
+        pass: VolumeMovePass,
+        stream: impl AsyncRead + Send + Unpin + 'static,
+    ) -> Result<()> {
+        check_volume_name(name)?;
+        let engine = self.clone();
+        let name = name.to_owned();
+        let stream = BlockingTimeoutStream::new(stream);
+        dedicated_thread::spawn_and_wait("volume", move || {
+            engine.volumes.copies.run_exclusive_transfer(&name, || engine.unpack_volume_move_pass(&name, &pass, stream))
+        })
+        .await
+    }
+
+    fn unpack_volume_move_pass(&self, name: &str, pass: &VolumeMovePass, stream: impl Read) -> Result<()> {
+        let copies = &self.volumes.copies;
+        let replaces = ReplacePolicy::SameMove(&pass.move_id);
+        self.check_volume_replaceable(name, replaces)?;
+        let mut labels = copies.receive_move_pass(name, stream)?.labels;
+        if !pass.is_last {
+            return Ok(());
+        }
+        labels.insert(MOVE_LABEL.to_owned(), pass.move_id.clone());
+        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
+        let received = self
+            .ensure_destination_volume(name, replaces, labels)
+            .and_then(|data| Ok(copies.swap_in_staged_content(name, &data)?));
+        received.inspect_err(|_| copies.discard_staged_content(name))
+    }
+
+    /// Removes the data that this node received for the volume `name` during a failed move from another node. `id`
+    /// identifies that move.
+    pub async fn abort_volume_move(&self, name: &str, id: &str) -> Result<()> {
+        check_volume_name(name)?;
+        let volumes = self.volumes.clone();
+        let own = name.to_owned();
+        let discard = move || {
+            volumes.copies.run_exclusive_transfer(&own, || {
+                volumes.copies.discard_staged_content(&own);
+                Ok(())
+            })
+        };
+        dedicated_thread::spawn_and_wait("volume", discard).await?;
+        match self.require_local_volume(name).await {
+            Ok(volume) if volume.labels.get(MOVE_LABEL).is_some_and(|by| by == id) => {
+                self.volume_remove(name, false).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the data directory of the volume that a restore or move writes to. If the volume does not exist, it is
+    /// created with `labels`; otherwise its metadata and creation time are kept.
+    fn ensure_destination_volume(
+        &self,
+        name: &str,
+        replaces: ReplacePolicy<'_>,
+        labels: BTreeMap<String, String>,
+    ) -> Result<PathBuf> {
+        // The volume may have been created or filled while the content was unpacked.
+        self.check_volume_replaceable(name, replaces)?;
+        Ok(block_on(self.volume_create(name, "local", BTreeMap::new(), labels))?.mountpoint.into())
+    }
+
+    fn check_volume_replaceable(&self, name: &str, replaces: ReplacePolicy<'_>) -> Result<()> {
+        let volume = match block_on(self.require_local_volume(name)) {
+            Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
+            other => other?,
+        };
+        match replaces {
+            ReplacePolicy::EmptyVolume if !is_dir_empty(Path::new(&volume.mountpoint)) => {
+                Err(Error::conflict(format!("volume {name} is not empty: give --force to replace its content")))
+            }
+            ReplacePolicy::SameMove(id) if volume.labels.get(MOVE_LABEL).is_none_or(|by| by != id) => {
+                Err(Error::conflict(format!("volume {name} is on this node already: remove it first")))
+            }
+            _ => self.check_volume_not_in_use(name),
+        }
+    }
+
+    fn check_volume_not_in_use(&self, volume: &str) -> Result<()> {
+        match self.running_containers_using(&[volume.to_owned()].into()).first() {
+            None => Ok(()),
+            Some(user) => {
+                let name = user.name.trim_start_matches('/');
+                Err(Error::conflict(format!(
+                    "volume {volume} is in use by container {name}: stop it or its service first"
+                )))
+            }
+        }
+    }
+}
+
+fn is_dir_empty(directory: &Path) -> bool {
+    std::fs::read_dir(directory).is_ok_and(|mut files| files.next().is_none())
+}
+
+/// Blocks until `future` completes. It must be called from a thread started by [`dedicated_thread::spawn_and_wait`].
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    Handle::current().block_on(future)
+}

@@ -1,0 +1,102 @@
+//! Legacy `--link` support: validation, and the environment variables that describe a linked container.
+
+use crate::network::FindContainerFn;
+use skep_model::container::{ContainerInfo, EndpointInfo};
+use skep_model::network::PortAndProtocol;
+use skep_model::{Error, Result};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+/// The only network on which a link sets environment variables.
+const DEFAULT_BRIDGE: &str = "bridge";
+/// Variables that every container has, which a link does not copy.
+const STANDARD_VARIABLES: [&str; 3] = ["PATH", "HOME", "HOSTNAME"];
+
+/// Splits a link of the form `name:alias` or `name` into name and alias.
+pub fn split_name_and_alias(link: &str) -> (&str, &str) {
+    let (name, alias) = link.split_once(':').unwrap_or((link, link));
+    (name, alias.rsplit('/').next().unwrap_or(alias))
+}
+
+/// Checks the links on the default bridge.
+///
+/// # Errors
+/// A linked container does not exist.
+pub(crate) fn check_linked_containers_exist(
+    find: FindContainerFn<'_>,
+    endpoints: &BTreeMap<String, EndpointInfo>,
+) -> Result<()> {
+    endpoints.get(DEFAULT_BRIDGE).map_or(Ok(()), |endpoint| {
+        endpoint.config.links.iter().map(|link| split_name_and_alias(link).0).try_for_each(|name| {
+            let found = find(name).map(drop);
+            found.map_err(|error| Error::invalid(format!("could not get container for {name}: {error}")))
+        })
+    })
+}
+
+/// Returns the environment variables for a container's links, such as `DB_NAME` and `DB_PORT_5432_TCP_ADDR`.
+pub(crate) fn env_for_all_links(find: FindContainerFn<'_>, info: &ContainerInfo) -> Vec<String> {
+    let links = info.endpoints.get(DEFAULT_BRIDGE).into_iter().flat_map(|endpoint| &endpoint.config.links);
+    let of_link = |link: &String| {
+        let (name, alias) = split_name_and_alias(link);
+        let other = find(name).ok()?;
+        let address = other.endpoints.get(DEFAULT_BRIDGE)?.ip_address?;
+        Some(env_for_link(&info.name, alias, &other, address))
+    };
+    links.filter_map(of_link).flatten().collect()
+}
+
+/// Returns the variables that describe `other` to the container `name`, which links to it as `alias`. Pure.
+fn env_for_link(name: &str, alias: &str, other: &ContainerInfo, address: IpAddr) -> Vec<String> {
+    let prefix = alias.to_uppercase().replace('-', "_");
+    let mut out = vec![format!("{prefix}_NAME=/{name}/{alias}")];
+    let url = |port: &PortAndProtocol| format!("{}://{address}:{}", port.protocol.as_str(), port.port);
+    if let Some(first) = other.config.exposed_ports.iter().next() {
+        out.push(format!("{prefix}_PORT={}", url(first)));
+    }
+    for port in &other.config.exposed_ports {
+        let protocol = port.protocol.as_str();
+        let key = format!("{prefix}_PORT_{}_{}", port.port, protocol.to_uppercase());
+        out.extend([
+            format!("{key}={}", url(port)),
+            format!("{key}_ADDR={address}"),
+            format!("{key}_PORT={}", port.port),
+            format!("{key}_PROTO={protocol}"),
+        ]);
+    }
+    let own = other.config.env.iter().filter_map(|entry| entry.split_once('='));
+    let own = own.filter(|(key, _)| !STANDARD_VARIABLES.contains(key));
+    out.extend(own.map(|(key, value)| format!("{prefix}_ENV_{key}={value}")));
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::container::ContainerConfig;
+
+    #[test]
+    fn a_link_provides_name_ports_and_variables() {
+        let config = ContainerConfig {
+            exposed_ports: ["5432/tcp".parse().unwrap()].into(),
+            env: vec!["PATH=/bin".into(), "MODE=a=b".into()],
+            ..ContainerConfig::default()
+        };
+        let other = ContainerInfo { config, ..ContainerInfo::default() };
+        let found = env_for_link("web", "my-db", &other, "172.17.0.2".parse().unwrap());
+        let expect = [
+            "MY_DB_NAME=/web/my-db",
+            "MY_DB_PORT=tcp://172.17.0.2:5432",
+            "MY_DB_PORT_5432_TCP=tcp://172.17.0.2:5432",
+            "MY_DB_PORT_5432_TCP_ADDR=172.17.0.2",
+            "MY_DB_PORT_5432_TCP_PORT=5432",
+            "MY_DB_PORT_5432_TCP_PROTO=tcp",
+            "MY_DB_ENV_MODE=a=b",
+        ];
+        assert_eq!(found, expect);
+        assert_eq!(
+            (split_name_and_alias("db"), split_name_and_alias("db:x"), split_name_and_alias("/db:/web/x")),
+            (("db", "db"), ("db", "x"), ("/db", "x"))
+        );
+    }
+}

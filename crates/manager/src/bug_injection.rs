@@ -1,0 +1,55 @@
+//! Deliberate bugs that the simulation injects to check that it detects them. Not part of the product.
+
+use crate::random_ids::RandomIds;
+use skep_cluster::Command;
+use skep_cluster::id_source::IdSource;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+/// An intermittent bug triggers once in this many times.
+const STRIKES_EVERY: u32 = 200;
+
+/// The number of the injected bug, or `u8::MAX` for none.
+static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum InjectedBug {
+    /// The log acknowledges entries before they are durable.
+    AnswerEarly,
+    /// A vote is not persisted.
+    ForgetVote,
+    /// A forwarded write gets a new id on each retry.
+    ForgetIds,
+    /// A manager occasionally skips a committed entry.
+    SkipEntry,
+    /// The content of a snapshot from another manager is ignored.
+    IgnoreSnapshot,
+}
+
+impl Sabotage {
+    pub const ALL: [Self; 5] =
+        [Self::AnswerEarly, Self::ForgetVote, Self::ForgetIds, Self::SkipEntry, Self::IgnoreSnapshot];
+
+    /// Enables the bug in this process.
+    pub fn enable(self) {
+        PLANTED.store(self as u8, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_enabled(self) -> bool {
+        PLANTED.load(Ordering::Relaxed) == self as u8
+    }
+
+    /// Whether the bug is enabled and triggers this time.
+    pub(crate) fn should_trigger(self) -> bool {
+        self.is_planted() && rand::random_ratio(1, STRIKES_EVERY)
+    }
+
+    /// Returns the command to forward, with a new id if `ForgetIds` is enabled.
+    pub(crate) fn maybe_replace_command_id(command: &Arc<Command>) -> Arc<Command> {
+        if !Self::ForgetIds.is_planted() {
+            return command.clone();
+        }
+        Arc::new(Command { id: RandomIds.swarm_id(), ..Command::clone(command) })
+    }
+}

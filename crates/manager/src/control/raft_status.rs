@@ -1,0 +1,81 @@
+//! This manager's live view of the other managers. It is needed because their status in the store may be outdated: the
+//! leader that wrote it may be gone.
+
+use super::ControlApi;
+use crate::raft::{LeadershipState, NO_LEADER, RaftState};
+use futures_util::future::BoxFuture;
+use sha2::{Digest, Sha256};
+use skep_model::id::NodeId;
+use skep_model::node::{ManagerStatus, Node};
+use skep_model::{Error, Result};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// This manager's live knowledge of Raft: the current leader and, unless this manager is a follower that relies on the
+/// leader's records, which members are reachable.
+pub(super) struct LiveRaftStatus {
+    leader: Option<NodeId>,
+    reachable: Option<BTreeSet<u64>>,
+}
+
+impl LiveRaftStatus {
+    /// Returns the node with its manager status updated from this view.
+    pub(super) fn update_manager_status(&self, node: &Arc<Node>) -> Arc<Node> {
+        let Some(stored) = &node.manager_status else { return node.clone() };
+        let leader = self.leader.as_ref() == Some(&node.id);
+        let responds = self.reachable.as_ref().map_or(stored.reachable, |seen| seen.contains(&stored.raft_id));
+        let status = ManagerStatus { leader, reachable: leader || responds, ..stored.clone() };
+        if status == *stored {
+            return node.clone();
+        }
+        Arc::new(Node { manager_status: Some(status), ..Node::clone(node) })
+    }
+}
+
+impl ControlApi {
+    /// Id of the leader, if there is one.
+    pub fn leader_id(&self) -> Option<NodeId> {
+        self.replicator.leader().map(|leader| leader.node_id)
+    }
+
+    /// Checks that the swarm has a leader. Without one, reads may be stale and writes are rejected.
+    ///
+    /// # Errors
+    /// There is no leader. The message is Docker's.
+    pub fn require_swarm_has_leader(&self) -> Result<()> {
+        match *self.replicator.watch_leadership().borrow() {
+            LeadershipState::Us | LeadershipState::Other(_) => Ok(()),
+            LeadershipState::NoLeader { .. } => Err(Error::unavailable(NO_LEADER)),
+        }
+    }
+
+    /// Removes this manager from Raft, transferring leadership if needed, before it leaves the swarm or demotes itself.
+    ///
+    /// # Errors
+    /// It is the last manager, the others would have no quorum, or there is no leader.
+    pub fn leave_raft(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.replicator.leave_raft(self.own.clone()).await })
+    }
+
+    /// Returns this manager's Raft state.
+    pub fn raft_state(&self) -> RaftState {
+        self.replicator.raft_state()
+    }
+
+    /// Returns how many entries each manager's log is behind, by Raft id. Empty unless this manager is the leader.
+    pub fn replication_lag_by_member(&self) -> std::collections::BTreeMap<u64, u64> {
+        self.replicator.replication_lag_by_member()
+    }
+
+    /// Returns the version of this manager's store and a digest of its contents. At equal versions, all managers have
+    /// the same digest.
+    pub fn store_digest(&self) -> (u64, String) {
+        let store = self.store_snapshot();
+        (store.applied_index(), hex::encode(Sha256::digest(store.to_bytes())))
+    }
+
+    pub(super) fn live_raft_status(&self) -> LiveRaftStatus {
+        let leader = self.replicator.leader().map(|leader| leader.node_id);
+        LiveRaftStatus { leader, reachable: self.replicator.reachable_members() }
+    }
+}

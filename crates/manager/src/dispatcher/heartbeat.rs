@@ -1,0 +1,165 @@
+//! Tracks node liveness: expires missed heartbeats, and resets node states after a leader change.
+
+use super::session_registry::SessionRegistry;
+use crate::raft::{RaftNode, commit_with_conflict_retry};
+use skep_cluster::edit::set_node_state;
+use skep_cluster::store_command::WRITES_PER_COMMAND_MAX;
+use skep_model::Error;
+use skep_model::id::NodeId;
+use skep_model::node::NodeState;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// The heartbeat period to use until the swarm's settings are in the store.
+const PERIOD_DEFAULT: Duration = Duration::from_secs(5);
+
+enum HeartbeatLoopEvent {
+    Leadership(bool),
+    Expired,
+    Stop,
+}
+
+/// Returns the heartbeat period that the swarm is configured with.
+pub(super) fn configured_heartbeat_period(replicator: &RaftNode) -> Duration {
+    replicator.store().snapshot().cluster().map_or(PERIOD_DEFAULT, |cluster| cluster.spec.heartbeat_period)
+}
+
+/// Tracks node heartbeats and records the resulting node states, until `stop` is cancelled or Raft fails.
+pub(crate) async fn run_heartbeat_monitor(
+    replicator: &RaftNode,
+    sessions: &SessionRegistry,
+    stop: &CancellationToken,
+) -> Result<(), Error> {
+    let mut leads = false;
+    loop {
+        let event = tokio::select! {
+            () = stop.cancelled() => HeartbeatLoopEvent::Stop,
+            change = replicator.wait_for_leadership_change(leads) => HeartbeatLoopEvent::Leadership(change?),
+            () = sessions.wait_for_next_expiry() => HeartbeatLoopEvent::Expired,
+        };
+        match event {
+            HeartbeatLoopEvent::Stop => {
+                sessions.clear();
+                return Ok(());
+            }
+            HeartbeatLoopEvent::Leadership(now_leads) => {
+                leads = now_leads;
+                if !leads {
+                    sessions.clear();
+                } else {
+                    mark_nodes_unknown(replicator, sessions).await;
+                }
+            }
+            HeartbeatLoopEvent::Expired => {
+                let expired = sessions.remove_expired(configured_heartbeat_period(replicator), Instant::now());
+                if leads {
+                    mark_nodes_without_session(replicator, sessions, &expired, NodeState::Down, "heartbeat failure")
+                        .await;
+                }
+            }
+        }
+    }
+}
+
+/// After a leader change, marks all nodes that are not down as unknown until they open a session.
+async fn mark_nodes_unknown(replicator: &RaftNode, sessions: &SessionRegistry) {
+    let store = replicator.store().snapshot();
+    let alive = store.nodes().filter(|node| node.status.state != NodeState::Down);
+    let missing = sessions.set_reconnect_deadline(
+        alive.map(|node| node.id.clone()).collect(),
+        configured_heartbeat_period(replicator),
+        Instant::now(),
+    );
+    mark_nodes_without_session(replicator, sessions, &missing, NodeState::Unknown, "").await;
+}
+
+/// Sets those of `nodes` that have no session to `state`, such as DOWN.
+///
+/// Checks for sessions again after the write. A node that reconnected during the write was still stored as READY then,
+/// so opening its session changed nothing, and it would otherwise stay in `state`.
+pub(super) async fn mark_nodes_without_session(
+    replicator: &RaftNode,
+    sessions: &SessionRegistry,
+    nodes: &[NodeId],
+    state: NodeState,
+    message: &str,
+) {
+    write_node_states(replicator, sessions, nodes, state, message, |node, _| !sessions.has_open_session(node)).await;
+    mark_connected_nodes_ready(replicator, sessions, nodes).await;
+}
+
+/// Marks nodes that have a session as READY. This is repeated at every heartbeat, because an earlier write that marks a
+/// node as absent may be applied after the node is back, even if that write returned an error.
+pub(super) async fn mark_connected_nodes_ready(replicator: &RaftNode, sessions: &SessionRegistry, nodes: &[NodeId]) {
+    let is_wrong = |node: &NodeId, present| present != NodeState::Ready && sessions.has_open_session(node);
+    write_node_states(replicator, sessions, nodes, NodeState::Ready, "", is_wrong).await;
+}
+
+async fn write_node_states(
+    replicator: &RaftNode,
+    sessions: &SessionRegistry,
+    nodes: &[NodeId],
+    state: NodeState,
+    message: &str,
+    applies: impl Fn(&NodeId, NodeState) -> bool,
+) {
+    for chunk in nodes.chunks(WRITES_PER_COMMAND_MAX) {
+        let recorded = commit_with_conflict_retry(replicator, |store, _, _| {
+            let mut writes = Vec::new();
+            for node in chunk {
+                // A node that was removed meanwhile has no state to record.
+                if store.node(node.as_str()).is_some_and(|present| applies(node, present.status.state)) {
+                    writes.extend(set_node_state(store, node, state, message)?);
+                }
+            }
+            Ok(((), writes))
+        });
+        if let Err(error) = recorded.await
+            && sessions.troubles.record_failure(&error, std::time::Instant::now()).is_some()
+        {
+            tracing::warn!(%error, ?state, "cannot record the state of nodes");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::SwarmInitOptions;
+    use crate::manager::Manager;
+    use crate::partition_tests::{admitted, config};
+    use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
+    use skep_proto::dispatcher::{HeartbeatRequest, SessionRequest};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_absence_that_is_recorded_late_ends_with_the_next_heartbeat() {
+        let dir = tempfile::tempdir().unwrap();
+        let manager = Manager::bootstrap_swarm(config(dir.path()), SwarmInitOptions::default()).await.unwrap();
+        let node = NodeId::from("late");
+        let identity = admitted(&manager, node.as_str()).await;
+        let state = || manager.replicator().store().snapshot().node(node.as_str()).unwrap().status.state;
+        let mut client = DispatcherClient::new(identity.connect_to_manager(manager.advertise_addr()).await.unwrap());
+        let description = skep_proto::codec::encode(&skep_model::node::NodeDescription::default());
+        let request = SessionRequest { description, ..SessionRequest::default() };
+        let mut session = client.session(request).await.unwrap().into_inner();
+        let session_id = session.message().await.unwrap().unwrap().session_id;
+        assert_eq!(state(), NodeState::Ready);
+
+        // The write was reported as failed, yet was committed after the node had come back.
+        let nodes = std::slice::from_ref(&node);
+        write_node_states(
+            manager.replicator(),
+            &SessionRegistry::default(),
+            nodes,
+            NodeState::Disconnected,
+            "",
+            |_, _| true,
+        )
+        .await;
+        assert_eq!(state(), NodeState::Disconnected);
+        client.heartbeat(HeartbeatRequest { session_id }).await.unwrap();
+        assert_eq!(state(), NodeState::Ready);
+        manager.shutdown().await;
+    }
+}

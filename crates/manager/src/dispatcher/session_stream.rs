@@ -1,0 +1,93 @@
+//! One agent's session stream, which sends its node object and the manager list whenever they change.
+
+use super::DispatcherState;
+use super::session_registry::AgentSession;
+use skep_cluster::Store;
+use skep_model::id::NodeId;
+use skep_model::node::ManagerStatus;
+use skep_proto::codec::encode;
+use skep_proto::dispatcher::{Manager, SessionMessage};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+/// The leader's weight in the list of managers that is sent to agents. The leader is preferred because only it serves
+/// agents; the other managers are fallbacks.
+const LEADER_WEIGHT: u32 = 100;
+const FOLLOWER_WEIGHT: u32 = 10;
+const UNREACHABLE_WEIGHT: u32 = 1;
+
+/// Sends session messages to an agent until it disconnects or the session ends.
+pub(crate) async fn serve_session_stream(
+    inner: &DispatcherState,
+    node: &NodeId,
+    session: &AgentSession,
+    sender: mpsc::Sender<Result<SessionMessage, Status>>,
+) {
+    // Register before the first snapshot, so that no later change is missed.
+    inner.routes.register_session(node, session);
+    let mut last = None;
+    loop {
+        let message = build_session_message(inner, &inner.replicator.store().snapshot(), node, session);
+        if message.is_none() {
+            // Removed from the swarm.
+            session.ended.cancel();
+        }
+        if message.is_some() && message != last {
+            last = message.clone();
+            let sent = tokio::select! {
+                sent = sender.send(Ok(message.unwrap_or_default())) => sent.is_ok(),
+                () = wait_for_session_end(inner, session) => false,
+            };
+            if !sent {
+                return;
+            }
+        }
+        tokio::select! {
+            () = sender.closed() => return,
+            () = wait_for_session_end(inner, session) => return,
+            () = session.wakers.session.notified() => {}
+        }
+    }
+}
+
+/// Waits until the session ends or the manager stops.
+pub(crate) async fn wait_for_session_end(inner: &DispatcherState, session: &AgentSession) {
+    tokio::select! {
+        () = session.ended.cancelled() => {}
+        () = inner.stop.cancelled() => {}
+    }
+}
+
+/// Builds the session message, or returns `None` if the node is no longer in the swarm.
+fn build_session_message(
+    inner: &DispatcherState,
+    store: &Store,
+    node: &NodeId,
+    session: &AgentSession,
+) -> Option<SessionMessage> {
+    let node = store.node(node.as_str())?;
+    let cluster = store.cluster()?;
+    let mut managers: Vec<Manager> = store
+        .managers()
+        .filter_map(|node| node.manager_status.as_ref().map(|status| manager_list_entry(&node.id, status)))
+        .collect();
+    if managers.is_empty() {
+        managers.push(Manager { node_id: String::new(), address: inner.own_address.clone(), weight: LEADER_WEIGHT });
+    }
+    Some(SessionMessage {
+        session_id: session.id.clone(),
+        node: encode(node.as_ref()),
+        managers,
+        root_ca_pem: cluster.root_ca.trusted_roots_pem(),
+        heartbeat_period_ms: u64::try_from(cluster.spec.heartbeat_period.as_millis()).unwrap_or(u64::MAX),
+    })
+}
+
+fn manager_list_entry(node: &NodeId, status: &ManagerStatus) -> Manager {
+    let weight = match (status.leader, status.reachable) {
+        (true, _) => LEADER_WEIGHT,
+        (false, true) => FOLLOWER_WEIGHT,
+        (false, false) => UNREACHABLE_WEIGHT,
+    };
+    Manager { node_id: node.0.clone(), address: status.address.clone(), weight }
+}

@@ -1,0 +1,43 @@
+//! Optimistic concurrency for writes: computes the writes from the current store, proposes them, and retries on a
+//! version conflict.
+
+use super::{ProposeError, RaftNode};
+use crate::random_ids::RandomIds;
+use skep_cluster::id_source::IdSource;
+use skep_cluster::store::{CommandRejection, Store};
+use skep_cluster::store_command::Write;
+use skep_model::{Error, Result, Timestamp};
+use skep_os::now;
+use std::time::Duration;
+
+/// Maximum number of attempts for a write that keeps losing version conflicts.
+const TRIES_MAX: usize = 16;
+/// How long a follower waits for the conflicting change to be replicated to it.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Runs `decide` on the newest store, proposes its writes, and returns once they are applied locally.
+pub(crate) async fn commit_with_conflict_retry<T>(
+    replicator: &RaftNode,
+    mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,
+) -> Result<T> {
+    for _ in 0..TRIES_MAX {
+        let mut version = replicator.store().watch_applied_index();
+        version.borrow_and_update();
+        let decided = decide(&replicator.store().snapshot(), now(), &mut RandomIds)?;
+        let (value, writes) = decided;
+        if writes.is_empty() {
+            return Ok(value);
+        }
+        match replicator.propose(writes, false).await {
+            Ok(_) => return Ok(value),
+            // The leader already has the conflicting change; a follower may have to wait for it.
+            Err(ProposeError::Rejected(CommandRejection::OutOfSequence(key))) => {
+                tracing::debug!(?key, "a write lost a version conflict; retrying");
+                // After a timeout, the next attempt uses the store as it is.
+                let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, version.changed()).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Error::invalid("rpc error: code = Unknown desc = update out of sequence"))
+}

@@ -1,0 +1,55 @@
+//! Feature levels: the first two numbers of skep's version.
+
+use crate::stored::Stored;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// A feature level: major and minor version. Versions with the same level use the same storage and wire formats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FeatureLevel(pub u16, pub u16);
+
+impl FeatureLevel {
+    /// The feature level of skep's first release, whose nodes do not report a level.
+    pub const FIRST: Self = Self(0, 1);
+    /// The feature level (major and minor version) of this binary.
+    pub const OWN: Self = Self(0, 4);
+    /// First level at which nodes report their images and volumes, and managers read the `skep.*` service labels.
+    pub const INVENTORIES: Self = Self(0, 3);
+    /// The first feature level at which nodes tell same-named volumes apart, and verify before starting a task that
+    /// they have the right one.
+    pub const VOLUME_COPIES: Self = Self(0, 4);
+    /// The oldest feature level whose nodes can be in the same swarm as this binary.
+    pub const OLDEST_PEER: Self = Self::FIRST;
+
+    /// Parses `0.2`, `0.2.1`, or an engine version such as `28.2.2+skep-0.2.1`.
+    pub fn parse(version: &str) -> Option<Self> {
+        let mut numbers = version.rsplit("+skep-").next()?.split('.').map(str::parse);
+        Some(Self(numbers.next()?.ok()?, numbers.next()?.ok()?))
+    }
+}
+
+impl Default for FeatureLevel {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl Stored for FeatureLevel {}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_own_level_is_that_of_the_version() {
+        assert_eq!(FeatureLevel::parse(concat!("28.2.2+skep-", env!("CARGO_PKG_VERSION"))), Some(FeatureLevel::OWN));
+        assert!(FeatureLevel::parse("0.10.0-rc.1") > FeatureLevel::parse("0.9"));
+        assert_eq!(FeatureLevel::parse(""), None);
+    }
+}

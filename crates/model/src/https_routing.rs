@@ -1,0 +1,236 @@
+//! HTTPS by host name: the routes that a service asks for, and the table that a node's proxy serves.
+
+use crate::cluster::SecretBytes;
+use crate::error::{Error, Result};
+use crate::id::{ContainerId, TaskId};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Service label that lists comma-separated routes of the form `HOST[/PATH]:PORT`.
+pub const ROUTES_LABEL: &str = "skep.https";
+/// Service label naming the secret that holds the certificate chain and key for the service's hosts.
+pub const SECRET_LABEL: &str = "skep.https-secret";
+
+/// Name prefix of all secrets that the managers maintain for HTTPS.
+pub const SECRETS_PREFIX: &str = "skep.https";
+/// Secret with the certificate and key that the swarm's proxies use to authenticate each other.
+pub const PEER_SECRET: &str = "skep.https-nodes";
+/// Server name in the certificate of [`PEER_SECRET`].
+pub const PEER_NAME: &str = "nodes.skep.invalid";
+/// Secret with the ACME account.
+pub const ACCOUNT_SECRET: &str = "skep.https-account";
+/// Label on [`ACCOUNT_SECRET`] that holds the account key's thumbprint, which is enough to answer any HTTP-01
+/// challenge.
+pub const THUMBPRINT_LABEL: &str = "skep.acme-thumbprint";
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+pub const HTTP_PORT: u16 = 80;
+pub const HTTPS_PORT: u16 = 443;
+
+const HOST_LENGTH_MAX: usize = 253;
+const HOST_LABEL_LENGTH_MAX: usize = 63;
+
+/// Returns the name of the secret that holds a host's ACME certificate.
+pub fn certificate_secret_name(host: &str) -> String {
+    format!("{SECRETS_PREFIX}.{host}")
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HttpsRoute {
+    /// Host name in lower case.
+    pub host: String,
+    /// Path prefix such as `/api`, matching that path and everything below it. Empty matches all paths.
+    pub path: String,
+    /// Port on which the tasks speak plain HTTP.
+    pub port: u16,
+}
+
+impl HttpsRoute {
+    /// Parses the routes in a service's labels.
+    ///
+    /// # Errors
+    /// A route is malformed.
+    pub fn from_labels(labels: &BTreeMap<String, String>) -> Result<Vec<Self>> {
+        let parts = labels.get(ROUTES_LABEL).into_iter().flat_map(|text| text.split(','));
+        parts.map(str::trim).filter(|part| !part.is_empty()).map(Self::parse).collect()
+    }
+
+    /// Parses `HOST[/PATH]:PORT`.
+    ///
+    /// # Errors
+    /// The route is malformed.
+    pub fn parse(text: &str) -> Result<Self> {
+        let bad = |why: &str| Error::invalid(format!("HTTPS route {text:?}: {why}, as in app.example.com/api:8000"));
+        if text.contains("://") {
+            return Err(bad("leave out the scheme"));
+        }
+        let (place, port) = text.rsplit_once(':').ok_or_else(|| bad("add the port of the container"))?;
+        let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(|| bad("end with a port from 1 to 65535"))?;
+        let (host, path) = place.split_at(place.find('/').unwrap_or(place.len()));
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let is_label = |label: &str| {
+            (1..=HOST_LABEL_LENGTH_MAX).contains(&label.len())
+                && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        };
+        let is_name = host.len() <= HOST_LENGTH_MAX && host.split('.').all(is_label);
+        if !is_name || host.parse::<IpAddr>().is_ok() || host == PEER_NAME {
+            return Err(bad("begin with one host name of ASCII letters, digits and dashes"));
+        }
+        let path = normalise_percent_encoding(path);
+        let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#*".contains(&byte));
+        if !is_plain || path.split('/').any(is_dot_segment) {
+            return Err(bad("give the path as the plain beginning of a URL's path"));
+        }
+        Ok(Self { host, path: path.trim_end_matches('/').to_owned(), port })
+    }
+
+    /// Whether a normalised request path equals this route's path or lies below it.
+    pub fn matches_path(&self, path: &str) -> bool {
+        path.strip_prefix(&self.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+}
+
+pub fn is_dot_segment(segment: &str) -> bool {
+    matches!(segment, "." | "..")
+}
+
+/// Returns the byte that the percent-encoding at the start of `text` stands for.
+pub fn decode_percent_escape(text: &[u8]) -> Option<u8> {
+    let [b'%', high, low, ..] = *text else { return None };
+    u8::try_from(char::from(high).to_digit(16)? * 16 + char::from(low).to_digit(16)?).ok()
+}
+
+/// Decodes unreserved characters, and writes all other percent-encodings in upper case (RFC 3986, 6.2.2).
+pub fn normalise_percent_encoding(path: &str) -> Cow<'_, str> {
+    if !path.contains('%') {
+        return path.into();
+    }
+    let mut normal = String::with_capacity(path.len());
+    let mut rest = path;
+    while let Some(at) = rest.find('%') {
+        normal.push_str(&rest[..at]);
+        let byte = decode_percent_escape(&rest.as_bytes()[at..]);
+        let (escape, after) = rest[at..].split_at(if byte.is_some() { 3 } else { 1 });
+        match byte {
+            Some(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => normal.push(byte.into()),
+            _ => normal.push_str(&escape.to_ascii_uppercase()),
+        }
+        rest = after;
+    }
+    (normal + rest).into()
+}
+
+/// The routing table of one node's proxy. Never written to disk.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxyRoutingTable {
+    pub sites: Vec<RouteWithBackends>,
+    /// Chain and key in PEM, by host.
+    pub certificates: BTreeMap<String, SecretBytes>,
+    /// The certificate and key with which the swarm's proxies authenticate each other, from [`PEER_SECRET`].
+    pub peer: SecretBytes,
+    /// The thumbprint of the ACME account key, for answering HTTP-01 challenges; see [`THUMBPRINT_LABEL`].
+    pub thumbprint: String,
+}
+
+/// A route and the tasks that serve its requests.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteWithBackends {
+    /// Name of the service.
+    pub service: String,
+    pub route: HttpsRoute,
+    /// Whether all requests from one client go to the same task.
+    pub by_source: bool,
+    /// Maximum request body size; 0 means unlimited.
+    pub body_bytes_max: u64,
+    /// How long a request may make no progress before the response begins.
+    pub timeout: Duration,
+    pub tasks: Vec<RouteBackend>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteBackend {
+    pub task: TaskId,
+    /// The task's container, if it runs on this node.
+    pub container: Option<ContainerId>,
+    /// The address to which the proxy forwards requests. For a task on this node, the agent fills in its container's
+    /// address. For any other task, it is the address of the task's node.
+    pub address: Option<IpAddr>,
+    /// PID of the local container's main process, filled in by the agent. `address` is valid only while this process
+    /// lives.
+    pub pid: u32,
+}
+
+/// The proxy's report to the agent.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProxyStatus {
+    /// Tasks on this node that receive new requests or still have requests in flight.
+    pub in_use: BTreeSet<TaskId>,
+    /// Counts of the requests that clients sent to this node, by service. The proxy does not send a new status report
+    /// just because these counts changed.
+    pub requests: BTreeMap<String, RequestCounts>,
+    /// Whether the proxy checks that a task's process ([`RouteBackend::pid`]) is still alive before forwarding to its
+    /// address. The proxy of skep 0.3 does not.
+    pub watches_tasks: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RequestCounts {
+    /// Response counts by status class, 1xx to 5xx.
+    pub answers: [u64; 5],
+    /// Total time spent waiting for responses to begin.
+    pub waited_us: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_are_normalised_and_cover_whole_segments() {
+        let route = HttpsRoute::parse("App.Example.com./api/:8000").unwrap();
+        assert_eq!(route, HttpsRoute { host: "app.example.com".into(), path: "/api".into(), port: 8000 });
+        assert!(
+            route.matches_path("/api")
+                && route.matches_path("/api/v1")
+                && !route.matches_path("/apiary")
+                && !route.matches_path("/")
+        );
+        assert_eq!(HttpsRoute::parse("localhost/%7eme/a%2fb:80").unwrap().path, "/~me/a%2Fb");
+        assert!(HttpsRoute::parse("localhost/:80").unwrap().matches_path("/anything"));
+    }
+
+    #[test]
+    fn malformed_routes_say_what_to_write() {
+        for (text, advice) in [
+            ("https://app.example.com:80", "leave out the scheme"),
+            ("app.example.com", "add the port"),
+            ("app.example.com:0", "from 1 to 65535"),
+            ("*.example.com:80", "one host name"),
+            ("10.0.0.1:80", "one host name"),
+            ("a\r\nb:80", "one host name"),
+            (":80", "one host name"),
+            ("app.example.com/api/*:80", "plain beginning"),
+            ("app.example.com/api/%2e.:80", "plain beginning"),
+        ] {
+            assert!(HttpsRoute::parse(text).unwrap_err().message.contains(advice), "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_route_that_is_read_is_read_again(text in "[a-zA-Z0-9./:é*-]{0,20}:[0-9]{1,5}") {
+            if let Ok(route) = HttpsRoute::parse(&text) {
+                let again = HttpsRoute::parse(&format!("{}{}:{}", route.host, route.path, route.port));
+                proptest::prop_assert_eq!(again, Ok(route));
+            }
+        }
+    }
+}

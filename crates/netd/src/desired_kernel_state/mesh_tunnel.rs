@@ -1,0 +1,93 @@
+//! The routing mesh's path between nodes: a VXLAN tunnel in the host namespace.
+//!
+//! Each node has an IP address on this tunnel, called its *hop* address. These addresses lie outside every range that
+//! networks use, because the ingress network's subnet often overlaps the hosts' own.
+//!
+//! The node that receives a connection DNATs it to the hop address of a node with a task, and keeps the client's source
+//! address. The task's node stores the number of the forwarding node as the connection's conntrack zone. Replies get a
+//! firewall mark with that number, which selects a routing table that leads back through the tunnel.
+
+use super::{HostProperties, link_alias, network_mtu};
+use crate::kernel_state::{
+    DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, LinkConfig, LinkKind,
+    MESH_TUNNEL, NamespaceId, PolicyRoutingRule, PolicyRuleAction, PolicyTableRoute, VxlanConfig,
+};
+use crate::nft::expression::IpFamily;
+use crate::routing_mesh::{
+    MARK, MARK_MASK, MARK_PREFIX_MASK, MeshPeer, RoutingMesh, node_number_to_mesh_address, own_mesh_addresses,
+};
+use skep_model::network::mac_from_ip;
+
+const TABLE: u32 = 79_460_000;
+const PRIORITY_SKIP: u32 = 980;
+const PRIORITY_NODES: u32 = 981;
+const PRIORITY_END: u32 = 982;
+
+pub(super) fn add_mesh_tunnel(
+    mesh: &RoutingMesh<'_>,
+    circumstances: &HostProperties<'_>,
+    wanted: &mut DesiredKernelState,
+) {
+    let local = circumstances.underlay.map(|underlay| underlay.address);
+    let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
+    let tunnel =
+        VxlanConfig { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_from_ip(mesh.own)), encrypted: false };
+    let link = LinkConfig {
+        kind: LinkKind::Vxlan(tunnel),
+        mtu: network_mtu(mesh.network, circumstances),
+        alias: link_alias("network", mesh.network.id.as_str()),
+        port: None,
+    };
+    host.links.insert(MESH_TUNNEL.into(), link);
+    let families = circumstances.enabled_ip_families();
+    host.addresses.extend(own_mesh_addresses(mesh.number, families).map(|net| (MESH_TUNNEL.to_owned(), net)));
+    host.sysctls.insert(FORWARDING_IPV4.into(), "1".into());
+    if circumstances.has_ipv6 {
+        super::add_link_ipv6_sysctls(MESH_TUNNEL, host);
+        host.loopback_routes.insert(MESH_TUNNEL.into());
+        host.sysctls.insert(FORWARDING_IPV6.into(), "1".into());
+    }
+    for (key, value) in [
+        // Loose reverse path filtering: client addresses arrive through the tunnel although their routes point
+        // elsewhere.
+        ("rp_filter", "2"),
+        // The host's own connections to its loopback may lead into the tunnel.
+        ("route_localnet", "1"),
+        ("send_redirects", "0"),
+    ] {
+        host.sysctls.insert(format!("net/ipv4/conf/{MESH_TUNNEL}/{key}"), value.into());
+    }
+    families.iter().for_each(|family| add_bypass_for_unmarked_packets(host, *family));
+    for peer in &mesh.peers {
+        if local.is_some_and(|local| local.is_ipv4() != peer.node.is_ipv4()) {
+            let reason = "is not reached from this one: their addresses are of different families";
+            wanted.impossible.push(format!("node {} {reason}", peer.node));
+            continue;
+        }
+        let link = || MESH_TUNNEL.to_owned();
+        host.forwarding.insert(ForwardingEntry::Tunnel { link: link(), mac: peer.mac, node: peer.node });
+        families.iter().for_each(|family| add_mesh_peer(host, peer, *family));
+    }
+}
+
+/// Adds rules that let packets without a mesh mark skip the per-node routing rules.
+fn add_bypass_for_unmarked_packets(host: &mut DesiredNamespace, family: IpFamily) {
+    let rule = |priority, mark, mask, action| PolicyRoutingRule { family, priority, mark, mask, action };
+    host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, PolicyRuleAction::OthersGoto(PRIORITY_END)));
+    host.policy_rules.insert(rule(PRIORITY_END, 0, 0, PolicyRuleAction::Nothing));
+}
+
+fn add_mesh_peer(host: &mut DesiredNamespace, peer: &MeshPeer, family: IpFamily) {
+    let link = || MESH_TUNNEL.to_owned();
+    let gateway = node_number_to_mesh_address(family, peer.number);
+    host.forwarding.insert(ForwardingEntry::Neighbour { link: link(), address: gateway, mac: peer.mac });
+    let table = TABLE + u32::from(peer.number);
+    host.table_routes.insert(PolicyTableRoute { table, interface: link(), gateway });
+    host.policy_rules.insert(PolicyRoutingRule {
+        family,
+        priority: PRIORITY_NODES,
+        mark: peer.reply_fwmark(),
+        mask: MARK_MASK,
+        action: PolicyRuleAction::Table(table),
+    });
+}

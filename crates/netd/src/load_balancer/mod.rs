@@ -1,0 +1,36 @@
+//! Load balancers for virtual IPs: IPVS or nftables, chosen once at startup according to kernel support.
+
+pub mod ipvs;
+pub mod nftables;
+
+use crate::ingress_port::IngressPort;
+use crate::ipvs::table::IpvsServices;
+use crate::nft::expression::IpFamily;
+use crate::nft::table::Table;
+use skep_model::network_state::DesiredService;
+use std::net::IpAddr;
+
+/// Spreads connections to virtual addresses inside an overlay's namespace.
+pub trait LoadBalancer: Send + Sync {
+    /// Returns the balancer's name, as shown by `status`.
+    fn name(&self) -> &'static str;
+
+    /// Returns the namespace's nftables rules for these services. `own` are the balancer's own addresses, at most one
+    /// per family.
+    fn nftables_rules(&self, services: &[&DesiredService], own: &[IpAddr]) -> Table;
+
+    /// Returns the namespace's IPVS services; `None` when IPVS is not used.
+    fn vip_ipvs_services(&self, services: &[&DesiredService]) -> Option<IpvsServices>;
+
+    /// Returns the host's IPVS services for the routing mesh's ports in all `families`, or `None` if nftables balances
+    /// them. `hops` are the addresses of the other nodes.
+    fn routing_mesh_ipvs_services(
+        &self,
+        ports: &[IngressPort],
+        hops: &[IpAddr],
+        families: &[IpFamily],
+    ) -> Option<IpvsServices>;
+
+    /// Returns the sysctls required in a namespace that uses this balancer.
+    fn required_sysctls(&self) -> &'static [(&'static str, &'static str)];
+}

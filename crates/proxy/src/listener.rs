@@ -1,0 +1,173 @@
+//! Accepts connections and serves TLS and HTTP on them.
+
+use crate::forward::{self, ProxyResponse};
+use crate::headers::{RemotePeer, normalize_host_name};
+use crate::routing_table::ALPN_H2;
+use crate::shared_state::ProxyState;
+use crate::worker_threads::WorkerThreads;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use skep_model::https_routing::PEER_NAME;
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_rustls::LazyConfigAcceptor;
+
+/// Delay after a failed `accept`, for example when file descriptors run out.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of open connections per port. Further clients wait in the listen backlog.
+const CONNECTIONS_MAX: usize = 16_384;
+const BACKLOG: i32 = 4096;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for reading an HTTP/1.1 request head, and idle time after which any connection is shut down gracefully.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A client that reads nothing for this long is disconnected, which frees the backend connection that it holds.
+const STALLED_MAX_MS: u32 = 120_000;
+const HEAD_BYTES_MAX: usize = 64 * 1024;
+const STREAMS_MAX: u32 = 256;
+
+/// Binds a port on all addresses. Fails if the port already has a listener, unless `replaces` is set.
+pub(crate) fn bind_port(port: u16, replaces: bool) -> io::Result<std::net::TcpListener> {
+    let bind = |is_shared: bool| {
+        let socket = |family| {
+            rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)
+        };
+        let (socket, address) = match socket(AddressFamily::INET6) {
+            Ok(socket) => {
+                sockopt::set_ipv6_v6only(&socket, false).map(|()| (socket, IpAddr::from(Ipv6Addr::UNSPECIFIED)))?
+            }
+            Err(_) => (socket(AddressFamily::INET)?, Ipv4Addr::UNSPECIFIED.into()),
+        };
+        sockopt::set_socket_reuseaddr(&socket, true)?;
+        sockopt::set_socket_reuseport(&socket, is_shared)?;
+        // Accepted sockets inherit both options.
+        sockopt::set_tcp_nodelay(&socket, true)?;
+        sockopt::set_tcp_user_timeout(&socket, STALLED_MAX_MS)?;
+        rustix::net::bind(&socket, &SocketAddr::new(address, port)).map(|()| socket)
+    };
+    // Check first that the port is free. A web server that also sets SO_REUSEPORT would silently get half of the
+    // connections.
+    let alone = if replaces { Ok(()) } else { bind(false).map(drop) };
+    let listener =
+        alone.and_then(|()| bind(true)).and_then(|socket| rustix::net::listen(&socket, BACKLOG).map(|()| socket));
+    listener.map(Into::into).map_err(|errno| io::Error::other(format!("cannot listen on port {port}: {errno}")))
+}
+
+/// Accepts connections on a port until the proxy shuts down.
+pub(crate) async fn accept_connections(
+    state: &Arc<ProxyState>,
+    workers: &WorkerThreads,
+    listener: std::net::TcpListener,
+    is_tls: bool,
+) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener)?;
+    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let next = async { (places.clone().acquire_owned().await, listener.accept().await) };
+        let (place, (stream, from)) = tokio::select! {
+            // Drain the backlog first, because the kernel resets queued connections when the listener closes.
+            biased;
+            (place, accepted) = next => match accepted {
+                Ok(accepted) => (place, accepted),
+                Err(_) => {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            },
+            () = state.retired.cancelled() => return Ok(()),
+        };
+        let shared = state.clone();
+        let stream = stream.into_std();
+        let connection = async move {
+            let _place = place;
+            let served = match stream.and_then(TcpStream::from_std) {
+                Ok(stream) if is_tls => Box::pin(handle_https(shared, stream, from.ip().to_canonical())).await,
+                Ok(stream) => Box::pin(handle_http(shared, stream)).await,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = served {
+                tracing::debug!(%from, %error, "a connection ended early");
+            }
+        };
+        state.connections.spawn_on(connection, workers.next_runtime());
+    }
+}
+
+fn http1_server_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+    builder
+}
+
+async fn handle_http(state: Arc<ProxyState>, stream: TcpStream) -> io::Result<()> {
+    let service = service_fn(|request| {
+        std::future::ready(Ok::<ProxyResponse, Infallible>(forward::handle_http(&state, request)))
+    });
+    http1_server_builder()
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service)
+        .await
+        .map_err(io::Error::other)
+}
+
+async fn handle_https(state: Arc<ProxyState>, stream: TcpStream, address: IpAddr) -> io::Result<()> {
+    let handshake = async {
+        let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        let name = normalize_host_name(hello.client_hello().server_name().unwrap_or_default());
+        let config = state.routing_table().and_then(|table| table.tls_config_for_host(&name));
+        let stream =
+            hello.into_stream(config.ok_or_else(|| io::Error::other("no service has that server name"))?).await?;
+        io::Result::Ok((stream, RemotePeer { address, is_peer: name == PEER_NAME }))
+    };
+    let (stream, caller) = tokio::time::timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await??;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(ALPN_H2);
+    let asked = Arc::new(AtomicBool::new(false));
+    let shared = state.clone();
+    let was_asked = asked.clone();
+    let service = service_fn(move |request| {
+        asked.store(true, Ordering::Relaxed);
+        let state = shared.clone();
+        Box::pin(async move { Ok::<ProxyResponse, Infallible>(forward::handle_https(&state, caller, request).await) })
+    });
+    if is_http2 {
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).keep_alive_interval(IDLE_TIMEOUT).max_concurrent_streams(STREAMS_MAX);
+        builder.max_header_list_size(HEAD_BYTES_MAX as u32);
+        let connection = builder.serve_connection(TokioIo::new(stream), service);
+        Box::pin(drive_connection(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
+    } else {
+        let connection = http1_server_builder().serve_connection(TokioIo::new(stream), service).with_upgrades();
+        Box::pin(drive_connection(&state, &was_asked, connection, |connection| connection.graceful_shutdown())).await
+    }
+}
+
+/// Drives a connection to completion. Calls `finish` to start a graceful shutdown when the connection is idle or the
+/// proxy shuts down.
+async fn drive_connection<C: Future<Output = hyper::Result<()>>>(
+    state: &ProxyState,
+    was_asked: &AtomicBool,
+    connection: C,
+    finish: impl FnOnce(Pin<&mut C>),
+) -> io::Result<()> {
+    let mut connection = pin!(connection);
+    let is_over = async {
+        // Give a new client time to send its request, even if the proxy is shutting down.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        while state.retired.run_until_cancelled(tokio::time::sleep(IDLE_TIMEOUT)).await.is_some()
+            && was_asked.swap(false, Ordering::Relaxed)
+        {}
+    };
+    tokio::select! {
+        ended = &mut connection => return ended.map_err(io::Error::other),
+        () = is_over => finish(connection.as_mut()),
+    }
+    connection.await.map_err(io::Error::other)
+}

@@ -1,0 +1,184 @@
+//! The proxy's routing table: routes and certificates, indexed for lookup by requests.
+
+use crate::backend::{Backend, BackendAddress, BackendUseCounts};
+use crate::path_routing::{self, RouteError};
+use crate::process_watch::ProcessWatch;
+use crate::request_counters::RequestCounters;
+use rustls::{ClientConfig, ServerConfig};
+use siphasher::sip::SipHasher13;
+use skep_model::Result;
+use skep_model::cluster::SecretBytes;
+use skep_model::https_routing::{
+    HTTPS_PORT, PEER_NAME, PEER_SECRET, ProxyRoutingTable, RouteWithBackends, normalise_percent_encoding,
+};
+use skep_tls::{ServerTrustPolicy, TlsIdentity};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{Hash, Hasher};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+pub(crate) const ALPN_H2: &[u8] = b"h2";
+const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+pub(crate) struct RoutingTable {
+    /// The routes of each host, longest path first.
+    routes: HashMap<String, Vec<RouteEntry>>,
+    /// The TLS configuration of each host name, with the PEM that it was built from. A configuration is reused while
+    /// its PEM is unchanged, because it holds the cache for TLS session resumption.
+    servers: HashMap<String, (SecretBytes, Arc<ServerConfig>)>,
+    backends: BTreeMap<BackendAddress, Arc<Backend>>,
+    peers: Arc<PeerTlsConfigs>,
+    pub(crate) thumbprint: String,
+    /// Request counters by service name.
+    pub(crate) counts: BTreeMap<String, Arc<RequestCounters>>,
+}
+
+/// TLS configurations for connections with the proxies of other nodes.
+struct PeerTlsConfigs {
+    pem: SecretBytes,
+    server: Arc<ServerConfig>,
+    /// Client configurations for HTTP/1.1 and HTTP/2.
+    clients: [Arc<ClientConfig>; 2],
+    /// The self-signed configuration that is used until a host's certificate is issued.
+    fallback: Arc<ServerConfig>,
+}
+
+pub(crate) struct RouteEntry {
+    pub(crate) site: RouteWithBackends,
+    pub(crate) counts: Arc<RequestCounters>,
+    /// The backends to balance requests across, one per task of the service. A task on another node is represented by
+    /// that node's proxy, which can therefore appear several times.
+    backends: Vec<Arc<Backend>>,
+    turn: AtomicUsize,
+}
+
+fn build_tls_server_config(pem: &SecretBytes, source: &str, only_peers: bool) -> Result<Arc<ServerConfig>> {
+    let clients = only_peers.then(|| skep_tls::parse_certificates(&pem.0, source)).transpose()?;
+    let mut config = skep_tls::build_server_config(TlsIdentity::from_pem(&pem.0, &pem.0, source)?, clients)?;
+    config.alpn_protocols = vec![ALPN_H2.to_vec(), ALPN_HTTP1.to_vec()];
+    Ok(Arc::new(config))
+}
+
+impl PeerTlsConfigs {
+    fn new(pem: SecretBytes) -> Result<Self> {
+        let client = |protocol: &[u8]| -> Result<_> {
+            let trust = ServerTrustPolicy::These(skep_tls::parse_certificates(&pem.0, PEER_SECRET)?);
+            let mut config =
+                skep_tls::build_client_config(trust, Some(TlsIdentity::from_pem(&pem.0, &pem.0, PEER_SECRET)?))?;
+            config.alpn_protocols = vec![protocol.to_vec()];
+            Ok(Arc::new(config))
+        };
+        let clients = [client(ALPN_HTTP1)?, client(ALPN_H2)?];
+        Ok(Self {
+            server: build_tls_server_config(&pem, PEER_SECRET, true)?,
+            fallback: build_tls_server_config(&pem, PEER_SECRET, false)?,
+            clients,
+            pem,
+        })
+    }
+}
+
+impl RoutingTable {
+    /// Builds a table, reusing the connections and TLS sessions of the previous table `before`.
+    pub(crate) fn new(given: ProxyRoutingTable, before: Option<&Self>, in_use: &BackendUseCounts) -> Result<Self> {
+        let same_peers = before.filter(|before| before.peers.pem == given.peer);
+        let peers = match same_peers {
+            Some(before) => before.peers.clone(),
+            None => Arc::new(PeerTlsConfigs::new(given.peer)?),
+        };
+        let mut routes = HashMap::<String, Vec<RouteEntry>>::new();
+        let mut backends = BTreeMap::new();
+        let mut counts = BTreeMap::<String, Arc<RequestCounters>>::new();
+        for mut site in given.sites {
+            // A version 0.3 manager sends the path without normalizing it.
+            site.route.path = normalise_percent_encoding(&site.route.path).into_owned();
+            let counted = || before.and_then(|before| before.counts.get(&site.service).cloned()).unwrap_or_default();
+            let counts = counts.entry(site.service.clone()).or_insert_with(counted).clone();
+            let places = std::mem::take(&mut site.tasks).into_iter().filter_map(|task| match task.container {
+                Some(_) => {
+                    Some((BackendAddress::Task(task.task, SocketAddr::new(task.address?, site.route.port)), task.pid))
+                }
+                None => Some((BackendAddress::Node(SocketAddr::new(task.address?, HTTPS_PORT)), 0)),
+            });
+            let backend = |(place, pid): (BackendAddress, u32)| {
+                let known = same_peers.and_then(|before| before.backends.get(&place)).cloned();
+                let new = || {
+                    Arc::new(Backend::new(
+                        place.clone(),
+                        ProcessWatch::for_pid(pid),
+                        peers.clients.clone(),
+                        in_use.clone(),
+                    ))
+                };
+                Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
+            };
+            let routed =
+                RouteEntry { backends: places.map(backend).collect(), site, counts, turn: AtomicUsize::default() };
+            routes.entry(routed.site.route.host.clone()).or_default().push(routed);
+        }
+        routes.values_mut().for_each(|routes| routes.sort_by_key(|routed| usize::MAX - routed.site.route.path.len()));
+        let mut servers = HashMap::new();
+        for (host, pem) in given.certificates {
+            let known = before.and_then(|before| before.servers.get(&host));
+            let config = match known.filter(|(known, _)| *known == pem) {
+                Some((_, config)) => config.clone(),
+                None => build_tls_server_config(&pem, &host, false).unwrap_or_else(|error| {
+                    tracing::warn!(host, %error, "a host keeps its previous certificate");
+                    known.map_or_else(|| peers.fallback.clone(), |(_, config)| config.clone())
+                }),
+            };
+            servers.insert(host, (pem, config));
+        }
+        Ok(Self { routes, servers, backends, peers, counts, thumbprint: given.thumbprint })
+    }
+
+    /// Returns the TLS configuration for an SNI server name, or `None` if no service uses that name.
+    pub(crate) fn tls_config_for_host(&self, name: &str) -> Option<Arc<ServerConfig>> {
+        match self.servers.get(name) {
+            _ if name == PEER_NAME => Some(self.peers.server.clone()),
+            Some((_, config)) => Some(config.clone()),
+            None => self.has_host(name).then(|| self.peers.fallback.clone()),
+        }
+    }
+
+    pub(crate) fn has_host(&self, host: &str) -> bool {
+        self.routes.contains_key(host)
+    }
+
+    /// Returns the route of a request and the path to send to its task.
+    pub(crate) fn find_route<'p>(&self, host: &str, path: &'p str) -> Result<(&RouteEntry, Cow<'p, str>), RouteError> {
+        let routes = self.routes.get(host).ok_or(RouteError::NoRoute)?;
+        let (chosen, path) = path_routing::resolve_route(&routes.iter().map(|routed| &routed.site.route), path)?;
+        Ok((&routes[chosen], path))
+    }
+}
+
+impl RouteEntry {
+    /// Chooses a backend for a request, skipping those in `tried`. `hops` is the number of other nodes' proxies that
+    /// the request has already passed through.
+    ///
+    /// With 0 hops, any task of the service may be chosen. With 1 hop, a task on another node is chosen only if no
+    /// local task is left. With more hops, only local tasks are chosen.
+    pub(crate) fn choose_backend(&self, client: IpAddr, hops: u8, tried: &[BackendAddress]) -> Option<Arc<Backend>> {
+        let is_open = |backend: &&Arc<Backend>| !tried.contains(&backend.place) && !backend.process.has_exited();
+        let is_own = |backend: &&Arc<Backend>| matches!(backend.place, BackendAddress::Task(..));
+        let only_own = hops > 1 || (hops == 1 && self.backends.iter().filter(is_open).any(|backend| is_own(&backend)));
+        let open = self.backends.iter().filter(is_open).filter(|backend| !only_own || is_own(backend));
+        let all_fail = open.clone().all(|backend| backend.has_failed_recently());
+        let mut best = open.filter(|backend| all_fail || !backend.has_failed_recently());
+        let turn = if self.site.by_source {
+            // All nodes must agree, whichever compiler built them, so the algorithm is named.
+            let mut hasher = SipHasher13::new();
+            client.hash(&mut hasher);
+            // The second proxy must hash differently from the first, or it would split clients by the same bits.
+            only_own.hash(&mut hasher);
+            hasher.finish() as usize
+        } else {
+            self.turn.fetch_add(1, Ordering::Relaxed)
+        };
+        let at = turn.checked_rem(best.clone().count())?;
+        best.nth(at).cloned()
+    }
+}

@@ -1,0 +1,99 @@
+//! Verifies a server's certificate.
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_name;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use skep_model::{Error, Result};
+use std::sync::Arc;
+
+#[derive(Debug)]
+pub(crate) struct TrustStoreVerifier {
+    algorithms: WebPkiSupportedAlgorithms,
+    /// The trusted certificates. `None` accepts any server.
+    known: Option<TrustStore>,
+}
+
+impl TrustStoreVerifier {
+    pub(crate) fn new(known: Option<TrustStore>, provider: &CryptoProvider) -> Self {
+        Self { algorithms: provider.signature_verification_algorithms, known }
+    }
+}
+
+/// The certificates trusted for verifying servers. A server's certificate is accepted if it is signed by a trusted
+/// certificate, or is itself trusted. The second rule is needed because `openssl req -x509` marks a self-signed
+/// certificate as a CA, which normal verification rejects as a server certificate.
+#[derive(Debug)]
+pub(crate) struct TrustStore {
+    signed: Arc<WebPkiServerVerifier>,
+    certificates: Vec<CertificateDer<'static>>,
+}
+
+impl TrustStore {
+    /// Creates a verifier that trusts `certificates`.
+    ///
+    /// # Errors
+    /// There is no usable certificate.
+    pub(crate) fn new(certificates: Vec<CertificateDer<'static>>, provider: &Arc<CryptoProvider>) -> Result<Self> {
+        let mut roots = RootCertStore::empty();
+        // System stores can contain unparsable certificates; skip them.
+        roots.add_parsable_certificates(certificates.iter().cloned());
+        let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+        let signed = signed.map_err(|_| {
+            Error::invalid("cannot set up TLS: no certificate authority is known. Install ca-certificates, or name one")
+        })?;
+        Ok(Self { signed, certificates })
+    }
+}
+
+impl ServerCertVerifier for TrustStoreVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> std::result::Result<ServerCertVerified, rustls::Error> {
+        let Some(known) = &self.known else { return Ok(ServerCertVerified::assertion()) };
+        let outcome = known.signed.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        // A different CA with the same name results in `BadSignature`.
+        let is_unsigned = matches!(
+            outcome,
+            Err(rustls::Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature | CertificateError::Other(_)
+            ))
+        );
+        if !is_unsigned || !known.certificates.iter().any(|known| known == end_entity) {
+            return outcome;
+        }
+        // The validity period was already checked, before the issuer.
+        verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,71 @@
+//! Tests whether a service's backup directory or bucket is usable, without writing a backup.
+
+use super::slot_backup::open_bucket;
+use super::slot_volumes::list_slot_volumes;
+use crate::bucket::RetryBudget;
+use crate::job_context::{JobContext, path_with_query};
+use crate::node_requests;
+use axum::body::Body;
+use futures_util::future::join_all;
+use http::Method;
+use skep_manager::BackupPlan;
+use skep_model::id::NodeId;
+use skep_model::service::Service;
+use skep_model::{Error, ErrorKind, Result};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Timeout for the check. It is short because a user's request waits for it.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+const NODES_MAX: usize = 32;
+const REASONS_MAX: usize = 3;
+
+pub(super) async fn check_destination(context: &JobContext, service: &Service, plan: &BackupPlan) -> Result<()> {
+    if !plan.has_directory_destination() {
+        let check =
+            async { open_bucket(context, service, plan, RetryBudget::Check).await?.check_write_permission().await };
+        return with_check_timeout(&plan.to, Box::pin(check)).await;
+    }
+    let nodes = nodes_needing_backup_dir(context, service, plan);
+    let outcomes = join_all(nodes.iter().map(|node| check_directory_on_node(context, node, &plan.to))).await;
+    let reasons: Vec<String> =
+        outcomes.into_iter().filter_map(Result::err).map(|error| error.message).take(REASONS_MAX).collect();
+    if reasons.is_empty() { Ok(()) } else { Err(Error::unavailable(reasons.join("; "))) }
+}
+
+/// Lists the nodes on which to test a service's backup directory. These are the nodes that hold or are likely to hold
+/// its volumes, except those whose skep version is too old for the test.
+pub(super) fn nodes_needing_backup_dir(context: &JobContext, service: &Service, plan: &BackupPlan) -> BTreeSet<NodeId> {
+    if !plan.has_directory_destination() {
+        return BTreeSet::new();
+    }
+    let mut nodes: Vec<NodeId> = list_slot_volumes(context, service).into_iter().map(|unit| unit.node).collect();
+    if nodes.is_empty() {
+        nodes = context.control.likely_backup_nodes(&service.spec);
+    }
+    nodes
+        .into_iter()
+        .filter(|node| node_requests::supports_multi_volume_backups(&context.control, node))
+        .take(NODES_MAX)
+        .collect()
+}
+
+async fn check_directory_on_node(context: &JobContext, node: &NodeId, directory: &str) -> Result<()> {
+    let path = path_with_query("/skep/backups/check", &[("directory", directory)]);
+    let check = async {
+        match node_requests::send_ignoring_response_body(&context.control, node, Method::POST, &path, Body::empty())
+            .await
+        {
+            Err(error) if error.kind != ErrorKind::Unavailable => Err(error),
+            // An unreachable node does not mean that its directory is unusable.
+            _ => Ok(()),
+        }
+    };
+    with_check_timeout(&format!("{directory} on node {}", node_requests::node_hostname(&context.control, node)), check)
+        .await
+}
+
+async fn with_check_timeout(place: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
+    let late = |_| Error::unavailable(format!("{place} did not respond within {} s", CHECK_TIMEOUT.as_secs()));
+    tokio::time::timeout(CHECK_TIMEOUT, check).await.map_err(late)?
+}

@@ -1,0 +1,67 @@
+//! Groups a service's volumes by slot. The volumes of one slot are backed up at the same instant.
+
+use crate::job_context::JobContext;
+use skep_manager::volumes::BackupVolumeGroup;
+use skep_model::Timestamp;
+use skep_model::id::{NodeId, VolumeId};
+use skep_model::service::Service;
+use skep_model::volume::Volume;
+use skep_operations::backup::BackupSeries;
+use std::sync::Arc;
+
+/// The volumes of one service slot, which are backed up together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SlotVolumes {
+    /// The slot's name, such as `db.1`. The names of its containers and backups start with it.
+    pub(super) slot_name: String,
+    pub(super) node: NodeId,
+    pub(super) volumes: Vec<VolumeToBackUp>,
+    /// The reason why these volumes cannot be backed up now, if any.
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct VolumeToBackUp {
+    pub(super) name: String,
+    pub(super) id: VolumeId,
+    /// The time at which this volume's backup history begins. Backups made up to this time belong to an earlier volume
+    /// of the same name, and are never removed as expired; see [`BackupSeries::since`].
+    pub(super) backups_since: Timestamp,
+}
+
+impl SlotVolumes {
+    /// Returns one [`BackupSeries`] per volume, which identifies the volume's backup files by their name prefix and the time
+    /// after which they were made.
+    pub(super) fn backup_series(&self) -> Vec<BackupSeries> {
+        let series = |volume: &VolumeToBackUp| BackupSeries {
+            volume: volume.name.clone(),
+            name: format!("{}.{}", self.slot_name, volume.name),
+            since: volume.backups_since,
+        };
+        self.volumes.iter().map(series).collect()
+    }
+}
+
+/// Lists the slots of a service that have volumes, each with the volumes that it uses and the node that holds them.
+pub(super) fn list_slot_volumes(context: &JobContext, service: &Service) -> Vec<SlotVolumes> {
+    let volume = |record: &Arc<Volume>| VolumeToBackUp {
+        name: record.name.clone(),
+        id: record.id.clone(),
+        backups_since: record.backups_since,
+    };
+    let unit = |unit: BackupVolumeGroup| SlotVolumes {
+        volumes: unit.volumes.iter().map(volume).collect(),
+        slot_name: unit.slot_name,
+        node: unit.node,
+        problem: unit.problem,
+    };
+    context.control.backup_groups_of_service(service).into_iter().map(unit).collect()
+}
+
+/// Records that all volumes of a service slot were backed up at `at`.
+pub(super) async fn record_backup_time(context: &JobContext, unit: &SlotVolumes, at: Timestamp) {
+    let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
+    if let Err(error) = context.control.record_backup_time(&ids, at).await {
+        tracing::warn!(slot = unit.slot_name, %error, "cannot record the time of a backup");
+    }
+}

@@ -1,0 +1,135 @@
+//! Handles API requests to back up a service now or to test its backup destination. This runs on any manager, not only
+//! on the leader.
+
+use super::slot_volumes::{SlotVolumes, list_slot_volumes};
+use super::{FAILURE_TOPIC, NOTE_TOPIC, destination_check};
+use crate::job_context::{AcmeSettings, JobContext};
+use crate::node_requests;
+use async_trait::async_trait;
+use skep_engine::Engine;
+use skep_manager::{BackupPlan, ControlApi, backup_plan};
+use skep_model::feature_level::FeatureLevel;
+use skep_model::id::ServiceId;
+use skep_model::job_schedule::BackupStatus;
+use skep_model::service::Service;
+use skep_model::{Error, Result, Timestamp};
+use skep_operations::backup::{BackupReport, BackupSeries, ServiceBackupOperations};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// While a request waits for its backup to finish, it checks that the swarm still has a leader whenever the cluster
+/// state has not changed for this long.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Implements the API's operations on the backup plans of a swarm's services.
+pub struct BackupRequestHandler(JobContext);
+
+#[async_trait]
+impl ServiceBackupOperations for BackupRequestHandler {
+    async fn check_destination(&self, service: &Service) -> Result<()> {
+        destination_check::check_destination(&self.0, service, &backup_plan_and_status(service)?.0).await
+    }
+
+    async fn run_backup_now(&self, name: &str) -> Result<BackupReport> {
+        let before = self.0.control.service(name)?;
+        self.check_backup_can_run(&before)?;
+        let planned = list_slot_volumes(&self.0, &before);
+        let number = self.request_backup(&before.id).await?;
+        let service = self.wait_for_requested_backup(&before.id, number).await?;
+        let (plan, status) = backup_plan_and_status(&service)?;
+        if status.failures > 0 {
+            let reason = service.troubles.get(FAILURE_TOPIC).map_or("see the leader's log", String::as_str);
+            return Err(Error::internal(format!("the backup of service {} failed: {reason}", service.spec.name)));
+        }
+        // A slot that was added or removed in the meantime may not have been part of the run.
+        let done = list_slot_volumes(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
+        let written = done.flat_map(|unit| self.backup_locations(&plan, &unit, status.succeeded_at)).collect();
+        Ok(BackupReport { written, warnings: service.troubles.get(NOTE_TOPIC).cloned().into_iter().collect() })
+    }
+}
+
+impl BackupRequestHandler {
+    #[must_use]
+    pub fn new(engine: Engine, control: ControlApi, acme: AcmeSettings) -> Self {
+        Self(JobContext::new(engine, control, acme))
+    }
+
+    /// Checks that backups are configured for the service, and that this manager and the leader run a skep version that
+    /// can back it up on demand.
+    fn check_backup_can_run(&self, service: &Service) -> Result<()> {
+        backup_plan_and_status(service)?;
+        if service.level > FeatureLevel::OWN {
+            let name = &service.spec.name;
+            return Err(Error::conflict(format!("service {name} needs a newer version of skep: upgrade the managers")));
+        }
+        for node in self.0.control.nodes() {
+            let leads = node.manager_status.as_ref().is_some_and(|status| status.leader);
+            if leads && !node_requests::supports_multi_volume_backups(&self.0.control, &node.id) {
+                let name = &node.description.hostname;
+                return Err(Error::conflict(format!("the leader {name} is too old to back up on request: upgrade it")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the leader to run a backup and returns the request's sequence number.
+    async fn request_backup(&self, id: &ServiceId) -> Result<u64> {
+        let number = AtomicU64::new(u64::MAX);
+        let count = |service: &mut Service| {
+            if let Some(status) = &mut service.backup {
+                status.requested += 1;
+                number.store(status.requested, Ordering::Relaxed);
+            }
+        };
+        self.0.control.update_service_status(id, &count).await?;
+        Ok(number.load(Ordering::Relaxed))
+    }
+
+    async fn wait_for_requested_backup(&self, id: &ServiceId, number: u64) -> Result<Arc<Service>> {
+        let control = &self.0.control;
+        let mut changes = control.watch_store_version();
+        loop {
+            let service = control.service(id.as_str())?;
+            let status = backup_plan_and_status(&service)?.1;
+            if status.served >= number {
+                return Ok(service);
+            }
+            if status.requested < number {
+                return Err(Error::conflict("the backup plan was removed meanwhile: run the command again"));
+            }
+            self.check_backup_can_run(&service)?;
+            let waited = match tokio::time::timeout(LEADER_CHECK_INTERVAL, changes.changed()).await {
+                Ok(changed) => changed.map_err(|_| Error::unavailable("the manager has stopped")),
+                Err(_) => control.verify_leader_can_commit().await,
+            };
+            waited.map_err(|error| error.context("the backup is requested, but its result is unknown"))?;
+        }
+    }
+
+    fn backup_locations(&self, plan: &BackupPlan, unit: &SlotVolumes, at: Timestamp) -> Vec<String> {
+        let control = &self.0.control;
+        let place = plan.to.trim_end_matches('/');
+        let node = node_requests::node_hostname(control, &unit.node);
+        let location = |series: BackupSeries| match (
+            plan.has_directory_destination(),
+            node_requests::supports_multi_volume_backups(control, &unit.node),
+        ) {
+            (false, _) => format!("{place}/{}", series.file_name(at)),
+            (true, true) => format!("{node}:{place}/{}", series.file_name(at)),
+            // A version 0.3 node chooses the timestamp itself.
+            (true, false) => format!("{node}:{place}/{}*", series.file_name_prefix()),
+        };
+        unit.backup_series().into_iter().map(location).collect()
+    }
+}
+
+fn backup_plan_and_status(service: &Service) -> Result<(BackupPlan, &BackupStatus)> {
+    let name = &service.spec.name;
+    let plan = backup_plan(&service.spec.labels).map_err(Error::invalid)?;
+    plan.zip(service.backup.as_ref()).ok_or_else(|| {
+        Error::invalid(format!(
+            "service {name} has no backup plan: set one with skep service update --backup @daily --backup-to DIRECTORY {name}"
+        ))
+    })
+}

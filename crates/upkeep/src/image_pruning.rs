@@ -1,0 +1,136 @@
+//! Removes unused images while the disk usage of the data root is above the configured threshold.
+
+use skep_engine::Engine;
+use skep_engine::image::UntaggedOrDeleted;
+use skep_model::Timestamp;
+use skep_model::image::ImageInfo;
+use std::convert::Infallible;
+use std::path::Path;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay before trying to prune images again after an attempt that removed none. It is long because each attempt asks
+/// the swarm leader whether the unused images also exist elsewhere.
+const IDLE_DELAY: Duration = Duration::from_secs(60);
+/// Minimum age of an image before it is pruned, because an image that was just built, loaded or pulled is probably
+/// about to be used.
+const PRUNE_AGE_MIN: Duration = Duration::from_secs(3600);
+
+/// Prunes the oldest unused images whenever disk usage reaches `percent`, until it falls below that. Prunes only while
+/// `may` returns `true`.
+pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
+    let is_full = || {
+        rustix::fs::statvfs(data_root)
+            .is_ok_and(|disk| is_over_threshold(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
+    };
+    let mut logged = Vec::new();
+    loop {
+        let round = prune_images_while(&engine, percent, || may() && is_full()).await;
+        let spared = if is_full() { round.spared } else { Vec::new() };
+        if !spared.is_empty() && spared != logged {
+            tracing::warn!(
+                images = spared.join(", "),
+                "the disk stays at least {percent} % full: these unused images are kept, because no registry has \
+                 them and no other node is known to. Push them, or remove them with skep rmi"
+            );
+        }
+        logged = spared;
+        tokio::time::sleep(if round.has_tried && !round.has_removed { IDLE_DELAY } else { POLL_INTERVAL }).await;
+    }
+}
+
+/// The result of one pass over the unused images.
+#[derive(Default)]
+struct PruneResult {
+    has_tried: bool,
+    has_removed: bool,
+    /// Tags of the unused images that were not pruned because neither a registry nor another node is known to have
+    /// them.
+    spared: Vec<String>,
+}
+
+async fn prune_images_while(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) -> PruneResult {
+    let mut round = PruneResult::default();
+    for image in if is_due() { unused_images(engine) } else { Vec::new() } {
+        round.has_tried = true;
+        if is_local_only_image(&image) && !engine.is_image_kept_on_another_node(&image.id).await {
+            round.spared.extend(image.repo_tags);
+            continue;
+        }
+        // A pass takes a while, and a build or pull may have moved a tag to another image since it began.
+        if !engine.images().resolve(&image.id).is_ok_and(|present| present == image) {
+            continue;
+        }
+        let names = if image.repo_tags.is_empty() { vec![image.id] } else { image.repo_tags };
+        match engine.image_prune(names.clone()).await {
+            Ok(removed) if removed.iter().any(|one| matches!(one, UntaggedOrDeleted::Deleted(_))) => {
+                tracing::info!(?names, "removed an unused image, because the disk is {percent} % full");
+                round.has_removed = true;
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(?names, %error, "cannot remove an unused image"),
+        }
+        if !is_due() {
+            break;
+        }
+    }
+    round
+}
+
+/// Returns whether an image is tagged but has no registry digest, so it cannot be pulled again.
+fn is_local_only_image(image: &ImageInfo) -> bool {
+    !image.repo_tags.is_empty() && image.repo_digests.is_empty()
+}
+
+/// Returns when an image was last built, tagged or added on this node.
+fn image_last_modified(image: &ImageInfo, added_at: Timestamp) -> Timestamp {
+    // An intermediate image of a running build has no tag yet.
+    let built_at = if image.repo_tags.is_empty() { image.created } else { Timestamp::NEVER };
+    image.last_tag_time.max(added_at).max(built_at)
+}
+
+/// Returns whether usage is at least `percent`. Like `df`, this excludes the blocks reserved for root.
+fn is_over_threshold(used: u64, available: u64, percent: u8) -> bool {
+    u128::from(used) * 100 >= u128::from(used + available) * u128::from(percent)
+}
+
+/// Lists the images that no container and no other image needs, oldest first.
+fn unused_images(engine: &Engine) -> Vec<ImageInfo> {
+    let all = engine.images().list();
+    let containers = engine.list_containers();
+    let now = skep_os::now();
+    let touched = |image: &ImageInfo| image_last_modified(image, engine.images().image_added_time(&image.id));
+    let is_needed = |image: &ImageInfo| {
+        let mounted =
+            containers.iter().flat_map(|info| &info.mounts).filter_map(|mount| Some(&mount.image.as_ref()?.id));
+        let mut ids =
+            containers.iter().map(|info| &info.image_id).chain(mounted).chain(all.iter().map(|child| &child.parent));
+        ids.any(|id| *id == image.id)
+    };
+    let mut unused: Vec<ImageInfo> = all
+        .iter()
+        .filter(|image| now.duration_since(touched(image)) >= PRUNE_AGE_MIN && !is_needed(image))
+        .cloned()
+        .collect();
+    unused.sort_by_cached_key(|image| touched(image).max(image.created));
+    unused
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_image_without_a_tag_is_as_young_as_its_pull() {
+        let image = ImageInfo { created: Timestamp(1), ..ImageInfo::default() };
+        assert_eq!(image_last_modified(&image, Timestamp(9)), Timestamp(9));
+        assert_eq!(image_last_modified(&image, Timestamp::NEVER), Timestamp(1));
+    }
+
+    #[test]
+    fn only_a_tagged_image_that_no_registry_has_is_irreplaceable() {
+        let built = ImageInfo { repo_tags: vec!["web:1".into()], ..ImageInfo::default() };
+        let pushed = ImageInfo { repo_digests: vec!["web@sha256:1".into()], ..built.clone() };
+        assert_eq!([built, pushed, ImageInfo::default()].each_ref().map(is_local_only_image), [true, false, false]);
+    }
+}

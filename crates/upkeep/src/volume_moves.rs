@@ -1,0 +1,230 @@
+//! Executes the phases of a volume move. Each phase can be repeated safely, by this leader or the next.
+
+use crate::job_context::{JobContext, TICK, path_with_query};
+use crate::node_requests::{self, read_json};
+use axum::body::Body;
+use http::Method;
+use serde::Deserialize;
+use skep_engine::sys::disk_space::DiskSpace;
+use skep_manager::volumes::VolumeCopyStatus;
+use skep_manager::{ControlApi, volumes};
+use skep_model::id::NodeId;
+use skep_model::node::NodeState;
+use skep_model::volume::{VolumeMove, VolumeMovePhase};
+use skep_model::{Error, ErrorKind, Result};
+use skep_operations::node_client::call_node_api;
+use skep_units::size::format_binary;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Maximum number of attempts to copy a volume to the target node. The growing delays between them add up to more than
+/// a daemon restart takes, so that a move survives one.
+const ATTEMPTS: u32 = 4;
+/// How long a volume move waits for the source node to report that it has removed its copies. The wait is limited
+/// because no such report comes if a volume was recreated or the node is gone.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
+const CLEANUP_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Executes the current phase of the volume move `id` from the node `from`, then records in the cluster state that the
+/// move has reached its next phase.
+pub(crate) async fn run_move_phase(context: &JobContext, from: &NodeId, id: &str) {
+    let control = &context.control;
+    let Some(moving) =
+        control.node(from.as_str()).ok().and_then(|node| node.moves.iter().find(|moving| moving.id == id).cloned())
+    else {
+        return;
+    };
+    tracing::debug!(volumes = ?moving.volumes, to = %moving.to, phase = ?moving.phase, "starting a phase of a move");
+    let outcome = match moving.phase {
+        VolumeMovePhase::Copying => begin_move(control, from, &moving).await.map(|()| Some(VolumeMovePhase::Stopping)),
+        VolumeMovePhase::Stopping => {
+            finish_move(control, from, &moving).await.map(|()| Some(VolumeMovePhase::Removing))
+        }
+        VolumeMovePhase::Removing => {
+            let removed = remove_volume_copies(control, from, &moving, (Method::POST, "moved")).await;
+            // Wait until the node reports the removal, so that the removed copy is not mistaken for a live one. A copy
+            // that stays listed is in use again.
+            let is_reported = || Ok(control.node(from.as_str())?.volumes.is_disjoint(&removed));
+            if !matches!(
+                tokio::time::timeout(REPORT_TIMEOUT, wait_for_store_condition(control, &[], is_reported)).await,
+                Ok(Ok(_))
+            ) {
+                tracing::debug!("the source node has not reported the removal of its copies");
+            }
+            Ok(None)
+        }
+        VolumeMovePhase::Failed => {
+            remove_volume_copies(control, &moving.to, &moving, (Method::DELETE, "pass")).await;
+            return std::future::pending().await;
+        }
+    };
+    let (next, error) =
+        outcome.map_or_else(|error| (Some(VolumeMovePhase::Failed), error.message), |next| (next, String::new()));
+    if control.advance_volume_move(from, &moving, next, &error).await.is_ok() {
+        let volumes = &moving.volumes;
+        tracing::info!(?volumes, %from, to = %moving.to, phase = ?next, error, "a volume move has advanced");
+    }
+}
+
+async fn begin_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    if node_requests::supports_multi_volume_backups(control, from)
+        && node_requests::supports_multi_volume_backups(control, &moving.to)
+    {
+        with_retries(|| check_target_disk_space(control, from, moving)).await?;
+    }
+    copy_volumes(control, from, moving, false).await
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct VolumeSize {
+    bytes: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeDiskSpace {
+    free_bytes: u64,
+    reserve_bytes: u64,
+}
+
+/// Checks that the volumes being moved fit on the target node's disk, while leaving the reserve of free space
+/// untouched.
+async fn check_target_disk_space(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    let Some(first) = moving.volumes.first() else { return Ok(()) };
+    let mut bytes = 0;
+    for volume in &moving.volumes {
+        let path = format!("/skep/volumes/{volume}/size");
+        let size: VolumeSize =
+            read_json(node_requests::send_request(control, from, Method::GET, &path, Body::empty()).await?).await?;
+        bytes += size.bytes;
+    }
+    let others: Vec<_> = moving.volumes.iter().skip(1).map(|volume| ("with", volume.as_str())).collect();
+    let path = path_with_query(&format!("/skep/volumes/{first}/space"), &others);
+    let NodeDiskSpace { free_bytes, reserve_bytes } =
+        read_json(node_requests::send_request(control, &moving.to, Method::GET, &path, Body::empty()).await?).await?;
+    if (DiskSpace { free_bytes, reserve_bytes }).has_room_for(bytes) {
+        return Ok(());
+    }
+    let [needed, free, reserve] = [bytes, free_bytes, reserve_bytes].map(|bytes| format_binary(bytes as f64));
+    Err(Error::conflict(format!(
+        "node {} has too little disk space: the move needs {needed}, and {free} are free, of which {reserve} must stay \
+         free: free some space there, or choose another node",
+        node_requests::node_hostname(control, &moving.to)
+    )))
+}
+
+async fn finish_move(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
+    let have_stopped = || {
+        let node = control.node(from.as_str())?;
+        Ok(!control
+            .tasks_of_node(from)
+            .iter()
+            .any(|task| !task.status.state.is_terminal() && volumes::are_volumes_leaving_node(task, &node)))
+    };
+    let users = || {
+        let node = control.node(from.as_str())?;
+        let tasks =
+            control.tasks_of_node(from).into_iter().filter(|task| volumes::are_volumes_leaving_node(task, &node));
+        Ok::<BTreeSet<_>, Error>(tasks.map(|task| task.id.clone()).collect())
+    };
+    wait_for_store_condition(control, &[from, &moving.to], have_stopped).await?;
+    let stopped = users()?;
+    copy_volumes(control, from, moving, true).await?;
+    // The scheduler must know of the new copy before the old one stops counting.
+    wait_for_store_condition(control, &[&moving.to], || {
+        Ok(moving.volumes.is_subset(&control.node(moving.to.as_str())?.volumes))
+    })
+    .await?;
+    // A scheduling plan computed before this phase began may have been committed afterwards.
+    if users()?.is_subset(&stopped) {
+        Ok(())
+    } else {
+        Err(Error::conflict("a task started while the rest was being copied"))
+    }
+}
+
+/// Waits until `holds` returns `true`, rechecking on every store change. Fails if one of `nodes` is down.
+async fn wait_for_store_condition(
+    control: &ControlApi,
+    nodes: &[&NodeId],
+    holds: impl Fn() -> Result<bool>,
+) -> Result<()> {
+    let mut changes = control.watch_store_version();
+    while !holds()? {
+        for id in nodes {
+            let node = control.node(id.as_str())?;
+            if node.status.state == NodeState::Down {
+                return Err(Error::unavailable(format!("node {} is down", node.description.hostname)));
+            }
+        }
+        changes.changed().await.map_err(|_| Error::unavailable("the manager has stopped"))?;
+    }
+    Ok(())
+}
+
+/// Copies each volume once from the source node to the target node, relaying the data through the leader's connections
+/// to both. A move takes several such passes, and `is_last` marks the final one.
+async fn copy_volumes(control: &ControlApi, from: &NodeId, moving: &VolumeMove, is_last: bool) -> Result<()> {
+    let flag = |is_set| if is_set { "1" } else { "0" };
+    let query = [
+        ("move", moving.id.as_str()),
+        ("last", flag(is_last)),
+        ("sparse", flag(node_requests::supports_multi_volume_backups(control, &moving.to))),
+    ];
+    for volume in &moving.volumes {
+        let path = path_with_query(&format!("/skep/volumes/{volume}/pass"), &query);
+        with_retries(|| run_copy_pass(control, from, &moving.to, &path)).await?;
+    }
+    Ok(())
+}
+
+async fn run_copy_pass(control: &ControlApi, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
+    let content = node_requests::send_request(control, from, Method::GET, path, Body::empty()).await?;
+    node_requests::send_ignoring_response_body(control, to, Method::PUT, path, content).await
+}
+
+/// Runs `step`, and retries it if it fails. A conflict error from a node is returned without retrying.
+async fn with_retries<F: Future<Output = Result<()>>>(step: impl Fn() -> F) -> Result<()> {
+    let mut attempt = 1;
+    loop {
+        match Box::pin(step()).await {
+            Err(error) if attempt < ATTEMPTS && error.kind != ErrorKind::Conflict => {
+                tokio::time::sleep(TICK * attempt).await;
+            }
+            outcome => return outcome,
+        }
+        attempt += 1;
+    }
+}
+
+fn has_current_volume_copy(control: &ControlApi, node: &NodeId, volume: &str) -> bool {
+    let mut copies = control.list_volume_copies().into_iter();
+    copies.any(|copy| copy.status == VolumeCopyStatus::Current && copy.node_id == *node && copy.name == volume)
+}
+
+/// Tells `node` to remove the volume copies that a move left behind on it, retrying while the node is unreachable.
+/// `method` and `verb` select the node's API endpoint. Returns the volumes for which the removal did not fail.
+async fn remove_volume_copies(
+    control: &ControlApi,
+    node: &NodeId,
+    moving: &VolumeMove,
+    (method, verb): (Method, &str),
+) -> BTreeSet<String> {
+    let mut removed = moving.volumes.clone();
+    for volume in &moving.volumes {
+        let path = path_with_query(&format!("/skep/volumes/{volume}/{verb}"), &[("move", &moving.id)]);
+        // While the node was unreachable, a user may have made this copy the current one.
+        while !has_current_volume_copy(control, node, volume)
+            && let Err(error) = call_node_api(control, node, method.clone(), &path, Body::empty()).await
+        {
+            if error.kind != ErrorKind::Unavailable || control.node(node.as_str()).is_err() {
+                tracing::warn!(volume, %node, %error, "cannot remove a copy that a volume move left behind");
+                removed.remove(volume);
+                break;
+            }
+            tokio::time::sleep(CLEANUP_RETRY_DELAY).await;
+        }
+    }
+    removed
+}
