@@ -35,8 +35,17 @@ const MONITOR_PROFILE: &str = "monitor";
 /// pages modified by relocation could not be shared between them.
 const MONITOR_OPTIONS: [&str; 2] = ["-Ctarget-feature=+crt-static", "-Crelocation-model=static"];
 /// The monitor's sources, relative to this directory.
-const MONITOR_SOURCES: [&str; 7] =
-    ["../monitor", "../cgroup", "../derive", "../model", "../os", "../../Cargo.toml", "../../Cargo.lock"];
+const MONITOR_SOURCES: [&str; 9] = [
+    "../monitor",
+    "../cgroup",
+    "../derive",
+    "../gotemplate",
+    "../model",
+    "../os",
+    "../units",
+    "../../Cargo.toml",
+    "../../Cargo.lock",
+];
 /// Depth of `OUT_DIR` below the target directory: `[triple/]profile/build/package/out`.
 const OUT_DIR_DEPTH: usize = 5;
 

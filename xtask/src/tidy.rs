@@ -28,7 +28,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("skep-units", &[]),
     ("base2histogram", &[]),
     ("rust-criu", &[]),
-    ("skep-model", &["skep-derive"]),
+    ("skep-model", &["skep-derive", "skep-gotemplate"]),
     ("skep-cluster", &["skep-model"]),
     ("skep-proto", &["skep-model"]),
     ("skep-identity", &["skep-model"]),

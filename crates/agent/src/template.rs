@@ -3,20 +3,18 @@
 
 mod functions;
 
-use skep_gotemplate::{Error as TemplateError, FunctionRegistry, GoMap, RenderLimits, Template, Value};
+use skep_gotemplate::{Error as TemplateError, FunctionRegistry, RenderLimits, Template, Value};
 use skep_model::id::NodeId;
 use skep_model::node::Platform;
 use skep_model::task::Task;
+use skep_model::task_template::{
+    MISSING_FIELD, NO_VALUE, OUTPUT_BYTES_MAX, build_template_map, service_template_value, spec_template_functions,
+};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-/// Maximum size of a rendered template: twice the largest config.
-const OUTPUT_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of evaluation steps, which bounds the time that a template takes.
 const STEPS_MAX: usize = 2_000_000;
-/// Go's output for a missing field.
-const NO_VALUE: &str = "<no value>";
 /// Prefixes of the template error messages that are safe to show. These messages quote no value and no template text,
 /// at most the name of a secret or config.
 const PUBLIC_REASONS: [&str; 9] = [
@@ -69,7 +67,7 @@ pub(crate) fn expand_spec_template(text: &str, task: &Task, node: &NodeFacts) ->
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    render_template(text, TemplateSource::Spec, functions::spec_template_functions(), &template_context(task, node))
+    render_template(text, TemplateSource::Spec, spec_template_functions(), &template_context(task, node))
 }
 
 /// Renders a templated secret or config.
@@ -94,7 +92,7 @@ fn render_template(text: &str, source: TemplateSource, functions: FunctionRegist
     let rendered =
         template.render_with_limits(context, limits).map_err(|error| redact_template_error(&error, source))?;
     if rendered.contains(NO_VALUE) && !text.contains(NO_VALUE) {
-        return Err(Error::invalid("the template refers to a field that does not exist"));
+        return Err(Error::invalid(MISSING_FIELD));
     }
     Ok(rendered)
 }
@@ -109,6 +107,8 @@ fn redact_template_error(error: &TemplateError, source: TemplateSource) -> Error
         error.to_string()
     } else if PUBLIC_REASONS.iter().any(|prefix| reason.starts_with(prefix)) {
         format!("line {line}: {reason}")
+    } else if reason.ends_with(MISSING_FIELD) {
+        format!("line {line}: {MISSING_FIELD}")
     } else {
         format!("line {line} (details are omitted because they could reveal a secret)")
     };
@@ -118,13 +118,7 @@ fn redact_template_error(error: &TemplateError, source: TemplateSource) -> Error
 fn template_context(task: &Task, node: &NodeFacts) -> Value {
     // Tasks of a global service have no slot number, so the node id is used.
     let slot = if task.api_slot_number() == 0 { task.node_id.to_string() } else { task.api_slot_number().to_string() };
-    let labels =
-        build_template_map(task.service_labels.iter().map(|(key, value)| (key.as_str(), Value::new_string(value))));
-    let service_fields = build_template_map([
-        ("ID", Value::new_string(task.service_id.as_str())),
-        ("Name", Value::new_string(&task.service_name)),
-        ("Labels", labels),
-    ]);
+    let service_fields = service_template_value(task.service_id.as_str(), &task.service_name, &task.service_labels);
     let platform = build_template_map([
         ("Architecture", Value::new_string(&node.platform.architecture)),
         ("OS", Value::new_string(&node.platform.os)),
@@ -140,13 +134,6 @@ fn template_context(task: &Task, node: &NodeFacts) -> Value {
         ("Slot", Value::new_string(slot)),
     ]);
     build_template_map([("Service", service_fields), ("Node", node_fields), ("Task", task_fields)])
-}
-
-/// Builds a map value for Go templates, in which the template function `index` yields an empty string for a missing
-/// key.
-fn build_template_map<'a>(entries: impl IntoIterator<Item = (&'a str, Value)>) -> Value {
-    let entries = entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-    Value::Map(Arc::new(GoMap { entries, is_nil: false, zero: Value::new_string("") }))
 }
 
 #[cfg(test)]
@@ -230,6 +217,8 @@ mod tests {
     fn invalid_templates_are_rejected() {
         for bad in [
             "{{.Service.Nme}}",
+            "{{printf \"%s\" .Node.Name}}",
+            "{{.Service.Labels.nosuch | print}}",
             "{{range .X}}",
             "{{.Service.Name",
             "{{index \"",

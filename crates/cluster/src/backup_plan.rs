@@ -101,8 +101,7 @@ pub fn likely_volume_nodes(store: &Store, spec: &ServiceSpec) -> Vec<NodeId> {
             && node.spec.availability == Availability::Active
             && meets_constraints(&spec.task.placement, node)
     };
-    let names =
-        SlotVolumeMounts { spec: &spec.task, service_id: "", service_name: &spec.name, public_slot: 1 }.volume_names();
+    let names = SlotVolumeMounts::for_service_spec(spec, 1).volume_names();
     let (holders, others): (Vec<_>, Vec<_>) = store
         .nodes()
         .filter(is_eligible)

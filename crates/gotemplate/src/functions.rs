@@ -42,7 +42,8 @@ impl FunctionRegistry {
         self.0.insert(name, Arc::new(function));
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&TemplateFunction> {
+    /// Returns the function of this name.
+    pub fn get(&self, name: &str) -> Option<&TemplateFunction> {
         self.0.get(name)
     }
 }

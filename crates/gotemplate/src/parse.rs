@@ -429,7 +429,8 @@ impl Parser<'_> {
                 "nil" => OperandKind::Nil,
                 _ if (self.is_function)(&word) => OperandKind::Function(word),
                 _ => {
-                    return self.syntax_error(format!("function {} not defined", crate::go_fmt::quote_go_string(&word)));
+                    return self
+                        .syntax_error(format!("function {} not defined", crate::go_fmt::quote_go_string(&word)));
                 }
             },
             TokenKind::LeftParen => {

@@ -31,6 +31,7 @@ pub mod shim_protocol;
 pub mod stored;
 pub mod syslog;
 pub mod task;
+pub mod task_template;
 pub mod time;
 pub mod volume;
 pub mod volume_mounts;

@@ -1,9 +1,16 @@
 //! The named volumes that a task mounts, and write conflicts between tasks on them.
 
 use crate::container::{Mount, MountKind};
-use crate::service::{Service, TaskSpec};
+use crate::service::{Service, ServiceSpec, TaskSpec};
 use crate::task::Task;
-use std::collections::BTreeSet;
+use crate::task_template::{NO_VALUE, build_template_map, service_template_value, spec_template_functions};
+use skep_gotemplate::{RenderLimits, Template, Value};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum size of a volume name's template that the planner renders, and of the result.
+const NAME_TEMPLATE_BYTES_MAX: usize = 4096;
+/// Limits for rendering a volume's name. They are low because the planner renders it for every task.
+const NAME_RENDER_LIMITS: RenderLimits = RenderLimits { output_bytes: NAME_TEMPLATE_BYTES_MAX, steps: 10_000 };
 
 /// The mounts of one slot of a service.
 #[derive(Debug, Clone, Copy)]
@@ -11,6 +18,7 @@ pub struct SlotVolumeMounts<'a> {
     pub spec: &'a TaskSpec,
     pub service_id: &'a str,
     pub service_name: &'a str,
+    pub service_labels: &'a BTreeMap<String, String>,
     /// The slot number shown to clients; see [`Task::api_slot_number`].
     pub public_slot: u64,
 }
@@ -21,6 +29,7 @@ impl<'a> SlotVolumeMounts<'a> {
             spec: &task.spec,
             service_id: task.service_id.as_str(),
             service_name: &task.service_name,
+            service_labels: &task.service_labels,
             public_slot: task.api_slot_number(),
         }
     }
@@ -31,8 +40,14 @@ impl<'a> SlotVolumeMounts<'a> {
             spec: &service.spec.task,
             service_id: service.id.as_str(),
             service_name: &service.spec.name,
+            service_labels: &service.spec.labels,
             public_slot: slot.saturating_sub(u64::from(service.spec.mode.is_job())),
         }
+    }
+
+    /// The mounts of a service that may have no id yet. `{{.Service.ID}}` in a volume's name becomes `ID`.
+    pub fn for_service_spec(spec: &'a ServiceSpec, public_slot: u64) -> Self {
+        Self { spec: &spec.task, service_id: "ID", service_name: &spec.name, service_labels: &spec.labels, public_slot }
     }
 
     /// Lists the names of the named volumes that are mounted. Go templates in a name are expanded if they refer to the
@@ -78,12 +93,42 @@ impl<'a> SlotVolumeMounts<'a> {
         if !mount.source.contains("{{") {
             return mount.source.clone();
         }
-        mount
+        // Plain placeholders are the usual case, and replacing them is much cheaper than parsing a template.
+        let mut name = mount
             .source
             .replace(' ', "")
-            .replace("{{.Task.Slot}}", &self.public_slot.to_string())
             .replace("{{.Service.Name}}", self.service_name)
-            .replace("{{.Service.ID}}", self.service_id)
+            .replace("{{.Service.ID}}", self.service_id);
+        if let Some(slot) = self.slot_template_value() {
+            name = name.replace("{{.Task.Slot}}", &slot);
+        }
+        if !name.contains("{{") {
+            return name;
+        }
+        self.render_volume_name(&mount.source).unwrap_or(name)
+    }
+
+    /// Returns the value of `.Task.Slot`, or `None` for a task without a slot number, which gets its node's id instead.
+    fn slot_template_value(self) -> Option<String> {
+        (self.public_slot > 0).then(|| self.public_slot.to_string())
+    }
+
+    /// Renders a volume's name as the agent will. Returns `None` if the name depends on the node or on the individual
+    /// task, or if the template is invalid, which the agent reports.
+    fn render_volume_name(self, source: &str) -> Option<String> {
+        let slot = self.slot_template_value();
+        let varies = [".Node", ".Task.ID", ".Task.Name"].iter().any(|field| source.contains(field))
+            || (slot.is_none() && source.contains(".Task"));
+        if varies || source.len() > NAME_TEMPLATE_BYTES_MAX {
+            return None;
+        }
+        let context = build_template_map([
+            ("Service", service_template_value(self.service_id, self.service_name, self.service_labels)),
+            ("Task", build_template_map(slot.map(|slot| ("Slot", Value::from(slot))))),
+        ]);
+        let template = Template::parse(source, spec_template_functions()).ok()?;
+        let name = template.render_with_limits(&context, NAME_RENDER_LIMITS).ok()?;
+        (!name.is_empty() && !name.contains(NO_VALUE)).then_some(name)
     }
 }
 
@@ -120,8 +165,14 @@ mod tests {
     }
 
     fn conflict(spec: &TaskSpec, slots: [u64; 2]) -> Option<String> {
-        let [old, new] =
-            slots.map(|public_slot| SlotVolumeMounts { spec, service_id: "id", service_name: "db", public_slot });
+        let service_labels = &BTreeMap::from([("my.stack".to_owned(), "shop".to_owned())]);
+        let [old, new] = slots.map(|public_slot| SlotVolumeMounts {
+            spec,
+            service_id: "id",
+            service_name: "db",
+            service_labels,
+            public_slot,
+        });
         old.write_conflict_with(new)
     }
 
@@ -137,6 +188,18 @@ mod tests {
         assert_eq!(conflict(&spec("data", |mount| mount.volume_driver = "sshfs".into()), [1, 1]), None);
         assert_eq!(conflict(&on_device(":/export"), [1, 1]), None);
         assert_eq!(conflict(&on_device("//server/share"), [1, 1]), None);
+    }
+
+    #[test]
+    fn a_name_is_rendered_unless_it_depends_on_the_node() {
+        let name = |source: &str, slot: u64| conflict(&spec(source, |_| {}), [slot, slot]).unwrap();
+        assert_eq!(name("{{printf `pg%02s` .Task.Slot}}", 2), "pg02");
+        assert_eq!(name("{{index .Service.Labels `my.stack`}}_pg-{{.Task.Slot}}", 2), "shop_pg-2");
+        assert_eq!(name("{{- join `-` .Service.Name .Task.Slot -}}", 2), "db-2");
+        for (source, slot) in [("{{if eq .Node.ID `n`}}a{{else}}b{{end}}", 1), ("pg-{{.Task.Slot}}", 0), ("{{.No}}", 1)]
+        {
+            assert!(name(source, slot).contains("{{"), "{source}");
+        }
     }
 
     #[test]

@@ -255,3 +255,15 @@ fn a_volume_that_is_not_on_the_nodes_disk_binds_no_task() {
     world.run_until_idle();
     assert_eq!(world.running_tasks(&id).len(), 1);
 }
+
+#[test]
+fn a_volume_with_a_computed_name_binds_its_task_or_gets_a_warning() {
+    let mut world = TestCluster::with_current_version_nodes(3);
+    let id = world.create_service(spec_with_volumes("db", 1, &["{{printf `pg%s` .Task.Slot}}"]));
+    let node = world.run_and_get_slot_nodes(&id).remove(0);
+    world.simulate_node_outage(&node);
+    assert!(world.waiting_reason(&id).contains("volume pg1 is on node"));
+
+    let by_node = spec_with_volumes("cache", 1, &["{{.Node.Hostname}}"]);
+    assert!(super::volume_reuse_warnings(&world.store, &by_node, None).concat().contains("starts empty"));
+}

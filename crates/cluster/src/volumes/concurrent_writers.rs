@@ -63,7 +63,7 @@ pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Optio
 }
 
 fn find_writable_volume(spec: &ServiceSpec) -> Option<String> {
-    let mounts = SlotVolumeMounts { spec: &spec.task, service_id: "ID", service_name: &spec.name, public_slot: 1 };
+    let mounts = SlotVolumeMounts::for_service_spec(spec, 1);
     mounts.writable_volume_names().pop_first()
 }
 
@@ -97,8 +97,7 @@ fn volume_shared_by_replicas(spec: &ServiceSpec) -> Option<String> {
     if !has_several || spec.task.placement.max_replicas_per_node == 1 || allows_concurrent_writers(spec) {
         return None;
     }
-    let mounts =
-        |public_slot| SlotVolumeMounts { spec: &spec.task, service_id: "ID", service_name: &spec.name, public_slot };
+    let mounts = |public_slot| SlotVolumeMounts::for_service_spec(spec, public_slot);
     mounts(1).write_conflict_with(mounts(2))
 }
 

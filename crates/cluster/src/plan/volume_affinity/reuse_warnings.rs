@@ -47,12 +47,27 @@ fn service_volume_warnings(store: &Store, service: &Service) -> BTreeSet<String>
     let first = Task {
         service_id: service.id.clone(),
         service_name: service.spec.name.clone(),
+        service_labels: Arc::new(service.spec.labels.clone()),
         spec: Arc::new(service.spec.task.clone()),
         job_iteration,
         ..Task::default()
     };
     let slots = slots.into_iter().take(usize::try_from(count.clamp(1, SLOTS_CHECKED_MAX)).unwrap_or(1));
-    slots.flat_map(|slot| slot_volume_warnings(store, service, &Task { slot, ..first.clone() })).collect()
+    let of_slots = slots.flat_map(|slot| slot_volume_warnings(store, service, &Task { slot, ..first.clone() }));
+    of_slots.chain(untracked_volume_warnings(service)).collect()
+}
+
+/// Warns of volumes that get no record, because their names are known only once the task is on a node.
+fn untracked_volume_warnings(service: &Service) -> impl Iterator<Item = String> {
+    let names = SlotVolumeMounts::for_service_slot(service, 1).writable_volume_names();
+    names.into_iter().filter(|name| name.contains("{{")).map(|name| {
+        format!(
+            "service {}: the volume name {name} depends on the node or is an invalid template, so skep neither moves \
+             that volume nor backs it up, and a task on another node starts empty. Use a fixed name, or if it is \
+             intended, set --volumes anywhere.",
+            service.spec.name
+        )
+    })
 }
 
 fn slot_volume_warnings(store: &Store, service: &Service, task: &Task) -> Vec<String> {

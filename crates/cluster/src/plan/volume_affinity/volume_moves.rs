@@ -281,6 +281,7 @@ fn hypothetical_next_task(service: &Service, slot: u64) -> Task {
     Task {
         service_id: service.id.clone(),
         service_name: service.spec.name.clone(),
+        service_labels: Arc::new(service.spec.labels.clone()),
         spec: Arc::new(service.spec.task.clone()),
         endpoint: service.endpoint.clone(),
         slot,
