@@ -56,6 +56,9 @@ wire! {
         /// The ID of the managers' record of this volume copy, or `None` if they have no record of it.
         #[serde(rename = "ID")]
         record_id: Option<String>,
+        /// Whether tasks must run on the node of this copy. False if only global services, or services with `--volumes
+        /// anywhere`, have used it.
+        pins_tasks: bool,
         /// The state of this copy, such as `current` (services use it), `stale` (they use another node's copy) or
         /// `missing`.
         #[serde(rename = "Copy")]

@@ -43,6 +43,7 @@ fn volume_copy_json(control: &ControlApi, copy: &VolumeListEntry) -> Value {
     json!({
         "Name": copy.name,
         "ID": record.map(|record| &record.id),
+        "PinsTasks": record.is_some_and(|record| record.is_binding),
         "Copy": copy.status.as_str(),
         "NodeID": copy.node_id,
         "Node": copy.hostname,

@@ -9,8 +9,8 @@ use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::volumes::{
     VolumeAvailability, apply_node_report, find_volume_move, find_volume_record_on_node, has_incoming_move,
-    has_volume_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, set_current_copy,
-    slots_mounting_volume, task_volumes_on_node, volume_availability, volumes_used_together,
+    has_volume_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, services_using_volume,
+    set_current_copy, slots_mounting_volume, task_volumes_on_node, volume_availability, volumes_used_together,
 };
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, VolumeId};
@@ -221,11 +221,17 @@ pub fn set_current_volume_copy(
         )));
     }
     let here = find_volume_record_on_node(store, &node, volume).filter(|record| record.is_binding);
+    // A copy that a removed service or replica left behind may replace the volume that services use now.
+    let is_left_behind = |record: &Volume| {
+        volume_availability(store, record) == VolumeAvailability::Present && !has_pinned_user(store, record)
+    };
     let chosen = match here {
+        Some(record) if from.is_none() && is_left_behind(record) => find_volume_record_in_use(store, volume)?.or(here),
         Some(record) if from.is_none() => Some(record),
         _ => find_volume_record(store, volume, from)?,
     };
-    if let Some(other) = here.filter(|here| chosen.is_some_and(|chosen| chosen.id != here.id)) {
+    if let Some(other) = here.filter(|here| !is_left_behind(here) && chosen.is_some_and(|chosen| chosen.id != here.id))
+    {
         let user = &other.last_user;
         return Err(precondition_error(format!("volume {volume} on node {host} belongs to {user}: use another node")));
     }
@@ -323,6 +329,24 @@ fn find_volume_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) ->
             "the nodes {hosts} each have a volume {volume} of their own: name one with --from"
         ))),
     }
+}
+
+/// Finds the record of the only volume with this name that a service with volume affinity uses.
+fn find_volume_record_in_use<'a>(store: &'a Store, volume: &str) -> Result<Option<&'a Arc<Volume>>> {
+    let mut in_use = store.volumes_by_name(volume).filter(|record| has_pinned_user(store, record));
+    let first = in_use.next();
+    if in_use.next().is_some() {
+        return Err(invalid_argument_error(format!(
+            "services use a volume {volume} on several nodes: name the node whose copy to replace with --from"
+        )));
+    }
+    Ok(first)
+}
+
+/// Whether the volume is used by a service whose tasks must run on the node of their volumes.
+fn has_pinned_user(store: &Store, record: &Volume) -> bool {
+    let names = services_using_volume(store, record);
+    names.iter().filter_map(|name| store.service_by_name(name)).any(|service| has_volume_affinity(service))
 }
 
 fn require_volume_unused(store: &Store, record: &Volume) -> Result<()> {

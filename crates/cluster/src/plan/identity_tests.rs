@@ -7,7 +7,7 @@ use crate::volume_test_helpers::{cluster_with_database, constrained_to_node, spe
 use crate::volumes::VolumeCopyStatus::{Current, Missing, Stale, Unknown};
 use crate::volumes::backup_groups_of_service;
 use skep_model::id::ServiceId;
-use skep_model::node::{Node, NodeState};
+use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
 use skep_model::task::Task;
 use std::sync::Arc;
@@ -146,6 +146,7 @@ fn a_machine_that_joins_again_brings_its_volumes_back() {
     world.change_node_description("n3", |description| description.hostname = "n2".into());
     world.create_volumes("n3", &["data", "wal"]);
     assert_eq!(world.run_and_get_slot_nodes(&id), [""; 0], "a host name is no proof");
+    assert!(!world.diagnose_service(&id).contains("swarm leave"), "the node of that name must not leave");
     join_again(&mut world, &removed);
     assert_eq!(world.run_and_get_slot_nodes(&id), ["n2-again"]);
 }
@@ -266,4 +267,37 @@ fn a_volume_with_a_computed_name_binds_its_task_or_gets_a_warning() {
 
     let by_node = spec_with_volumes("cache", 1, &["{{.Node.Hostname}}"]);
     assert!(super::volume_reuse_warnings(&world.store, &by_node, None).concat().contains("starts empty"));
+}
+
+#[test]
+fn a_restored_volume_is_not_combined_with_the_newer_volumes_of_its_slot() {
+    let (mut world, id) = cluster_with_database();
+    world.simulate_node_outage("n2");
+    world.create_volumes("n3", &["data"]);
+    world.set_current_volume_copy("data", "n3").unwrap();
+    world.set_node_state("n2", NodeState::Ready);
+    for availability in [Availability::Active, Availability::Drain, Availability::Active] {
+        world.set_availability("n2", availability);
+        assert!(world.waiting_reason(&id).contains("volume wal on node n2 was not"));
+        assert!(world.store.nodes().all(|node| node.moves.is_empty()));
+    }
+    let why = world.diagnose_service(&id);
+    for command in ["volume use data n2", "volume restore --node n3 --from n2 wal FILE", "volume move wal n3"] {
+        assert!(why.contains(command), "{why}");
+    }
+    world.set_current_volume_copy("data", "n2").unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
+}
+
+#[test]
+fn a_service_can_be_switched_to_the_copy_of_a_removed_service() {
+    let (mut world, old) = cluster_with_database();
+    let id = world.create_service(constrained_to_node(spec_with_volumes("new", 1, &["data"]), "n1"));
+    assert_eq!(world.run_and_get_slot_nodes(&id), ["n1"]);
+    world.remove_service(&old);
+    world.run_with_volumes_until_idle();
+    assert!(world.set_current_volume_copy("data", "n2").unwrap_err().message.contains("skep service stop new"));
+    world.scale_service(&id, 0);
+    world.set_current_volume_copy("data", "n2").unwrap();
+    assert_eq!(world.volume_copies("data"), [("n1".into(), Stale), ("n2".into(), Current)]);
 }

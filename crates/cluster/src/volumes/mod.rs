@@ -12,13 +12,15 @@ pub(crate) use concurrent_writers::{
     allows_concurrent_writers, find_stopping_writer, has_single_writer, must_update_stop_first,
 };
 pub use concurrent_writers::{concurrent_write_risk, concurrent_writer_warnings};
+pub(crate) use volume_listing::services_using_volume;
 pub use volume_listing::{
     BackupVolumeGroup, VolumeCopyStatus, VolumeListEntry, VolumeStalenessUpdate, backup_groups_of_service,
     list_volume_copies, pending_staleness_updates,
 };
 pub(crate) use volume_records::{
-    VolumeAvailability, apply_node_report, find_volume_record_on_node, is_volume_copy_stale, is_volume_used_by_slot,
-    node_has_current_copy, set_current_copy, slots_mounting_volume, volume_availability, volumes_used_together,
+    VolumeAvailability, apply_node_report, find_volume_record_on_node, is_partial_replacement, is_volume_copy_stale,
+    is_volume_used_by_slot, node_has_current_copy, set_current_copy, slots_mounting_volume, volume_availability,
+    volumes_used_together,
 };
 
 use crate::service_label_parsing;

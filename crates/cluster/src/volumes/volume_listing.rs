@@ -132,7 +132,8 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
     }
 }
 
-fn services_using_volume(store: &Store, record: &Volume) -> BTreeSet<String> {
+/// Lists the names of the services in which a present or stopped replica uses the volume.
+pub(crate) fn services_using_volume(store: &Store, record: &Volume) -> BTreeSet<String> {
     let users = slots_mounting_volume(store, record).filter(|(service, slot)| service_has_slot(store, service, *slot));
     users.map(|(service, _)| service.spec.name.clone()).collect()
 }

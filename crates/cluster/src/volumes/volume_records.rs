@@ -105,6 +105,19 @@ pub(crate) fn volumes_used_together(store: &Store, node: &Node, mut volumes: BTr
     volumes
 }
 
+/// Whether a slot used two volumes together, and a user has since replaced only `replaced`, by a copy on another node.
+/// The two then hold data from different times, such as restored tables and a newer write-ahead log.
+pub(crate) fn is_partial_replacement(replaced: &Volume, kept: &Volume) -> bool {
+    let also_used_kept = |(service, slots): (&String, &BTreeSet<u64>)| {
+        slots.iter().any(|slot| *slot > 0 && is_volume_used_by_slot(kept, service, *slot))
+    };
+    [replaced, kept].iter().all(|record| record.state == VolumeState::Created)
+        && replaced.node != kept.node
+        && !replaced.superseded.is_empty()
+        && replaced.chosen_at >= kept.chosen_at
+        && replaced.users.iter().any(also_used_kept)
+}
+
 /// Lists the sets of volumes that one slot or task uses on `node`.
 fn volume_groups_on_node(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
     let mut by_slot = BTreeMap::<(&str, u64), BTreeSet<String>>::new();

@@ -134,21 +134,25 @@ async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &Vo
             copy.node_name()
         );
     }
-    let services = copy.services();
-    let is_of_unit = |other: &&VolumeCopyRow| {
-        other.name() != *volume
-            && other.node_id() == place.node_id
-            && other.services().iter().any(|user| services.contains(user))
-    };
-    if let Some(other) = all.iter().find(is_of_unit) {
+    if let Some(other) = find_volume_used_together(all, copy) {
         eprintln!(
             "WARNING: {} also uses volume {}, which is not in this backup. skep service backup saves all volumes of a \
              service at one instant.",
-            services.join(", "),
+            copy.describe_users(),
             other.name()
         );
     }
     Ok(())
+}
+
+/// Finds another volume on the same node that one of the services of `copy` uses.
+fn find_volume_used_together<'a>(all: &'a [VolumeCopyRow], copy: &VolumeCopyRow) -> Option<&'a VolumeCopyRow> {
+    let services = copy.services();
+    all.iter().find(|other| {
+        other.name() != copy.name()
+            && other.node_id() == copy.node_id()
+            && other.services().iter().any(|user| services.contains(user))
+    })
 }
 
 /// Creates a byte counter that is shown on stderr if that is a terminal.
@@ -216,8 +220,16 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> Comm
     if flags.force && place.swarm.as_ref().is_some_and(|all| !all.iter().any(is_named)) {
         eprintln!("WARNING: there was no volume {}, so it was created.", flags.volume);
     }
-    if place.swarm.is_some() {
+    if let Some(all) = &place.swarm {
         make_restored_copy_current(client, &place, flags).await?;
+        let mut replaced = current_volume_copies(all, &flags.volume).into_iter();
+        if let Some(other) = replaced.find_map(|copy| find_volume_used_together(all, copy)) {
+            eprintln!(
+                "WARNING: {} also uses volume {}. If their data must match, restore both from the same backup.",
+                other.describe_users(),
+                other.name()
+            );
+        }
     }
     println!("{}", flags.volume);
     Ok(())
@@ -233,21 +245,21 @@ async fn make_restored_copy_current(
     let volume = &flags.volume;
     let all = list_volume_copies(client).await?;
     let named: Vec<&VolumeCopyRow> = all.iter().filter(|copy| copy.name() == *volume).collect();
-    if named.iter().any(|copy| copy.is_current() && copy.node_id() == place.node_id) {
+    let in_use = current_volume_copies(&all, volume);
+    if in_use.iter().any(|copy| copy.is_current() && copy.node_id() == place.node_id) {
         return Ok(());
     }
-    let is_lost = |copy: &&&VolumeCopyRow| {
-        copy.is_missing() || copy.is_abandoned() || (copy.is_current() && !copy.is_reachable())
-    };
+    let is_lost = named.iter().any(|copy| copy.is_abandoned())
+        || in_use.iter().any(|copy| copy.is_missing() || !copy.is_reachable());
     let is_marked = named.iter().any(|copy| copy.is_stale() && copy.node_id() == place.node_id);
-    match (named.iter().find(is_lost), named.iter().find(|copy| copy.is_current())) {
-        (None, Some(current)) if flags.from.is_none() => eprintln!(
+    match (is_lost, in_use.first()) {
+        (false, Some(current)) if flags.from.is_none() => eprintln!(
             "WARNING: services go on using the copy of volume {volume} on node {}. To change that, stop them and run \
              skep volume use {volume} {}",
             current.node_name(),
             flags.node.as_deref().unwrap_or("NODE")
         ),
-        (None, None) if !is_marked => {}
+        (false, None) if !is_marked => {}
         _ => {
             let not_chosen = |failure: CommandError| {
                 anyhow!("volume {volume} is restored, but services do not use it yet: {failure}")

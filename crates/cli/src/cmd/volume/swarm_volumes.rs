@@ -233,6 +233,10 @@ pub(super) fn current_volume_copies<'a>(all: &'a [VolumeCopyRow], volume: &str) 
     if found.iter().any(|copy| !copy.services().is_empty()) {
         found.retain(|copy| !copy.services().is_empty());
     }
+    // A global service, such as a backup agent, creates an empty volume of that name on every other node.
+    if found.iter().any(|copy| copy.0.pins_tasks) {
+        found.retain(|copy| copy.0.pins_tasks);
+    }
     found
 }
 
@@ -353,6 +357,20 @@ mod tests {
             ))
         };
         let all = [copy("one", &[]), copy("two", &["db"])];
+        assert_eq!(
+            current_volume_copies(&all, "pg").into_iter().map(VolumeCopyRow::node_name).collect::<Vec<_>>(),
+            ["two"]
+        );
+    }
+
+    #[test]
+    fn the_copy_of_a_database_comes_before_those_of_a_global_service() {
+        let copy = |node: &str, pins_tasks: bool| {
+            VolumeCopyRow(decode_test_json(
+                json!({"Name": "pg", "Node": node, "Copy": "current", "Services": ["agent"], "PinsTasks": pins_tasks}),
+            ))
+        };
+        let all = [copy("one", false), copy("two", true)];
         assert_eq!(
             current_volume_copies(&all, "pg").into_iter().map(VolumeCopyRow::node_name).collect::<Vec<_>>(),
             ["two"]

@@ -1,6 +1,6 @@
 //! Explains why a service's volumes cannot be used, and suggests a command for each remedy.
 
-use super::placement::volume_records_of_slot;
+use super::placement::{find_partial_replacement, volume_records_of_slot};
 use super::reuse_warnings::second_writer_warning;
 use crate::store::Store;
 use crate::volumes::{
@@ -30,12 +30,39 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<S
     }
     let tasks = store.tasks_of_service(service.id.as_str());
     let waiting = tasks.filter(|task| task.is_active() && task.status.state < TaskState::Assigned);
-    let awaited = waiting.flat_map(|task| volume_records_of_slot(store, service, task));
+    let awaited: Vec<_> = waiting.map(|task| volume_records_of_slot(store, service, task)).collect();
+    for (replaced, kept) in awaited.iter().filter_map(|records| find_partial_replacement(records)).take(LISTED_MAX) {
+        lines.extend(suggest_matching_volumes(store, replaced, kept));
+    }
     let records: BTreeMap<_, Arc<Volume>> =
-        awaited.map(|record| ((record.name.clone(), record.id.clone()), record)).collect();
+        awaited.into_iter().flatten().map(|record| ((record.name.clone(), record.id.clone()), record)).collect();
     let troubled =
         records.values().map(|record| suggest_recovery_commands(store, record)).filter(|ways| !ways.is_empty());
     lines.extend(troubled.take(LISTED_MAX).flatten());
+    lines
+}
+
+/// Suggests commands that undo or complete the replacement of a slot's volumes, of which only `replaced` was replaced.
+fn suggest_matching_volumes(store: &Store, replaced: &Volume, kept: &Volume) -> Vec<String> {
+    if volume_availability(store, kept) != VolumeAvailability::Present {
+        return Vec::new();
+    }
+    let mut lines = Vec::new();
+    for (record, target) in [(replaced, kept), (kept, replaced)] {
+        if store.node(target.node.as_str()).is_some_and(|node| has_alternative_volume_copy(store, record, node)) {
+            let host = &target.hostname;
+            let from = format_from_flag(store, record);
+            lines.push(format!("to use the copies on node {host}: skep volume use{from} {} {host}", record.name));
+        }
+    }
+    let name = &kept.name;
+    let old_host = &kept.hostname;
+    let new_host = &replaced.hostname;
+    let from = format_from_flag(store, kept);
+    lines.push(format!(
+        "to restore volume {name} too: skep volume restore --node {new_host} --from {old_host} {name} FILE"
+    ));
+    lines.push(format!("to combine the volumes as they are: skep volume move{from} {name} {new_host}"));
     lines
 }
 
@@ -49,6 +76,10 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
         VolumeAvailability::NodeDown => {
             format!("volume {name} is on node {host}, which is down: start that node to keep all data")
         }
+        VolumeAvailability::NodeRemoved if store.nodes().any(|node| node.description.hostname == *host) => format!(
+            "volume {name} was last seen on node {host}, but the node that now has this name does not have that copy: \
+             it is another machine, or the volume was moved or removed since"
+        ),
         VolumeAvailability::NodeRemoved => format!(
             "volume {name} is on node {host}, which is not in the swarm: to keep all data, let that machine join \
              again (skep swarm leave --force, then skep swarm join)"
@@ -63,8 +94,7 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
              newer copy, once its node is in the swarm"
         ),
     };
-    let is_ambiguous = store.volumes_by_name(name).filter(|other| other.is_binding).count() > 1;
-    let from = if is_ambiguous { format!(" --from {host}") } else { String::new() };
+    let from = format_from_flag(store, record);
     let mut lines = vec![first];
     let others = store.nodes().filter(|node| has_alternative_volume_copy(store, record, node));
     lines.extend(others.take(LISTED_MAX).map(|node| {
@@ -75,6 +105,12 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
     lines.push(format!("to go on from a backup: skep volume restore --node NODE{from} {name} FILE"));
     lines.push(format!("to give up its data and start empty: skep volume abandon{from} {name}"));
     lines
+}
+
+/// Returns the `--from` flag that selects `record` in a command, or nothing if no other volume has its name.
+fn format_from_flag(store: &Store, record: &Volume) -> String {
+    let is_ambiguous = store.volumes_by_name(&record.name).filter(|other| other.is_binding).count() > 1;
+    if is_ambiguous { format!(" --from {}", record.hostname) } else { String::new() }
 }
 
 /// Whether `node` has a copy of the volume that could replace the copy that services use now.

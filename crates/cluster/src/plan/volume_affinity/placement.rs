@@ -6,8 +6,8 @@ use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
 use crate::volumes::{
     VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_move, has_volume_affinity,
-    is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy, node_has_volume, slots_mounting_volume,
-    volume_availability,
+    is_partial_replacement, is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy, node_has_volume,
+    slots_mounting_volume, volume_availability,
 };
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -39,6 +39,9 @@ pub(crate) enum VolumePlacement {
 pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &Task) -> VolumePlacement {
     let records = volume_records_of_slot(store, service, task);
     if let Some(reason) = records.iter().find_map(|record| volume_unavailable_reason(store, record)) {
+        return VolumePlacement::Unavailable(reason);
+    }
+    if let Some(reason) = partial_replacement_reason(&records) {
         return VolumePlacement::Unavailable(reason);
     }
     let placed: Vec<(&Arc<Volume>, &Arc<Node>)> =
@@ -114,6 +117,25 @@ fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
         VolumeAvailability::Unmarking => Some(format!("volume {name} is being made current on node {host}")),
         VolumeAvailability::Superseded => Some(format!("volume {name} on node {host} is stale: see skep service why")),
     }
+}
+
+/// Among the volumes of one slot, finds one that a user has replaced by another node's copy, and one that was not
+/// replaced with it. Returns them in that order.
+pub(super) fn find_partial_replacement(records: &[Arc<Volume>]) -> Option<(&Volume, &Volume)> {
+    records.iter().find_map(|replaced| {
+        let kept = records.iter().find(|kept| is_partial_replacement(replaced, kept))?;
+        Some((&**replaced, &**kept))
+    })
+}
+
+/// Explains why skep does not bring a slot's volumes together, if only some of them were replaced.
+pub(super) fn partial_replacement_reason(records: &[Arc<Volume>]) -> Option<String> {
+    let (replaced, kept) = find_partial_replacement(records)?;
+    Some(format!(
+        "volume {} was replaced by the copy on node {}, but volume {} on node {} was not, so their data may not \
+         match: see skep service why",
+        replaced.name, replaced.hostname, kept.name, kept.hostname
+    ))
 }
 
 /// For a task whose volumes are on several nodes, chooses the node to move them all to, and returns it with the name of

@@ -1,6 +1,7 @@
 //! Moves volumes away from a node that their tasks must leave: a drained one, or one that a constraint excludes.
 //! The tasks keep running there until most of the data has been copied.
 
+use super::placement::{partial_replacement_reason, volume_records_of_slot};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_fit::{NodeLoads, SchedulerFilters, node_display_name};
 use crate::plan::placement_constraint;
@@ -119,6 +120,14 @@ fn choose_target_node(
     now: Timestamp,
 ) -> Result<Arc<Node>, MoveBlockedReason> {
     let needs = MoveTargetRequirements::for_volumes(store, from, volumes, slot);
+    // The move could put data from different times on one node, where the task would start on it.
+    let mismatch = needs.users.iter().find_map(|(task, _)| {
+        let service = store.service(task.service_id.as_str())?;
+        partial_replacement_reason(&volume_records_of_slot(store, service, task))
+    });
+    if let Some(reason) = mismatch {
+        return Err(MoveBlockedReason { reason, retry_at: None });
+    }
     let loads = NodeLoads::from_store(store);
     let mut fit = Vec::new();
     let mut refusals = Vec::new();

@@ -13,6 +13,7 @@ pub(super) fn ordinary_mistakes(lab: &Lab) -> Result<()> {
     scaled_up_and_down(lab.node(1), lab.node(2))?;
     output_through_a_symlink(lab.node(1))?;
     restored_from_an_empty_archive(lab.node(1), lab.node(2))?;
+    beside_a_global_reader(lab.node(1), lab.node(2))?;
     renamed_without_prune(lab.node(1))
 }
 
@@ -77,6 +78,22 @@ fn restored_from_an_empty_archive(manager: &Node, worker: &Node) -> Result<()> {
     let files = shell(worker, "ls /var/lib/backups")?;
     // The first backup after the restore is kept too if it was made in the same second.
     ensure!(!files.contains(names[2].trim_start_matches("/var/lib/backups/")), "{files}");
+    Ok(())
+}
+
+/// A global service creates an empty volume of the same name on the manager, which a backup there must not choose.
+fn beside_a_global_reader(manager: &Node, worker: &Node) -> Result<()> {
+    let skep = own(manager);
+    let mount = "--mount src=wiki{{.Task.Slot|print}},dst=/wiki";
+    create(&skep, "wiki", &format!("--constraint node.hostname==h2 {mount} busybox sleep 100000"))?;
+    settled(manager, "wiki", 1)?;
+    shell(worker, &format!("echo live >{VOLUMES}/wiki1/_data/rows"))?;
+    create(&skep, "reader", "--mode global --mount src=wiki1,dst=/wiki,ro busybox sleep 100000")?;
+    becomes("wiki1:h1:current", || run(&skep, "volume ls --swarm --format {{.Name}}:{{.Node}}:{{.Copy}}"))?;
+
+    let file = scratch_file(manager, "wiki.tar.zst");
+    run(&skep, &format!("volume backup wiki1 {file}"))?;
+    ensure!(shell(manager, &format!("tar -xOf {file} rows"))? == "live");
     Ok(())
 }
 
