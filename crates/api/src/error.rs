@@ -26,6 +26,8 @@ impl IntoResponse for ApiError {
         }
         if status == StatusCode::INTERNAL_SERVER_ERROR {
             tracing::warn!(error = %self.0, "request failed");
+        } else {
+            tracing::debug!(error = %redact_for_log(&self.0.message), "request refused");
         }
         json_reply(status, &json!({ "message": self.0.message }))
     }
@@ -70,6 +72,21 @@ pub(crate) fn no_content_response() -> HandlerResult {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
+/// Removes the parts of an error message that may repeat a credential from the request: join tokens, unlock keys, URLs
+/// with a user or a query, and everything after the first other `=`, since a value may contain spaces.
+pub(crate) fn redact_for_log(message: &str) -> String {
+    let is_sensitive = |word: &str| {
+        word.contains("SWMTKN") || word.contains("SWMKEY") || (word.contains("://") && word.contains(['@', '?']))
+    };
+    let words: Vec<&str> =
+        message.split_whitespace().map(|word| if is_sensitive(word) { "[redacted]" } else { word }).collect();
+    let text = words.join(" ");
+    match text.split_once('=') {
+        Some((before, _)) => format!("{before}=[redacted]"),
+        None => text,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,5 +105,15 @@ mod tests {
         let reply = ApiError(Error::not_modified("x")).into_response();
         assert_eq!(reply.status(), 304);
         assert!(reply.headers().get(header::CONTENT_TYPE).is_none());
+    }
+
+    #[test]
+    fn logged_messages_hold_no_credentials() {
+        let check = |message: &str, expect: &str| assert_eq!(redact_for_log(message), expect);
+        check("No such image: a@sha256:1", "No such image: a@sha256:1");
+        check("invalid environment variable: =two words", "invalid environment variable: =[redacted]");
+        check("bad token SWMTKN-1-a", "bad token [redacted]");
+        check("Get https://me:word@host/a failed", "Get [redacted] failed");
+        check("Get https://host/a?key=b failed", "Get [redacted] failed");
     }
 }

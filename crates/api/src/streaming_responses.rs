@@ -300,7 +300,14 @@ fn render_progress_bar(current: u64, total: u64) -> String {
 }
 
 /// Encodes an error as a stream line with `errorDetail` and `error`, for failures after the 200 status was sent.
+/// Also logs the error, since the logged status does not show it.
 pub(crate) fn encode_error_line(error: &Error) -> Bytes {
+    if let Some(exit_code) = error.exit_code {
+        // The message quotes the command, which may hold credentials.
+        tracing::debug!(exit_code, "a build command failed");
+    } else {
+        tracing::debug!(error = %crate::error::redact_for_log(&error.message), "the response stream ends with an error");
+    }
     let mut detail = serde_json::json!({ "message": error.message });
     if let Some(code) = error.exit_code {
         // The client exits with this code.

@@ -64,9 +64,8 @@ impl ContainerFilesystems {
         let mut layers = vec![overlay.upper];
         layers.extend(overlay.lower);
         let tree = RootfsHandle::mount_layers(&layers)?;
-        // An image need not have these files; numeric IDs work without them.
-        let passwd = tree.read_text_file("etc/passwd").unwrap_or_default();
-        let group = tree.read_text_file("etc/group").unwrap_or_default();
+        let passwd = tree.read_account_file(&info.id.0, "etc/passwd");
+        let group = tree.read_account_file(&info.id.0, "etc/group");
         user::resolve_user(&info.config.user, &info.host.group_add, &passwd, &group)
     }
 

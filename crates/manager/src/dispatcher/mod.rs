@@ -249,7 +249,16 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
                 tracing::debug!("session opened");
                 session_stream::serve_session_stream(&inner, &node, &opened, sender).await;
             }
-            tracing::debug!("session closed");
+            let reason = if !is_ready {
+                "the node could not be marked as ready"
+            } else if inner.stop.is_cancelled() {
+                "the manager is stopping"
+            } else if opened.ended.is_cancelled() {
+                "the manager ended the session"
+            } else {
+                "the agent disconnected"
+            };
+            tracing::debug!(reason, "session closed");
             inner.handle_session_closed(&node, &opened).await;
         };
         self.inner.streams.spawn(serve_session.instrument(span));

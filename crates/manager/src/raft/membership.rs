@@ -216,7 +216,7 @@ impl RaftNode {
 
     /// Adds a node as a voter once it has caught up, or records its new address. Rejects nodes whose desired role in
     /// the store is not manager. Runs on the leader.
-    #[tracing::instrument(level = "debug", skip_all, fields(node = %join.member.node_id, member = join.raft_id))]
+    #[tracing::instrument(name = "admit", level = "debug", skip_all, fields(node = %join.member.node_id, member = join.raft_id))]
     pub(crate) async fn admit_member(&self, join: &MembershipRequest) -> Result<(), MembershipError> {
         self.require_leadership().await?;
         let membership = self.raft.server_metrics().borrow_watched().membership_config.membership().clone();
@@ -286,7 +286,7 @@ impl RaftNode {
     }
 
     /// Demotes a node at its own request and waits until it is removed from Raft. Runs on the leader.
-    #[tracing::instrument(level = "debug", skip_all, fields(node = %leave.member.node_id, member = leave.raft_id))]
+    #[tracing::instrument(name = "dismiss", level = "debug", skip_all, fields(node = %leave.member.node_id, member = leave.raft_id))]
     pub(crate) async fn handle_leave_request(&self, leave: &MembershipRequest) -> Result<(), MembershipError> {
         self.require_leadership().await?;
         super::manager_status::refresh_manager_status(self).await;

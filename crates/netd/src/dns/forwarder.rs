@@ -1,7 +1,7 @@
 //! Forwards DNS queries to upstream servers, with limits on the response time, the number of servers and the queries in
 //! flight on this host.
 
-use super::message::{DnsTransport, REPLY_CODE_MASK, build_servfail_response};
+use super::message::{DnsTransport, REPLY_CODE_MASK, build_servfail_response, query_name};
 use super::query_dedup::InFlightQueries;
 use crate::kernel::netns::NetworkNamespace;
 use crate::socket_helpers;
@@ -101,7 +101,11 @@ async fn query_server(
         DnsTransport::Udp => query_udp(&query, server, namespace).await,
         DnsTransport::Tcp => query_tcp(&query, server, namespace).await,
     };
-    reply.inspect_err(|error| tracing::debug!(%server, %error, "upstream name server failed")).ok()
+    reply
+        .inspect_err(
+            |error| tracing::debug!(%server, query = query_name(&query), %error, "upstream name server failed"),
+        )
+        .ok()
 }
 
 fn is_servfail_or_refused(reply: &[u8]) -> bool {

@@ -187,6 +187,12 @@ fn encode_response(
     packet.build_bytes_vec_compressed().ok()
 }
 
+/// Returns the name that a query asks for, or `None` if the query is malformed.
+pub(super) fn query_name(query: &[u8]) -> Option<String> {
+    let packet = Packet::parse(query).ok()?;
+    packet.questions.first().map(|question| question.qname.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,5 +309,11 @@ mod tests {
             ask(&world(3), &bytes, DnsTransport::Tcp);
             build_servfail_response(&bytes);
         }
+    }
+
+    #[test]
+    fn only_a_valid_query_has_a_name() {
+        assert_eq!(query_name(&query("example.org", TYPE::A)).as_deref(), Some("example.org"));
+        assert_eq!(query_name(&[0; HEADER_LENGTH]), None);
     }
 }

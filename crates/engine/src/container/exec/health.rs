@@ -114,6 +114,10 @@ impl ExecRunner {
             Ok(Err(error)) => (EXIT_CODE_TIMEOUT, error.message),
             Err(_) => (EXIT_CODE_TIMEOUT, probe_timeout_message(probe.timeout, &said)),
         };
+        if exit_code != 0 {
+            // The output is left out, because it may hold secrets.
+            tracing::debug!(container = %container.info().id.0, exit_code, "health check failed");
+        }
         let starting = start.duration_since(container.info().state.started_at) < probe.start_period;
         let mut changed = None;
         let info = container.update_info(|info| {

@@ -219,9 +219,8 @@ impl ExecRunner {
     ) -> Result<StartOutcome> {
         std::fs::create_dir_all(run_dir)?;
         let tree = shim_client::open_container_root_dir(&self.paths.container_run_dir(&info.id), info)?;
-        // An image need not have these files; numeric IDs work without them.
-        let passwd = tree.read_text_file("etc/passwd").unwrap_or_default();
-        let group = tree.read_text_file("etc/group").unwrap_or_default();
+        let passwd = tree.read_account_file(&info.id.0, "etc/passwd");
+        let group = tree.read_account_file(&info.id.0, "etc/group");
         let wanted = if exec.config.user.is_empty() { &info.config.user } else { &exec.config.user };
         let user = user::resolve_user(wanted, &info.host.group_add, &passwd, &group)?;
         let process = spec::oci_process_for_exec(info, &exec.config, &user, &info.config.hostname, &self.kernel)?;
