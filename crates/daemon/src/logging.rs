@@ -1,13 +1,16 @@
 //! Logging to standard error. skep's own crates log at the configured level, libraries at `warn`.
 
 use crate::config::{Config, LogFormat};
+use skep_recurring::KeyedLogLimiter;
 use std::io::IsTerminal;
 use std::sync::OnceLock;
-use tracing::Level;
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::layer::SubscriberExt;
+use std::time::Instant;
+use tracing::subscriber::Interest;
+use tracing::{Event, Level, Metadata};
+use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets};
+use tracing_subscriber::layer::{Context, Filter, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Layer, fmt, reload};
+use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 /// The name prefix of all skep crates.
 const CRATE_PREFIX: &str = "skep";
@@ -31,7 +34,9 @@ pub(crate) fn init_with_level(level: Level, format: LogFormat) {
         LogFormat::Text => fmt::layer().with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).boxed(),
     };
     // A second call in the same process fails, which leaves the first setup in place.
-    let _ = tracing_subscriber::registry().with(layer.with_filter(filter)).try_init();
+    let _ = tracing_subscriber::registry()
+        .with(layer.with_filter(FilterExt::<Registry>::and(filter, RaftLogLimiter::default())))
+        .try_init();
     let _ = SET_LEVEL.set(Box::new(move |level| {
         if let Err(error) = handle.reload(log_filter(level)) {
             tracing::warn!(%error, "cannot change the log level");
@@ -51,6 +56,35 @@ fn log_filter(level: Level) -> Targets {
     Targets::new().with_default(Level::WARN.min(level)).with_target(CRATE_PREFIX, level).with_target(RAFT, raft)
 }
 
+/// Limits how often each log statement of openraft is written, since it repeats them for every unanswered message.
+#[derive(Default)]
+struct RaftLogLimiter(KeyedLogLimiter<&'static str>);
+
+impl RaftLogLimiter {
+    fn admits(&self, target: &str, statement: &'static str, now: Instant) -> bool {
+        !target.starts_with(RAFT) || self.0.record_failure(&statement, "", now).is_some()
+    }
+}
+
+impl<S> Filter<S> for RaftLogLimiter {
+    fn enabled(&self, _: &Metadata<'_>, _: &Context<'_, S>) -> bool {
+        true
+    }
+
+    fn callsite_enabled(&self, _: &'static Metadata<'static>) -> Interest {
+        Interest::always()
+    }
+
+    fn max_level_hint(&self) -> Option<LevelFilter> {
+        Some(LevelFilter::TRACE)
+    }
+
+    fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
+        // An event's name consists of its file and line.
+        self.admits(event.metadata().target(), event.metadata().name(), Instant::now())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -67,5 +101,15 @@ mod tests {
         check(Level::INFO, "openraft::core::heartbeat::worker", Level::WARN, false);
         check(Level::DEBUG, "openraft::core::heartbeat::worker", Level::WARN, true);
         check(Level::DEBUG, "openraft::engine", Level::DEBUG, false);
+    }
+
+    #[test]
+    fn only_repeated_openraft_lines_are_dropped() {
+        let limiter = RaftLogLimiter::default();
+        let now = Instant::now();
+        assert!(limiter.admits("openraft::core", "a", now));
+        assert!(!limiter.admits("openraft::core", "a", now));
+        assert!(limiter.admits("openraft::core", "b", now));
+        assert!(limiter.admits("skep_manager", "a", now));
     }
 }
