@@ -42,6 +42,8 @@ pub(super) fn run_swarm_checks(section: &Value, facts: Option<&SwarmFacts>, now:
             let cost = "this manager neither votes nor serves swarm requests";
             vec![Finding::failed(Severity::Problem, "swarm", "locked", cost, "skep swarm unlock")]
         }
+        // A lost quorum also sets `Error`, which does not name the unreachable managers.
+        (_, Some(facts)) if !error.is_empty() && facts.health["Leader"] == false => check_managers(facts),
         (_, _) if !error.is_empty() => {
             let cost = "this node gets no tasks";
             vec![Finding::failed(Severity::Problem, "swarm", error, cost, "see the daemon's log")]
@@ -253,5 +255,15 @@ mod tests {
             |facts| facts.health["Nodes"][0]["CertificateExpiry"] = "2026-12-30T00:00:00Z".into(),
             &["warning certificate of n1: ends 2026-12-30 00:00 UTC and is not renewed"],
         );
+    }
+
+    #[test]
+    fn a_lost_quorum_names_the_unreachable_managers_despite_a_swarm_error() {
+        let mut facts = facts();
+        facts.health["Leader"] = json!(false);
+        facts.nodes[2]["ManagerStatus"]["Reachability"] = json!("unreachable");
+        let section = json!({"LocalNodeState": "active", "Error": "no leader"});
+        let found = run_swarm_checks(&section, Some(&facts), Utc::now());
+        assert!(found[0].found.contains("n3 (10.0.0.1:2377) cannot be reached"), "{found:?}");
     }
 }
