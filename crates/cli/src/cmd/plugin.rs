@@ -13,6 +13,7 @@ use crate::{Client, CommandResult, humanize, raw_format, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use serde_json::{Value, json};
+use skep_model::image::ImageReference;
 
 pub(crate) async fn dispatch(client: &Client, verb: PluginCommand) -> CommandResult {
     match verb {
@@ -79,7 +80,7 @@ async fn upgrade(client: &Client, flags: &UpgradeFlags) -> CommandResult {
     let present = client.get(&format!("{}/json", plugin_api_path(&flags.name))).await?;
     let from = format_cell(&present["PluginReference"]);
     let remote = with_default_tag(if flags.remote.is_empty() { &from } else { &flags.remote });
-    if !flags.skip_remote_check && !strip_tag(&from).ends_with(strip_tag(&remote)) {
+    if !flags.skip_remote_check && !is_same_repository(&from, &remote) {
         let next = "use --skip-remote-check to upgrade to another plugin";
         return Err(anyhow!("{remote} is not a version of {from}: {next}").into());
     }
@@ -89,9 +90,12 @@ async fn upgrade(client: &Client, flags: &UpgradeFlags) -> CommandResult {
     Ok(())
 }
 
-/// Strips the tag from a plugin name.
-fn strip_tag(name: &str) -> &str {
-    name.rsplit_once(':').map_or(name, |(repository, _)| repository)
+/// Returns whether two references are valid and name the same repository of the same registry.
+fn is_same_repository(left: &str, right: &str) -> bool {
+    match (ImageReference::parse(left), ImageReference::parse(right)) {
+        (Ok(left), Ok(right)) => left.registry == right.registry && left.repository == right.repository,
+        _ => false,
+    }
 }
 
 /// Downloads the plugin `remote` after the user has granted its privileges; `grant_all` skips the prompt. `verb` is the
@@ -180,5 +184,12 @@ mod tests {
         let wanted = json!({"Name": "network", "Description": "permissions to access a network", "Value": ["host"]});
         assert_eq!(format_privilege(&wanted), " - network: [host]");
         assert_eq!(plugin_api_path("127.0.0.1:5000/a/b:1"), "/plugins/127.0.0.1%3A5000/a/b%3A1");
+    }
+
+    #[test]
+    fn repositories_are_compared_by_their_full_names() {
+        assert!(is_same_repository("docker.io/vieux/sshfs:1", "vieux/sshfs:2"));
+        assert!(!is_same_repository("docker.io/vieux/sshfs:1", "eux/sshfs:2"));
+        assert!(!is_same_repository("example.org/vieux/sshfs:1", "vieux/sshfs:2"));
     }
 }
