@@ -17,6 +17,7 @@ pub mod internal_isolation;
 pub mod ipsec;
 pub mod ipvs;
 pub mod kernel;
+mod kernel_op_action;
 pub mod kernel_state;
 pub mod kernel_state_diff;
 pub mod load_balancer;

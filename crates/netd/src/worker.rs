@@ -279,7 +279,7 @@ impl ReconcileWorker {
         self.try_edit_desired_state(|desired| desired.put_network(network))?;
         let failures = self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
         if let Some((op, reason)) = failures.iter().find(|(op, _)| op.netns() == Some(&netns)) {
-            let error = Error::internal(format!("{op}: {reason}"));
+            let error = Error::internal(format!("cannot {}: {reason}", op.action()));
             self.try_edit_desired_state(|desired| {
                 desired.local.networks = before;
                 Ok(())
@@ -391,7 +391,7 @@ impl ReconcileWorker {
             let text = op.to_string();
             let reason = error.to_string();
             if !before.contains_key(&text) {
-                tracing::warn!(%op, %error, "cannot change the kernel's network state, trying again");
+                tracing::warn!(op = %op.action(), %error, "cannot change the kernel's network state, trying again");
                 new.push((op, reason.clone()));
             }
             self.failing.ops.insert(text, reason);

@@ -137,9 +137,9 @@ impl KernelNetwork {
             };
             for (op, outcome) in alike.iter().zip(outcomes) {
                 match outcome {
-                    Ok(()) => tracing::debug!(%op, "applied to the kernel"),
+                    Ok(()) => tracing::debug!(op = %op.action(), "applied to the kernel"),
                     Err(error) => {
-                        tracing::debug!(%op, %error, "rejected by the kernel");
+                        tracing::debug!(op = %op.action(), %error, "rejected by the kernel");
                         failed.push((op.clone(), error));
                     }
                 }

@@ -72,7 +72,7 @@ impl ReconcileWorker {
         let ops = kernel_state_diff::diff_desired_states(before, after);
         let failed = self.kernel.apply_ops(&ops);
         for (op, reason) in &failed {
-            tracing::debug!(%op, %reason, "an incremental update failed; reconciling everything");
+            tracing::debug!(op = %op.action(), %reason, "an incremental update failed; reconciling everything");
         }
         if !failed.is_empty() {
             // The kernel state was changed externally, so reconcile everything.
@@ -148,7 +148,7 @@ impl ReconcileWorker {
 
 fn first_failure(failures: Vec<(KernelOp, String)>) -> Result<()> {
     match failures.into_iter().next() {
-        Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
+        Some((op, reason)) => Err(Error::internal(format!("cannot {}: {reason}", op.action()))),
         None => Ok(()),
     }
 }

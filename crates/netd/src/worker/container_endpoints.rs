@@ -135,7 +135,7 @@ impl ReconcileWorker {
         let ops = kernel_state_diff::container_connect_ops(&wanted, &seen);
         let failed = self.kernel.apply_ops(&ops);
         if let Some((op, error)) = failed.first() {
-            return Err(Error::internal(format!("cannot attach: {op}: {error}")));
+            return Err(Error::internal(format!("cannot attach: cannot {}: {error}", op.action())));
         }
         let needs_rules = request.endpoints.iter().any(|endpoint| !endpoint.ports.is_empty());
         if needs_rules || self.host_rules_depend_on_endpoints() {
@@ -188,7 +188,7 @@ impl ReconcileWorker {
         });
         for (op, error) in self.kernel.apply_ops(&ops) {
             // A dead container's rules disappear with its namespace, and the next check finds any leftover link.
-            tracing::warn!(%op, %error, "cannot detach completely, trying again");
+            tracing::warn!(op = %op.action(), %error, "cannot detach completely, trying again");
             self.failing.ops.insert(op.to_string(), error.to_string());
         }
         Ok(())
@@ -222,7 +222,7 @@ impl ReconcileWorker {
         }
         let failures = self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Drift);
         match failures.into_iter().find(|(op, _)| matches!(op, KernelOp::Rules { netns: NamespaceId::Host, .. })) {
-            Some((op, reason)) => Err(Error::internal(format!("{op}: {reason}"))),
+            Some((op, reason)) => Err(Error::internal(format!("cannot {}: {reason}", op.action()))),
             None => Ok(()),
         }
     }
@@ -272,7 +272,7 @@ impl ReconcileWorker {
             let failures = self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Drift);
             let is_it = |op: &KernelOp| matches!(op, KernelOp::Rules { netns, family, .. } if (netns, family) == (&key.0, &key.1));
             if let Some((op, reason)) = failures.into_iter().find(|(op, _)| is_it(op)) {
-                return Err(Error::internal(format!("{op}: {reason}")));
+                return Err(Error::internal(format!("cannot {}: {reason}", op.action())));
             }
         }
         Ok(())
@@ -290,7 +290,7 @@ impl ReconcileWorker {
         let want = DesiredNamespace { balanced, ..DesiredNamespace::default() };
         let ops = kernel_state_diff::ipvs_ops(&NamespaceId::Host, &want, &have);
         match self.kernel.apply_ops(&ops).into_iter().next() {
-            Some((op, error)) => Err(Error::internal(format!("{op}: {error}"))),
+            Some((op, error)) => Err(Error::internal(format!("cannot {}: {error}", op.action()))),
             None => Ok(()),
         }
     }
