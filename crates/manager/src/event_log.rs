@@ -59,7 +59,7 @@ impl LeaderChangeLogger {
         let is_new = self.logged.as_ref() != Some(&leader.node_id);
         if self.missing.record_success() || is_new {
             let name = node_name_by_id(&replicator.store().snapshot(), &leader.node_id);
-            tracing::info!(leader = name, address = leader.address, "a manager leads the swarm");
+            tracing::info!(leader = name, address = leader.address, "leader elected");
         }
         self.logged = Some(leader.node_id);
     }
@@ -255,7 +255,11 @@ impl StateChangeLogger {
             }
             (_, NodeState::Disconnected) => {
                 if self.away.record_failure(&node.id, "", Instant::now()).is_some() {
-                    tracing::info!(node = name, address, "a node's session has ended; it is down if it stays away");
+                    tracing::info!(
+                        node = name,
+                        address,
+                        "node disconnected; it will be marked down unless it reconnects"
+                    );
                 }
             }
             (None, _) => tracing::info!(node = name, address, "a node has joined the swarm"),

@@ -145,6 +145,9 @@ pub(crate) fn reject_unsupported_fields(fields: &[(&str, bool)]) -> Result<()> {
 pub(crate) fn validate_object_name(kind: &str, name: &str) -> Result<()> {
     const NAME_SHOWN_MAX: usize = 300;
     skep_model::name_validation::validate_object_name(kind, name).map_err(|error| {
+        if name.len() == 1 {
+            return Error { message: format!("{}; use at least two characters", error.message), ..error };
+        }
         if name.chars().count() <= NAME_SHOWN_MAX {
             return error;
         }
@@ -173,5 +176,15 @@ pub(crate) mod tests {
         assert_eq!(sample.words, StringOrList(vec!["sh".into()]));
         let written = serde_json::to_string(&sample).unwrap();
         assert_eq!(written, r#"{"Name":"","Words":["sh"],"Number":null,"Set":{"a":{}}}"#);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_of_one_character_is_reported_as_too_short() {
+        assert!(validate_object_name("volume", "v").unwrap_err().message.ends_with("at least two characters"));
     }
 }

@@ -14,13 +14,14 @@ const HINTS: [(&str, &str); 8] = [
     (
         "The swarm does not have a leader",
         "Start the other managers: 'skep system doctor' names those that cannot be reached. If they are lost for \
-         good, 'skep swarm init --force-new-cluster' here makes this one the only manager, with all that it knows.",
+         good, 'skep swarm init --force-new-cluster' here makes this node the only manager, using its copy of \
+         the swarm state.",
     ),
     (
         "is not down and can't be removed",
         "Drain it ('skep node update --availability drain NODE') and stop its daemon first, or use --force.",
     ),
-    ("must be demoted to worker before removal", "'skep node demote NODE' does, and keeps its tasks running."),
+    ("must be demoted to worker before removal", "Run 'skep node demote NODE' first; its tasks keep running."),
     (
         "remote CA does not match fingerprint",
         "The token is of another swarm, or Docker runs there: nodes of Docker and of skep cannot share a swarm. 'skep \

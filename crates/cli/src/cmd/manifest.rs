@@ -111,6 +111,8 @@ async fn push(flags: &PushFlags) -> Result<()> {
         bail!("No such manifest: {}", format_full_reference(&target));
     }
     let text = serialize_manifest_list(&entries)?;
+    let hint = if flags.insecure { "" } else { " (an HTTP registry needs --insecure)" };
+    let push_failed = |error: anyhow::Error| error.context(format!("cannot push {}{hint}", flags.list));
     let registry = ManifestClient::open(&target, RepositoryAccess::Push, flags.insecure).await?;
     for entry in &entries {
         let from = parse_reference(entry.reference())?;
@@ -121,11 +123,11 @@ async fn push(flags: &PushFlags) -> Result<()> {
                 format_full_reference(&target)
             );
         }
-        registry.copy_image(entry, &from).await?;
+        registry.copy_image(entry, &from).await.map_err(push_failed)?;
         let digest = entry.digest();
         println!("Pushed ref {}/{}@{digest} with digest: {digest}", target.registry, target.repository);
     }
-    registry.push_manifest_list(&text).await?;
+    registry.push_manifest_list(&text).await.map_err(push_failed)?;
     println!("sha256:{}", hex::encode(Sha256::digest(text.as_bytes())));
     if flags.purge {
         store.remove(&target)?;

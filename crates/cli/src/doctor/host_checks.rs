@@ -137,7 +137,7 @@ fn check_kernel(facts: &HostFacts) -> Vec<Finding> {
             FeatureAvailability::Unknown => unknown.push(name),
             FeatureAvailability::Missing => {
                 let level = if feature.required { Severity::Problem } else { Severity::Warning };
-                let remedy = format!("a kernel with CONFIG_{}", feature.option);
+                let remedy = format!("use a kernel built with CONFIG_{}", feature.option);
                 found.push(Finding::failed(level, &name, "missing", feature.cost, remedy));
             }
         }

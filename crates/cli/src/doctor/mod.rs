@@ -74,14 +74,17 @@ fn format_findings(found: &[Finding]) -> String {
     let mut page = String::new();
     for finding in found {
         page.push_str(&format!("{:<8} {:<width$}  {}\n", finding.level.as_str(), finding.subject, finding.found));
-        for (word, text) in [("costs", &finding.cost), ("do", &finding.remedy)] {
+        for (word, text) in [("effect", &finding.cost), ("fix", &finding.remedy)] {
             if !text.is_empty() {
                 page.push_str(&format!("{:<8} {:<width$}  {word}: {text}\n", "", ""));
             }
         }
     }
-    let count = |level: Severity| found.iter().filter(|finding| finding.level == level).count();
-    page.push_str(&format!("\n{} problems, {} warnings\n", count(Severity::Problem), count(Severity::Warning)));
+    let count = |level: Severity, noun: &str| match found.iter().filter(|finding| finding.level == level).count() {
+        1 => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
+    };
+    page.push_str(&format!("\n{}, {}\n", count(Severity::Problem, "problem"), count(Severity::Warning, "warning")));
     page
 }
 
@@ -103,7 +106,7 @@ mod tests {
         ];
         assert_eq!(
             format_findings(&found),
-            "ok       kernel  6.1.0\nwarning  ip_vs   missing\n                 costs: slow\n\n0 problems, 1 warnings\n"
+            "ok       kernel  6.1.0\nwarning  ip_vs   missing\n                 effect: slow\n\n0 problems, 1 warning\n"
         );
     }
 }

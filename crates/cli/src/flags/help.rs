@@ -41,9 +41,20 @@ fn extend_argument_help(arg: Arg, path: &str) -> Arg {
     let defaults = arg.get_default_values();
     let is_none = !defaults.is_empty() && defaults.iter().all(|value| NO_VALUES.iter().any(|none| value == none));
     let arg = if is_none { arg.hide_default_value(true) } else { arg };
+    // These commands share their flags, but the effect differs.
+    let arg = match (path, arg.get_id().as_str()) {
+        ("network rm", "force") => arg.help("Accepted for compatibility; a network in use is never removed"),
+        ("volume rm", "force") => arg.help("Do not prompt, and ignore a missing volume or a driver error"),
+        ("plugin rm", "force") => arg.help("Remove the plugin even if it is enabled"),
+        ("node rm", "force") => arg.help("Do not prompt, and remove the node even if it is not down"),
+        ("image prune", "all") => arg.help("Remove all unused images, not only dangling ones"),
+        ("volume prune", "all") => arg.help("Remove all unused volumes, not only anonymous ones"),
+        ("container prune" | "network prune", "all") => arg.hide(true),
+        _ => arg,
+    };
     match find_command_entry(FILTERS, path) {
         Some(keys) if arg.get_id() == "filter" => {
-            arg.value_name("KEY=VALUE").help(format!("Only what matches, by {keys} (repeatable)"))
+            arg.value_name("KEY=VALUE").help(format!("Filter by: {keys} (repeatable)"))
         }
         _ => arg,
     }
@@ -128,5 +139,11 @@ mod tests {
             let found = path.split(' ').try_fold(&grammar, |command, name| command.find_subcommand(name));
             assert!(found.is_some_and(|found| path.ends_with(found.get_name())), "{path}");
         }
+    }
+
+    #[test]
+    fn prune_shows_all_only_where_it_has_an_effect() {
+        assert!(extend_argument_help(Arg::new("all"), "network prune").is_hide_set());
+        assert!(!extend_argument_help(Arg::new("all"), "image prune").is_hide_set());
     }
 }

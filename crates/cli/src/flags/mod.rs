@@ -346,7 +346,7 @@ pub(crate) struct InspectFlags {
 /// Flags of the `rm` subcommands.
 #[derive(Args, Debug)]
 pub(crate) struct RemoveFlags {
-    /// Force the removal of objects in use, where possible
+    /// Force the removal
     #[arg(short, long)]
     pub(crate) force: bool,
     /// Names or ids

@@ -43,8 +43,8 @@ pub(crate) struct ExtensionFlags {
     /// Worker nodes whose locally built images --follow-tag may deploy (comma-separated hostnames or IDs)
     #[arg(long)]
     follow_tag_nodes: Option<String>,
-    /// Policy for named volumes. Placement: stay on the volumes' node (default) or run anywhere. Access by old and new
-    /// tasks in start-first updates: exclusive (default) or shared
+    /// Keep tasks with their named volumes (stay, the default) or not (anywhere); allow two writers during
+    /// start-first updates (shared) or not (exclusive, the default)
     #[arg(long)]
     volumes: Option<String>,
     /// Back up the service's volumes on this schedule

@@ -194,7 +194,12 @@ impl RaftNode {
                 (present, new) => present == new,
             };
             if !is_same {
-                tracing::debug!(?leadership, "leadership changed");
+                let leader = match &leadership {
+                    LeadershipState::Us => "self",
+                    LeadershipState::Other(member) => member.node_id.as_str(),
+                    LeadershipState::NoLeader { .. } => "none",
+                };
+                tracing::debug!(leader, "leadership changed");
                 *present = leadership;
             }
             !is_same

@@ -141,7 +141,7 @@ fn filters_are_known(host: &mut Host) -> Result<()> {
     host.ok(&["service", "create", "--detach", "--name", "web", "--replicas", "0", "busybox"])?;
     for (verb, more) in FILTERED {
         let help = host.ok(&[verb, &["--help"]].concat())?.split_whitespace().collect::<Vec<_>>().join(" ");
-        let (_, keys) = help.split_once("Only what matches, by ").with_context(|| help.clone())?;
+        let (_, keys) = help.split_once("Filter by: ").with_context(|| help.clone())?;
         let keys = keys.split(" (repeatable)").next().unwrap_or_default();
         // The last key is invalid, which proves that the check can fail.
         for key in keys.split(", ").chain(["nosuch"]) {

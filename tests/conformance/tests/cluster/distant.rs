@@ -44,7 +44,7 @@ const REPLACED_WITHIN: Duration = Duration::from_secs(20);
 /// Counts the leader changes in a node's log.
 fn changes_of_leader(node: &Node) -> Result<usize> {
     let log = std::fs::read_to_string(node.log_path())?;
-    Ok(log.lines().filter(|line| line.contains("a manager leads the swarm")).count())
+    Ok(log.lines().filter(|line| line.contains("leader elected")).count())
 }
 
 fn write(node: &Node, name: &str, bytes: usize) -> Result<()> {

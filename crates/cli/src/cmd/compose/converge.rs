@@ -182,7 +182,7 @@ fn warn_about_stale_dependents(
         let Some(replaced) = shared.iter().find(|key| is_replaced(key)) else { continue };
         if seen.iter().any(|one| one.service == service.key && one.is_running()) {
             progress::print_message(&format!(
-                "WARNING: service {} stays in what the old container of {replaced} had: name it as well, or run the command on the whole project",
+                "WARNING: service {} still uses the namespaces or volumes of the old container of {replaced}: name both services, or run the command on the whole project",
                 service.key
             ));
         }

@@ -84,13 +84,13 @@ fn write_hops(path: &TracePath, out: &mut String) {
         let name = if task.name.is_empty() { &task.id } else { &task.name };
         let route = &task.route;
         let route = match route.kind.as_str() {
-            "here" => format!("here by {}: {}", route.link, format_counters(&route.counters)),
+            "here" => format!("local, via {}: {}", route.link, format_counters(&route.counters)),
             "tunnel" => format!("by the tunnel to {}", route.node),
             _ => "NOWHERE: this node does not know where it is".to_owned(),
         };
         let draining = if task.draining { ", draining" } else { "" };
         let tracked = &task.connections;
-        line!(out, "    to {} ({name}) {route}, {tracked} tracked{draining}", task.target);
+        line!(out, "    to {} ({name}) {route}, {tracked} tracked connections{draining}", task.target);
     }
     for problem in &path.problems {
         line!(out, "    PROBLEM: {problem}");
@@ -146,12 +146,12 @@ node a
   network back: 10.0.1.5 balanced by nftables in lb_0123
     tasks see balanced connections come from 10.0.1.4
     link vxlan0: 1 packets in, 2 out, 0 dropped
-    to 10.0.1.6 (web.1.t1) here by veth1: 7 packets in, 2 out, 0 dropped, 3 tracked
-    to 10.0.1.7 (web.1.t1) NOWHERE: this node does not know where it is, 3 tracked
+    to 10.0.1.6 (web.1.t1) local, via veth1: 7 packets in, 2 out, 0 dropped, 3 tracked connections
+    to 10.0.1.7 (web.1.t1) NOWHERE: this node does not know where it is, 3 tracked connections
     PROBLEM: overlay n: link vxlan0 differs
     9 frames of tasks here posed as another and were dropped
   port 8080/tcp to 80: balanced by nftables on the host
-    to 198.18.0.3:8080 (web.1.t1) by the tunnel to 192.0.2.3, 3 tracked
+    to 198.18.0.3:8080 (web.1.t1) by the tunnel to 192.0.2.3, 3 tracked connections
 node b
   no path here: neither its networks nor a port of it are on this node
 node c: it did not answer in time
