@@ -273,7 +273,11 @@ impl ReconcileWorker {
                 }
                 NamespaceId::Host
             }
-            NetworkKind::Bridge { .. } | NetworkKind::Mesh { .. } => NamespaceId::Host,
+            NetworkKind::Bridge { bridge, .. } => {
+                self.kernel.check_bridge_name(bridge)?;
+                NamespaceId::Host
+            }
+            NetworkKind::Mesh { .. } => NamespaceId::Host,
             NetworkKind::Overlay { .. } => NamespaceId::Overlay(network.id.clone()),
         };
         self.try_edit_desired_state(|desired| desired.put_network(network))?;

@@ -442,6 +442,15 @@ impl KernelNetwork {
         netns.route.send_one(&link_requests::update_link_request(name, link, None))
     }
 
+    /// Checks that the host's link `name` is a bridge or does not exist.
+    ///
+    /// # Errors
+    /// The link is of another kind, or the links cannot be read.
+    pub fn check_bridge_name(&mut self, name: &str) -> skep_model::Result<()> {
+        let dump = self.host.route.dump(&link_requests::dump_links_request())?;
+        link_dump::require_bridge_or_absent(&link_dump::parse_link_dump(&dump), name)
+    }
+
     /// Checks that the host has the parent link `name`.
     ///
     /// # Errors

@@ -79,3 +79,25 @@ fn parse_vxlan_attrs(data: &[u8]) -> Option<VxlanConfig> {
         encrypted: false,
     })
 }
+
+/// Fails if `links` has a link `name` that is not a bridge.
+pub(super) fn require_bridge_or_absent(links: &BTreeMap<String, ObservedLink>, name: &str) -> skep_model::Result<()> {
+    if links.get(name).is_some_and(|link| link.kind != "bridge") {
+        return Err(skep_model::Error::invalid(format!("{name} exists and is not a bridge")));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_bridge_or_a_free_name_can_serve_as_a_bridge() {
+        let link = |kind: &str| ObservedLink { kind: kind.into(), ..ObservedLink::default() };
+        let links = BTreeMap::from([("br0".to_owned(), link("bridge")), ("eth0".to_owned(), link(""))]);
+        require_bridge_or_absent(&links, "br0").unwrap();
+        require_bridge_or_absent(&links, "br1").unwrap();
+        assert_eq!(require_bridge_or_absent(&links, "eth0").unwrap_err().message, "eth0 exists and is not a bridge");
+    }
+}
