@@ -73,8 +73,15 @@ pub(crate) fn no_content_response() -> HandlerResult {
 }
 
 /// Removes the parts of an error message that may repeat a credential from the request: join tokens, unlock keys, URLs
-/// with a user or a query, and everything after the first other `=`, since a value may contain spaces.
+/// with a user or a query, quoted text, and everything after the first other `=`.
 pub(crate) fn redact_for_log(message: &str) -> String {
+    let rpc_description = message.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
+    let mut message = rpc_description.map_or(message, |(_, description)| description).to_owned();
+    // Parsers quote the value that they reject, and that value may itself contain quotes.
+    if let Some((first, last)) = message.find(['"', '`']).zip(message.rfind(['"', '`'])) {
+        let end = if first == last { message.len() } else { last + 1 };
+        message.replace_range(first..end, "[redacted]");
+    }
     let is_sensitive = |word: &str| {
         word.contains("SWMTKN") || word.contains("SWMKEY") || (word.contains("://") && word.contains(['@', '?']))
     };
@@ -112,6 +119,8 @@ mod tests {
         let check = |message: &str, expect: &str| assert_eq!(redact_for_log(message), expect);
         check("No such image: a@sha256:1", "No such image: a@sha256:1");
         check("invalid environment variable: =two words", "invalid environment variable: =[redacted]");
+        check(r#"invalid type: string "hu"sh", expected a map"#, "invalid type: string [redacted], expected a map");
+        check("rpc error: code = NotFound desc = no such service", "no such service");
         check("bad token SWMTKN-1-a", "bad token [redacted]");
         check("Get https://me:word@host/a failed", "Get [redacted] failed");
         check("Get https://host/a?key=b failed", "Get [redacted] failed");

@@ -7,7 +7,7 @@ use axum::response::Response;
 use http::{HeaderValue, Method, header};
 
 /// The `Warning` header value for stale responses: code, agent and text (RFC 7234, section 5.5).
-const WARNING: &str = "110 - \"the swarm does not have a leader: the output may be stale\"";
+const WARNING: &str = "110 - \"the swarm does not have a leader: this may be stale\"";
 
 /// Middleware that marks successful GET responses as stale while the swarm has no leader.
 pub(crate) async fn add_stale_warning_header(

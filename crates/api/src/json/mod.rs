@@ -177,14 +177,9 @@ pub(crate) mod tests {
         let written = serde_json::to_string(&sample).unwrap();
         assert_eq!(written, r#"{"Name":"","Words":["sh"],"Number":null,"Set":{"a":{}}}"#);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn a_name_of_one_character_is_reported_as_too_short() {
-        assert!(validate_object_name("volume", "v").unwrap_err().message.ends_with("at least two characters"));
+        assert!(super::validate_object_name("volume", "v").unwrap_err().message.ends_with("at least two characters"));
     }
 }

@@ -111,8 +111,7 @@ async fn push(flags: &PushFlags) -> Result<()> {
         bail!("No such manifest: {}", format_full_reference(&target));
     }
     let text = serialize_manifest_list(&entries)?;
-    let hint = if flags.insecure { "" } else { " (an HTTP registry needs --insecure)" };
-    let push_failed = |error: anyhow::Error| error.context(format!("cannot push {}{hint}", flags.list));
+    let push_failed = |error: anyhow::Error| error.context(format!("cannot push {}", flags.list));
     let registry = ManifestClient::open(&target, RepositoryAccess::Push, flags.insecure).await?;
     for entry in &entries {
         let from = parse_reference(entry.reference())?;

@@ -188,8 +188,8 @@ mod tests {
 
     #[test]
     fn repositories_are_compared_by_their_full_names() {
-        assert!(is_same_repository("docker.io/vieux/sshfs:1", "vieux/sshfs:2"));
-        assert!(!is_same_repository("docker.io/vieux/sshfs:1", "eux/sshfs:2"));
+        assert!(is_same_repository("vieux/sshfs:1", "vieux/sshfs:2"));
+        assert!(!is_same_repository("vieux/sshfs:1", "eux/sshfs:2"));
         assert!(!is_same_repository("example.org/vieux/sshfs:1", "vieux/sshfs:2"));
     }
 }

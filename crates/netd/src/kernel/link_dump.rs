@@ -83,7 +83,9 @@ fn parse_vxlan_attrs(data: &[u8]) -> Option<VxlanConfig> {
 /// Fails if `links` has a link `name` that is not a bridge.
 pub(super) fn require_bridge_or_absent(links: &BTreeMap<String, ObservedLink>, name: &str) -> skep_model::Result<()> {
     if links.get(name).is_some_and(|link| link.kind != "bridge") {
-        return Err(skep_model::Error::invalid(format!("{name} exists and is not a bridge")));
+        return Err(skep_model::Error::invalid(format!(
+            "{name} exists and is not a bridge: choose another bridge name"
+        )));
     }
     Ok(())
 }
@@ -98,6 +100,9 @@ mod tests {
         let links = BTreeMap::from([("br0".to_owned(), link("bridge")), ("eth0".to_owned(), link(""))]);
         require_bridge_or_absent(&links, "br0").unwrap();
         require_bridge_or_absent(&links, "br1").unwrap();
-        assert_eq!(require_bridge_or_absent(&links, "eth0").unwrap_err().message, "eth0 exists and is not a bridge");
+        assert_eq!(
+            require_bridge_or_absent(&links, "eth0").unwrap_err().message,
+            "eth0 exists and is not a bridge: choose another bridge name"
+        );
     }
 }

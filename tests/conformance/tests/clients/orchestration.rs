@@ -131,7 +131,7 @@ fn why_rebalance_and_renew(host: &mut Host) -> Result<()> {
     let shell = "cat /run/secrets/pass; exec sleep 10000";
     host.ok(&["service", "create", "--name", "db", "--secret", "pass", "busybox", "sh", "-c", shell])?;
     let told = host.ok(&["service", "why", "db"])?;
-    ensure!(told.contains("db: 1 of 1 tasks run") && told.contains("no problems found"), "{told}");
+    ensure!(told.contains("db: 1 of 1 tasks run") && told.contains("nothing is waited for"), "{told}");
     ensure!(host.ok(&["service", "rebalance", "--dry-run", "--all"])? == "nothing to move");
     let before = host.ok(&["ps", "-q", "--filter", "name=db.1"])?;
     std::fs::write(&secret, "new")?;

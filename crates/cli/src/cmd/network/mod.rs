@@ -77,10 +77,7 @@ fn format_node_verification(node: &NetworkVerifyResponse, prefix: &str) -> Vec<(
     lines.extend(node.failing.iter().map(|line| (format!("{prefix}failing: {line}"), false)));
     if lines.is_empty() {
         let NetworkVerifyResponse { generation, repairs, .. } = node;
-        lines.push((
-            format!("{prefix}matches the desired state (generation {generation}; earlier repairs: {repairs})"),
-            true,
-        ));
+        lines.push((format!("{prefix}as wanted (generation {generation}, {repairs} repairs)"), true));
     }
     lines
 }
@@ -196,7 +193,7 @@ mod tests {
     #[test]
     fn every_node_says_what_differs_or_that_nothing_does() {
         let fine = json!({"Generation": 7, "Repairs": 1, "Differences": [], "Failing": []});
-        check(&fine, &[("matches the desired state (generation 7; earlier repairs: 1)", true)]);
+        check(&fine, &[("as wanted (generation 7, 1 repairs)", true)]);
         let nodes = json!({"Nodes": [
             {"Hostname": "a", "Generation": 7, "Repairs": 0, "Differences": ["host: link br0 is missing"], "Failing": []},
             {"Hostname": "b", "Error": "it did not answer in time"},

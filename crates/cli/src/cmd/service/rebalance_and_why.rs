@@ -74,7 +74,7 @@ fn format_explanation(why: &WhyResponse) -> Vec<String> {
         lines.push(format!("  {} ({}{place}): {}", task.name, task.state, task.reason));
     }
     if lines.len() == 1 {
-        lines.push("  no problems found".into());
+        lines.push("  nothing is waited for".into());
     }
     lines.extend(why.warnings.iter().map(|line| format!("  warning: {line}")));
     lines
@@ -112,6 +112,6 @@ mod tests {
         let crash = json!({"Service": "web", "Summary": "0 of 1 tasks run", "Causes": ["web.1 ended 3 times"]});
         assert_eq!(format_explanation(&decode_test_json(crash))[1], "  web.1 ended 3 times");
         let calm = json!({"Service": "web", "Summary": "1 of 1 tasks run", "Waiting": [], "Tasks": []});
-        assert_eq!(format_explanation(&decode_test_json(calm))[1], "  no problems found");
+        assert_eq!(format_explanation(&decode_test_json(calm))[1], "  nothing is waited for");
     }
 }

@@ -105,7 +105,13 @@ impl ContainerLifecycle {
         if !restart && info.host.restart_policy.mode == RestartMode::No {
             container.drop_injected_files();
         }
-        tracing::debug!(container = %info.id.0, exit_code = exit.exit_code, oom_killed = exit.oom_killed, restart, "container exited");
+        tracing::debug!(
+            container = %info.id.0,
+            exit_code = exit.exit_code,
+            oom_killed = exit.oom_killed,
+            restart,
+            "container exited"
+        );
         if exit.oom_killed && !container.mark_oom_reported() {
             self.events.emit_container_event(&info, "oom", &[]);
         }

@@ -137,7 +137,7 @@ pub(super) fn in_a_directory(lab: &Lab) -> Result<()> {
     first_leader.kill_daemon()?;
     let others = "db.1.data@20000101T000000Z.tar.zst db.1.data@mine.tar.zst";
     shell(home, &format!("mkdir /var/lib/new; cd /var/lib/new; touch {others}; mv /var/lib/new /var/lib/backups"))?;
-    becomes("no problems found", || run(&skep, "service why db"))?;
+    becomes("nothing is waited for", || run(&skep, "service why db"))?;
     shell(home, "ls /var/lib/backups/db.1.wal@*.zst")?;
 
     shell(home, &format!("head -c 8000000 /dev/urandom >{VOLUMES}/data/_data/slow"))?;
@@ -262,7 +262,7 @@ pub(super) fn in_a_bucket(lab: &Lab) -> Result<()> {
     }
     check_one_instant(store, "/var/lib/data.zst", "/var/lib/wal.zst")?;
     shell(store, &format!("tar -xOf /var/lib/data.zst large | cmp - {VOLUMES}/data/_data/large"))?;
-    becomes("no problems found", || run(&skep, "service why db"))?;
+    becomes("nothing is waited for", || run(&skep, "service why db"))?;
     ensure!(["X-Amz-", "guessed", password].iter().all(|secret| !lab.logs().contains(secret)));
     Ok(())
 }

@@ -212,7 +212,16 @@ fn repair(world: &mut World, storage: &mut Storage, leader: usize, store: &Store
     if needs_any_node {
         storage.full_node = None;
     }
-    let missing = copies.iter().find(|copy| copy.status == VolumeCopyStatus::Missing)?;
+    let Some(missing) = copies.iter().find(|copy| copy.status == VolumeCopyStatus::Missing) else {
+        return combine_split_volumes(world, store);
+    };
     storage.given_up.insert(missing.name.clone());
     Some(edit::abandon_volume(store, (&missing.name, None), now, &mut world.ids))
+}
+
+/// Moves the database's log to the node of its data. The planner leaves that to the user if only one was replaced.
+fn combine_split_volumes(world: &mut World, store: &Store) -> Option<Result<Vec<Write>>> {
+    let data = store.volumes_by_name("data").find(|data| !data.node.is_empty())?;
+    let wal = store.volumes_by_name("wal").find(|wal| !wal.node.is_empty() && wal.node != data.node)?;
+    Some(edit::start_volume_move(store, "wal", &wal.node, &data.node, &mut world.ids).map(|(_, writes)| writes))
 }
