@@ -276,7 +276,8 @@ impl RunningBackup {
     fn write_volume_archive<W: Write>(&self, source: &VolumeToBackUp, out: W) -> ImageResult<W> {
         let mut watched = ConsistencyCheckingWriter { out, backup: self, source, failure: None };
         let written =
-            archive::write_volume_archive(&source.directory, archive::Options::default(), &mut watched).map(|_| ());
+            archive::write_volume_archive(&source.directory, archive::VolumePackOptions::default(), &mut watched)
+                .map(|_| ());
         // Prefer the writer's failure; the packer's error would blame the file being written.
         let error = match (watched.failure, written) {
             (None, Ok(())) => return Ok(watched.out),

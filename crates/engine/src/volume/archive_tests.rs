@@ -61,20 +61,20 @@ fn volume_with(script: &str) -> (tempfile::TempDir, PathBuf, VolumeTransfers) {
     (directory, from, copies)
 }
 
-fn plain_archive(from: &Path, options: Options) -> Vec<u8> {
+fn plain_archive(from: &Path, options: VolumePackOptions) -> Vec<u8> {
     pack_volume(from, options, Vec::new()).unwrap()
 }
 
 #[test]
 fn an_archive_that_is_cut_anywhere_is_refused() {
     let (_directory, from, copies) = volume_with("echo one >a; head -c 1024 /dev/zero >b; mkdir c");
-    let plain = plain_archive(&from, Options::default());
+    let plain = plain_archive(&from, VolumePackOptions::default());
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
     let mut bzip2 = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
     bzip2.write_all(&plain).unwrap();
     let xz = Command::new("tar").args(["-cJ", "."]).current_dir(&from).output().unwrap().stdout;
-    let zstd = write_volume_archive(&from, Options::default(), Vec::new()).unwrap();
+    let zstd = write_volume_archive(&from, VolumePackOptions::default(), Vec::new()).unwrap();
     let archives = [(plain, 64), (gzip.finish().unwrap(), 1), (bzip2.finish().unwrap(), 1), (xz, 1), (zstd, 1)];
     for (number, (archive, step)) in archives.into_iter().enumerate() {
         copies.unpack_to_staging_dir("v", &BTreeSet::new(), &archive[..]).unwrap();
@@ -89,7 +89,7 @@ fn an_archive_that_is_cut_anywhere_is_refused() {
 #[test]
 fn entries_after_the_end_marker_are_not_dropped_silently() {
     let (_directory, from, copies) = volume_with("echo one >a");
-    let twice = plain_archive(&from, Options::default()).repeat(2);
+    let twice = plain_archive(&from, VolumePackOptions::default()).repeat(2);
     let error = copies.unpack_to_staging_dir("v", &BTreeSet::new(), &twice[..]).unwrap_err();
     assert!(error.to_string().contains("data follows its end marker"), "{error}");
 }
@@ -113,10 +113,10 @@ fn sparse_files_stay_sparse_with_us_and_with_gnu_tar() {
         "long=$(printf %0150d 7); truncate -s 3M hole; echo start >$long; truncate -s 2M $long; echo end >>$long
          truncate -s 1M middle; echo data >>middle; truncate -s 4M middle; ln middle second; echo last >z",
     );
-    let sparse = plain_archive(&from, Options::default());
+    let sparse = plain_archive(&from, VolumePackOptions::default());
     assert!(sparse.len() < 100_000, "{}", sparse.len());
     // Version 0.3 writes this form, and a 0.3 receiver gets it beyond its sparse limit.
-    let with_zeros = plain_archive(&from, Options { sparse_bytes_max: 0, ..Options::default() });
+    let with_zeros = plain_archive(&from, VolumePackOptions { sparse_bytes_max: 0, ..VolumePackOptions::default() });
     assert!(with_zeros.len() > 9 << 20);
     for archive in [&sparse, &with_zeros] {
         copies.unpack_to_staging_dir("v", &BTreeSet::new(), &archive[..]).unwrap();
