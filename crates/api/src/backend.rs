@@ -38,7 +38,7 @@ pub struct SystemInfo {
     /// individual names are in `named_resources` instead.
     pub counted_resources: BTreeMap<String, i64>,
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
-    /// The kinds of access to the host that the operator permits swarm services to have on this node.
+    /// The kinds of access to the host that this node's configuration allows swarm services to request.
     pub allowed: BTreeSet<String>,
     /// The directories that CDI files are read from.
     pub cdi_directories: Vec<PathBuf>,

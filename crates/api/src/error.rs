@@ -73,7 +73,7 @@ pub(crate) fn no_content_response() -> HandlerResult {
 }
 
 /// Removes the parts of an error message that may repeat a credential from the request: join tokens, unlock keys, URLs
-/// with a user or a query, quoted text, and everything after the first other `=`.
+/// with a user name or a query string, and quoted text. If an `=` remains, everything after it is removed too.
 pub(crate) fn redact_for_log(message: &str) -> String {
     let rpc_description = message.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
     let mut message = rpc_description.map_or(message, |(_, description)| description).to_owned();

@@ -18,8 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const LINE_BYTES: usize = 60_000;
 /// Docker's limit for a request line. Longer lines are passed to hyper, which rejects them.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// The size from which a request's first chunk is buffered as a possibly oversized request line if it has no newline. A
-/// shorter chunk without a newline is assumed to be typed by hand.
+/// The smallest first chunk of a request that is buffered as a possibly oversized request line if it has no newline. A
+/// shorter chunk without a newline is assumed to come from someone typing the request by hand.
 const TYPED_CHUNK_BYTES_MAX: usize = 1024;
 /// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
@@ -73,7 +73,7 @@ pub(crate) struct RequestHeadRewriter<S> {
     rewrite: ResponseRewrite,
 }
 
-/// How the next response is rewritten.
+/// How to rewrite the next HTTP response, in order to hide a connection upgrade that the client did not ask for.
 #[derive(Debug, PartialEq, Eq)]
 enum ResponseRewrite {
     AsItIs,
@@ -141,8 +141,7 @@ fn upgrade_header_insert_offset(request: &[u8]) -> Option<usize> {
     (talks && !has_header(&request[..head], b"\nupgrade:")).then_some(head + 2)
 }
 
-/// Decides from the first bytes of a request whether it must be buffered for rewriting, and returns the rewriter's
-/// corresponding state.
+/// Decides from the first bytes of an HTTP request whether it must be buffered in order to be rewritten for hyper.
 fn state_after_first_chunk(piece: &[u8]) -> RewriterState {
     let line = piece.iter().position(|byte| *byte == b'\n');
     let is_typed =

@@ -58,8 +58,8 @@ pub(crate) struct BuildStatusLogs(Mutex<LogsByBuild>);
 #[derive(Debug, Default)]
 struct LogsByBuild {
     by_name: HashMap<String, Arc<BuildStatusLog>>,
-    /// The names of finished builds, oldest first. A name may remain here after a client has read that build's log and
-    /// the log was removed.
+    /// The names of finished builds, oldest first. A name is not removed from this list when a client reads the build's
+    /// progress messages, so those messages may be gone already.
     over: VecDeque<String>,
 }
 

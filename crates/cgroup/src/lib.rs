@@ -54,9 +54,11 @@ impl CgroupJoinFile {
     }
 }
 
-/// Makes the kernel take its cgroup migration lock once, without changing any process's cgroup. The first acquisition
-/// after an idle period is slow (see [`CgroupJoinFile`]), so this spares that delay for a process that changes cgroups within
-/// about the next 10 ms. Blocks until the lock was acquired.
+/// Makes the kernel take its cgroup migration lock once, without changing any process's cgroup. Blocks until the lock
+/// was acquired.
+///
+/// Only the first acquisition after an idle period is slow (see [`CgroupJoinFile`]), so a process that changes cgroups
+/// within about 10 ms of this call avoids the delay.
 pub fn warm_up_migration_lock() {
     static TURN: Mutex<()> = Mutex::new(());
     // One concurrent warm-up serves all callers.

@@ -1,5 +1,5 @@
-//! Finds the foreign architectures that run here: those with an emulator registered with
-//! `binfmt_misc`.
+//! Finds the foreign CPU architectures whose binaries this host can run, because an emulator for them is registered
+//! with `binfmt_misc`.
 
 use skep_model::image::host_architecture;
 use std::path::Path;
@@ -44,8 +44,8 @@ pub fn can_run_architecture(architecture: &str) -> bool {
     architecture.is_empty() || architecture == own || narrow || emulated_architectures().contains(&architecture)
 }
 
-/// Returns a `binfmt_misc` entry's architecture if it is enabled and has the `F` flag, which makes the emulator work
-/// inside containers.
+/// Returns the CPU architecture that a `binfmt_misc` entry emulates. Returns `None` if the entry is disabled or lacks
+/// the `F` flag, without which the emulator does not work inside containers.
 fn parse_binfmt_entry(entry: &str) -> Option<&'static str> {
     let value = |name: &str| entry.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let is_usable = entry.starts_with("enabled") && value("flags:")?.contains('F');

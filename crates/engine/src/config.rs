@@ -118,7 +118,8 @@ impl Default for DefaultBridgeConfig {
 }
 
 impl EngineDefaults {
-    /// Returns the container's user namespace range, or `None` if it uses the host's users.
+    /// Returns the host UID and GID range to which the container's users are remapped, or `None` if it runs in the
+    /// host's user namespace.
     pub(crate) fn userns_range(&self, host: &HostConfig) -> Option<UserNamespaceIdRange> {
         self.users.filter(|_| host.userns_mode != "host")
     }

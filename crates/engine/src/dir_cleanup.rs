@@ -28,10 +28,11 @@ pub(crate) fn list_subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<(
     (names, complete)
 }
 
-/// Whether a directory name ends in `.removing`, the suffix of directories that are being deleted.
+/// Whether a directory name ends in `.removing`. The engine adds that suffix, and a leading dot, to a directory's name
+/// before deleting it.
 ///
-/// This proves a deletion only if the name also starts with a dot. Otherwise the directory may be left over from a
-/// deletion by an older version, or may simply be named that way.
+/// The suffix without the dot is ambiguous: the directory may be left over from a deletion by an older version, or may
+/// simply be named that way.
 pub(crate) fn has_removal_suffix(name: &str) -> bool {
     name.ends_with(REMOVING_SUFFIX)
 }

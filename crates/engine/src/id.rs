@@ -1,7 +1,7 @@
 //! Ids of containers, execs, networks, plugins and anonymous volumes.
 
-/// Generates an ID of 64 random hex digits. Its abbreviated form always contains a letter, so that clients cannot
-/// mistake that for a number.
+/// Generates an ID of 64 random hex digits. Its short form, as `docker ps` shows it, always contains a letter, so that
+/// clients cannot mistake it for a number.
 pub(crate) fn generate_id() -> String {
     loop {
         let id = hex::encode(rand::random::<[u8; 32]>());

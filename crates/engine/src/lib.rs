@@ -10,9 +10,9 @@
 //! 1. `engine`: the public [`Engine`]. Wires the parts, runs recovery at startup, and runs each operation to
 //!    completion.
 //! 2. [`build`] and `plugin_manager` run containers; `image_usage` protects containers' images from removal.
-//! 3. [`container`]: the registry and the life cycle, plus execs, archives, logs and stdio.
-//! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments (`InUse`,
-//!    `FindContainerFn`, `VolumeUsageLookup`).
+//! 3. [`container`]: the index and the life cycle, plus execs, archives, logs and stdio.
+//! 4. [`image`] and [`rootfs`], [`network`], [`volume`]. They learn of containers only from their arguments
+//!    (`ContainersUsingImageFn`, `FindContainerFn`, `VolumeUsageLookup`).
 //! 5. [`plugin`]: the protocol and the records of installed plugins, which is all that volumes need.
 //! 6. `shared_state` ([`config`], `paths`, [`events`], `task_spawner`), `id`, `timeout_stream`, `state_file`, `dir_cleanup` and
 //!    [`sys`].

@@ -1,4 +1,4 @@
-//! State shared by all components of the engine.
+//! The dependencies that all components of the engine have in common, such as the configuration and the event bus.
 
 use crate::config::EngineConfig;
 use crate::events::EventBus;

@@ -43,8 +43,8 @@ enum ProcessState {
     Running(libc::pid_t),
     /// The process has exited.
     ///
-    /// This state is never serialized. The shim serializes its state only to execute the monitor binary, which happens
-    /// before [`ShimEventLoop::run_until_process_exits`] can reap the process.
+    /// This variant is never serialized, because the shim serializes its state only when it executes the monitor
+    /// binary, and it does so before it can reap the process in [`ShimEventLoop::run_until_process_exits`].
     #[serde(skip)]
     Ended {
         exit_code: i32,
@@ -114,7 +114,7 @@ impl ShimEventLoop {
         })
     }
 
-    /// Serves clients until `other` is readable or closed.
+    /// Serves the shim's clients until the file descriptor `other` is readable or closed.
     ///
     /// # Errors
     /// A system call fails.

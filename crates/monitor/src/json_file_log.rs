@@ -30,7 +30,8 @@ pub struct LogFile {
     attributes: String,
     /// Whether the last write to the file stopped in the middle of a log entry.
     is_torn: bool,
-    /// Whether the last write or rotation failed. That failure has been reported, so further ones need not be.
+    /// Whether the last write or rotation of the log file failed. It is tracked so that only the first of several
+    /// consecutive failures is reported.
     is_failing: bool,
 }
 

@@ -8,8 +8,8 @@
 
 use core::arch::{asm, global_asm};
 
-/// The descriptor of a socket to the child process that will run the container's command. The child sends its PID on
-/// it, and waits until this program closes it.
+/// The file descriptor of a socket to the child process that will run the container's command. The child sends its PID
+/// on this socket, and does not run the command until this init program closes the socket.
 const CHILD: usize = 3;
 const NAME: &[u8] = b"docker-init\0";
 const SET_NAME: usize = 15;

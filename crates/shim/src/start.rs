@@ -242,7 +242,8 @@ fn cgroup_path(spec: &Spec) -> PathBuf {
     spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default()
 }
 
-/// Extracts the parts of the spec that are needed to clean up after the container exits.
+/// Extracts from a container's OCI spec what is needed to clean up after it exits, such as its cgroup path. Returns
+/// `None` for an exec.
 fn resources_to_clean_up(config: &ShimConfig, work: ProcessToStart) -> Option<ContainerCleanup> {
     let ProcessToStart::Init { spec } = work else { return None };
     Some(ContainerCleanup {

@@ -106,12 +106,13 @@ pub(crate) fn matches_filters(event: &Event, filters: &Filters) -> bool {
         && plain.iter().all(|kind| filters.matches_any(kind, |wanted| is_object(kind, wanted)))
 }
 
-/// A snapshot of a swarm object, used to detect changes.
+/// The name, version and selected attributes of a swarm object at one moment. Comparing two such snapshots yields the
+/// object's events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SwarmObjectSnapshot {
     pub(crate) version: u64,
     pub(crate) name: String,
-    /// Attributes whose changes are reported in events, such as `replicas`.
+    /// The attributes of a swarm object whose changes are reported in events, such as `replicas`.
     pub(crate) facts: BTreeMap<&'static str, String>,
 }
 

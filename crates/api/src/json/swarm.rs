@@ -281,8 +281,8 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
 wrapper!(ClusterInfo(shared::ClusterInfo));
 
 impl ClusterInfo {
-    /// Builds the API's description of the swarm. Its `TLSInfo` is copied from `trust`, which must describe a node that
-    /// already uses the swarm's desired root CA and certificate issuer.
+    /// Builds the API's description of the swarm. Its `TLSInfo` is copied from the node description `trust`, so that
+    /// node must already use the swarm's desired root CA and certificate issuer.
     pub(crate) fn from_model(cluster: &Cluster, trust: &NodeDescription, with_tokens: bool) -> Self {
         let pools: Vec<String> = cluster.default_address_pools.iter().map(ToString::to_string).collect();
         Self(shared::ClusterInfo {

@@ -123,7 +123,8 @@ impl TaskFilters {
         self.filters.parse_bool("_up-to-date").map(|_| ())
     }
 
-    /// Whether a task matches the filters. `is_up_to_date` is expensive, so it is evaluated last.
+    /// Whether a task matches the filters. The callback `is_up_to_date` says whether the task runs its service's
+    /// current spec. It is expensive, so it is called last.
     pub(crate) fn matches(&self, task: &Model, is_up_to_date: impl FnOnce() -> bool) -> bool {
         let desired = |wanted: &str| match wanted {
             "running" => task.desired_state == TaskState::Running,

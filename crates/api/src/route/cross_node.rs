@@ -1,5 +1,5 @@
-//! Manager endpoints that Docker does not have: listing the images on all nodes, and forwarding a request to a given
-//! node.
+//! Manager endpoints that Docker does not have, such as listing the images on all nodes and forwarding a request to a
+//! given node.
 
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, no_content_response, ok_json};
@@ -39,8 +39,8 @@ pub(crate) async fn list_images_on_all_nodes(State(backend): State<ApiBackend>) 
     ok_json(&copies)
 }
 
-/// Reports the ID of the node-built image that a service would run for the name in `?image=`, and the worker that built
-/// it. With `?service=`, the answer is for an update of that existing service.
+/// Reports which image a service would run for the name in `?image=` if that image was built on a swarm node: its ID,
+/// and the worker that built it. With `?service=`, the answer is for an update of that existing service.
 pub(crate) async fn preview_image_pin(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     let before = query.get_nonempty("service").and_then(|name| control.service(name).ok());

@@ -71,8 +71,8 @@ pub(crate) async fn start(
     Ok(serve_attach_stream(Request::from_parts(parts, Body::empty()), conversation, process).await)
 }
 
-/// Returns an output stream that contains only `text`, to report that an exec failed to start. Clients expect a stream
-/// even then: they print it and read the exit code from `inspect`.
+/// Returns an output stream that contains only `text`, the message that an exec failed to start. The failure is
+/// reported this way because clients expect a stream even then: they print it and read the exit code from `inspect`.
 fn text_output_stream(tty: bool, text: &str) -> AttachedStreams {
     let (sender, output) = mpsc::channel(1);
     // The channel has capacity for this single chunk.

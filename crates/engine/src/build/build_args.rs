@@ -4,7 +4,8 @@ use skep_model::Timestamp;
 use skep_model::image::host_architecture;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Proxy arguments that are available without `ARG`. They are omitted from the history unless declared.
+/// The HTTP proxy build arguments, which a Dockerfile can use without an `ARG` instruction. They appear in the image
+/// history only if an `ARG` declares them.
 const PREDEFINED: [&str; 8] =
     ["HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "https_proxy", "FTP_PROXY", "ftp_proxy", "NO_PROXY", "no_proxy"];
 

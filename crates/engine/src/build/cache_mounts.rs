@@ -156,8 +156,8 @@ impl CacheMounts {
         preparing.await.map_err(|error| BuildError::wrap_io_error("prepare a cache")(std::io::Error::other(error)))?
     }
 
-    /// Marks the requested cache as in use, and returns its ID and directory name. With `sharing=private`, picks a
-    /// numbered instance of the cache that no other step is using.
+    /// Marks the requested cache as in use, and returns its ID and directory name. With `sharing=private`, concurrent
+    /// steps must not share a directory, so this picks a numbered instance of the cache that no other step is using.
     fn reserve_cache_dir(&self, spec: &CacheMountSpec) -> (String, String) {
         let mut state = self.lock_state();
         let mut number = 1;

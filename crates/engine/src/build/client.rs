@@ -28,7 +28,8 @@ pub trait BuildClient: Send + Sync + 'static {
     async fn registry_credentials(&self, registry: &str) -> Result<Option<RegistryAuth>>;
 }
 
-/// A [`BuildClient`] whose secrets, agents and credentials were all supplied with the request.
+/// A [`BuildClient`] that never has to ask the client, because all secrets, SSH agents and registry credentials were
+/// supplied with the build request.
 #[derive(Clone, Default)]
 pub struct PreloadedBuildClient {
     pub secrets: BTreeMap<String, Vec<u8>>,

@@ -18,7 +18,7 @@ pub(crate) enum BuildError {
     /// The build context is invalid or malicious.
     #[error("{0}")]
     Context(String),
-    /// An instruction cannot be executed.
+    /// A Dockerfile instruction cannot be executed.
     #[error("{0}")]
     Instruction(String),
     #[error("{0}")]

@@ -14,7 +14,8 @@ use std::sync::Arc;
 /// The directory of cache mounts, relative to the data root.
 const DIRECTORY: &str = "build/cache";
 
-/// The builder: its caches, and the images and containers that it works with. Cheap to clone.
+/// Holds what all image builds share: the build caches, the image store, and the means to run containers for `RUN`
+/// steps. Cheap to clone.
 #[derive(Clone)]
 pub struct ImageBuilder {
     caches: Arc<CacheMounts>,

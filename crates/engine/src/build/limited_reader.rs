@@ -1,4 +1,4 @@
-//! A size limit for archives.
+//! A reader that limits how many bytes can be read from an archive.
 
 use std::io::{self, Read};
 

@@ -129,7 +129,7 @@ impl LintWarnings {
         self.0.push(LintWarning { rule, description, detail, line });
     }
 
-    /// Runs the checks that need only the text of the lines.
+    /// Runs the lint rules that need only the Dockerfile's text, not its parsed instructions.
     fn check_raw_lines(&mut self, lines: &[LogicalLine]) {
         let keyword = |line: &LogicalLine| line.text.split_whitespace().next().unwrap_or_default().to_owned();
         let is_lower = |word: &str| word.chars().all(char::is_lowercase);
@@ -371,7 +371,8 @@ impl LintWarnings {
     }
 }
 
-/// The lint state that a stage passes on to the stages based on it.
+/// What the linter knows about a stage that also holds for the stages based on it: its environment variables, and
+/// whether it set `WORKDIR` and `SHELL`.
 #[derive(Debug, Clone, Default)]
 struct StageLintState {
     /// Names of the defined environment variables; `None` if the base image is not available locally.

@@ -1,9 +1,11 @@
-//! Builds an image from a Dockerfile and a context.
+//! Builds an image from a Dockerfile and a build context.
 //!
-//! [`parse_dockerfile`], [`variable_expansion`], [`build_args`] and [`stage_dependencies`] are pure. [`context_sources`], [`context`], [`url_download`], [`git`],
-//! [`copy`], [`layer_path_lookup`] and [`mount_namespace`] work on files. [`lock_step_cache`] and [`cache_mounts`] hold the caches, and
-//! [`execute`] runs the stages. Temporary files live in one directory of the image store, which is removed at the end.
-//! Each `RUN` step removes its own container.
+//! [`execute`] runs the stages, and [`step_cache`] and [`cache_mounts`] hold the caches. [`context_sources`],
+//! [`context`], [`url_download`], [`git`], [`copy`], [`layer_path_lookup`] and [`mount_namespace`] work on files,
+//! whereas [`parse`], [`variable_expansion`], [`build_args`] and [`stage_dependencies`] do no I/O.
+//!
+//! A build keeps its temporary files in one directory of the image store, and removes it at the end. Each `RUN` step
+//! removes its own container.
 
 mod build_args;
 mod cache_mounts;

@@ -1,7 +1,8 @@
 //! Prints a build's progress.
 //!
-//! Stages run concurrently. Text output follows Dockerfile order: each stage writes to its own buffer, and the
-//! [`ProgressPrinter`] drains them one after another. Events are sent immediately, tagged with their step number.
+//! Stages run concurrently, but their text output must follow Dockerfile order. Each stage therefore writes to its own
+//! buffer, and the [`ProgressPrinter`] drains the buffers one after another. Structured events carry their step number,
+//! so they are sent immediately.
 
 use super::error::{BuildError, BuildResult};
 use crate::progress::{BuildEvent, Progress, ProgressSender};
@@ -19,13 +20,13 @@ const SHORT_ID_LENGTH: usize = 12;
 const QUIET_BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Capacity of a stage's output channel.
 const STAGE_QUEUE_MAX: usize = 256;
-/// Maximum bytes of a stage's output buffered while earlier stages run. Further output is dropped, because a blocked
-/// stage could hold a cache lock that an earlier stage needs.
+/// Maximum bytes of a stage's output to buffer while earlier stages are still printing. Further output is dropped
+/// rather than blocking the stage, because a blocked stage could hold a cache lock that an earlier stage needs.
 const STAGE_BUFFER_BYTES_MAX: usize = 64 << 20;
 /// Warnings are reported as extra build steps, numbered upwards from this value. It is high so that they cannot collide
 /// with the numbers of the Dockerfile's steps.
 const FIRST_WARNING: u32 = 1 << 21;
-/// Capacity of the queue of pull progress reports waiting to become events.
+/// Capacity of the queue of image pull progress reports that wait to be converted to build events.
 const PULL_REPORTS_MAX: usize = 16;
 
 /// The output format of a build.
@@ -192,7 +193,7 @@ impl ProgressPrinter {
         if self.style == OutputStyle::Quiet { self.send(Progress::Stream(format!("{id}\n"))).await } else { Ok(()) }
     }
 
-    /// Prints the output that a quiet build has buffered.
+    /// Prints the output that `--quiet` has held back, so that the user can see why the build failed.
     pub(crate) async fn flush_quiet_output(&mut self) {
         let held = std::mem::take(&mut self.held);
         if !held.is_empty() {

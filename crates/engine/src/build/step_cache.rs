@@ -26,8 +26,8 @@ struct StepCacheFile {
     entries: Vec<(String, String)>,
 }
 
-/// The cache that maps build steps to the images they produced, as loaded by one build, plus the entries which that
-/// build has added.
+/// One build's in-memory copy of the cache that maps build steps to the images they produced. It also tracks the
+/// entries that this build adds, so that they can be saved.
 #[derive(Debug)]
 pub(crate) struct StepCache {
     path: PathBuf,

@@ -2,7 +2,8 @@
 
 /// Maximum nesting depth of `${a:-${b:-...}}`.
 const DEPTH_MAX: usize = 64;
-/// Maximum length of an expanded word. Without a limit, `ENV a=$a$a` would double it on every line.
+/// Maximum length of a word after variable expansion. Without a limit, repeating `ENV a=$a$a` would double the value's
+/// length on every line.
 const EXPANDED_LENGTH_MAX: usize = 1 << 20;
 
 /// Why a word cannot be expanded.

@@ -58,8 +58,8 @@ impl AppArmorProfiles {
         crate::mutex::lock_ignoring_poison(&self.status).clone()
     }
 
-    /// Returns the profile to apply to a container configured with `profile`, or `None` to run unconfined. Blocks if
-    /// `apparmor_parser` has to load the profile.
+    /// Returns the AppArmor profile to apply to a container configured with `profile`, or `None` to run unconfined.
+    /// Blocks if `apparmor_parser` has to load the profile.
     ///
     /// # Errors
     /// The user named a profile that is not loaded.
@@ -110,10 +110,10 @@ impl AppArmorProfiles {
     }
 }
 
-/// Chooses the profile of a new container.
+/// Chooses the AppArmor profile of a new container.
 ///
 /// # Errors
-/// Invalid security options or capabilities.
+/// The container's security options or capabilities are invalid.
 pub(super) fn choose_profile(host: &HostConfig, kernel: &KernelFeatures) -> Result<String> {
     if let Some(named) = confinement::parse_security_options(&host.security_opt)?.apparmor_profile {
         return Ok(named);
@@ -145,7 +145,7 @@ fn render_default_profile(name: &str, has_abi: bool) -> String {
     format!("{abi}profile {name} flags=(attach_disconnected,mediate_deleted) {{\n{RULES}{mount}{peers}}}\n")
 }
 
-/// Compiles a profile and loads it into the kernel. The error is the reason for the failure.
+/// Compiles an AppArmor profile and loads it into the kernel. On failure, returns the reason as text.
 fn load_profile(text: &str) -> Result<(), String> {
     let run = |program: &Path| {
         let mut parser = Command::new(program);

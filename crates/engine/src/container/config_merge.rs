@@ -62,7 +62,8 @@ fn env_entry_name(entry: &str) -> &str {
 }
 
 /// Returns the user's environment variables, followed by those of the image that the user did not set. A bare `NAME`
-/// without `=` stays in the list, because it later also unsets the engine's default variable of that name.
+/// without `=` means "unset". It stays in the list so that it can later also unset one of the engine's default
+/// variables.
 fn merge_env(user: &[String], image: &[String]) -> Vec<String> {
     let inherited = image.iter().filter(|entry| !user.iter().any(|own| env_entry_name(own) == env_entry_name(entry)));
     user.iter().chain(inherited).cloned().collect()

@@ -34,7 +34,7 @@ pub(crate) struct Container {
     files: Mutex<InjectedFiles>,
     /// The token that aborts a scheduled automatic restart. After it is cancelled, a fresh token takes its place.
     restart: Mutex<CancellationToken>,
-    /// Whether an `oom` event was emitted for the current run.
+    /// Whether an `oom` event was emitted since the container last started.
     oom_reported: AtomicBool,
     /// Held by the task that ships this container's log to a log service.
     pub(crate) shipping: Arc<tokio::sync::Mutex<()>>,
@@ -45,7 +45,8 @@ pub(crate) struct Container {
 #[derive(Debug)]
 enum InjectedFiles {
     Here(Vec<InjectedFile>),
-    /// The files were dropped, because secrets must not outlive the run they were provided for.
+    /// The files were dropped from memory when the container exited, because secrets must not be kept longer than the
+    /// process they were provided for.
     Forgotten,
 }
 
@@ -54,7 +55,7 @@ enum InjectedFiles {
 pub(crate) struct LockedContainerState {
     /// The running process and its shim, if any.
     pub(crate) running: Option<ProcessStartRecord>,
-    /// Cancelled when the current run ends, which stops its health probes.
+    /// Cancelled when the container's process exits, which stops its health probes.
     pub(crate) run_ended: CancellationToken,
     pub(crate) backoff: Option<Backoff>,
     /// The PID and start time of the container's most recent shim process, which keeps the root file system mounted
@@ -89,7 +90,8 @@ impl Container {
         }
     }
 
-    /// Drops the injected files, which may be secrets, after the container's last run.
+    /// Drops the files injected into the container from memory, because they may be secrets. Called when the container
+    /// has exited and will not be restarted.
     pub(crate) fn drop_injected_files(&self) {
         let mut files = lock_ignoring_poison(&self.files);
         if matches!(&*files, InjectedFiles::Here(files) if !files.is_empty()) {
@@ -166,7 +168,7 @@ impl Container {
         lock_ignoring_poison(&self.restart).clone()
     }
 
-    /// Takes the clients that attached before the process runs.
+    /// Removes and returns the clients that attached to this container's stdio before its process started.
     pub(crate) fn take_pending_attaches(&self) -> Vec<PendingAttach> {
         std::mem::take(&mut *lock_ignoring_poison(&self.pending))
     }
@@ -213,8 +215,8 @@ impl ContainerIndex {
         }
     }
 
-    /// Finds a container by ID, name (with or without a slash) or unique ID prefix, in that order. Includes those with
-    /// unreadable records.
+    /// Finds a container by ID, name (with or without a slash) or unique ID prefix, in that order. Also finds
+    /// containers whose state file cannot be read.
     pub(crate) fn find_including_unreadable(&self, name: &str) -> Result<Arc<Container>> {
         let index = self.read_lock();
         let wanted = name.strip_prefix('/').unwrap_or(name);
@@ -315,7 +317,8 @@ impl VolumeUsageLookup for ContainerIndex {
     }
 }
 
-/// Returns the error for operations on a container whose record cannot be read.
+/// Returns the error with which operations on this container must fail if its state file cannot be read, or `None` if
+/// the file was readable.
 pub(crate) fn unreadable_record_error(info: &ContainerInfo) -> Option<Error> {
     let unreadable = info.unreadable.as_ref()?;
     Some(Error::conflict(format!(

@@ -60,7 +60,7 @@ pub(crate) fn mount_shared_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf>
     Ok(dir)
 }
 
-/// Unmounts everything that may be mounted in a run directory.
+/// Unmounts everything that may be mounted in a container's directory below the exec root.
 pub(crate) fn unmount_run_dir_mounts(run_dir: &Path) {
     let own = [DIRECTORY, SHARED_MEMORY, "rootfs"].map(|name| run_dir.join(name));
     // The shim's mounts propagate to the host if the container shares a directory above the exec root (`rshared`).

@@ -1,7 +1,7 @@
 //! Containers, from creation to exit.
 //!
-//! `Registry` stores them and `ContainerLifecycle` drives their state changes. `ExecRunner`, `ContainerFileAccess`, `ContainerLogReader` and `Stdio` serve
-//! clients, and cannot start, stop or remove a container.
+//! `ContainerIndex` holds them in memory, and only `ContainerLifecycle` starts, stops or removes them. `ExecRunner`,
+//! `ContainerFileAccess`, `ContainerLogReader` and `ContainerStdio` serve exec, cp, logs and attach requests.
 
 mod apparmor;
 mod archive;

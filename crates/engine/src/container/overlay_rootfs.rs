@@ -15,7 +15,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Finds and opens containers' layers.
+/// Finds the overlayfs layers of containers and opens their root file systems.
 pub(crate) struct ContainerFilesystems {
     images: ImageStore,
     config: Arc<EngineConfig>,

@@ -24,7 +24,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The file in a container's run directory that stores the addresses and ports reserved for its current run.
+/// The name of the file in a container's run directory that stores the addresses and ports reserved for it until it
+/// exits.
 const PLAN: &str = "network.json";
 /// The subdirectory of the exec root where a shim mounts a container's files under `userns-remap`, so that the remapped
 /// users can reach them. It looks empty outside that shim's mount namespace.

@@ -98,7 +98,8 @@ pub(crate) fn read_container_stats(
     stats
 }
 
-/// Reads a file of counters. The result is empty if its controller is disabled or the container has just exited.
+/// Reads a cgroup's file of counters. Returns an empty string if the cgroup controller is disabled or the container has
+/// just exited.
 fn read_file_or_empty(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }

@@ -144,7 +144,8 @@ fn format_start_time(start_s: i64) -> String {
     start.format(if today { "%H:%M" } else { "%b%d" }).to_string()
 }
 
-/// Reads one process. Returns `None` if it has exited since its cgroup was listed.
+/// Reads one process's row of the `top` output from `/proc`. Returns `None` if the process has exited since the
+/// container's PIDs were listed.
 fn read_process_row(pid: u32, boot_s: i64) -> Option<ProcessRow> {
     let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
     let status = Status::from_file(format!("/proc/{pid}/status")).ok()?;

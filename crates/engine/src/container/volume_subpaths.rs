@@ -22,7 +22,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The source of a volume mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct VolumeMountSource {
-    /// The volume's directory, which no container can replace.
+    /// The volume's root directory on the host. It is safe to open by path, because no container can replace it with a
+    /// symlink.
     pub(crate) root: PathBuf,
     /// The path within the volume; empty for the whole volume.
     pub(crate) subpath: PathBuf,
@@ -84,7 +85,8 @@ impl VolumeMountSource {
 pub(super) struct VolumeSubpathMounts(Vec<(usize, SubpathMount)>);
 
 impl VolumeSubpathMounts {
-    /// Lists a container's volume subpaths. Fails, naming the volume, if one cannot be opened now.
+    /// Lists a container's `volume-subpath` mounts. If a subpath cannot be opened, fails with an error that names the
+    /// volume.
     pub(super) async fn for_container(volumes: &VolumeManager, info: &ContainerInfo, run_dir: &Path) -> Result<Self> {
         let mut mounts = Vec::new();
         for (index, point) in info.mounts.iter().enumerate().filter(|(_, point)| point.kind == MountKind::Volume) {

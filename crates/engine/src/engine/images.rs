@@ -18,8 +18,8 @@ pub trait ImagePruneGuard: Send + Sync {
     /// Returns the IDs of the `images` that a prune must keep.
     async fn images_to_keep(&self, images: &[ImageInfo]) -> BTreeSet<String>;
 
-    /// Whether another node is known to keep this image with its tags. If so, the caller is expected to remove the
-    /// local copy, and the swarm stops counting this node as having the image.
+    /// Whether another node is known to keep this image with its tags. If this returns `true`, the caller must remove
+    /// the local copy, because the swarm then stops counting this node as having the image.
     async fn is_kept_on_another_node(&self, id: &str) -> bool;
 }
 
@@ -54,8 +54,8 @@ impl Engine {
             .await
     }
 
-    /// Asks the registered [`ImagePruneGuard`] which of `images` a prune must keep, and returns their IDs. The guard assumes
-    /// that the caller goes on to remove the remaining images.
+    /// Asks the registered [`ImagePruneGuard`] which of `images` a prune must keep, and returns their IDs. The policy
+    /// assumes that the caller goes on to remove the remaining images.
     async fn images_to_keep_in_prune(&self, images: &[ImageInfo]) -> BTreeSet<String> {
         let guard = lock_ignoring_poison(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
@@ -73,8 +73,8 @@ impl Engine {
         }
     }
 
-    /// Registers `guard`, which every image prune then asks for the images to keep. The registration ends when the
-    /// guard is dropped.
+    /// Registers the policy (`guard`) that every image prune asks which images to keep. Only a weak reference is held,
+    /// so the registration ends when the policy is dropped.
     pub fn set_image_prune_guard(&self, guard: Weak<dyn ImagePruneGuard>) {
         *lock_ignoring_poison(&self.guard) = Some(guard);
     }

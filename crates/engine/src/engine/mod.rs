@@ -59,9 +59,12 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Opens the engine: reads the data root, adopts running containers, records exits that happened meanwhile, sends
-    /// the local network state to [`Netd`], removes orphaned data and applies restart policies. All container work runs
-    /// on the current Tokio runtime, regardless of the caller.
+    /// Starts the engine from the state in the data root. This resumes monitoring the running containers, records exits
+    /// that happened while the daemon was down, sends the local networks to [`Netd`], removes orphaned data and applies
+    /// restart policies.
+    ///
+    /// All later container operations run on the Tokio runtime that made this call, whichever runtime they are called
+    /// from.
     pub fn open(config: EngineConfig, netd: Arc<dyn Netd>) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let engine = Self::create_components(config, netd).await?;

@@ -27,8 +27,8 @@ use tokio_util::sync::CancellationToken;
 /// backups.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const COMMAND_OUTPUT_MAX: usize = 1024;
-/// A backup is buffered in a local temporary file before it is sent, provided that the free disk space is at least this
-/// many times the size of its volumes.
+/// How many times the size of its volumes a backup needs in free disk space in order to be buffered in a temporary file
+/// before it is sent. With less space, it is streamed directly.
 const SPOOL_ROOM_FACTOR: u64 = 2;
 
 /// Specifies which volumes to back up, and how to keep their data consistent while they are read.
@@ -50,8 +50,8 @@ struct RunningBackup {
     sources: Vec<VolumeToBackUp>,
     /// Signalled on each write to the archive, so that the task that watches the backup can detect a stall.
     progress: watch::Sender<()>,
-    /// Signals that invalidate the backup. Each token is cancelled if the volumes may have changed, and is paired with
-    /// a message that gives the cause.
+    /// Tokens that are cancelled if the volumes may have changed during the backup, which makes it inconsistent. Each
+    /// is paired with an error message that gives the cause.
     hazards: Vec<(CancellationToken, String)>,
 }
 
@@ -228,8 +228,10 @@ impl Engine {
         Ok(())
     }
 
-    /// Waits for a backup to end, then resumes the paused containers and unlocks the volumes. If the backup stops
-    /// writing while containers are paused or others wait for its lock, it is aborted by cancelling `stalled`.
+    /// Waits for a volume backup to end, then resumes the paused containers and unlocks the volumes.
+    ///
+    /// A stalled backup must not hold up others. If it stops writing while containers are paused or other operations
+    /// wait for the volumes, it is therefore aborted by cancelling `stalled`.
     async fn supervise_backup(
         self,
         lock: VolumeLock,

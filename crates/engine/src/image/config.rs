@@ -61,7 +61,7 @@ pub(crate) struct ConfigHistoryEntry {
     pub(crate) empty_layer: bool,
 }
 
-/// The defaults for containers of this image.
+/// The default configuration that an image gives its containers, such as the command and the environment.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(crate) struct ContainerDefaults {

@@ -46,8 +46,8 @@ pub(crate) struct ImageRecord {
     /// The image a build step or commit started from.
     pub(crate) parent: Option<Digest>,
     pub(crate) last_tag_time: Timestamp,
-    /// The times at which the image's older tags were added, by short name such as `nginx:latest`. A tag that is not
-    /// listed here was added at `last_tag_time`.
+    /// When each of the image's tags was added, by short name such as `nginx:latest`. The newest tags may be missing
+    /// here, because their time is `last_tag_time`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tagged_at: BTreeMap<String, Timestamp>,
     /// When the image was last pulled, loaded, imported or committed, with or without a tag.

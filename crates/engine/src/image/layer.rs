@@ -51,8 +51,8 @@ enum PreservedLayerTar {
 }
 
 impl ContentStore {
-    /// Unpacks an uncompressed tar as a layer on top of `parent`. `expected` is its diff ID, if known. The returned pin
-    /// protects the layer from garbage collection until an image uses it. Blocking.
+    /// Unpacks an uncompressed tar as a layer on top of `parent`. `expected` is its diff ID, if known. Also returns a
+    /// guard that protects the layer from garbage collection, to be held until an image uses it. Blocking.
     pub(crate) fn add_layer_from_tar(
         self: &Arc<Self>,
         tar: impl Read,
@@ -169,8 +169,8 @@ impl ContentStore {
         )
     }
 
-    /// Finds a layer with this diff ID, whatever its parent layer. The returned pins protect it and its blob from
-    /// garbage collection.
+    /// Finds a layer with this diff ID, whatever its parent layer. Also returns guards that protect the layer and its
+    /// blob from garbage collection.
     pub(crate) fn find_layer_by_diff_id(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<GcPin>)> {
         self.index().layers_with_diff_id(diff_id).find_map(|layer| {
             let mut pins = vec![self.pin_against_gc(&layer.chain_id)];

@@ -40,7 +40,7 @@ const TAR_HEADER_BYTES: usize = 512;
 const TAR_MAGIC: &[u8] = b"ustar";
 const TAR_MAGIC_AT: usize = 257;
 
-/// A stored layer and the pin that protects it from garbage collection.
+/// A stored layer and the guard that protects it from garbage collection.
 type PinnedLayer = (Arc<LayerRecord>, GcPin);
 
 /// Loads all images of an archive. Returns their names, or the IDs of unnamed ones. Blocking.

@@ -238,8 +238,8 @@ impl ContentStore {
         }
     }
 
-    /// Protects the layers and blobs that no known image uses from the garbage collection that follows an image
-    /// removal. This is for a damaged store, where they may only appear to be unused.
+    /// Exempts from garbage collection all layers and blobs that no known image uses. This is done when the image store
+    /// is damaged, because an image that could not be loaded may still need them.
     fn protect_unused_from_gc(&self, index: &ImageIndex) {
         index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.pin_without_guard(&layer.chain_id));
         let used = index.used_blobs();

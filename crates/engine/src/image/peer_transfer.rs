@@ -100,8 +100,8 @@ impl ImageStore {
         inventory_entries(&index, index.images())
     }
 
-    /// Returns when an image was last pulled, loaded, imported or committed here. A copy from another node yields
-    /// `Timestamp::NEVER`.
+    /// Returns when an image was last pulled, loaded, imported or committed on this node. Returns `Timestamp::NEVER`
+    /// for an image that was only copied from another node.
     pub fn image_added_time(&self, id: &str) -> Timestamp {
         self.store.index().find_including_damaged(id).map_or(Timestamp::NEVER, |image| image.record.added_at)
     }
@@ -201,7 +201,8 @@ fn write_config_and_manifests(stream: &mut impl Write, config: &[u8], manifests:
         .map_err(transfer_error)
 }
 
-/// Reads an image's config and manifests from another node. Manifests that do not lead to that config are dropped.
+/// Reads an image's config and manifests from another node. A manifest is dropped unless it refers to that config,
+/// directly or through another manifest.
 fn read_config_and_manifests(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Vec<Vec<u8>>)> {
     let config = length_prefixed_frames::read_frame(stream, JSON_BYTES_MAX).map_err(transfer_error)?;
     let documents =
@@ -214,8 +215,9 @@ fn read_config_and_manifests(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Ve
     ))
 }
 
-/// Checks that `digest` is the digest of one of `manifests`. They must come from [`read_config_and_manifests`], which keeps only
-/// those that lead to the image's `config`.
+/// Checks that the registry digest `digest` belongs to the image with this `config`, by finding it among the digests of
+/// `manifests`. This is sound only if they come from [`read_config_and_manifests`], which drops the manifests of other
+/// images.
 fn verify_manifest_digest(digest: &Digest, config: &[u8], manifests: &[Vec<u8>]) -> ImageResult<()> {
     if manifests.iter().any(|body| Digest::compute(body) == *digest) {
         return Ok(());
@@ -334,8 +336,8 @@ fn fetch_missing_layers(
     Ok(())
 }
 
-/// Whether the manifest or manifest list with the digest `top` leads to the image `id` on the host's platform.
-/// `manifests` holds the raw documents to follow.
+/// Whether the manifest or manifest list with the digest `top` resolves to the image `id` for the host's platform. The
+/// raw manifests are looked up by digest in `manifests`.
 fn manifest_resolves_to_image(manifests: &[Vec<u8>], top: &Digest, id: &Digest) -> bool {
     let find = |digest: &Digest| {
         manifests

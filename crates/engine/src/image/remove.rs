@@ -151,7 +151,7 @@ impl ImageRemoval<'_> {
     }
 
     /// Deletes an image and its unused parents. If `quiet` is set, an image that is still in use is kept without an
-    /// error; callers set it when they have already removed one of the image's names.
+    /// error. Callers set it after removing one of the image's names, because the request has then succeeded already.
     fn delete_image_and_parents(&mut self, image: &Arc<StoredImage>, force: bool, quiet: bool) -> Result<()> {
         let Some(current) = self.index.image(&image.id).cloned() else { return Ok(()) };
         if let Err(conflict) = self.check_conflicts(&current, ConflictChecks { names: !force, stopped: !force }) {

@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_AHEAD: usize = 8;
 const LAYOUT: &[u8] = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
-/// The images and layers to save, pinned against removal.
+/// The images and layers that `docker save` writes, protected from garbage collection meanwhile.
 pub(crate) struct ImagesToSave {
     images: Vec<(Arc<StoredImage>, BTreeSet<ImageReference>)>,
     layers: BTreeMap<Digest, Arc<LayerRecord>>,

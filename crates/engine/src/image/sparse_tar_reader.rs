@@ -7,7 +7,7 @@ const PREFIX: &[u8] = b"GNU.sparse.";
 /// Maximum number of data ranges in one file's map, which is held in memory.
 const RANGES_MAX: u64 = 4 << 20;
 const BLOCK_BYTES: u64 = 512;
-/// Maximum length of a map line: the digits of the largest number plus a newline.
+/// Maximum length of a line in a sparse file's map of data ranges: the digits of the largest number plus a newline.
 const LINE_BYTES_MAX: usize = 21;
 
 /// The description of a sparse file in a PAX header.

@@ -38,8 +38,8 @@ pub(crate) struct ContentStore {
     /// A lock for each digest, so that the same layer or blob is not downloaded or unpacked twice at the same time.
     work_lock: Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     temporary: AtomicU64,
-    /// The number of layers and large blobs written so far. While it exceeds the counter `synced`, some of them have
-    /// not been flushed to disk.
+    /// The number of layers and large blobs written so far. The field `synced` holds this number as of the last flush
+    /// to disk, so a difference means that another flush is needed.
     written: AtomicU64,
     synced: Mutex<u64>,
 }
@@ -345,8 +345,8 @@ impl ContentStore {
         fresh
     }
 
-    /// Removes the layers and blobs that are neither referenced nor pinned. Returns the chain IDs of removed layers.
-    /// Blocking.
+    /// Removes the layers and blobs that no image uses and no [`GcPin`] protects. Returns the chain IDs of the removed
+    /// layers. Blocking.
     pub(crate) fn collect_garbage(&self) -> ImageResult<Vec<Digest>> {
         let mut removed = Vec::new();
         let mut waste = Vec::new();

@@ -414,7 +414,7 @@ impl<'a> TarUnpacker<'a> {
     }
 }
 
-/// The state of a path before an entry is written to it.
+/// What is at a path before a tar entry is unpacked there: nothing, a directory or a whiteout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PreviousPathState {
     Free,

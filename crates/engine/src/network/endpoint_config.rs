@@ -13,7 +13,7 @@ use std::net::IpAddr;
 
 const OPTION_INTERFACE: &str = "com.docker.network.endpoint.ifname";
 
-/// Returns the endpoints that a new container requests, by network name. `mac_address` is applied to the first
+/// Returns the network endpoints that a new container requests, by network name. `mac_address` is applied to the first
 /// endpoint, because older clients set it for the whole container rather than per network.
 ///
 /// # Errors

@@ -15,8 +15,8 @@ pub(crate) struct AddressAllocator {
     /// The part of the subnet `net` from which addresses are allocated.
     range: IpNet,
     used: BTreeSet<IpAddr>,
-    /// The last allocated address. The next search starts after it, so that an address is not reused while neighbours
-    /// may still have its previous owner cached.
+    /// The last allocated address. The next search starts after it, so that a released address is not reused while
+    /// other containers may still have the old MAC address in their ARP caches.
     last: Option<IpAddr>,
 }
 

@@ -1,4 +1,4 @@
-//! Chooses a container's primary endpoint, which carries its default route and published ports.
+//! Chooses which of a container's network endpoints carries its default route and published ports.
 
 use crate::network::{GATEWAY_NETWORK, NetworkTable, macvlan_or_ipvlan_mode};
 use skep_model::container::{ContainerInfo, EndpointInfo};

@@ -175,7 +175,8 @@ impl PluginManager {
         Ok(())
     }
 
-    /// At engine startup, removes plugin data without a record and stops the containers of disabled plugins.
+    /// At engine startup, removes the leftovers of plugins that have no `plugin.json`, and stops the containers of
+    /// disabled plugins.
     pub(crate) async fn clean_up_at_startup(self: &Arc<Self>) {
         let plugins = self.installed.list();
         let known: BTreeSet<&str> = plugins.iter().map(|plugin| plugin.container.as_str()).collect();

@@ -1,5 +1,4 @@
-//! Measures a file system's free space. Part of that space is a reserve, which backups, restores and moves of volumes
-//! must leave free.
+//! Measures a file system's free space, so that backups, restores and moves of volumes can leave a safety margin free.
 
 use skep_units::size::format_binary;
 use std::io;

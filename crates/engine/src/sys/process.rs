@@ -10,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::OnceLock;
 
-/// The shim executable.
+/// A handle to skep's executable, from which shims are spawned.
 ///
-/// A process inside a container can open `/proc/1/exe` just before the container's own program is executed. The binary
-/// is therefore run from a detached read-only mount, so that such a process cannot write to it.
+/// Until a container's first process executes the container's own program, it still runs this executable, and others in
+/// the container can open that through `/proc/1/exe`. The executable is therefore run from a detached read-only mount,
+/// so that they cannot overwrite it.
 pub(crate) struct ShimBinary {
     path: PathBuf,
     readonly: Option<OwnedFd>,

@@ -26,7 +26,7 @@ const ARCHIVE_BYTES_MAX: u64 = 64 << 30;
 /// The only extended attribute that a copy preserves, as in Docker: file capabilities.
 const CAPABILITY_XATTR: &str = "security.capability";
 
-/// Copies all items to the request's destination.
+/// Writes the resolved sources of a `COPY` or `ADD` (`items`) to the instruction's destination path.
 pub(crate) fn copy_to_destination(
     tree: &SourceTree,
     items: &[ResolvedSource],
@@ -149,7 +149,8 @@ struct DestinationWriter<'a> {
     chown: Option<FileOwner>,
     chmod: Option<&'a Chmod>,
     rules: BuilderSemantics,
-    /// The first path written for each hard-linked file, by source device and inode.
+    /// The path at which each hard-linked source file was first written, by the source's device and inode number, so
+    /// that its other names can be linked to that copy.
     written: &'a RefCell<HashMap<(u64, u64), PathBuf>>,
 }
 

@@ -13,10 +13,11 @@ pub(super) struct CacheFromCandidate {
 }
 
 impl StageBuilder<'_> {
-    /// Looks up a step's cache `key`. On a hit, makes the cached image the stage's current image and returns `true`.
+    /// Looks up a build step in the cache by its `key`. On a hit, makes the cached image the stage's current image and
+    /// returns `true`.
     ///
-    /// `created_by` is the step's history entry, by which `--cache-from` images are searched too. Pass it only if that
-    /// text fully determines the step's result.
+    /// If `created_by`, the step's image history entry, is given, a `--cache-from` image with the same entry also
+    /// counts as a hit. It must therefore be given only if that text fully determines the step's result.
     pub(super) async fn try_use_cached_step(
         &mut self,
         state: &mut StageState,

@@ -296,7 +296,8 @@ impl StageBuilder<'_> {
     }
 }
 
-/// The image history text of a `COPY` or `ADD`, except for the content digest of its sources, which is filled in later.
+/// The image history entry of a `COPY` or `ADD`. It lacks the content digest of the sources, which is added once they
+/// have been hashed.
 #[derive(Debug, Clone)]
 struct CopyHistoryEntry {
     /// The keyword and flags, such as `COPY --chown=x `.

@@ -59,7 +59,7 @@ pub(crate) struct BuildInProgress<'a> {
     cache: Mutex<StepCache>,
     /// The `--cache-from` images, whose steps can be reused.
     sources: Vec<ImageInfo>,
-    /// Outcomes of the stages, by index; `None` for those that are not built.
+    /// A channel that publishes the status of each stage, by stage index; `None` for stages that this build skips.
     outcomes: Vec<Option<watch::Sender<StageStatus>>>,
     /// Cancelled when a stage fails, to stop the other stages.
     stopped: CancellationToken,

@@ -59,7 +59,8 @@ enum MountSource {
 /// agent sockets.
 #[derive(Default)]
 pub(super) struct StepMounts {
-    /// Mounts with their index in the instruction. Order matters, because a mount may be nested in an earlier one.
+    /// The prepared mounts, each with the position of its `--mount` flag in the instruction. That order must be kept,
+    /// because a mount may be nested in an earlier one.
     binds: Vec<(usize, Mount)>,
     /// The position of the mount being prepared among the instruction's `--mount` flags.
     place: usize,

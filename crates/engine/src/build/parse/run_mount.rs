@@ -14,8 +14,8 @@ pub(crate) struct RunMount {
     pub(crate) from: Option<String>,
     /// The ID of the cache, secret or SSH agent. Empty uses the mount type's default.
     pub(crate) id: String,
-    /// The name of the environment variable that receives the secret. If this is set, the secret is also mounted as a
-    /// file only when `target` is given.
+    /// The name of the environment variable that receives the secret. If this is set and `target` is not, the secret is
+    /// not mounted as a file.
     pub(crate) env: String,
     pub(crate) read_only: bool,
     /// Whether the step fails if the client does not provide the requested secret or SSH agent.

@@ -117,8 +117,8 @@ impl ExtractTarget {
         Err(read_only_error(mount_id(directory.as_fd())? == mount_id(root.as_fd())?))
     }
 
-    /// Removes any existing file that an archive entry would overwrite. Returns `true` if it is a directory that is
-    /// kept, so that the archive's directory merges into it.
+    /// Removes any existing file that an archive entry would overwrite. If both are directories, keeps the existing one
+    /// so that their contents merge, and returns `true`.
     fn remove_existing_entry(
         &self,
         is_dir: bool,

@@ -1,4 +1,5 @@
-//! Access for `cp` to a running or stopped container's files, as its processes see them.
+//! Opens the file system of a running or stopped container for `docker cp`, with its mounts, as the container's
+//! processes see it.
 
 use crate::container::index::{Container, LockedContainerState};
 use crate::container::volume_subpaths::{VolumeMountSource, VolumeSubpathMounts};
@@ -25,8 +26,8 @@ pub(crate) struct FilesystemView {
     pub(crate) tree: RootfsHandle,
     /// The user namespace range, if file owners must be translated between host and container IDs.
     pub(crate) users: Option<UserNamespaceIdRange>,
-    /// Holds the container's lock so that it cannot start meanwhile, because two mounts of one writable layer would not
-    /// see each other's changes.
+    /// The container's lock, held so that the container cannot start while its files are open. A start would mount the
+    /// writable layer a second time, and the two mounts would not see each other's changes.
     _lock: Option<OwnedMutexGuard<LockedContainerState>>,
 }
 

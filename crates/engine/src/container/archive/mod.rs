@@ -56,7 +56,7 @@ pub struct FileChange {
     pub kind: FileChangeKind,
 }
 
-/// Reads and writes containers' files.
+/// Reads and writes containers' files for `docker cp`, `export` and `diff`.
 pub(crate) struct ContainerFileAccess {
     registry: Arc<ContainerIndex>,
     overlays: Arc<ContainerFilesystems>,

@@ -1,4 +1,5 @@
-//! Pauses containers for backups. Pauses are reference-counted, because several backups may need the same container.
+//! Pauses containers while their volumes are backed up. Pauses are reference-counted, because several backups may need
+//! the same container paused.
 
 use super::ContainerLifecycle;
 use crate::container::index::Container;
@@ -120,7 +121,8 @@ impl ContainerLifecycle {
         true
     }
 
-    /// Fails the backups that rely on this container being paused. Called when the container is about to resume.
+    /// Fails the volume backups that rely on this container being paused. Called when the container is about to resume,
+    /// because its writes would make those backups inconsistent.
     pub(super) fn interrupt_backup_pause(&self, id: &ContainerId) {
         if let Some(count) = lock_ignoring_poison(&self.backup_pauses).remove(id) {
             count.interrupted.cancel();

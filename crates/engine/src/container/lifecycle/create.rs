@@ -361,9 +361,9 @@ async fn resolve_volume_subpath(volume: &str, root: &str, wanted: &str) -> Resul
     Ok(std::fs::read_link(proc_fd_path(&opened))?.to_string_lossy().into_owned())
 }
 
-/// Creates a container's overlay directories. The upper directory determines the mode of the container's `/`. That mode
-/// is always 0755 rather than the image's, because the root of an image's archive often has the mode of a temporary
-/// directory.
+/// Creates a container's overlayfs directories. The upper directory gets mode 0755, which becomes the mode of the
+/// container's `/`. The image's own mode for `/` is ignored, because image archives often carry the mode of a temporary
+/// directory there.
 fn make_overlay_dirs(overlay: &Path) -> Result<()> {
     let upper = overlay.join("diff");
     for dir in [&upper, &overlay.join("work"), &overlay.join("merged")] {

@@ -24,8 +24,8 @@ impl ContainerLifecycle {
         info.work_dir = text(overlay.join("work"));
     }
 
-    /// Updates a loaded record's paths for the current data root, leaving bind mounts alone. Returns whether anything
-    /// changed.
+    /// Rewrites the host paths in a container's loaded state so that they point into the current data root, which may
+    /// have been moved. Bind mount sources are left alone. Returns whether anything changed.
     pub(super) fn rebase_paths_on_data_root(&self, info: &mut ContainerInfo) -> bool {
         // `<data root>/containers/<id>/hosts`
         let old_root = Path::new(&info.hosts_path).ancestors().nth(3).unwrap_or(&self.config.data_root).to_owned();

@@ -28,7 +28,8 @@ pub(super) fn should_restart(info: &ContainerInfo, exit_code: i32) -> bool {
     }
 }
 
-/// Returns the delay before the next restart. It doubles each time and resets after a stable run.
+/// Returns the delay before a container's next automatic restart. The delay doubles each time, and starts over once the
+/// container has run (`ran`) for `STABLE_RUN`.
 fn next_restart_delay(backoff: &mut Option<Backoff>, ran: Duration) -> Duration {
     if ran >= STABLE_RUN {
         *backoff = None;
@@ -93,7 +94,8 @@ impl ContainerLifecycle {
         }
     }
 
-    /// Handles an exit: releases the network and volumes, saves the record, and emits events.
+    /// Handles the exit of a container's process: releases its networks and volumes, saves its state file, and emits
+    /// events.
     pub(super) async fn record_exit(self: &Arc<Self>, container: &Container, exit: &ExitRecord, restart: bool) {
         let info = container.info();
         self.networks.disconnect_and_release(&info).await;

@@ -81,11 +81,11 @@ fn remove_orphaned_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     swept
 }
 
-/// Renames a run directory that belongs to no known container, and returns its new path.
+/// Renames a shim's run directory that belongs to no known container, and returns its new path.
 ///
-/// This keeps a leftover shim from starting a container unnoticed. A shim records each start in that directory, so it
-/// now fails to do so and kills its container. If it has already recorded the start, the caller can find the container
-/// through that record.
+/// The rename keeps a leftover shim from starting a container unnoticed. A shim must record the start in its run
+/// directory, and kills the container if it cannot, as happens after the rename. If the shim recorded the start before
+/// the rename, the caller can find the container through that record.
 fn rename_run_dir(run_dir: &Path) -> PathBuf {
     let aside = run_dir.with_extension("aside");
     match std::fs::rename(run_dir, &aside) {

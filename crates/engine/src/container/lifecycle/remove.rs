@@ -110,8 +110,8 @@ impl ContainerLifecycle {
         volumes.try_for_each(|point| self.volumes.keep_after_container_removal(&point.name))
     }
 
-    /// Deletes a container's files, starting with its record. If the daemon crashes halfway, the remaining files have
-    /// no record, so the next startup removes them.
+    /// Deletes a container's files, starting with its state file. If the daemon crashes halfway, the next startup sees
+    /// files without a state file and removes them as orphans.
     pub(super) async fn delete_files(&self, info: &ContainerInfo) -> Result<()> {
         remove_run_dir(&self.paths.container_run_dir(&info.id));
         let dirs = [self.paths.container_dir(&info.id), self.paths.overlay_dir(&info.id)];

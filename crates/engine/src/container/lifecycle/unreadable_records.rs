@@ -1,5 +1,5 @@
-//! Containers whose record is damaged or was written by a newer version. They are listed with whatever can be
-//! recovered, and their data is kept until they are removed by force.
+//! Handles containers whose state file is damaged or was written by a newer version of skep. They are listed with
+//! whatever fields can be recovered, and their data is kept until they are removed by force.
 
 use super::ContainerLifecycle;
 use crate::container::index::{Container, unreadable_record_error};
@@ -78,7 +78,8 @@ fn recover_damaged_record(id: &ContainerId, error: &UnreadableFileError) -> Cont
 }
 
 impl ContainerLifecycle {
-    /// Registers a container whose record cannot be read, preserving its name, addresses and files.
+    /// Adds a container whose state file cannot be read to the list of containers, so that its name, addresses and
+    /// files are preserved.
     pub(super) fn register_unreadable_container(self: &Arc<Self>, id: &ContainerId, error: &UnreadableFileError) {
         let run_dir = self.paths.container_run_dir(id);
         let started = shim_client::read_start_record(&run_dir).ok().flatten();
@@ -123,7 +124,7 @@ impl ContainerLifecycle {
         self.networks.restore_reservations(&container.info());
     }
 
-    /// Spawns a task that records the exit of a running container with an unreadable record.
+    /// Spawns a task that records the exit of a running container whose state file cannot be read.
     fn watch_unreadable_container(self: &Arc<Self>, container: Arc<Container>, started: ProcessStartRecord) {
         let this = self.clone();
         self.tasks.spawn_background(async move {
@@ -147,7 +148,7 @@ impl ContainerLifecycle {
         });
     }
 
-    /// Removes a container with an unreadable record. Requires `force`.
+    /// Removes a container whose state file cannot be read. Requires `force`.
     pub(super) async fn remove_unreadable_container(
         self: &Arc<Self>,
         container: &Arc<Container>,
@@ -181,7 +182,7 @@ impl ContainerLifecycle {
         Ok(())
     }
 
-    /// Kills all processes of a container with an unreadable record.
+    /// Kills all processes of a container whose state file cannot be read.
     async fn kill_unreadable_container(&self, info: &ContainerInfo) {
         self.clean_up_after_lost_shim(info).await;
         let Ok(Some(started)) = shim_client::read_start_record(&self.paths.container_run_dir(&info.id)) else { return };

@@ -110,7 +110,7 @@ impl LogShipper {
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, container.shipping.lock()).await;
     }
 
-    /// At engine startup, ships the unsent lines of stopped containers.
+    /// At engine startup, sends stopped containers' remaining log lines to their external log services.
     pub(crate) fn ship_stopped_container_logs(&self) {
         for container in self.registry.list_all() {
             if !container.info().state.status.is_running() {

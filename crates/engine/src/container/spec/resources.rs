@@ -251,11 +251,11 @@ fn oci_pids_limit(resources: &Resources) -> Option<Value> {
 }
 
 const OPEN_FILES: &str = "nofile";
-/// The cap on the default `nofile` limit, equal to the kernel's default `fs.nr_open`.
+/// The upper bound for a container's default `nofile` limit, equal to the kernel's default `fs.nr_open`.
 ///
-/// The cap is needed because `LimitNOFILE=infinity` can mean 2^30. With such a limit, programs that size a table by it
-/// use gigabytes, and programs that close every descriptor hang. The soft limit gets the same value, since many servers
-/// need more than 1024 files and never raise it.
+/// The bound is needed because the daemon's own limit can be 2^30 under systemd's `LimitNOFILE=infinity`. With such a
+/// limit, programs that size a table by it use gigabytes, and programs that close every descriptor hang. The soft limit
+/// equals the hard limit, since many servers need more than 1024 files and never raise it.
 const OPEN_FILES_DEFAULT_MAX: u64 = 1 << 20;
 
 /// Returns the OCI `process.rlimits`, clamped to what the daemon may set, with a warning for each clamped limit.

@@ -13,8 +13,8 @@ const CLONE_NAMESPACES: u64 = 0x7E02_0000;
 /// Containers may use the socket address families numbered below this value, plus those in `FAMILIES`. That excludes
 /// [`ABSENT_FAMILIES`] and vsock, which reaches a VM's host.
 ///
-/// A denylist could be bypassed by setting high bits, because seccomp compares all 64 bits of an argument while the
-/// kernel uses only 32.
+/// The profile lists allowed rather than forbidden families, because seccomp compares all 64 bits of an argument while
+/// the kernel uses only 32. A program could thus evade a denylist by setting a high bit.
 const FAMILIES_BELOW: u64 = 12;
 const FAMILIES: [u64; 25] =
     [13, 14, 15, 16, 17, 18, 21, 22, 24, 26, 27, 28, 29, 30, 31, 32, 33, 35, 36, 39, 41, 42, 43, 44, 45];

@@ -38,7 +38,7 @@ enum BlobWriterMessage {
     Restart,
 }
 
-/// Downloads a blob unless the store already has it. The returned pin protects the blob from garbage collection.
+/// Downloads a blob unless the store already has it. Returns a guard that protects the blob from garbage collection.
 pub(crate) async fn download_blob(
     store: Arc<ContentStore>,
     client: Arc<RegistryClient>,

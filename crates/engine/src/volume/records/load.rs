@@ -1,4 +1,4 @@
-//! Loads volume records at startup. A volume with a damaged record keeps its content and name.
+//! Loads each volume's metadata file at startup. A volume whose file is damaged keeps its content and name.
 
 use super::{DATA, RECORD, StoredVolume};
 use crate::dir_cleanup::{has_removal_suffix, list_subdirectories, remove_dir_best_effort};
@@ -13,7 +13,7 @@ use std::path::Path;
 /// this name.
 pub(crate) const UNKNOWN_DRIVER: &str = "(unknown)";
 
-/// Reads all records below `root`.
+/// Reads the metadata files of all volumes below `root`.
 pub(super) fn load_volume_records(root: &Path) -> BTreeMap<String, StoredVolume> {
     let (names, complete) = list_subdirectories(root);
     if let Err(error) = complete {

@@ -32,7 +32,7 @@ pub(crate) enum VolumeOwnership<'a> {
     Container(&'a ContainerId),
 }
 
-/// The records of all volumes on this host.
+/// Stores the metadata of all volumes on this host.
 #[derive(Debug)]
 pub(crate) struct VolumeRecordStore {
     root: PathBuf,
@@ -188,7 +188,8 @@ impl VolumeRecordStore {
         Ok(record.info.clone())
     }
 
-    /// Returns the error for using a volume whose record is damaged.
+    /// Returns the error with which any use of this volume must fail if its metadata file is damaged, or `None` if the
+    /// file is intact.
     pub(crate) fn damaged_record_error(&self, volume: &VolumeInfo) -> Option<Error> {
         (volume.driver == load::UNKNOWN_DRIVER).then(|| {
             Error::conflict(format!(

@@ -34,7 +34,8 @@ pub(super) struct StageBuilder<'b> {
     /// The number of the current step, which is the `N` in the `Step N/M` output.
     number: usize,
     count: usize,
-    /// How many of this stage's steps have been reported as started, which is the `2` in `[builder 2/5]`.
+    /// How many of this stage's steps have been reported to the client as started. It is shown as the `2` in `[builder
+    /// 2/5]`.
     shown: usize,
 }
 
