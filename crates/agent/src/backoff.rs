@@ -19,7 +19,8 @@ impl Default for JitteredBackoff {
 }
 
 impl JitteredBackoff {
-    /// Returns the next delay: a random value between half the current ceiling and the ceiling.
+    /// Returns a random delay between half and all of the current back-off time, which doubles with each failure up to
+    /// a maximum.
     pub(crate) fn next_delay(&mut self, random: &mut impl Rng) -> Duration {
         self.ceiling.next_delay().mul_f64(random.random_range(0.5..=1.0))
     }

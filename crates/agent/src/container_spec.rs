@@ -1,4 +1,4 @@
-//! Maps a task to the engine's container spec; pure.
+//! Converts a swarm task to the engine's container spec. Does no I/O.
 
 use crate::template::{NodeFacts, expand_spec_template};
 use skep_model::container::{
@@ -70,7 +70,8 @@ pub(crate) fn build_container_spec(
     })
 }
 
-/// Builds one endpoint per attachment, with the addresses allocated by the swarm, plus one on the gateway network.
+/// Builds the container's endpoint settings: one for each of the task's networks, with the addresses that the managers
+/// allocated, and one for the `gateway` network if that is given.
 fn build_endpoint_configs(
     task: &Task,
     node: &NodeFacts,

@@ -93,7 +93,8 @@ pub trait Executor: Send + Sync + 'static {
     /// Runs the executor's background work until the future is dropped.
     async fn run_background_work(&self, _view: watch::Receiver<SwarmView>) {}
 
-    /// Returns the network attachments of standalone containers.
+    /// Returns one request for each connection that a standalone (non-task) container on this node has to a swarm
+    /// network.
     fn standalone_attachments(&self) -> BTreeMap<AttachmentId, AttachmentRequest> {
         BTreeMap::new()
     }
@@ -194,7 +195,8 @@ impl EngineExecutor {
         ignore_error_kinds(removed, &[ErrorKind::NotFound])
     }
 
-    /// Rejects a task that needs host access the node's operator has not allowed, regardless of the managers' decision.
+    /// Rejects a task that needs host privileges, such as devices or privileged mode, that this node's operator has not
+    /// allowed. The node checks this itself instead of relying on the managers' scheduling decision.
     fn verify_host_access_allowed(&self, task: &Task) -> Result<()> {
         let granted = self.description.as_ref().map(|node| node.borrow().grants.clone()).unwrap_or_default();
         match task.spec.container.host_access.required_grants().difference(&granted).next() {

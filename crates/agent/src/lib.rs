@@ -1,7 +1,7 @@
 //! The agent, which runs the tasks that a manager assigns to this node and reports their status.
 //!
-//! Owns the node's session, the assigned set with its generation, one loop per task, and the database of task records.
-//! Spawns the session loop, the worker, the network reconciler, the certificate renewal loop and the task loops.
+//! Owns the node's session, its assignments, one loop per task, and the database of task records. Spawns the session
+//! loop, the task supervisor, the network reconciler, the certificate renewal loop and the task loops.
 //! [`Agent::shutdown`] stops them all but leaves containers running. The agent never decides what should run and never
 //! reads the replicated store.
 
@@ -71,8 +71,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use worker::Worker;
 
-/// Capacity of the channel that passes assignments from the session to the worker. One is enough, because the session
-/// waits until each message is applied.
+/// Capacity of the channel that passes assignments from the session to the task supervisor. One is enough, because the
+/// session waits until each message is applied.
 const WORKER_QUEUE: usize = 1;
 /// Timeout for sending the final status reports when the agent stops.
 const LAST_REPORTS_MAX: Duration = Duration::from_secs(1);
@@ -270,7 +270,7 @@ impl Agent {
     }
 }
 
-/// Runs the worker's loop, and returns the worker when stopped.
+/// Passes each assignments message to the task supervisor until `stop` is cancelled, and then returns the supervisor.
 async fn run_worker(
     mut worker: Worker,
     mut messages: mpsc::Receiver<ApplyAssignmentsRequest>,

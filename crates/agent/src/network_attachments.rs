@@ -1,7 +1,8 @@
-//! Attachments of standalone containers to swarm networks.
+//! Attaches standalone containers to swarm networks.
 //!
-//! An attachment is requested before its container is created, and kept while a container uses it. The node sends the
-//! managers its full list of requests whenever the list changes.
+//! An *attachment* is the set of addresses that the managers allocate for one container on one network. It is requested
+//! before the container is created, and kept while a container uses it. The node sends the managers its full list of
+//! requests whenever the list changes.
 
 use crate::executor::Executor;
 use crate::network_reconciler::NetworkReconciler;
@@ -15,9 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
-/// Timeout for the managers to grant an attachment.
+/// Timeout for the managers to allocate a standalone container's addresses on a swarm network.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay before retrying a request that cannot be granted yet.
+/// Delay before asking the managers again for a container's network addresses that they could not allocate yet.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type AttachmentRequests = BTreeMap<AttachmentId, AttachmentRequest>;
@@ -27,14 +28,14 @@ type AttachmentRequests = BTreeMap<AttachmentId, AttachmentRequest>;
 pub struct NetworkAttachments {
     executor: Arc<dyn Executor>,
     network: Arc<NetworkReconciler>,
-    /// Attachment requests for containers that are still being created.
+    /// Requests for addresses on swarm networks, for containers that are still being created.
     pending: Arc<watch::Sender<AttachmentRequests>>,
-    /// The managers' most recent response to this node's attachment requests.
+    /// The managers' most recent response to this node's requests to attach standalone containers to swarm networks.
     attached: Arc<watch::Sender<GrantedAttachments>>,
 }
 
-/// An attachment to a network that is set up on this node. Dropping it releases the attachment, unless a container uses
-/// it by then.
+/// Keeps a container's addresses on a swarm network reserved, once that network is set up on this node. Dropping the
+/// guard releases the addresses, unless a container uses them by then.
 pub struct AttachmentGuard {
     pub id: AttachmentId,
     pub network: NetworkId,
@@ -55,7 +56,7 @@ impl NetworkAttachments {
         Self { executor, network, pending: Arc::default(), attached: Arc::default() }
     }
 
-    /// Requests an attachment for a container that is about to be created.
+    /// Asks the managers for addresses on a swarm network, for a standalone container that is about to be created.
     ///
     /// # Errors
     /// The network does not exist, is not attachable, or does not have the requested address. `Unavailable` if no
@@ -87,7 +88,7 @@ impl NetworkAttachments {
         Ok(given)
     }
 
-    /// Returns all attachments that this node currently needs.
+    /// Returns the requests for all swarm network addresses that this node's standalone containers currently need.
     pub(crate) fn requested_attachments(&self) -> AttachmentRequests {
         // Read the pending ones first: a container may take over its attachment between the two reads.
         let mut requests = self.pending.borrow().clone();
@@ -95,7 +96,7 @@ impl NetworkAttachments {
         requests
     }
 
-    /// Records the managers' response to this node's attachment requests.
+    /// Records the managers' response to this node's requests to attach standalone containers to swarm networks.
     pub(crate) fn record_granted(&self, attached: GrantedAttachments) {
         for (id, error) in &attached.refused {
             tracing::debug!(attachment = %id, %error, "a container is not attached to its network");
@@ -103,13 +104,14 @@ impl NetworkAttachments {
         self.attached.send_replace(attached);
     }
 
-    /// Subscribes to changes of the attachments that this node needs.
+    /// Subscribes to changes in which swarm networks this node's standalone containers need to be attached to.
     pub(crate) fn subscribe_to_changes(&self) -> AttachmentChanges {
         AttachmentChanges { pending: self.pending.subscribe(), events: self.executor.container_events() }
     }
 }
 
-/// A subscription returned by [`NetworkAttachments::subscribe_to_changes`].
+/// Signals when this node's standalone containers may need different network attachments; see
+/// [`NetworkAttachments::subscribe_to_changes`].
 pub(crate) struct AttachmentChanges {
     pending: watch::Receiver<AttachmentRequests>,
     events: Option<broadcast::Receiver<Event>>,

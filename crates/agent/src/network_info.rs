@@ -1,4 +1,4 @@
-//! Describes the swarm's networks to the engine, for `network ls` and `inspect` on this node; pure.
+//! Describes the swarm's networks to the engine, for `network ls` and `network inspect` on this node. Does no I/O.
 
 use skep_model::id::EndpointId;
 use skep_model::network::{

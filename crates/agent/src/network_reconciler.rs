@@ -38,10 +38,10 @@ pub(crate) struct NetworkReconciler {
     applied: watch::Sender<AppliedNetworkState>,
     /// The generation (sequence number) of the newest assignments that this node has received.
     assigned: watch::Sender<u64>,
-    /// The highest generation (sequence number) of the network state that a stopping task needs all nodes to apply, so
-    /// that they no longer send it connections.
+    /// The highest generation (sequence number) of the network state that any stopping task is waiting for. Once all
+    /// nodes have applied it, they no longer send connections to those tasks.
     awaited: watch::Sender<u64>,
-    /// The network state generation that all nodes have applied, according to a manager.
+    /// The generation (sequence number) of the network state that all nodes have applied, according to a manager.
     everywhere: watch::Sender<u64>,
     resync: Notify,
 }

@@ -30,8 +30,9 @@ use tokio::time::timeout;
 const START_MAX: Duration = Duration::from_secs(30);
 /// Timeout for sending a table to the proxy, after which the proxy is considered hung.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for a manager to send the first routing table, without which an HTTPS proxy of an older version
-/// cannot be replaced. If no table comes, the old proxy is checked for dead backends at this interval.
+/// How long to wait for the first routing table from a manager before checking whether an HTTPS proxy of an older
+/// version routes to terminated tasks. The check repeats at this interval, because that proxy cannot be replaced until
+/// a table arrives.
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -55,7 +56,8 @@ impl ProxyCommand {
 pub(crate) struct ProxySupervisor {
     engine: Engine,
     command: ProxyCommand,
-    /// The desired table. `None` until a manager has sent one; a running proxy keeps its current table meanwhile.
+    /// The routing table that the HTTPS proxy should use. `None` until a manager has sent one; a running proxy keeps
+    /// its current table meanwhile.
     wanted: watch::Sender<Option<Arc<ProxyRoutingTable>>>,
     /// The proxy's last status, or `None` if unknown.
     status: watch::Sender<Option<ProxyStatus>>,

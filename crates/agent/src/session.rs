@@ -42,7 +42,7 @@ const REDIRECTS_MAX: usize = 4;
 /// Maximum message size, which must fit a node's complete assignments with secrets and network state.
 const MESSAGE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
-/// An assignments message for the worker, with a channel for the result of applying it.
+/// An assignments message for the task supervisor, with a channel for the result of applying it.
 pub(crate) struct ApplyAssignmentsRequest {
     pub(crate) message: AssignmentsMessage,
     pub(crate) result: oneshot::Sender<Result<(), AssignmentError>>,
@@ -255,8 +255,8 @@ impl SessionLoop {
     }
 }
 
-/// Waits until the watched value `last_sent` changes, which makes the copy sent to the manager at the start of the
-/// session outdated. Never returns if there is no receiver or its sender is gone.
+/// Waits until the value behind `last_sent` changes. The manager got that value at the start of the session, so its
+/// copy is then outdated. Never returns if `last_sent` is `None` or its sender is gone.
 async fn wait_for_watch_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
     let changed = match last_sent {
         Some(last_sent) => last_sent.changed().await.is_ok(),
@@ -296,8 +296,8 @@ async fn send_heartbeats(
     }
 }
 
-/// Passes assignments to the worker. The back-off is reset only once assignments have been applied, so a session that
-/// fails earlier is not retried immediately.
+/// Receives assignments from the manager and passes them on to be applied. The reconnect back-off is reset only once
+/// assignments have been applied, so that a session that fails earlier is not retried immediately.
 async fn receive_assignments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,

@@ -1,4 +1,4 @@
-//! The state that the session publishes to the rest of the node.
+//! What the agent has learned about the swarm from its session with a manager, published for the rest of the daemon.
 
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState};
@@ -16,7 +16,7 @@ pub struct SwarmView {
     pub node: Option<Node>,
     /// Node id and address of each manager.
     pub managers: Vec<(NodeId, String)>,
-    /// Why there is no session.
+    /// Why the agent has no session with a manager.
     pub error: String,
     /// The root certificates that the managers want this node to trust; empty until known.
     pub trust_root_pem: String,

@@ -36,7 +36,7 @@ impl TaskImageFetcher {
         Self { engine, sharing: None, pulls: KeyedLogLimiter::default() }
     }
 
-    /// Returns the id of the pinned image, or of an image with the same content, if present locally.
+    /// Returns the id of the local image that has the id or the content digest given in `pin`, if there is one.
     pub(crate) fn find_pinned_image(&self, pin: &ImagePin) -> Option<String> {
         let images = self.engine.images();
         let equal =

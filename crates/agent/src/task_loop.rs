@@ -40,11 +40,11 @@ pub(crate) struct TaskLoopContext {
     pub(crate) stopping: StoppingTasks,
 }
 
-/// The mutable part of a task's assignment.
+/// The part of a task's assignment that the managers can still change, such as its desired state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DesiredTask {
     pub(crate) desired: TaskState,
-    /// Whether the managers know that the task is draining.
+    /// Whether the managers know that the task is about to stop and must get no new connections.
     pub(crate) draining: bool,
     /// Whether the task is still assigned. If not, its container and record are removed.
     pub(crate) assigned: bool,
@@ -81,7 +81,7 @@ impl TaskLoop {
         Self { shared, task, wanted, status, failures: 0, removed: false }
     }
 
-    /// Runs until the task is unassigned and removed, or until the worker is dropped.
+    /// Runs until the task is unassigned and removed, or until the task supervisor is dropped.
     pub(crate) fn run(self) -> impl Future<Output = ()> {
         // Registered before the loop is first polled, so that a shutdown cannot miss it.
         let phases = self.shared.host_shutdown.register_task_loop();
@@ -139,9 +139,9 @@ impl TaskLoop {
         }
     }
 
-    /// Drains and stops a running task because the host is shutting down. The task is reported as SHUTDOWN whatever its
-    /// exit code, so that the managers replace it as if its node were down. A task that has not started is left
-    /// unchanged for the next boot.
+    /// Removes a running task from the load balancers and stops it, because the host is shutting down. The task is
+    /// reported as SHUTDOWN whatever its exit code, so that the managers replace it as if its node were down. A task
+    /// that has not started is left unchanged for the next boot.
     async fn stop_for_host_shutdown(mut self, ShutdownPhaseTokens { draining, stopping }: ShutdownPhaseTokens) {
         if matches!(self.task.status.state, TaskState::Starting | TaskState::Running) {
             let outcome = self.drain_and_stop(draining).await;
@@ -175,7 +175,7 @@ impl TaskLoop {
         self.stop_container().await.map_or_else(error_to_action_outcome, ActionOutcome::Stopped)
     }
 
-    /// Records a new status, then reports it.
+    /// Writes a task's new status to this node's task database, and then queues it for the manager.
     async fn record_and_report_status(&mut self, status: TaskStatus) {
         if status == self.task.status {
             return;
@@ -217,8 +217,8 @@ impl TaskLoop {
         }
     }
 
-    /// Performs one action. Returns `None` if the worker is gone, which ends the loop and leaves the container as it
-    /// is, and `Some(None)` if the action was interrupted or has no outcome.
+    /// Performs one action on the task's container. Returns `Some(None)` if the action was interrupted or has no
+    /// outcome. Returns `None` if the task supervisor is gone, which ends the loop and leaves the container as it is.
     async fn perform_action(&mut self, action: TaskAction) -> Option<Option<ActionOutcome>> {
         match action {
             TaskAction::Again => Some(None),

@@ -38,7 +38,7 @@ pub(crate) enum TaskAction {
     Remove,
 }
 
-/// The result of the last action.
+/// The result of the last action that was performed on a task's container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ActionOutcome {
     Prepared,

@@ -1,5 +1,5 @@
-//! The worker, which owns the assigned set and runs one loop per task. It starts loops for new assignments and removes
-//! tasks that are no longer assigned.
+//! Keeps the set of tasks assigned to this node, and runs one loop per task. Starts loops for new assignments and
+//! removes tasks that are no longer assigned.
 
 use crate::node_assignments::{AssignmentError, NodeAssignments};
 use crate::stopping_tasks::StoppingTask;
@@ -47,10 +47,11 @@ impl Worker {
         Ok(worker)
     }
 
-    /// Applies an assignments message.
+    /// Applies an assignments message from the leader.
     ///
     /// # Errors
-    /// The message does not apply to the current set. A new session then provides a complete set.
+    /// The message does not fit the assignments that this node has. The agent then opens a new session, in which the
+    /// leader sends all assignments again.
     pub(crate) async fn apply_assignments(&mut self, message: &AssignmentsMessage) -> Result<(), AssignmentError> {
         let first = !self.assigned.has_received_full_set();
         self.assigned.apply_message(message)?;

@@ -1,5 +1,5 @@
-//! Determines which nodes a command affects, so that only their assignment streams are woken. Must account for every
-//! input of [`crate::assign_task_to_node`].
+//! Determines which nodes a command affects, so that only their assignments are recomputed. It must account for every
+//! input of [`crate::node_assignments`], or a node would miss a change.
 
 use crate::https_routing_table::has_https_routes;
 use crate::node_assignments::{
@@ -29,7 +29,7 @@ pub struct AffectedNodes {
     /// Whether every node needs a new session message. This is the case after a change to the cluster object, or to a
     /// node that is a manager or is being promoted.
     pub all_sessions: bool,
-    /// Nodes whose sessions are affected because their own node object changed.
+    /// The nodes whose own node object changed, and must therefore be sent to their agents again.
     pub sessions: BTreeSet<NodeId>,
 }
 

@@ -12,8 +12,7 @@ use std::time::Duration;
 /// Maximum pattern length, enough to list every minute of the hour.
 const PATTERN_LENGTH_MAX: usize = 1024;
 
-/// The first feature level that accepts the extended cron syntax, which [`cron_syntax::rewrite_to_plain_cron`]
-/// rewrites.
+/// The first skep version that accepts the extended cron syntax, which [`cron_syntax::rewrite_to_plain_cron`] rewrites.
 const EXTENDED_SYNTAX_LEVEL: FeatureLevel = FeatureLevel(0, 4);
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
@@ -63,7 +62,7 @@ impl CronSchedule {
         }
     }
 
-    /// Returns the lowest feature level (`major.minor` version) whose managers can parse a cron pattern.
+    /// Returns the oldest `major.minor` version of skep that can parse this cron pattern.
     pub(crate) fn required_feature_level(pattern: &str) -> FeatureLevel {
         let is_rewritten = Self::parse_v0_3_syntax(pattern, "").is_err() && Self::parse(pattern, "").is_ok();
         if is_rewritten { EXTENDED_SYNTAX_LEVEL } else { FeatureLevel::INVENTORIES }

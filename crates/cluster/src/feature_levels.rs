@@ -1,4 +1,5 @@
-//! Feature levels: a swarm uses a feature only once all its nodes have it.
+//! Keeps a swarm of mixed skep versions working: a feature may be used only once all nodes support it. A node's
+//! *feature level* is the `major.minor` part of its version.
 
 use crate::cron_schedule::CronSchedule;
 use crate::service_label_parsing;

@@ -1,8 +1,8 @@
 //! The deterministic core of the swarm: the replicated state ([`store`]), the writes for users' requests ([`edit`]),
-//! the planners that decide what changes next ([`plan`]), and each node's assignments ([`assign_task_to_node`]).
+//! the planners that decide what changes next ([`plan`]), and each node's assignments ([`node_assignments`]).
 //!
-//! Invariants: no IO, no clock, no randomness, no hash maps; the same commands in the same order give the same bytes on
-//! every manager.
+//! This crate uses no I/O, clock, randomness or hash maps, so that the same commands in the same order give the same
+//! bytes on every manager.
 
 pub mod affected_nodes;
 pub mod backup_plan;

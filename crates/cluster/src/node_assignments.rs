@@ -69,7 +69,7 @@ pub fn derive_assignments(store: &Store, node: &NodeId) -> Assignments {
     assignments
 }
 
-/// Strips the registry credentials, for a task that will pull nothing more.
+/// Returns the task without its registry credentials. Used for tasks that no longer need to pull an image.
 fn strip_registry_credentials(task: &Arc<Task>) -> Arc<Task> {
     if task.spec.container.pull_auth.is_empty() {
         return Arc::clone(task);

@@ -50,7 +50,8 @@ impl SecretOrConfigKind {
         }
     }
 
-    /// If `id` is a previous version, returns the id of the secret or config it belongs to.
+    /// If `id` belongs to an old version of a secret or config that is kept for rollback, returns the id of that secret
+    /// or config.
     fn original_id(self, store: &Store, id: &str) -> Option<String> {
         match self {
             Self::Secret => store.secret(id)?.former_of.as_ref().map(ToString::to_string),
@@ -58,7 +59,7 @@ impl SecretOrConfigKind {
         }
     }
 
-    /// Returns when the previous version `id` was replaced.
+    /// Returns when the old secret or config version `id` was replaced by newer content.
     fn version_replaced_at(self, store: &Store, id: &str) -> Timestamp {
         match self {
             Self::Secret => store.secret(id).map_or(Timestamp::NEVER, |secret| secret.meta.created_at),
@@ -72,12 +73,13 @@ fn previous_version_id(id: &str, version: u64) -> String {
     format!("{id}-{version}")
 }
 
-/// Returns the name of a previous version. It contains `@`, so it cannot collide with a user's name.
+/// Returns the name under which an old version of a secret or config is stored. It contains `@`, so it cannot collide
+/// with a name that a user chose.
 fn previous_version_name(name: &str, version: u64) -> String {
     format!("{name}@{version}")
 }
 
-/// Copies a secret's current content into a previous-version object.
+/// Returns a copy of a secret, to be kept for rollbacks when the secret's content is updated.
 pub(crate) fn archive_secret_version(present: &Secret) -> Secret {
     let version = present.meta.version;
     let mut previous_version =
@@ -87,7 +89,7 @@ pub(crate) fn archive_secret_version(present: &Secret) -> Secret {
     previous_version
 }
 
-/// Copies a config's current content into a previous-version object.
+/// Returns a copy of a config, to be kept for rollbacks when the config's content is updated.
 pub(crate) fn archive_config_version(present: &Config) -> Config {
     let version = present.meta.version;
     let mut previous_version =
@@ -97,14 +99,14 @@ pub(crate) fn archive_config_version(present: &Config) -> Config {
     previous_version
 }
 
-/// Turns a removed secret into a previous-version object, keeping its content.
+/// Converts a secret that is being removed into a hidden old version, so that a rollback can still use its content.
 pub(crate) fn archive_removed_secret(present: &Secret) -> Secret {
     let mut removed = Secret { former_of: Some(present.id.clone()), ..present.clone() };
     removed.spec.name = previous_version_name(&present.spec.name, present.meta.version);
     removed
 }
 
-/// Turns a removed config into a previous-version object, keeping its content.
+/// Converts a config that is being removed into a hidden old version, so that a rollback can still use its content.
 pub(crate) fn archive_removed_config(present: &Config) -> Config {
     let mut removed = Config { former_of: Some(present.id.clone()), ..present.clone() };
     removed.spec.name = previous_version_name(&present.spec.name, present.meta.version);
@@ -201,7 +203,7 @@ pub(crate) fn task_has_rollback_content(store: &Store, wanted: &TaskContainerSpe
     own == *wanted
 }
 
-/// Lists the previous versions that no service can be rolled back to any more.
+/// Lists the old versions of secrets and configs that no service can be rolled back to any more.
 pub(crate) fn unused_previous_versions(store: &Store) -> Vec<ObjectKey> {
     let secrets = store.secrets().filter(|secret| secret.former_of.is_some());
     let secrets =

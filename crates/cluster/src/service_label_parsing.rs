@@ -222,9 +222,9 @@ pub fn parse_tag_poll_interval(labels: &Labels) -> Result<Option<Duration>, Stri
     parse_label(labels, FOLLOW_TAG, "a time such as 5m", span)
 }
 
-/// Resolves the names of the nodes whose image builds a service deploys automatically, as given in its labels, to node
-/// ids; see [`ServiceSpec::followed_nodes`]. A name that the previous spec, `before`, already resolved keeps its node
-/// id.
+/// Resolves to node ids the node names in a service's `--follow-tag` setting. Images built on these nodes are deployed
+/// automatically; see [`ServiceSpec::followed_nodes`]. A name that the previous spec, `before`, already resolved keeps
+/// its node id.
 ///
 /// # Errors
 /// A new name is not the id or host name of exactly one node.
@@ -326,7 +326,8 @@ pub(crate) fn referenced_secret_names(labels: &Labels) -> impl Iterator<Item = &
     used.filter_map(|(feature, key)| non_empty_label(labels, feature).and_then(|_| non_empty_label(labels, key)))
 }
 
-/// Finds a secret that a label names. In a stack the name may be the one in the compose file.
+/// Finds the secret `name` that one of a service's labels refers to. If the service is in a stack, `name` may be the
+/// name in the compose file, without the stack's prefix.
 pub fn find_referenced_secret<'a>(
     store: &'a crate::Store,
     labels: &Labels,

@@ -47,7 +47,7 @@ impl CertStore {
     }
 
     /// Creates the certificate store of a node that may be a manager. While autolock is on, a manager's private key is
-    /// written encrypted with the data key from `vault`.
+    /// encrypted on disk, with the data encryption key that `vault` provides.
     pub fn with_vault(dir: impl Into<PathBuf>, vault: DataKeyVault) -> Self {
         Self { dir: dir.into(), vault: Some(vault) }
     }
@@ -55,8 +55,8 @@ impl CertStore {
     /// Loads the identity, after completing an interrupted `save`. Returns `None` if this node has no identity.
     ///
     /// # Errors
-    /// The files cannot be read, or the certificate and key do not match. [`IdentityError::Locked`] if the key is
-    /// encrypted and the vault has not been unlocked.
+    /// The files cannot be read, or the certificate and key do not match. [`IdentityError::Locked`] if the private key
+    /// is encrypted and the swarm's unlock key has not been supplied.
     pub fn load(&self) -> Result<Option<StoredIdentity>> {
         let _changing = self.vault.as_ref().map(DataKeyVault::lock_file_mutex);
         self.load_with_mutex_held()

@@ -14,14 +14,14 @@ use std::fmt;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-/// Common name of the root, also included as a host name in every manager's certificate.
+/// Common name of the root CA certificate. Every manager's certificate also lists it as a host name.
 pub(crate) const ROOT_NAME: &str = "swarm-ca";
 const ROOT_VALIDITY: Duration = Duration::from_secs(20 * 365 * 24 * 3600);
 /// Default lifetime of a node certificate.
 pub const NODE_CERT_VALIDITY_DEFAULT: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Minimum lifetime of a node certificate. With less, the node could not renew in time.
 pub const NODE_CERT_VALIDITY_MIN: Duration = Duration::from_secs(3600);
-/// Minimum remaining validity of a user-supplied root.
+/// Minimum remaining validity of a root CA certificate that the user supplies.
 const USER_ROOT_VALIDITY_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How far certificates are backdated, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(3600);
@@ -53,7 +53,7 @@ pub struct CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Creates a new ECDSA P-256 root that is valid for 20 years.
+    /// Creates a new root CA with an ECDSA P-256 key, valid for 20 years.
     ///
     /// # Errors
     /// The random source fails.
@@ -70,7 +70,7 @@ impl CertificateAuthority {
         Ok(Self { cert_pem, key_pem, issuer: Issuer::new(params, key) })
     }
 
-    /// Loads a stored root.
+    /// Loads a stored root CA from its certificate and private key.
     ///
     /// # Errors
     /// Either PEM is malformed, or the key does not match the certificate.
@@ -100,7 +100,7 @@ impl CertificateAuthority {
         RootCaDigest::from_pem(&self.cert_pem)
     }
 
-    /// Validates and loads a user-supplied root.
+    /// Validates and loads a root CA certificate and key that the user supplied.
     ///
     /// # Errors
     /// The certificate or key is malformed, they do not match, the certificate is not a CA, or it expires within a
@@ -110,20 +110,20 @@ impl CertificateAuthority {
         Self::from_pem(cert_pem, key_pem)
     }
 
-    /// Cross-signs the root `new`, so that nodes which trust this root also trust certificates issued by `new`.
+    /// Cross-signs the root CA `new`, so that nodes which trust this CA also trust certificates issued by `new`.
     ///
     /// # Errors
-    /// The new root's name cannot be copied.
+    /// The subject name of `new` cannot be reproduced in the cross-signed certificate.
     pub fn cross_sign(&self, new: &Self, now: Timestamp) -> Result<String> {
         let cross_signed = self.cross_sign_certificate(&new.cert_pem, now)?;
         new.verify_cross_signed(&cross_signed, &self.cert_pem, now)?;
         Ok(cross_signed)
     }
 
-    /// Cross-signs a root certificate whose private key is not available.
+    /// Cross-signs a root CA certificate whose private key is not available.
     ///
     /// # Errors
-    /// The new root's name or public key cannot be copied.
+    /// The subject name or public key of that certificate cannot be reproduced in the cross-signed one.
     pub fn cross_sign_certificate(&self, cert_pem: &str, now: Timestamp) -> Result<String> {
         let der = crate::pem::first_certificate(cert_pem)?;
         let mut params = CertificateParams::default();
@@ -136,10 +136,10 @@ impl CertificateAuthority {
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
 
-    /// Returns a PEM certificate signing request with which another CA can cross-sign this root.
+    /// Returns a PEM certificate signing request with which another CA can cross-sign this root CA.
     ///
     /// # Errors
-    /// The root's name cannot be copied.
+    /// This CA's subject name cannot be reproduced in the request.
     pub fn build_cross_signing_csr(&self) -> Result<String> {
         let der = crate::pem::first_certificate(&self.cert_pem)?;
         let mut params = CertificateParams::default();

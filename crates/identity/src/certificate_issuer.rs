@@ -3,7 +3,7 @@
 use crate::certificate_fields::parse_certificate;
 use crate::error::{IdentityError, Result};
 
-/// The signer of the swarm's certificates, as nodes report it.
+/// The subject and public key of the CA that signed a certificate, in the form that nodes report to the managers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateIssuer {
     /// The issuer's distinguished name in DER.

@@ -5,7 +5,7 @@ use rcgen::{CertificateParams, CertificateSigningRequestParams, DnType, KeyPair}
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// Maximum size of a request from a node.
+/// Maximum size of a certificate signing request from a node.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// A new private key and the signing request for it. The key never leaves the node.

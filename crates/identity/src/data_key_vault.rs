@@ -46,12 +46,12 @@ struct SharedVaultState {
     /// The swarm's unlock key, which decrypts the data key on disk. `None` if autolock is off or this process has not
     /// been given the key.
     unlock_key: Mutex<Option<UnlockKey>>,
-    /// Mutex held while files that depend on the vault are changed.
+    /// Mutex held while changing the data key file, or key files that are encrypted with the data key.
     changing: Mutex<()>,
 }
 
 impl DataKeyVault {
-    /// Creates a vault whose data key is stored at `path`.
+    /// Creates a handle to the data encryption key that is stored at `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let shared = SharedVaultState { path: path.into(), unlock_key: Mutex::default(), changing: Mutex::default() };
         Self { shared: Arc::new(shared) }
@@ -78,7 +78,7 @@ impl DataKeyVault {
         }
     }
 
-    /// Supplies the unlock key to the vault.
+    /// Supplies the swarm's unlock key, so that the data encryption key on disk can be decrypted.
     ///
     /// # Errors
     /// [`IdentityError::WrongUnlockKey`] if the data key is wrapped with a different key.
@@ -130,7 +130,7 @@ impl DataKeyVault {
     /// file's, because a manager that was offline replays old changes first.
     ///
     /// # Errors
-    /// There is no data key, the vault is locked, or the file cannot be written.
+    /// There is no data key, the current unlock key has not been supplied, or the file cannot be written.
     pub fn rewrap_data_key(&self, wanted: Option<&UnlockKey>, version: u64) -> Result<bool> {
         let _changing = self.lock_file_mutex();
         let file = self.read_key_file()?.ok_or(IdentityError::Locked)?;
@@ -151,7 +151,7 @@ impl DataKeyVault {
         Ok(true)
     }
 
-    /// Takes the mutex that guards changes to files that depend on the vault.
+    /// Takes the mutex that guards changes to the data key file, and to key files that are encrypted with the data key.
     pub(crate) fn lock_file_mutex(&self) -> MutexGuard<'_, ()> {
         self.shared.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -6,7 +6,7 @@ use skep_cluster::id_source::IdSource;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// An intermittent bug triggers once in this many times.
+/// An injected bug that is intermittent triggers once in this many opportunities.
 const STRIKES_EVERY: u32 = 200;
 
 /// The number of the injected bug, or `u8::MAX` for none.
@@ -45,7 +45,8 @@ impl Sabotage {
         self.is_planted() && rand::random_ratio(1, STRIKES_EVERY)
     }
 
-    /// Returns the command to forward, with a new id if `ForgetIds` is enabled.
+    /// Returns the command to forward to the leader. If the injected bug `ForgetIds` is enabled, the command gets a new
+    /// id, so that a retry is not recognised as a duplicate.
     pub(crate) fn maybe_replace_command_id(command: &Arc<Command>) -> Arc<Command> {
         if !Self::ForgetIds.is_planted() {
             return command.clone();

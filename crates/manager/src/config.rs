@@ -19,7 +19,7 @@ pub struct ManagerConfig {
     /// The `host:port` at which other nodes reach this manager. If it is empty or has port 0, the listening address is
     /// used.
     pub advertise_addr: String,
-    /// Holds the data key that encrypts the contents of `state_dir`; see [`ManagerConfig::vault_for_state_dir`].
+    /// Provides the key that encrypts the contents of `state_dir`; see [`ManagerConfig::vault_for_state_dir`].
     pub vault: DataKeyVault,
 }
 
@@ -29,13 +29,13 @@ impl ManagerConfig {
         self.state_dir.join("certificates")
     }
 
-    /// Creates the vault, which holds the key that encrypts the files in `state_dir`. A process should create only one
-    /// vault, because each instance has to be given the unlock key separately.
+    /// Creates the handle to the key that encrypts the files in `state_dir`. A process should create only one, because
+    /// each handle has to be given the swarm's unlock key separately.
     pub fn vault_for_state_dir(state_dir: &Path) -> DataKeyVault {
         DataKeyVault::new(raft_dir(state_dir).join(DATA_KEY_FILE))
     }
 
-    /// Returns this node's certificate store, whose private key the vault may encrypt.
+    /// Returns this node's certificate store, which encrypts a manager's private key while autolock is on.
     pub fn cert_store(&self) -> CertStore {
         CertStore::with_vault(self.certificates_dir(), self.vault.clone())
     }

@@ -46,7 +46,7 @@ pub(crate) async fn run_event_logger(replicator: RaftNode, stop: CancellationTok
     }
 }
 
-/// The leader that was logged last.
+/// Logs changes of the leader, and the loss of the quorum. Remembers the leader that was logged last.
 #[derive(Default)]
 struct LeaderChangeLogger {
     logged: Option<NodeId>,
@@ -153,7 +153,8 @@ impl ReachabilityLogger {
     }
 }
 
-/// The last seen states of nodes and updates. All managers track them, but only the leader logs changes.
+/// Logs changes in the state of nodes and of service updates. All managers track these states, but only the leader logs
+/// the changes.
 #[derive(Default)]
 struct StateChangeLogger {
     /// Whether the first scan of the store is done. That scan logs nothing, because there are no earlier states to

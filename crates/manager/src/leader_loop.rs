@@ -21,7 +21,8 @@ use tracing::Instrument;
 /// Maximum time to collect store changes before planning. Up to this limit, the leader collects changes for as long as
 /// its last plan took, so that a slow plan is not repeated for every single change.
 const GATHER_MAX: Duration = Duration::from_millis(5);
-/// Changes are not batched if the last plan took less than this.
+/// If the last planning run took less than this, the leader plans again at once instead of first collecting more store
+/// changes.
 const GATHER_MIN: Duration = Duration::from_millis(1);
 /// Minimum interval between timer-triggered plans.
 const WAKE_MIN: Duration = Duration::from_millis(10);

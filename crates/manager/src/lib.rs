@@ -1,9 +1,10 @@
 //! The manager runtime around `skep_cluster`: replicates its commands through Raft, runs its planners on the leader,
 //! dispatches assignments and issues certificates.
 //!
-//! Spawns per manager: openraft's core, the flush thread of the log, the leader loop, the dispatcher loop, the
-//! listener, and a task per open agent stream. If a loop dies, the manager stops ([`Manager::wait_for_failure`]). Only [`openraft_handle`]
-//! proposes; only committed commands change the store. Never touches containers or the network of this node.
+//! Each manager spawns openraft's core, the flush thread of the log, the leader loop, the dispatcher loop, the
+//! listener, and a task per open agent stream. If a loop dies, the manager stops ([`Manager::wait_for_failure`]). Only
+//! the raft module proposes commands, and only committed commands change the store. This crate never touches containers
+//! or the network of this node.
 
 mod admission_control;
 mod autolock;

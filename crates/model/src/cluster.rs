@@ -200,8 +200,8 @@ pub struct Cluster {
     /// The nodes that were removed from the swarm and must be refused. Each stays listed until all its certificates
     /// have expired.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
-    /// The highest feature level (`major.minor` version) ever used in this swarm. Managers must be at least this new,
-    /// or they could not read the Raft log.
+    /// The `major.minor` version of the newest skep feature that this swarm has ever used. Managers must be at least
+    /// this new, or they could not read the Raft log.
     #[stored(sparse)]
     pub level_in_use: FeatureLevel,
     pub unknown: UnknownFields,

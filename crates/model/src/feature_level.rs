@@ -1,4 +1,5 @@
-//! Feature levels: the first two numbers of skep's version.
+//! Feature levels. A feature level is the `major.minor` part of a skep version, and says which features a node
+//! supports.
 
 use crate::stored::Stored;
 use serde::{Deserialize, Serialize};
@@ -9,16 +10,17 @@ use std::fmt;
 pub struct FeatureLevel(pub u16, pub u16);
 
 impl FeatureLevel {
-    /// The feature level of skep's first release, whose nodes do not report a level.
+    /// The `major.minor` version of skep's first release, whose nodes do not report their feature level.
     pub const FIRST: Self = Self(0, 1);
     /// The feature level (major and minor version) of this binary.
     pub const OWN: Self = Self(0, 4);
-    /// First level at which nodes report their images and volumes, and managers read the `skep.*` service labels.
+    /// The first skep version in which nodes report their images and volumes, and managers read the `skep.*` service
+    /// labels.
     pub const INVENTORIES: Self = Self(0, 3);
-    /// The first feature level at which nodes tell same-named volumes apart, and verify before starting a task that
-    /// they have the right one.
+    /// The first skep version in which nodes tell volumes of the same name apart, and verify before starting a task
+    /// that they have the right one.
     pub const VOLUME_COPIES: Self = Self(0, 4);
-    /// The oldest feature level whose nodes can be in the same swarm as this binary.
+    /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;
 
     /// Parses `0.2`, `0.2.1`, or an engine version such as `28.2.2+skep-0.2.1`.

@@ -1,4 +1,5 @@
-//! Service equivalents of the `run` options that give access to the host.
+//! The host privileges that a service's tasks can have, equivalent to `docker run` options such as `--privileged` and
+//! `--device`.
 
 use crate::container::DeviceMapping;
 use crate::stored::{Stored, UnknownFields};
@@ -7,10 +8,10 @@ use std::collections::BTreeSet;
 /// The generic resource kind under which nodes advertise GPUs, by their CDI names.
 pub const GPU_RESOURCE: &str = "cdi_gpu";
 pub const GPUS_GRANT: &str = "gpus";
-/// The kinds of host access, other than single devices, that a node's operator can allow for services.
+/// The host privileges, other than single devices, that a node's operator can allow services to use.
 pub const GRANT_KEYWORDS: [&str; 5] = ["privileged", "ipc", "pid", "security-opt", GPUS_GRANT];
 
-/// The host access, such as privileged mode or devices, that a service's tasks get. Managers derive it from the
+/// The host privileges, such as privileged mode or devices, that a service's tasks get. Managers derive them from the
 /// service's labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct HostAccess {
@@ -28,8 +29,8 @@ pub struct HostAccess {
 }
 
 impl HostAccess {
-    /// Lists the kinds of host access that a node's operator must allow before a task with these settings can run
-    /// there. Each is an entry of [`GRANT_KEYWORDS`] or a device name.
+    /// Lists the host privileges that a node's operator must allow before a task with these settings can run there.
+    /// Each is an entry of [`GRANT_KEYWORDS`] or a device name.
     pub fn required_grants(&self) -> BTreeSet<String> {
         let loosens = self.security_opt.iter().any(|option| option != "no-new-privileges");
         let used = [self.privileged, self.ipc_mode == "host", self.pid_mode == "host", loosens, self.gpus != 0];

@@ -166,7 +166,7 @@ pub struct RouteBackend {
     pub pid: u32,
 }
 
-/// The proxy's report to the agent.
+/// The status that the HTTPS proxy reports to its node's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyStatus {

@@ -5,9 +5,8 @@ use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// A marker, stored in `ServiceSpec::left_out`, for a service that the client created with zero replicas and labels for
-/// the swarm-cronjob tool. skep stores such a service as a job, and the marker makes the API still show it as an
-/// ordinary service.
+/// Marks a job that the client created as an ordinary service with zero replicas and swarm-cronjob labels. The marker
+/// is stored in `ServiceSpec::left_out`, and makes the API still show the job as an ordinary service.
 pub const SENT_AS_SERVICE: &str = "Mode.ReplicatedJob";
 
 /// A job's schedule, derived from its labels, and its recent runs.

@@ -277,8 +277,8 @@ pub struct ClusterNetState {
     pub load_balancer_addresses: BTreeMap<NetworkId, IpNet>,
     /// This node's IPv6 load balancer address on each overlay that has IPv6.
     pub load_balancer_addresses_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Addresses of the other nodes in the routing mesh. They identify connections that such a node opened itself.
-    /// Those need masquerading, because they may be load-balanced back to the node they came from.
+    /// Addresses of the other nodes in the routing mesh. Connections from these addresses must be masqueraded, because
+    /// they may be load-balanced back to the node that opened them.
     pub node_addresses: BTreeSet<IpAddr>,
     pub services: Vec<DesiredService>,
     #[serde(deserialize_with = "deserialize_known_items")]

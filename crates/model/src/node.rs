@@ -99,7 +99,8 @@ pub struct NodeDescription {
     /// Subnets of the node's interfaces, which overlays should not overlap.
     #[stored(sparse)]
     pub subnets: BTreeSet<IpNet>,
-    /// Host access that the node's operator allows for services; see [`crate::host_access::HostAccess::required_grants`].
+    /// The host privileges, such as privileged mode or devices, that the node's operator allows services to use; see
+    /// [`crate::host_access::HostAccess::required_grants`].
     #[stored(sparse)]
     pub grants: BTreeSet<String>,
     /// Whether the host is shutting down, in which case the node takes no new tasks.
@@ -162,7 +163,7 @@ pub struct ContainerAttachment {
     pub unknown: UnknownFields,
 }
 
-/// A node's request for a [`ContainerAttachment`].
+/// A node's request that the managers allocate addresses on a swarm network for a standalone container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AttachmentRequest {
@@ -173,7 +174,7 @@ pub struct AttachmentRequest {
     pub names: Vec<String>,
 }
 
-/// The managers' response to a node's attachment requests.
+/// The managers' response to a node's requests to attach standalone containers to swarm networks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GrantedAttachments {
@@ -197,7 +198,7 @@ pub struct Node {
     pub attachments: BTreeMap<NetworkId, IpNet>,
     /// The node's IPv6 load balancer address on each overlay that has IPv6 and on which the node runs tasks.
     pub attachments_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Attachments of this node's standalone containers.
+    /// The addresses and DNS names that this node's standalone containers have on swarm networks.
     pub container_attachments: BTreeMap<AttachmentId, ContainerAttachment>,
     /// Host part of the address that peers use for data path traffic to this node.
     pub data_path_address: String,

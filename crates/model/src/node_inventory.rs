@@ -52,15 +52,15 @@ pub struct InventoryImage {
 /// The image inventory of each node.
 pub type ImagesByNode = BTreeMap<NodeId, Vec<InventoryImage>>;
 
-/// Identifies the exact image that a service's tasks must run, when the service's tag is in no registry and was
-/// resolved to an image on a node.
+/// Identifies the exact image that a service's tasks must run. It is used when the service's tag is in no registry, and
+/// was instead resolved to an image on one of the nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ImagePin {
     pub id: String,
     /// Digest of the image's layers and settings. Identical builds on two nodes have different ids but the same content
     /// digest.
     pub content: String,
-    /// When the image got the service's tag. Unset if the image was pinned before version 0.4.
+    /// When the image got the service's tag. Unset if a skep version before 0.4 chose this image for the service.
     #[stored(sparse)]
     pub named_at: Timestamp,
     pub unknown: UnknownFields,
@@ -146,8 +146,8 @@ pub struct ImageSource {
     pub node: NodeId,
     pub address: String,
     pub image_id: String,
-    /// Whether a manager has this image under the requested name. A manager's image is trusted without checking a
-    /// digest, so it is the only kind that may be used for a reference that has just a tag.
+    /// Whether a manager has this image under the requested name. A reference with only a tag has no digest to verify,
+    /// so it may be resolved only to a manager's image, which is trusted.
     pub is_manager: bool,
     /// The topmost requested layer that the source node has.
     pub layer: ChainIdPrefix,

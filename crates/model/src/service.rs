@@ -221,8 +221,8 @@ pub struct Service {
     /// Restart timestamps per slot (per node for global services), used for `max_attempts` and `window`. Stored so that
     /// they survive a leader change.
     pub restarts: BTreeMap<String, Vec<Timestamp>>,
-    /// The lowest feature level (`major.minor` version) that understands `spec`. Managers older than that leave the
-    /// service untouched.
+    /// The oldest `major.minor` version of skep that understands `spec`. Managers older than that leave the service
+    /// untouched.
     #[stored(sparse)]
     pub level: FeatureLevel,
     /// The job's schedule and recent runs. `None` unless the service is a scheduled job.
@@ -242,8 +242,8 @@ pub struct Service {
     /// rollout failed is not tried again.
     #[stored(sparse)]
     pub followed: String,
-    /// When the image that the service runs was last tagged, if it was tagged again after the service was pinned to it.
-    /// `--follow-tag` does not roll out images that were tagged before this time.
+    /// If the service's image was tagged again after it was deployed, the time of that tagging. `--follow-tag` does not
+    /// roll out images that were tagged before this time.
     #[stored(sparse)]
     pub followed_build_at: Timestamp,
     /// Current failures of the leader's maintenance jobs, by topic, such as `backup` or `certificate of HOST`.

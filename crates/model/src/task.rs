@@ -108,7 +108,7 @@ pub const SERVICE_ID_LABEL: &str = "com.docker.swarm.service.id";
 /// Label on a job task's container that holds the run number. Such containers are never pruned.
 pub const JOB_RUN_LABEL: &str = "skep.job-run";
 
-/// A task's network attachment, as assigned by the allocator.
+/// A task's connection to one network, with the addresses that the managers allocated for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct TaskAttachment {
     pub network: NetworkId,

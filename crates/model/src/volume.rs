@@ -56,8 +56,9 @@ pub struct VolumeCopy {
     /// When the volume's content was last replaced by restoring a backup. Backups from before this time hold the data
     /// that was replaced.
     pub restored_at: Timestamp,
-    /// When the swarm switched services from this copy of the volume to another. The node stores this time with the
-    /// volume, so that the copy is known to be outdated even after the swarm is restored from an older backup.
+    /// When this copy of the volume became outdated, because services were switched to another node's copy. The node
+    /// stores this time with the volume, so that the copy is known to be outdated even after the swarm is restored from
+    /// an older backup.
     pub stale_since: Timestamp,
     pub unknown: UnknownFields,
 }
@@ -139,9 +140,9 @@ pub struct VolumeMove {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum VolumeMovePhase {
-    /// Tasks run while most of the content is copied.
+    /// Most of the volumes' content is copied while their tasks keep running.
     Copying,
-    /// Tasks stop, then the rest is copied.
+    /// The volumes' tasks are stopped, and then the remaining content is copied.
     Stopping,
     /// The target node has all the data, and the now outdated volumes on the source node are being removed.
     Removing,

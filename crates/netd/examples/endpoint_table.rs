@@ -35,7 +35,8 @@ const OWN_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 99, 255, 1);
 /// The first IPv4 address given to tasks on the benchmark's overlay, 10.0.0.0/15.
 const TASKS: u32 = 0x0a00_0100;
 const SERVICES: u32 = 0x0a01_0100;
-/// Tasks are initially numbered below this value; a task that has moved gets a number above it.
+/// Tasks in the benchmark are initially numbered below this value. A task that moves gets a number above it, and thus a
+/// new address.
 const FREE: u32 = 0x8000;
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 const START_DEADLINE: Duration = Duration::from_secs(10);

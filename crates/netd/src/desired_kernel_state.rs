@@ -1,4 +1,5 @@
-//! Pure functions that compute the target state of each network namespace from the desired state.
+//! Pure functions that compute the kernel state (links, addresses, routes and rules) that each network namespace should
+//! have, from the networks and endpoints that the daemon requested.
 
 use crate::desired_state::DesiredState;
 use crate::ingress_port::{ForwardTarget, IngressPort};
@@ -37,7 +38,7 @@ const OVERLAY_MTU: u32 = 1450;
 pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
 
-/// Properties of the host that, together with the desired state, determine the target state.
+/// Properties of the host, such as IPv6 support, that affect which kernel state netd must create.
 pub struct HostProperties<'a> {
     pub balancer: &'a dyn LoadBalancer,
     /// Whether bridged frames pass the IP netfilter hooks (`br_netfilter`).
@@ -188,7 +189,7 @@ fn add_ipsec_state(desired: &DesiredState, circumstances: &HostProperties<'_>, w
 /// The host's nftables tables and IPVS services, which is all that published ports need.
 pub struct HostRules {
     pub table: Option<Table>,
-    /// The host's bridge table.
+    /// skep's nftables table of the `bridge` family in the host's namespace.
     pub guard: Option<Table>,
     /// The host's IPVS services.
     pub balanced: Option<IpvsServices>,
@@ -196,7 +197,7 @@ pub struct HostRules {
     pub udp_destinations: FlowDestinations,
 }
 
-/// Computes only the host's rules, without the rest of the target state.
+/// Computes only the nftables tables and IPVS services that the host's namespace should have.
 pub fn compute_host_rules(desired: &DesiredState, circumstances: &HostProperties<'_>) -> HostRules {
     let mesh = RoutingMesh::from_desired_state(desired);
     let ingress =
@@ -295,8 +296,8 @@ fn endpoints_with_published_ports(desired: &DesiredState) -> impl Iterator<Item 
     desired.local.endpoints.iter().filter(|endpoint| !endpoint.ports.is_empty())
 }
 
-/// Computes the target state of only the endpoints in `namespaces`: their bridge ports and the complete container
-/// namespaces. The rules of other namespaces are not included.
+/// Computes the desired kernel state of only the container network `namespaces`, and of the bridge ports that connect
+/// them. The nftables rules of other namespaces are not included.
 pub fn compute_container_kernel_state(
     desired: &DesiredState,
     circumstances: &HostProperties<'_>,

@@ -1,5 +1,5 @@
-//! netd's desired state: the engine's local section and the agent's cluster section. It is validated and persisted, so
-//! that netd can resume on its own after being killed.
+//! netd's desired state: the local networks and endpoints from the engine, and the swarm's network state from the
+//! agent. It is validated and persisted, so that netd can resume on its own after being killed.
 
 use crate::kernel_state::SysctlChanges;
 use crate::kernel_state::{FORWARDING_IPV4, FORWARDING_IPV6};

@@ -205,7 +205,7 @@ impl InjectedChains {
         user.into_iter().chain(accept).collect()
     }
 
-    /// Returns the rules that match skep's packets at this hook.
+    /// Returns the nftables rules that match the traffic in `passage` at this netfilter hook.
     fn traffic_match_rules(&self, passage: &TrafficToAllow) -> Vec<Rule> {
         if self.hook == HOOK_INPUT {
             return passage.marked.then(|| Rule::new().mark_is(MARK, MARK_MASK)).into_iter().collect();

@@ -8,8 +8,8 @@ use skep_model::id::{ContainerId, EndpointId};
 use skep_model::network_state::{DesiredEndpoint, GATEWAY_NETWORK, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A gateway bridge endpoint that may reply but not open connections, because its container's other networks are all
-/// internal.
+/// A container's endpoint on `docker_gwbridge` that may reply to connections but not open them, because the container's
+/// other networks are all internal.
 #[derive(Debug, Clone, Copy)]
 pub struct ReplyOnlyEndpoint<'a> {
     pub endpoint: &'a DesiredEndpoint,

@@ -69,8 +69,8 @@ pub struct IpsecState {
 pub enum DesiredIpsec {
     #[default]
     Nothing,
-    /// The keys are not known, e.g. after a restart. Keep the existing state, and only ensure that nothing leaves
-    /// unencrypted.
+    /// netd does not know the encryption keys, as after a restart. It keeps the kernel's IPsec state, and only ensures
+    /// that no packet leaves unencrypted.
     Unchanged,
     This(IpsecState),
 }
@@ -131,7 +131,7 @@ pub fn ipsec_state_for_peers(own: IpAddr, local: IpAddr, port: u16, keys: &PeerE
     encryption
 }
 
-/// Returns the policies that drop marked packets to peers without a key.
+/// Returns the XFRM policies that drop packets which must be encrypted but go to a peer for which there is no key.
 pub fn catch_all_drop_policies() -> BTreeSet<XfrmPolicy> {
     [false, true].map(|ipv6| XfrmPolicy::Drop { ipv6 }).into()
 }

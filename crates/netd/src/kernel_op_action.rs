@@ -5,7 +5,8 @@ use crate::kernel_state_diff::KernelOp;
 use skep_model::network::format_mac;
 
 impl KernelOp {
-    /// Returns what the operation does, as a phrase that can follow "cannot". `Display` states the difference instead.
+    /// Describes the operation as a verb phrase that can follow "cannot" in an error message. In contrast, `Display`
+    /// describes how the kernel differs from the desired state.
     pub(crate) fn action(&self) -> String {
         match self {
             Self::CreateNamespace(network) => format!("create the namespace of overlay {network}"),

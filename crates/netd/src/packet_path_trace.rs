@@ -25,7 +25,7 @@ use std::net::{IpAddr, SocketAddr};
 
 const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
 
-/// The inputs of a service trace.
+/// The desired state, observed kernel state and counters from which the packet path to a service is traced.
 pub struct TraceInputs<'a> {
     pub desired: &'a DesiredState,
     /// The target state, excluding container namespaces.

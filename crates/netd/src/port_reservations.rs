@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use tokio::runtime::Handle;
 
-/// Listen backlog of a relayed port.
+/// Listen backlog of a published port that netd proxies in user space.
 const RELAY_BACKLOG: i32 = 128;
 
 /// A protocol, address and port on the host.
@@ -36,15 +36,15 @@ pub enum PortOwner {
     Endpoint(EndpointId),
     /// An endpoint's port whose traffic netd proxies in user space to the given target.
     Relay(EndpointId, SocketAddr),
-    /// A port that netd also proxies in the IP family that the container has no address in, although the user did not
-    /// request that. This lets clients that resolve `localhost` to `::1` reach an IPv4-only container. If the port is
-    /// already in use, it is skipped without an error.
+    /// A published port that netd proxies from an IP family in which the container has no address. This lets clients
+    /// that resolve `localhost` to `::1` reach an IPv4-only container. The user did not request it, so it is skipped
+    /// without an error if the port is in use.
     BestEffortRelay(EndpointId, SocketAddr),
     Ingress(ServiceId),
 }
 
 impl PortOwner {
-    /// Returns the endpoint that owns the port, if any.
+    /// Returns the id of the container's network endpoint that publishes the port, if the port belongs to one.
     pub fn endpoint(&self) -> Option<&EndpointId> {
         match self {
             Self::Endpoint(id) | Self::Relay(id, _) | Self::BestEffortRelay(id, _) => Some(id),

@@ -96,7 +96,8 @@ impl<'a> RoutingMesh<'a> {
     }
 }
 
-/// Returns a node's number, which is the host part of its address on the network.
+/// Returns the number that identifies a node in the routing mesh, which is the host part of its `address` on the
+/// ingress `network`.
 fn node_number_from_address(network: &DesiredNetwork, address: IpAddr) -> Option<u16> {
     let subnet = network.subnets.iter().find(|subnet| subnet.net.contains(&address))?.net;
     let (IpAddr::V4(address), IpNet::V4(subnet)) = (address, subnet) else { return None };

@@ -31,8 +31,8 @@ const WRITES_MAX: usize = 1024;
 pub struct DatabaseSettings {
     /// The names of the database's tables.
     ///
-    /// If sled's file is damaged, a table may silently revert to an older state. This is detected, and reported as
-    /// damage, only for the last table in the list, and only if it holds just a few short records.
+    /// If sled's file is damaged, a table may silently revert to an older state. Only the last table in this list is
+    /// checked for that, and the check works only if that table holds just a few short records.
     pub tables: &'static [&'static str],
     /// Size of the in-memory page cache.
     pub cache_bytes: u64,

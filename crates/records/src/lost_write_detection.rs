@@ -14,10 +14,11 @@ use std::path::Path;
 
 const FILE: &str = "newest";
 const MODE: u32 = 0o600;
-/// Key of the batch number; sorts before all other keys.
+/// The database key that stores the sequence number of the last batch of writes. It sorts before all other keys.
 const KEY: &[u8] = b"\0batch";
 
-/// Tracks the batch sequence number of an open database.
+/// Numbers the batches of writes to a database, so that the loss of the latest batch can be detected when the database
+/// is opened.
 pub(crate) struct BatchSequence {
     file: File,
     table: sled::Tree,

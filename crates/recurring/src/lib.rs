@@ -27,7 +27,7 @@ struct LogLimiterState {
     last: Option<LastLogLine>,
 }
 
-/// The most recent log line about a failure.
+/// The failure that was logged most recently, and what has happened since.
 #[derive(Debug)]
 struct LastLogLine {
     at: Instant,
@@ -35,9 +35,9 @@ struct LastLogLine {
     /// until the next line.
     repeats: u32,
     reason: String,
-    /// Number of failures suppressed since this line.
+    /// Number of failures that were not logged since the last log line.
     suppressed: u64,
-    /// Whether the operation has succeeded since this line.
+    /// Whether the operation has succeeded since its failure was last logged.
     works: bool,
 }
 

@@ -21,12 +21,12 @@ use tokio::time::timeout;
 /// Timeout for a direct connection and its handshake. Behind a firewall that drops packets, each transfer therefore
 /// waits this long before it uses the tunnel.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Timeout for offering an image's receiver a direct connection, which means sending it a random token through the
-/// leader's tunnel and getting its response.
+/// How long an image's sender may take to offer the receiver a direct connection and get its answer. The offer is a
+/// random token, sent through the tunnel that the leader relays.
 const OFFER_MAX: Duration = Duration::from_secs(15);
 const HANDSHAKES_MAX: usize = 32;
-/// The token with which an image's sender says that it offers no direct connection, because another program uses the
-/// port.
+/// The value that an image's sender writes in place of a connection token when it cannot offer a direct connection,
+/// because another program uses the port.
 const NO_TOKEN: u128 = 0;
 
 type PendingOffers = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<NodeTlsStream>>>>;

@@ -1,4 +1,4 @@
-//! Fetches an image from the nodes that the leader names, one after the other.
+//! Fetches an image from another node. The leader chooses the sending node, and chooses another if the transfer fails.
 
 use super::{ImageSharing, with_call_timeout};
 use skep_engine::image::{ImageMetadata, OfferedImage, PeerConnection};
@@ -18,11 +18,11 @@ use tonic::{Code, Status, Streaming};
 /// Maximum number of nodes that are asked in turn to send an image. If this many transfers fail, the cause is probably
 /// local, such as a full disk.
 pub(super) const SENDERS_MAX: usize = 5;
-/// How long to keep retrying during a leader change.
+/// How long a request for an image is retried while the swarm changes its leader.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// An open `Fetch` RPC.
+/// An open `Fetch` RPC, with which this node asks the leader for an image.
 pub(crate) struct FetchRpcStream {
     incoming: Streaming<TunnelPiece>,
     outgoing: mpsc::Sender<TunnelPiece>,
@@ -108,7 +108,7 @@ impl ImageSharing {
         lock
     }
 
-    /// Asks the leader for a source, retrying during a leader change.
+    /// Asks the leader where to get an image, retrying during a leader change.
     pub(super) async fn request_source_with_retry(
         &self,
         image_request: &ImageRequest,

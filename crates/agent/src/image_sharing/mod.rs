@@ -35,11 +35,12 @@ pub(crate) use volume_inventory::verify_assigned_volumes;
 
 /// Timeout for one call to the leader, including connecting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the response to a user's volume change waits for the change to be reported to the leader.
+/// When a user's API request changes a volume, the response waits at most this long for the change to be reported to
+/// the leader.
 const CHANGE_REPORT_MAX: Duration = Duration::from_secs(3);
 /// Interval for polling this node's images and volumes, since not every change emits an event.
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
-/// Pause after a report that failed.
+/// Pause before retrying a failed report of this node's images and volumes to the leader.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// Maximum number of images in a report to the leader, because a message is limited to 4 MiB. Named images take
 /// priority.

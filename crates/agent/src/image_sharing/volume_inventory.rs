@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 
 /// Minimum interval between measurements of a volume.
 const MEASURE_PERIOD: Duration = Duration::from_secs(10);
-/// Limits the time spent measuring a volume's size to one part in this many. Volumes with many files take longer, so
-/// they are measured less often.
+/// The interval between two measurements of a volume's size is at least this multiple of the time that a measurement
+/// takes. Volumes with many files take longer, so they are measured less often.
 const MEASURE_COST_SHARE: u32 = 200;
 /// A volume's new size is reported only if it changed by more than the old size divided by this number, because each
 /// report causes a write to the swarm's store.

@@ -1,5 +1,5 @@
-//! Writes made by the leader's maintenance jobs. They are not service updates: no task is replaced, and the previous
-//! spec is kept.
+//! Store writes made by the leader's background jobs, such as backups and certificate renewal. Unlike a user's service
+//! update, they replace no task and keep the service's previous spec.
 
 use crate::feature_levels;
 use crate::id_source::IdSource;

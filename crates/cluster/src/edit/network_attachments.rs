@@ -16,9 +16,10 @@ use skep_model::{Error, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of attachments per node, more than a host can run containers.
+/// Maximum number of connections between one node's standalone containers and swarm networks. It is higher than the
+/// number of containers that a host can run.
 const ATTACHMENTS_MAX: usize = 4096;
-/// Maximum number of DNS names per attachment.
+/// Maximum number of DNS names that a standalone container may have on one swarm network.
 const NAMES_MAX: usize = 64;
 
 type AttachmentRequests = BTreeMap<skep_model::id::AttachmentId, AttachmentRequest>;
@@ -54,7 +55,8 @@ pub fn replace_node_attachments(
     Ok((attached, draft.into_writes(present)))
 }
 
-/// A working copy of the store with the attachments granted so far.
+/// Allocates swarm network addresses for one node's standalone containers. It works on a copy of the store, so that
+/// each allocation sees the earlier ones.
 struct AttachmentAllocator {
     store: Store,
     node: Node,

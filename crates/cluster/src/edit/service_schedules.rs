@@ -37,12 +37,11 @@ fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
     !service_label_parsing::parse_cronjob_labels(&spec.labels).0.pattern.is_empty()
 }
 
-/// Whether skep should run the service on the schedule in its labels for the third-party tool swarm-cronjob. `present`
-/// is the service being updated, if any.
+/// Whether skep itself should run a service on the schedule given in its `swarm.cronjob.*` labels, which are meant for
+/// the third-party tool swarm-cronjob. `present` is the service being updated, if any.
 ///
-/// The answer is fixed when the service is created, because that tool may still be running too. The tool goes on
-/// triggering the services that skep does not schedule. For the services that skep schedules, the tool's updates start
-/// no run.
+/// The answer never changes after the service is created, because that tool may still be running too. The tool goes on
+/// triggering the services that skep does not schedule. If it updates a service that skep schedules, no run starts.
 pub(super) fn should_run_as_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),

@@ -331,7 +331,8 @@ fn find_volume_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) ->
     }
 }
 
-/// Finds the record of the only volume with this name that a service with volume affinity uses.
+/// Finds the swarm's record of the volume with this name, considering only volumes used by a service whose tasks must
+/// run on their volumes' node. Fails if there are several.
 fn find_volume_record_in_use<'a>(store: &'a Store, volume: &str) -> Result<Option<&'a Arc<Volume>>> {
     let mut in_use = store.volumes_by_name(volume).filter(|record| has_pinned_user(store, record));
     let first = in_use.next();

@@ -1,5 +1,5 @@
-//! The working copy of the store in which a plan is built. It includes the writes so far, so that each planner sees the
-//! decisions of the planners before it.
+//! The working copy of the store in which the leader plans its next writes. Each planned write is applied to the copy,
+//! so that each planner sees the decisions of the planners before it.
 
 use super::ReconcilePlan;
 use crate::id_source::IdSource;
@@ -146,8 +146,8 @@ impl<'a> DraftPlan<'a> {
         }
     }
 
-    /// Like [`Self::change_task`], but does not mark the task's node as changed. The caller must do that with
-    /// [`Self::mark_node_tasks_changed`].
+    /// Like [`Self::change_task`], but does not record that the tasks of the task's node have changed. The caller must
+    /// do that with [`Self::mark_node_tasks_changed`], so that the node's load balancer addresses are updated.
     pub(crate) fn change_task_without_marking_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
         let Some(task) = self.store.change_task_unchecked(id, change) else { return };
         if task.created_index == 0 {
@@ -265,7 +265,7 @@ impl<'a> DraftPlan<'a> {
         }
     }
 
-    /// Schedules another plan for `at` at the latest.
+    /// Makes the planners run again no later than `at`, even if nothing changes.
     pub(crate) fn schedule_replan(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
     }

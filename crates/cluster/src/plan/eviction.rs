@@ -67,7 +67,8 @@ pub(super) fn evict_tasks_from_nodes(draft: &mut DraftPlan<'_>, nodes: &BTreeSet
     }
 }
 
-/// Whether a task that must leave its node may keep running until it can continue elsewhere.
+/// Whether a task that must leave its node should keep running there for now, because its volumes must move first or
+/// its replacement is not running yet.
 fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) -> bool {
     match reason {
         // A task with bound volumes is stopped by the last phase of their move. Without a move, stopping it would only

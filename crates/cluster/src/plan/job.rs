@@ -1,5 +1,5 @@
-//! The orchestrator for jobs, whose tasks run to completion. Progress is derived from the tasks of the current
-//! iteration; those of earlier iterations are history.
+//! The orchestrator for jobs, whose tasks run to completion. A job's progress is derived from the tasks of its current
+//! run (iteration); the tasks of earlier runs are only kept as history.
 
 use super::draft_plan::DraftPlan;
 use super::task_slots::{

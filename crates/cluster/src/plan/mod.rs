@@ -72,11 +72,12 @@ pub struct ReconcilePlan {
     pub report: Vec<String>,
 }
 
-/// Runs all planners in a fixed order, each seeing the snapshot plus the writes so far: roles, networks, enforce,
-/// restart, replicated, global, update, allocate, schedule, reap. Node liveness is tracked by the dispatcher, not here.
+/// Computes the leader's next store writes by running all planners in a fixed order: node roles, networks, eviction,
+/// restarts, scaling and jobs, rolling updates, address allocation, scheduling and cleanup. Each planner sees `store`
+/// plus the writes planned so far. Node liveness is tracked by the dispatcher, not here.
 ///
-/// `dirty` limits the work to what depends on those keys. An empty set plans everything, as in a new leader's first
-/// round and when `wake_at` is reached.
+/// `dirty` holds the keys of the changed objects, and limits the work to what depends on them. An empty set plans
+/// everything, as in a new leader's first round and when `wake_at` is reached.
 pub fn run_planners(
     store: &Store,
     dirty: &BTreeSet<ObjectKey>,

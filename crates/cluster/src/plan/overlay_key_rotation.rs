@@ -1,7 +1,8 @@
 //! Key rotation for encrypted overlays. The first key is created with the first encrypted network.
 //!
-//! Nodes get keys derived from these ([`crate::assign_task_to_node`]). They send with the second-newest key and accept all, so that
-//! a new key has a full period to reach every node before it is used, and an old key a period to be phased out.
+//! Nodes get keys derived from these ([`crate::node_assignments`]). They encrypt with the second-newest key and accept
+//! all keys. A new key thus has a full rotation period to reach every node before it is used, and an old key has a
+//! period to be phased out.
 
 use super::draft_plan::DraftPlan;
 use crate::node_assignments::is_network_encrypted;

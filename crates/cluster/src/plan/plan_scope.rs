@@ -1,4 +1,4 @@
-//! The objects that a plan looks at, derived from the keys that changed.
+//! Selects the services and nodes that the planners must examine, given the objects that changed in the store.
 
 use super::eviction::has_reservations;
 use super::rolling_update::is_update_in_progress;
@@ -18,7 +18,7 @@ pub(super) struct PlanScope {
     pub(super) nodes: BTreeSet<String>,
     /// Nodes whose tasks changed, and whose load balancer addresses may have to be updated.
     pub(super) balancers: BTreeSet<String>,
-    /// Services that are converged and need no work in this round.
+    /// Services whose tasks need no further work in this planning round.
     pub(super) calm: BTreeSet<String>,
     /// Services that this plan has rolled back, and jobs for which it has started a run. Their tasks are left to the
     /// next plan.

@@ -97,9 +97,10 @@ fn start_replacement_on_node(draft: &mut DraftPlan<'_>, service: &Service, old: 
     draft.put_task(task);
 }
 
-/// Node indices grouped into the branches that a `spread` placement preference balances against each other. Such
-/// branches differ in the value of one label and agree on the labels of all earlier preferences. Below the last
-/// preference, each node is its own branch.
+/// The groups of nodes, by index, between which `spread` placement preferences balance a service's tasks.
+///
+/// Each preference splits every group of the previous preference by the value of one label, and the parts are balanced
+/// against each other. After the last preference, each node is a group of its own.
 type NodesBySpreadBranch<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.

@@ -18,7 +18,7 @@ const LATE_MAX: Duration = Duration::from_secs(60);
 /// If a run's time is further in the future than this, it is assumed to come from a leader with a wrong clock.
 const AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Plans the tasks of the current run, if there is one.
+/// Plans the tasks of a scheduled job's current run, if a run is in progress.
 pub(super) fn reconcile_scheduled_job(draft: &mut DraftPlan<'_>, service: &Arc<Service>, schedule: &JobSchedule) {
     if schedule.run_in_progress().is_some() {
         let progress = job::reconcile_job(draft, service);

@@ -30,7 +30,7 @@ pub struct TaskDiagnosis {
     pub reason: String,
 }
 
-/// The reasons why a service has not converged, as shown by `service why`.
+/// The reasons why a service's tasks are not all in their desired state, as shown by `service why`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceDiagnosis {
     pub service: String,
@@ -38,7 +38,7 @@ pub struct ServiceDiagnosis {
     pub summary: String,
     /// The likely causes, such as how the most recent tasks ended and which requirements the nodes do not meet.
     pub causes: Vec<String>,
-    /// The conditions that the planners wait for.
+    /// The conditions that the leader is waiting for before it can make progress on the service.
     pub waiting: Vec<String>,
     pub tasks: Vec<TaskDiagnosis>,
 }
@@ -53,7 +53,8 @@ impl IdSource for DryRunIds {
     }
 }
 
-/// Explains why a service has not converged. Works on any manager, by doing a dry-run plan and keeping only its report.
+/// Explains why a service's tasks are not all in their desired state. It runs the planners and keeps only their report,
+/// not their writes, so it works on any manager.
 pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> ServiceDiagnosis {
     let dirty = BTreeSet::from([ObjectKey::new(ObjectKind::Service, service.id.as_str())]);
     let ReconcilePlan { report, .. } = run_planners(store, &dirty, now, &mut DryRunIds(0));

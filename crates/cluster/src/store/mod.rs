@@ -50,8 +50,8 @@ pub enum CommandRejection {
 pub struct ApplyOutcome {
     /// Keys that changed, in order; removed ones included.
     pub changed: Vec<ObjectKey>,
-    /// Keys of the writes that were rejected individually, in a command with `independent` set. These objects must be
-    /// planned again.
+    /// Keys of the writes that were rejected while the rest of their command was applied, which
+    /// [`Command::independent`] allows. These objects must be planned again.
     pub dropped: Vec<ObjectKey>,
     /// Whether the command had already been applied, so that nothing was done.
     pub duplicate: bool,
@@ -68,11 +68,12 @@ pub struct Store {
 }
 
 impl Store {
-    /// Applies a committed command; the only way the replicated state changes. The Raft `index` becomes the version of
-    /// the written objects.
+    /// Applies a committed command, which is the only way that the replicated state changes. The Raft `index` becomes
+    /// the version of the written objects.
     ///
     /// # Errors
-    /// A write of a non-independent command is invalid. Nothing is changed then.
+    /// One of the writes is invalid, and the command is all-or-nothing (`independent` is not set). Nothing is changed
+    /// then.
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<ApplyOutcome, CommandRejection> {
         if index <= self.index {
             return Ok(ApplyOutcome { duplicate: true, ..ApplyOutcome::default() });
@@ -156,7 +157,7 @@ impl Store {
         Ok(())
     }
 
-    /// Tries to apply a write to a planner's copy, and returns whether it was accepted.
+    /// Tries to apply a write to a planner's working copy of the store, and returns whether it was accepted.
     pub(crate) fn try_apply_write(&mut self, write: &Write, at: Timestamp) -> bool {
         self.apply_write(write, at).is_ok()
     }

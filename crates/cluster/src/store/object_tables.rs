@@ -16,7 +16,7 @@ macro_rules! tables {
         }
 
         impl ObjectTables {
-            /// Counts the entries that [`Self::write`] writes.
+            /// Counts the entries that [`Self::write_snapshot_entries`] writes.
             pub(super) fn snapshot_entry_count(&self) -> usize {
                 [$(ObjectKind::$kind),*].into_iter().filter(|kind| self.is_kind_in_snapshot(*kind)).count()
             }

@@ -21,7 +21,8 @@ impl PartialEq for UserChangeVersions {
 }
 
 impl UserChangeVersions {
-    /// Records the change from `old` to `new`.
+    /// Records a write to a node or service. It counts as a user's change only if the object is new, or if `new`
+    /// differs from `old` in a field that users can edit.
     pub(super) fn record_change(&mut self, old: Option<&Object>, new: &Object) {
         let Some(id) = node_or_service_id(new) else { return };
         let unchanged_since = match old.filter(|old| has_same_user_editable_fields(old, new)) {

@@ -1,8 +1,9 @@
 //! Relates services to the named volumes on nodes' local disks. Volumes of other drivers, or with options such as NFS,
-//! are not reported by nodes and cause no volume affinity.
+//! are not reported by nodes and do not tie a task to a node.
 //!
-//! Nodes report their copies of volumes. The swarm keeps a record ([`Volume`]) of each volume that a service has used,
-//! which says which copy is current. The planners in `plan::volume_affinity` place tasks by these records.
+//! Several nodes may each have a *copy* of a volume with the same name, and they report these to the leader. The swarm
+//! keeps a record ([`Volume`]) of each volume that a service has used, which says which copy services must use. The
+//! planners in `plan::volume_affinity` place tasks by these records.
 
 mod concurrent_writers;
 mod volume_listing;
@@ -44,7 +45,7 @@ pub fn task_volumes_on_node(task: &Task, node: &Node) -> BTreeSet<String> {
     names
 }
 
-/// Whether a node has a volume. A copy left behind by a move does not count.
+/// Whether a node has a volume. An old copy that remains after the volume was moved to another node does not count.
 pub fn node_has_volume(node: &Node, volume: &str) -> bool {
     let has_left = |moving: &VolumeMove| moving.phase == VolumeMovePhase::Removing && moving.volumes.contains(volume);
     node.volumes.contains(volume) && !node.moves.iter().any(has_left)

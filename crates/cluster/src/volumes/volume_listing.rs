@@ -13,10 +13,10 @@ use skep_model::volume::{Volume, VolumeMove};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The status of one copy of a volume.
+/// The status of one node's copy of a named volume, such as whether services use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeCopyStatus {
-    /// Services use this copy.
+    /// This is the copy of the volume that services use.
     Current,
     /// This copy is outdated: services use another node's copy of the volume, or its data was abandoned.
     Stale,
@@ -28,7 +28,7 @@ pub enum VolumeCopyStatus {
     Arriving,
     /// The copy that services use is gone from its node, or that node has left the swarm.
     Missing,
-    /// The next task will create this copy.
+    /// The volume does not exist on this node yet, and the next task will create it.
     New,
 }
 
@@ -132,7 +132,8 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
     }
 }
 
-/// Lists the names of the services in which a present or stopped replica uses the volume.
+/// Lists the names of the services that have a replica which uses the volume, including services that are scaled to
+/// zero.
 pub(crate) fn services_using_volume(store: &Store, record: &Volume) -> BTreeSet<String> {
     let users = slots_mounting_volume(store, record).filter(|(service, slot)| service_has_slot(store, service, *slot));
     users.map(|(service, _)| service.spec.name.clone()).collect()

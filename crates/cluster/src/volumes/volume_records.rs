@@ -17,13 +17,13 @@ const SUPERSEDED_MAX: usize = 16;
 /// Whether the copy of a volume that services use is available on its node, and if not, why.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum VolumeAvailability {
-    /// The copy does not exist yet; the next task creates it empty.
+    /// The volume does not exist on its node yet; the next task creates it empty.
     NotCreated,
     Present,
-    /// The node had the copy at its last report, and is down.
+    /// The volume's node is down, but had the volume at its last report.
     NodeDown,
     NodeRemoved,
-    /// The node no longer has the copy, or has a different volume of that name.
+    /// The node no longer has the volume, or has a different volume of that name.
     Missing,
     /// Services have been switched back to a copy of the volume that was once outdated. Its node still flags the copy
     /// as outdated, so it is unavailable until the node clears the flag.

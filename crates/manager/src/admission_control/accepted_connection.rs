@@ -23,7 +23,8 @@ const GUEST_LIFETIME_MAX: Duration = Duration::from_secs(30);
 /// Resolves when the connection must end.
 type CloseSignal = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// A connection's caller, and the permits that it holds while it is open.
+/// The peer of an accepted connection, and the permits that count the connection against the manager's limits while it
+/// is open.
 pub(crate) struct ConnectionLimits {
     caller: GrpcCaller,
     end: CloseSignal,

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 /// Timeout for querying one manager's time.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum tolerated clock skew. Harmless, since certificates are backdated by an hour.
+/// Maximum tolerated difference between two managers' clocks. This much skew does no harm, because certificates are
+/// backdated by an hour.
 const SKEW_MAX: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of certificates in a chain, each of which has its own validity period.
 const CHAIN_LENGTH_MAX: usize = 8;

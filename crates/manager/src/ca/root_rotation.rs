@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
-/// Maximum number of nodes asked to renew at the same time.
+/// Maximum number of nodes that are asked to renew their certificates at the same time during a root CA rotation.
 const RENEWALS_AT_ONCE: usize = 30;
 /// Interval at which the leader checks the progress of a rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -149,7 +149,7 @@ async fn advance_rotation(replicator: &RaftNode, troubles: &LogLimiter) -> bool 
 #[derive(Debug, Default, PartialEq)]
 struct RotationStep {
     writes: Vec<Write>,
-    /// Whether the rotation is still waiting for nodes.
+    /// Whether the root CA rotation is still waiting for nodes to renew their certificates.
     busy: bool,
 }
 

@@ -22,8 +22,8 @@ impl ControlApi {
         self.inventories.images_by_node(image).await
     }
 
-    /// Resolves the names of the nodes whose image builds the service `spec` deploys automatically to node ids; see
-    /// [`ServiceSpec::followed_nodes`]. `before` is the spec being replaced, if any.
+    /// Resolves to node ids the node names in the `--follow-tag` setting of `spec`. Images built on these nodes are
+    /// deployed automatically; see [`ServiceSpec::followed_nodes`]. `before` is the spec being replaced, if any.
     pub fn resolve_followed_nodes(
         &self,
         spec: &ServiceSpec,

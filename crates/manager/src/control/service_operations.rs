@@ -31,15 +31,15 @@ impl ControlApi {
         .await
     }
 
-    /// Explains why a service has not converged.
+    /// Explains why a service's tasks are not all in their desired state.
     pub fn diagnose_service(&self, name: &str) -> Result<ServiceDiagnosis> {
         let store = self.store_snapshot();
         let service = find_service(&store, name)?;
         Ok(plan::diagnose_service(&store, service, skep_os::now()))
     }
 
-    /// Explains why the service of the task `name` has not converged, like [`ControlApi::diagnose_service`], but leaves out the
-    /// service's other tasks.
+    /// Explains why the task `name` is not in its desired state. The result is that of [`ControlApi::diagnose_service`]
+    /// for its service, without the other tasks.
     pub fn diagnose_task(&self, name: &str) -> Result<ServiceDiagnosis> {
         let store = self.store_snapshot();
         let task = task_lookup::find_task(&store, name, task_lookup::rank_preferring_active)?;

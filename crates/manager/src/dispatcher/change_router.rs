@@ -17,8 +17,8 @@ use tokio::sync::watch;
 #[derive(Default)]
 pub(crate) struct ChangeRouter {
     table: Mutex<SubscriberTable>,
-    /// A counter that is incremented whenever the record of what each node has been sent and has applied changes, to
-    /// wake the calls that wait for that.
+    /// A counter that is incremented whenever a node is sent changes or reports having applied them. It wakes the calls
+    /// that wait for nodes to catch up.
     reports: watch::Sender<u64>,
 }
 
@@ -27,7 +27,7 @@ struct SubscriberTable {
     /// Raft index up to which all affected nodes have been notified.
     routed: u64,
     nodes: BTreeMap<NodeId, NodeSubscription>,
-    /// The nodes that are interested in each network.
+    /// For each network, the nodes whose assignments depend on it.
     users: BTreeMap<NetworkId, BTreeSet<NodeId>>,
 }
 

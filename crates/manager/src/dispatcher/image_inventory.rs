@@ -22,10 +22,10 @@ use tokio::time::Instant;
 /// still spreads quickly, because each node that has received it can send it on, which triples the number of senders
 /// each round.
 const SENDS_MAX: usize = 2;
-/// After allowing a node to prune an image, the leader treats the image as gone from that node for this long, even if
+/// After allowing a node to prune an image, the leader assumes for this long that the node no longer has it, even if
 /// the node's reports still list it.
 const RELEASED_FOR: Duration = Duration::from_secs(600);
-/// The first feature level at which nodes do not prune the swarm's last copy of a tagged image by themselves.
+/// The first skep version whose nodes do not prune the swarm's last copy of a tagged image by themselves.
 const KEEPS_LAST_COPY: FeatureLevel = FeatureLevel(0, 4);
 
 #[derive(Debug, Default)]
@@ -193,9 +193,9 @@ impl ImageInventory {
         }
     }
 
-    /// Decides where a node that is pulling an image gets its bottommost missing layers, preferring the other node that
-    /// has most of them. If `may_wait` is set, the node may be told to wait for another node's download. That cannot
-    /// deadlock, because a downloading node never waits.
+    /// Decides where `node`, which is pulling an image, gets the lowest layers that it lacks. The node that has the
+    /// most of those layers is preferred. If `may_wait` is set, `node` may be told to wait for another node's download.
+    /// That cannot deadlock, because a downloading node never waits.
     fn choose_layer_source(
         &mut self,
         store: &Store,

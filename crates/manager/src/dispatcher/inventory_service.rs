@@ -26,7 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-/// How long to wait for the first report of a node that has just become ready.
+/// How long the leader waits for a node that has just become ready to report its images for the first time.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
 /// Timeout for receiving an image request, and for fetching the leader's inventory list.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);

@@ -53,7 +53,7 @@ const STREAM_QUEUE_MAX: usize = 2;
 const UPDATES_PER_REQUEST_MAX: usize = 1000;
 /// How long an `AwaitNetwork` call is held open. The agent may then call again.
 const NETWORK_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Maximum number of status reports queued for the next command.
+/// Maximum number of agents' task status reports that wait to be committed to Raft.
 const REPORTS_QUEUE_MAX: usize = 256;
 
 /// The `Dispatcher` gRPC service. Cheap to clone.

@@ -56,7 +56,7 @@ pub(crate) struct AgentSession {
     pub(crate) wakers: StreamWakers,
 }
 
-/// Signals that make the streams of a session look at the store again.
+/// Signals that wake an agent session's gRPC streams, so that they check the store for changes to send.
 #[derive(Clone, Default)]
 pub(crate) struct StreamWakers {
     pub(crate) session: Arc<Notify>,

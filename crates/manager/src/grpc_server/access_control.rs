@@ -64,7 +64,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
     ("/skep.raft.v1.Raft/CarryWrite", AllowedCallers::PresentManager),
 ];
 
-/// The store's facts about the calling node.
+/// Whether the node that makes a gRPC call has been removed or demoted, according to the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct MembershipStatus {
     /// Whether the node was removed from the swarm.

@@ -300,7 +300,8 @@ impl Manager {
         Self { replicator, identity, address, advertise_addr, stop, failure, locks, inventories, supervisor }
     }
 
-    /// Dumps the files of a stopped manager as JSON lines, without secrets. A locked vault must be unlocked first.
+    /// Dumps the Raft files of a stopped manager as JSON lines, without secrets. If autolock is on, the unlock key must
+    /// have been supplied first.
     ///
     /// # Errors
     /// There is no manager state, it is in use or locked, or `out` cannot be written.

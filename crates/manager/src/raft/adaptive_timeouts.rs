@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The highest latency between managers (round trip, or gap between heartbeats) at which Raft's timeouts are not scaled
-/// up. Up to this latency the base timeouts suffice: an election starts at least 450 ms after the last heartbeat, which
+/// Raft's timeouts are scaled up only if the latency between managers exceeds this value. Latency here is the
+/// round-trip time or the gap between heartbeats.
+///
+/// Up to this latency the base timeouts suffice: an election starts at least 450 ms after the last heartbeat, which
 /// tolerates four missed heartbeats or one TCP retransmission.
 const EXCHANGE_MAX: Duration = Duration::from_millis(130);
 /// Maximum factor by which timeouts are scaled. It need not be higher, because a round trip of more than a second

@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tonic::Status;
 
-/// The epoch of a newly created swarm.
+/// The epoch of a newly created swarm. The epoch is the number of the Raft cluster's incarnation, which
+/// `--force-new-cluster` changes.
 pub(crate) const FIRST: u64 = 1;
-/// The epoch of a manager that does not belong to one yet.
+/// The placeholder epoch (incarnation number of the Raft cluster) of a manager that has not joined a Raft cluster yet.
 pub(crate) const NONE: u64 = 0;
 
 /// The persistent number that identifies the incarnation of the Raft cluster to which this manager belongs.

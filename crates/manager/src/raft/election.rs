@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The inputs of the election timeout.
+/// The times and the random jitter from which this manager computes when to start an election.
 #[derive(Debug, Clone, Copy)]
 struct ElectionTimer {
     /// When the leader was last heard.

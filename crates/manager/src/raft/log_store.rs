@@ -42,8 +42,8 @@ const WRITE_BYTES: usize = 1024;
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum size of entries decoded directly on an async worker thread. More would delay the heartbeats queued on it.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
-/// Base number of stored chunks of purged entries that each log write deletes. A write deletes this many plus twice the
-/// number of chunks that it adds. Spreading the deletions over many writes lets a log of any length be purged without
+/// Each write to the log also deletes chunks of already purged entries from disk: this many, plus twice the number of
+/// chunks that the write adds. Spreading the deletions over many writes lets a log of any length be purged without
 /// blocking.
 const PURGED_CHUNKS_A_WRITE: usize = 32;
 

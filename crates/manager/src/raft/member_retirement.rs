@@ -1,8 +1,8 @@
-//! Permanently retires a Raft member whose log and vote are lost or whose store has diverged.
+//! Recovery of a manager whose Raft state is unusable, because its log and vote are lost or its store has diverged.
 //!
 //! A member without its log and vote could vote twice in one term, which allows two leaders, or become the leader
-//! without all committed entries. The node therefore rejoins Raft under a new member id. The retired member's files are
-//! kept aside until it has rejoined.
+//! without all committed entries. The old member is therefore never started again, and the node rejoins Raft under a
+//! new member id. The old files are kept aside until it has rejoined.
 
 use super::log_store::LogStore;
 use super::member_id::{JOINED_FILE, MEMBER_ID_FILE, load_or_init_raft_id};
@@ -22,7 +22,8 @@ use std::time::{Duration, SystemTime};
 const GIVEN_UP_FILE: &str = "given-up";
 /// Name of the directory to which a Raft member's files are moved when its state is unusable and the node must rejoin.
 const ASIDE_DIR: &str = "former";
-/// File whose modification time records when this node last rejoined on its own.
+/// Name of the file whose modification time records when this node last discarded its Raft state and rejoined
+/// automatically.
 const REJOINED_FILE: &str = "began-anew";
 /// Name prefix of the file with the node's data encryption key. Its temporary file has the same prefix after a leading
 /// dot.
@@ -39,7 +40,7 @@ pub(crate) fn is_member_retired(dir: &Path) -> bool {
     dir.join(GIVEN_UP_FILE).exists()
 }
 
-/// Marks the member in `dir` as retired, so that it is never started again.
+/// Marks the Raft state in `dir` as unusable, so that a manager never starts from it again.
 pub(super) fn mark_member_retired(dir: &Path) -> io::Result<()> {
     AtomicFile::new(&dir.join(GIVEN_UP_FILE)).write(b"")
 }
@@ -53,15 +54,15 @@ pub(super) fn record_rejoin_time(dir: &Path) -> io::Result<()> {
     AtomicFile::new(&dir.join(REJOINED_FILE)).write(b"")
 }
 
-/// Whether this node rejoined too recently to do so again.
+/// Whether this node rejoined Raft automatically less than [`REJOIN_INTERVAL`] ago, and so must not do that again yet.
 pub(super) fn rejoined_recently(dir: &Path) -> bool {
     let began = fs::metadata(dir.join(REJOINED_FILE)).and_then(|metadata| metadata.modified());
     let age = |at: SystemTime| SystemTime::now().duration_since(at).unwrap_or_default();
     began.is_ok_and(|at| age(at) < REJOIN_INTERVAL)
 }
 
-/// Moves a retired member's files aside and returns its Raft id, or `None` if it is not retired. Idempotent, even after
-/// a crash at any point.
+/// If the Raft state in `dir` is marked as unusable, moves its files aside and returns its member id. Otherwise returns
+/// `None`. Idempotent, even after a crash at any point.
 pub(crate) fn archive_retired_member_files(dir: &Path) -> io::Result<Option<u64>> {
     let mark = dir.join(GIVEN_UP_FILE);
     let text = match fs::read_to_string(&mark) {
@@ -92,7 +93,7 @@ pub(crate) fn archive_retired_member_files(dir: &Path) -> io::Result<Option<u64>
     Ok(Some(id))
 }
 
-/// Deletes the retired member's files, once the node is a member again.
+/// Deletes the unusable Raft files that were moved aside. Called once the node has rejoined Raft.
 pub(crate) fn delete_retired_member_files(dir: &Path) -> io::Result<()> {
     for removed in [fs::remove_file(dir.join(GIVEN_UP_FILE)), fs::remove_dir_all(dir.join(ASIDE_DIR))] {
         if let Err(e) = removed
@@ -130,10 +131,11 @@ pub(super) fn unreadable_snapshot_error(dir: &Path, error: &io::Error) -> Error 
     }
 }
 
-/// Checks that a member still has its vote and all acknowledged log entries.
+/// Checks that a Raft member still has its vote and all acknowledged log entries.
 ///
 /// # Errors
-/// The log or vote is lost. The member is then retired, unless the swarm has no other manager.
+/// The log or vote is lost. The Raft state is then marked as unusable so that the node rejoins as a new member, unless
+/// the swarm has no other manager.
 pub(super) async fn verify_log_intact(
     dir: &Path,
     log: &LogStore,

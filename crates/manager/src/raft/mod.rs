@@ -87,7 +87,7 @@ const PURGE_NOTHING: u64 = u64::MAX;
 const APPEND_ENTRIES_MAX: u64 = 300;
 /// Capacity of openraft's request queue.
 const API_QUEUE_MAX: u64 = 1024;
-/// Timeout for a write.
+/// Timeout for a proposed write to be committed through Raft and applied.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// For this long after the leader is lost, writes wait for a new leader; after that they fail immediately. It is enough
 /// for an election, which takes under a second, or slightly more on a busy host.

@@ -15,8 +15,8 @@ pub(crate) struct RecordCipher {
 }
 
 impl RecordCipher {
-    /// Creates a cipher with the vault's data key, generating the key if there is none. A corrupt key file is an error
-    /// and is never replaced, because a new key could not decrypt the existing data.
+    /// Creates a cipher with this manager's data encryption key, generating the key if there is none. A corrupt key
+    /// file is an error and is never replaced, because a new key could not decrypt the existing data.
     pub(crate) fn from_vault(vault: &DataKeyVault) -> Result<Self, skep_identity::IdentityError> {
         Ok(Self { key: Arc::new(vault.get_or_create_data_key()?) })
     }

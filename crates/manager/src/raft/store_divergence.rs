@@ -23,8 +23,8 @@ use tonic::{Code, Status};
 
 /// Minimum interval at which the managers compare digests of their stores.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 30 });
-/// Limits the time spent computing store digests to one part in this many of a CPU core, because hashing a large store
-/// is slow.
+/// The interval between two store digests is at least this multiple of the time that computing one takes. This limits
+/// CPU use, because hashing a large store is slow.
 const COST_SHARE: u32 = 100;
 /// How often this manager compares its store's digest with the one that the leader last reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

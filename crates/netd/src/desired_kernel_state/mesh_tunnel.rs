@@ -70,7 +70,8 @@ pub(super) fn add_mesh_tunnel(
     }
 }
 
-/// Adds rules that let packets without a mesh mark skip the per-node routing rules.
+/// Adds policy routing rules that let packets without a routing mesh firewall mark skip the mesh's rules, of which
+/// there is one per node.
 fn add_bypass_for_unmarked_packets(host: &mut DesiredNamespace, family: IpFamily) {
     let rule = |priority, mark, mask, action| PolicyRoutingRule { family, priority, mark, mask, action };
     host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, PolicyRuleAction::OthersGoto(PRIORITY_END)));

@@ -1,5 +1,5 @@
-//! Persistence of the desired state: one file for the local section, one for the cluster section, and a journal of
-//! cluster deltas so that a small change is a small write.
+//! Stores netd's desired state on disk: one file for the local networks, one for the swarm's network state, and a
+//! journal of changes to the latter, so that a small change is a small write.
 
 use super::DesiredState;
 use skep_model::network_state::ClusterNetState;
@@ -15,9 +15,9 @@ const CHANGES_BYTES_MIN: u64 = 64 * 1024;
 /// Size of the length prefix of each journal entry.
 const LENGTH_BYTES: usize = 4;
 
-/// Says whether the stored local state and the stored swarm state are unknown, because their file could not be decoded
-/// and the daemon has not resent them. An undecodable file is not overwritten, so that after a restart netd still
-/// treats that state as unknown rather than empty.
+/// Records which of netd's two state files (local and swarm) could not be decoded and have not been resent by the
+/// daemon. Such a file is not overwritten, so that after another restart netd still treats that state as unknown rather
+/// than empty.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct UnreadableStateFiles {
     pub local: bool,

@@ -18,7 +18,8 @@ pub enum LookupResult {
     NoSuchName,
     /// An external name, to be forwarded upstream.
     Foreign,
-    /// Forward upstream, but the name may also be a swarm name that this node has not received yet.
+    /// The name is not known here and is forwarded upstream. It may still belong to a service or container that this
+    /// node has not heard of yet.
     Unsure,
     /// The name is external and must not be forwarded upstream, because the container has only internal networks.
     Unreachable,

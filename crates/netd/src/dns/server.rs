@@ -30,7 +30,8 @@ const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause after a socket error, to avoid a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
 
-/// A resolver's namespace and its view of the desired state.
+/// The DNS resolver of one container's network namespace. It answers queries from netd's desired state, within a rate
+/// limit.
 #[derive(Clone)]
 pub(super) struct ResolverContext {
     desired: Arc<RwLock<DesiredState>>,

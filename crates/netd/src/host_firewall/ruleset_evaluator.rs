@@ -112,7 +112,7 @@ struct TableEvaluator<'a> {
     table: &'a HostNftTable,
     packet: &'a SimulatedPacket<'a>,
     rules_left: usize,
-    /// Whether the packet's mark is still its initial 0.
+    /// Whether the simulated packet's firewall mark is known to be still 0, its initial value.
     is_mark_known: bool,
 }
 

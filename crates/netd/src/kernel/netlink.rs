@@ -23,8 +23,8 @@ const HEADER_LENGTH: usize = 16;
 const DUMP_ATTEMPTS_MAX: usize = 8;
 /// The largest datagram that the kernel sends.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
-/// The size that a new netlink socket's send buffer is assumed to have. It is below the kernel's usual size, so that
-/// the assumption is safe.
+/// The assumed size of a new netlink socket's send buffer. It is below the kernel's usual default, so that the buffer
+/// is enlarged too early rather than too late.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
 const DUMP_INTERRUPTED: u16 = 0x10;
 /// Timeout for a netlink response. The kernel responds while it handles the request, so a response that takes longer

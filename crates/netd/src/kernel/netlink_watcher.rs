@@ -103,9 +103,9 @@ fn drain_notifications(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bo
 
 /// Whether an rtnetlink notification reports a change that netd may have to repair.
 ///
-/// Changes that the kernel makes to neighbour entries by itself are ignored. The deletion of a static entry matters,
-/// but looks like such a change, namely a failed neighbour. It is told apart by carrying the netlink port id of the
-/// process that deleted it.
+/// The kernel's own changes to neighbour entries, such as marking one as failed, are ignored. Deleting a static entry
+/// is also reported as a failed neighbour, but must be repaired. It is recognised because its notification carries the
+/// netlink port id of the deleting process.
 fn is_relevant_notification(message: &[u8]) -> bool {
     let kind = message.get(4..6).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);

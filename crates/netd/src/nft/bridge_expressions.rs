@@ -27,18 +27,19 @@ impl Rule {
         self.load_meta(META_PROTOCOL, 0).compare_register(true, &protocol.to_be_bytes())
     }
 
-    /// Loads the frame's source MAC address into the register at `word`.
+    /// Loads the frame's source MAC address into the nftables registers, starting at the 32-bit register number `word`.
     pub fn load_source_mac(self, word: u32) -> Self {
         self.load_payload(BASE_LINK, 6, 6, word)
     }
 
-    /// Loads the source IP address into the register at `word`. The rule must already match the EtherType.
+    /// Loads the source IP address into the nftables registers, starting at the 32-bit register number `word`. The rule
+    /// must already match the EtherType.
     pub fn load_source_ip_into(self, family: IpFamily, word: u32) -> Self {
         let offset = if family == IpFamily::V4 { 12 } else { 8 };
         self.load_payload(BASE_NETWORK, offset, family.address_len_in_words() * 4, word)
     }
 
-    /// Loads the sender IP address of an ARP message into the register at `word`.
+    /// Loads the sender IP address of an ARP message into the 32-bit nftables register number `word`.
     pub fn load_arp_sender(self, word: u32) -> Self {
         self.load_payload(BASE_NETWORK, 14, 4, word)
     }
@@ -48,7 +49,8 @@ impl Rule {
         self.load_payload(BASE_TRANSPORT, 0, 1, 0).compare_register(true, &[kind])
     }
 
-    /// Loads the target address of a neighbour advertisement into the register at `word`.
+    /// Loads the target address of a neighbour advertisement into the nftables registers, starting at the 32-bit
+    /// register number `word`.
     pub fn load_neighbour_advert_target(self, word: u32) -> Self {
         self.load_payload(BASE_TRANSPORT, 8, 16, word)
     }
@@ -69,15 +71,15 @@ impl Rule {
             .compare_register(true, &address)
     }
 
-    /// Matches if the key in the register at word 0 is not in `set`.
+    /// Matches if the key that was loaded into the first nftables register is not in `set`.
     pub fn not_in_set(self, set: &str) -> Self {
         self.push_expression("lookup", |a| {
             a.put_string(1, set).put_be32(2, word_to_register_number(0)).put_be32(5, LOOKUP_INVERTED);
         })
     }
 
-    /// Sets the conntrack zone of the original direction to the value in register word 0, so that identical addresses
-    /// and ports in different zones are separate connections.
+    /// Sets the conntrack zone of the original direction to the value in the first nftables register. Conntrack then
+    /// treats identical addresses and ports in different zones as separate connections.
     pub fn set_ct_original_zone(self) -> Self {
         self.push_expression("ct", |a| {
             a.put_be32(4, word_to_register_number(0)).put_be32(2, CT_ZONE).put_u8(3, CT_DIRECTION_ORIGINAL);

@@ -158,7 +158,7 @@ impl Rule {
         self.bitwise_and_xor(mask, &vec![0; mask.len()])
     }
 
-    /// Replaces the value in register word 0 with `value & mask ^ flip`.
+    /// Replaces the value in the first nftables register with `value & mask ^ flip`.
     pub(super) fn bitwise_and_xor(self, mask: &[u8], flip: &[u8]) -> Self {
         let length = u32::try_from(mask.len()).unwrap_or_default();
         self.push_expression("bitwise", |a| {
@@ -172,27 +172,28 @@ impl Rule {
         })
     }
 
-    /// Loads the input interface name into the register at `word`.
+    /// Loads the input interface name into the nftables registers, starting at the 32-bit register number `word`.
     pub fn load_iif_name(self, word: u32) -> Self {
         self.load_meta(META_IIFNAME, word)
     }
 
-    /// Loads the output interface name into the register at `word`.
+    /// Loads the output interface name into the nftables registers, starting at the 32-bit register number `word`.
     pub fn load_oif_name(self, word: u32) -> Self {
         self.load_meta(META_OIFNAME, word)
     }
 
-    /// Loads the transport protocol number into the register at `word`.
+    /// Loads the transport protocol number into the 32-bit nftables register number `word`.
     pub fn load_protocol(self, word: u32) -> Self {
         self.load_meta(META_L4PROTO, word)
     }
 
-    /// Loads the destination port into the register at `word`.
+    /// Loads the destination port into the 32-bit nftables register number `word`.
     pub fn load_destination_port(self, word: u32) -> Self {
         self.load_payload(BASE_TRANSPORT, 2, 2, word)
     }
 
-    /// Loads the destination address into the register at `word`. The rule must already match the address family.
+    /// Loads the destination address into the nftables registers, starting at the 32-bit register number `word`. The
+    /// rule must already match the address family.
     pub fn load_destination_address(self, family: IpFamily, word: u32) -> Self {
         match family {
             IpFamily::V4 => self.load_payload(BASE_NETWORK, 16, 4, word),
@@ -281,36 +282,37 @@ impl Rule {
         .compare_register(false, &[0; 4])
     }
 
-    /// Matches if the key in the register at word 0 is in `set`.
+    /// Matches if the key that was loaded into the first nftables register is in `set`.
     pub fn in_set(self, set: &str) -> Self {
         self.push_expression("lookup", |a| {
             a.put_string(1, set).put_be32(2, word_to_register_number(0));
         })
     }
 
-    /// Replaces the key at register word 0 with its value in `map`. The rule stops if the key is missing.
+    /// Replaces the key in the first nftables register with its value in `map`. The rule stops if the key is missing.
     pub fn lookup_in_map(self, map: &str) -> Self {
         self.push_expression("lookup", |a| {
             a.put_string(1, map).put_be32(2, word_to_register_number(0)).put_be32(3, word_to_register_number(0));
         })
     }
 
-    /// Applies the verdict that `map` holds for the key at register word 0, if any.
+    /// Looks up the key in the first nftables register in the verdict map `map`, and applies the verdict if there is
+    /// one.
     pub fn apply_verdict_map(self, map: &str) -> Self {
         self.push_expression("lookup", |a| {
             a.put_string(1, map).put_be32(2, word_to_register_number(0)).put_be32(3, 0);
         })
     }
 
-    /// Loads a per-packet counter modulo `modulus` into register word 0 (`numgen inc`).
+    /// Loads a per-packet counter modulo `modulus` into the first nftables register (`numgen inc`).
     pub fn load_round_robin_index(self, modulus: u32) -> Self {
         self.push_expression("numgen", |a| {
             a.put_be32(1, word_to_register_number(0)).put_be32(2, modulus).put_be32(3, 0).put_be32(4, 0);
         })
     }
 
-    /// Loads a hash of the source address modulo `modulus` into register word 0 (`jhash`). The rule must already match
-    /// the address family.
+    /// Loads a hash of the source address modulo `modulus` into the first nftables register (`jhash`). The rule must
+    /// already match the address family.
     pub fn load_source_hash(self, family: IpFamily, modulus: u32) -> Self {
         const JENKINS: u32 = 0;
         let length = family.address_len_in_words() * 4;
@@ -356,7 +358,7 @@ impl Rule {
             })
     }
 
-    /// Loads a constant into the register at `word`.
+    /// Loads a constant into the nftables registers, starting at the 32-bit register number `word`.
     pub fn load_immediate(self, word: u32, value: &[u8]) -> Self {
         self.push_expression("immediate", |a| {
             a.put_be32(1, word_to_register_number(word)).put_nested(2, |data| {
@@ -365,7 +367,8 @@ impl Rule {
         })
     }
 
-    /// Applies DNAT to the address in register word 0 and, if `port` is true, to the port in the following word.
+    /// Rewrites the packet's destination (DNAT) to the address in the first nftables register. If `port` is true, the
+    /// new port is read from the register after the address.
     pub fn destination_nat(self, family: IpFamily, port: bool) -> Self {
         self.push_expression("nat", |a| {
             a.put_be32(1, NAT_DESTINATION)
@@ -377,7 +380,7 @@ impl Rule {
         })
     }
 
-    /// Applies SNAT to the address in register word 0.
+    /// Rewrites the packet's source (SNAT) to the address in the first nftables register.
     pub fn source_nat(self, family: IpFamily) -> Self {
         self.push_expression("nat", |a| {
             a.put_be32(1, NAT_SOURCE)

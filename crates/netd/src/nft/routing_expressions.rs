@@ -53,12 +53,12 @@ impl Rule {
         self.load_meta(META_IIFTYPE, 0).compare_register(true, &LINK_ETHERNET.to_ne_bytes())
     }
 
-    /// Loads the frame's source MAC address into register word 0.
+    /// Loads the frame's source MAC address into the first nftables register.
     pub fn load_ethernet_source(self) -> Self {
         self.iif_is_ethernet().load_payload(BASE_LINK, 6, 6, 0)
     }
 
-    /// Loads a VXLAN packet's VNI into register word 0. The rule must already match UDP and the VXLAN port.
+    /// Loads a VXLAN packet's VNI into the first nftables register. The rule must already match UDP and the VXLAN port.
     pub fn load_vni(self) -> Self {
         self.load_payload(BASE_TRANSPORT, VNI_OFFSET, 3, 0)
     }
@@ -96,7 +96,7 @@ impl Rule {
         self.load_meta(META_MARK, 0).compare_register(false, &[0; 4])
     }
 
-    /// Sets the packet mark to the value in register word 0.
+    /// Sets the packet mark to the value in the first nftables register.
     pub fn set_mark(self) -> Self {
         self.push_expression("meta", |a| {
             a.put_be32(3, word_to_register_number(0)).put_be32(2, META_MARK);
@@ -108,7 +108,7 @@ impl Rule {
         self.load_meta(META_MARK, 0).bitwise_and_xor(&(!mask).to_ne_bytes(), &value.to_ne_bytes()).set_mark()
     }
 
-    /// Sets the connection mark to the value in register word 0.
+    /// Sets the connection mark to the value in the first nftables register.
     pub fn set_connection_mark(self) -> Self {
         self.push_expression("ct", |a| {
             a.put_be32(4, word_to_register_number(0)).put_be32(2, CT_MARK);
@@ -132,8 +132,8 @@ impl Rule {
         .compare_register(true, &[direction])
     }
 
-    /// Loads the conntrack zone set by [`Rule::set_ct_original_zone`] into register word 0. The rule does not match a
-    /// connection that has a zone in both directions, because such a zone was set by another program.
+    /// Loads the conntrack zone set by [`Rule::set_ct_original_zone`] into the first nftables register. The rule does
+    /// not match a connection that has a zone in both directions, because such a zone was set by another program.
     pub fn load_ct_original_zone(self) -> Self {
         self.load_ct_zone(REPLY).compare_register(true, &[0; 2]).load_ct_zone(ORIGINAL)
     }
@@ -144,7 +144,8 @@ impl Rule {
         })
     }
 
-    /// Adds the key in register word 0 to a dynamic set of recent keys. The rule stops if the set is full.
+    /// Adds the key in the first nftables register to the dynamic set `set`, which holds recently seen keys. The rule
+    /// stops if the set is full.
     pub fn add_to_dynamic_set(self, set: &str) -> Self {
         self.push_expression("dynset", |a| {
             a.put_string(1, set).put_be32(3, DYNSET_UPDATE).put_be32(4, word_to_register_number(0));

@@ -20,7 +20,8 @@ const INGRESS_PORTS: &str = "ingress_ports";
 /// skep versions before 0.4 leave behind a map of that name whose `nft` listing cannot be loaded again.
 const ZONES: &str = "mesh_node_zones";
 const REPLIES: &str = "mesh_replies";
-/// The connection mark by which versions before 0.4 route replies; the lower half is the node's number.
+/// The conntrack mark by which skep versions before 0.4 route replies back through the routing mesh tunnel. Its low 16
+/// bits hold the number of the node that forwarded the connection.
 const CONNECTION_MARK_BEFORE_0_4: u32 = 0x7946_0000;
 
 /// Adds the maps and load-balancing chains for all ingress ports.

@@ -1,7 +1,8 @@
-//! Rules for confined endpoints, which may reply to connections but not open them: see [`crate::internal_isolation`].
+//! nftables rules that let a container with only internal networks reply to connections on `docker_gwbridge`, but not
+//! open any; see [`crate::internal_isolation`].
 //!
-//! The host's table identifies such a container by its MAC address, and a bridge table binds that address to the
-//! container's bridge port.
+//! skep's table on the host identifies such a container by its MAC address. A bridge table ties that address to the
+//! container's bridge port, so that the container cannot use another.
 
 use super::PRIORITY_BRIDGE_FILTER;
 use crate::internal_isolation::ReplyOnlyEndpoint;

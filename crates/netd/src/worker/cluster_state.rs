@@ -1,5 +1,5 @@
-//! Applies the swarm section of the desired state, either as a full replacement or as an incremental change whose cost
-//! depends only on its size.
+//! Applies the swarm's network state to the kernel, either in full or as a delta. The cost of a delta depends only on
+//! its own size.
 
 use super::{ReconcileCause, ReconcileScope, ReconcileWorker, state_save_error};
 use crate::desired_kernel_state::{compute_kernel_state, incremental_update};

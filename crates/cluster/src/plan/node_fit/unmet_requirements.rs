@@ -1,5 +1,5 @@
-//! Explains for each node why a task cannot be scheduled there. This adds detail to the messages from `filter`, which
-//! Docker's clients show and which only say how many nodes were rejected.
+//! Explains for each node why a task cannot be scheduled there. This adds detail to the scheduler's `no suitable node`
+//! message, which Docker's clients show and which only says how many nodes were rejected.
 
 use super::node_load::{NodeLoad, NodeLoads};
 use super::scheduler_filters::{FailedFilter, SchedulerFilters};

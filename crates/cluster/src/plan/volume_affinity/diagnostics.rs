@@ -42,7 +42,8 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<S
     lines
 }
 
-/// Suggests commands that undo or complete the replacement of a slot's volumes, of which only `replaced` was replaced.
+/// Suggests commands that make two volumes of one replica match again, after a user switched `replaced` to another
+/// node's copy but left `kept` as it was. The commands either undo the switch or complete it.
 fn suggest_matching_volumes(store: &Store, replaced: &Volume, kept: &Volume) -> Vec<String> {
     if volume_availability(store, kept) != VolumeAvailability::Present {
         return Vec::new();

@@ -1,7 +1,7 @@
-//! Volume affinity: keeps each slot on the node that has its volumes.
+//! Volume affinity: keeps each replica on the node that has its volumes.
 //!
-//! [`volume_records`] keeps the swarm's records of volumes up to date, [`placement`] finds the node on which a task may run by
-//! those records, and [`relocate_volumes`] moves volumes away from a node that their tasks must leave.
+//! [`volume_records`] keeps the swarm's records of volumes up to date, [`placement`] uses those records to find the
+//! node on which a task may run, and [`volume_moves`] moves volumes away from a node that their tasks must leave.
 
 mod diagnostics;
 mod placement;

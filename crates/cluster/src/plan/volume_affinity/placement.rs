@@ -128,7 +128,8 @@ pub(super) fn find_partial_replacement(records: &[Arc<Volume>]) -> Option<(&Volu
     })
 }
 
-/// Explains why skep does not bring a slot's volumes together, if only some of them were replaced.
+/// Explains why a replica's volumes are not moved onto one node, if a user has switched only some of them to another
+/// node's copy, so that their data may not match.
 pub(super) fn partial_replacement_reason(records: &[Arc<Volume>]) -> Option<String> {
     let (replaced, kept) = find_partial_replacement(records)?;
     Some(format!(

@@ -57,7 +57,8 @@ fn service_volume_warnings(store: &Store, service: &Service) -> BTreeSet<String>
     of_slots.chain(untracked_volume_warnings(service)).collect()
 }
 
-/// Warns of volumes that get no record, because their names are known only once the task is on a node.
+/// Returns warnings about volumes that the swarm cannot track, because their templated names are known only once the
+/// task is on a node.
 fn untracked_volume_warnings(service: &Service) -> impl Iterator<Item = String> {
     let names = SlotVolumeMounts::for_service_slot(service, 1).writable_volume_names();
     names.into_iter().filter(|name| name.contains("{{")).map(|name| {

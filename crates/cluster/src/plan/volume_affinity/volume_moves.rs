@@ -25,7 +25,8 @@ use std::time::Duration;
 /// Delay before a failed move to the same node is tried again. It doubles with each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
-/// Minimum time that a failed move stays listed, during which the leader removes the partial copy.
+/// Minimum time that a failed volume move stays in the store, so that the leader can remove the partial copy from the
+/// target node.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
 /// Maximum number of nodes whose rejection reasons are listed in one message.
 const REFUSALS_NAMED_MAX: usize = 3;
@@ -186,8 +187,8 @@ struct MoveTargetRequirements<'a> {
     from: &'a Node,
     volumes: &'a BTreeSet<String>,
     size_bytes: u64,
-    /// For each slot that uses the volumes: the task that it would run next, which must fit the target node, and
-    /// whether the slot has a task now.
+    /// One entry for each replica that uses the volumes. It holds the task that the replica would run next, which must
+    /// fit the target node, and whether the replica has a task now.
     users: Vec<(Task, bool)>,
     /// A task that uses the volumes but is not tied to their node, and so would be left without its data if they moved.
     stranded: Option<String>,

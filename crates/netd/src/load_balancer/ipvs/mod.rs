@@ -11,10 +11,11 @@ use crate::nft::table::{Chain, HOOK_INPUT, HOOK_POSTROUTING, Set, SetDataType, S
 use skep_model::network_state::DesiredService;
 use std::net::IpAddr;
 
-/// Hook priority for marking, which must run before IPVS in the input hook.
+/// Priority of the nftables chain that sets firewall marks on packets to a VIP. It must run before IPVS, which selects
+/// a service by that mark in the input hook.
 const PRIORITY_MANGLE: i32 = -150;
 const PRIORITY_SOURCE_NAT: i32 = 100;
-/// Hook priority for clearing the mark, after everything that may use it.
+/// Priority of the nftables chain that clears the firewall mark. It runs after everything that may use the mark.
 const PRIORITY_LAST: i32 = 300;
 
 /// IPVS sysctls for a namespace with a load balancer.
