@@ -9,7 +9,7 @@ use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::volumes::{
     VolumeAvailability, apply_node_report, find_volume_move, find_volume_record_on_node, has_incoming_move,
-    has_volume_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, services_using_volume,
+    has_pinned_user, has_volume_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume,
     set_current_copy, slots_mounting_volume, task_volumes_on_node, volume_availability, volumes_used_together,
 };
 use skep_model::feature_level::FeatureLevel;
@@ -241,7 +241,13 @@ pub fn set_current_volume_copy(
                 && node_has_current_copy(record, &node)
                 && volume_availability(store, record) != VolumeAvailability::Superseded =>
         {
-            return Ok(Vec::new());
+            if !is_left_behind(record) {
+                return Ok(Vec::new());
+            }
+            // The next service takes over the copy that was used last, so the chosen copy must count as that one.
+            let last_use = store.volumes_by_name(volume).map(|other| other.idle_since).max().unwrap_or_default();
+            let idle_since = now.max(Timestamp(last_use.0 + 1));
+            return Ok(vec![put_volume_record(Volume { idle_since, ..Volume::clone(record) })]);
         }
         Some(record) => {
             require_volume_unused(store, record)?;
@@ -342,12 +348,6 @@ fn find_volume_record_in_use<'a>(store: &'a Store, volume: &str) -> Result<Optio
         )));
     }
     Ok(first)
-}
-
-/// Whether the volume is used by a service whose tasks must run on the node of their volumes.
-fn has_pinned_user(store: &Store, record: &Volume) -> bool {
-    let names = services_using_volume(store, record);
-    names.iter().filter_map(|name| store.service_by_name(name)).any(|service| has_volume_affinity(service))
 }
 
 fn require_volume_unused(store: &Store, record: &Volume) -> Result<()> {

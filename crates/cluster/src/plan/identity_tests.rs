@@ -301,3 +301,49 @@ fn a_service_can_be_switched_to_the_copy_of_a_removed_service() {
     world.set_current_volume_copy("data", "n2").unwrap();
     assert_eq!(world.volume_copies("data"), [("n1".into(), Stale), ("n2".into(), Current)]);
 }
+
+/// Scales the database to two replicas and back, and returns the node that keeps the second replica's volumes.
+fn leave_second_replica_behind(world: &mut TestCluster, id: &ServiceId) -> String {
+    let node = world.scale_service(id, 2).remove(1);
+    world.scale_service(id, 1);
+    world.advance_clock(100);
+    node
+}
+
+#[test]
+fn a_constraint_does_not_draw_a_renamed_service_to_the_copy_of_a_previous_replica() {
+    let (mut world, old) = cluster_with_database();
+    let node = leave_second_replica_behind(&mut world, &old);
+    world.remove_service(&old);
+    world.run_with_volumes_until_idle();
+    let id = world.create_service(constrained_to_node(spec_with_volumes("pg", 1, &["data", "wal"]), &node));
+    assert!(world.waiting_reason(&id).contains("skep volume use"));
+    world.set_current_volume_copy("data", &node).unwrap();
+    world.set_current_volume_copy("wal", &node).unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&id), [node]);
+}
+
+#[test]
+fn an_abandoned_volume_does_not_continue_with_the_copy_of_a_previous_replica() {
+    let (mut world, id) = cluster_with_database();
+    let node = leave_second_replica_behind(&mut world, &id);
+    let other = if node == "n1" { "n3" } else { "n1" };
+    world.set_availability(other, Availability::Pause);
+    world.simulate_node_outage("n2");
+    world.abandon_volume("data").unwrap();
+    world.abandon_volume("wal").unwrap();
+    assert_eq!(world.run_and_get_slot_nodes(&id), [""; 0]);
+    world.set_availability(other, Availability::Active);
+    assert_eq!(world.run_and_get_slot_nodes(&id), [other]);
+}
+
+#[test]
+fn a_stale_copy_that_a_global_service_mounts_gets_no_replica() {
+    let (mut world, id) = cluster_with_database();
+    fail_over(&mut world, &id);
+    world.set_node_state("n2", NodeState::Ready);
+    world.create_service(ServiceSpec { mode: ServiceMode::Global, ..spec_with_volumes("agent", 1, &["data", "wal"]) });
+    world.run_with_volumes_until_idle();
+    world.set_availability("n1", Availability::Pause);
+    assert!(!world.scale_service(&id, 2).contains(&"n2".to_owned()));
+}

@@ -13,7 +13,7 @@ pub(crate) use concurrent_writers::{
     allows_concurrent_writers, find_stopping_writer, has_single_writer, must_update_stop_first,
 };
 pub use concurrent_writers::{concurrent_write_risk, concurrent_writer_warnings};
-pub(crate) use volume_listing::services_using_volume;
+pub(crate) use volume_listing::has_pinned_user;
 pub use volume_listing::{
     BackupVolumeGroup, VolumeCopyStatus, VolumeListEntry, VolumeStalenessUpdate, backup_groups_of_service,
     list_volume_copies, pending_staleness_updates,

@@ -132,9 +132,15 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
     }
 }
 
+/// Whether the volume is used by a service whose tasks must run on the node of their volumes.
+pub(crate) fn has_pinned_user(store: &Store, record: &Volume) -> bool {
+    let names = services_using_volume(store, record);
+    names.iter().filter_map(|name| store.service_by_name(name)).any(|service| has_volume_affinity(service))
+}
+
 /// Lists the names of the services that have a replica which uses the volume, including services that are scaled to
 /// zero.
-pub(crate) fn services_using_volume(store: &Store, record: &Volume) -> BTreeSet<String> {
+fn services_using_volume(store: &Store, record: &Volume) -> BTreeSet<String> {
     let users = slots_mounting_volume(store, record).filter(|(service, slot)| service_has_slot(store, service, *slot));
     users.map(|(service, _)| service.spec.name.clone()).collect()
 }

@@ -33,10 +33,12 @@ impl SlotVolumes {
     /// Returns one [`BackupSeries`] per volume, which identifies the volume's backup files by their name prefix and the time
     /// after which they were made.
     pub(super) fn backup_series(&self) -> Vec<BackupSeries> {
+        // The files of one backup are of use only together, so replacing one volume keeps the earlier files of all.
+        let since = self.volumes.iter().map(|volume| volume.backups_since).max().unwrap_or_default();
         let series = |volume: &VolumeToBackUp| BackupSeries {
             volume: volume.name.clone(),
             name: format!("{}.{}", self.slot_name, volume.name),
-            since: volume.backups_since,
+            since,
         };
         self.volumes.iter().map(series).collect()
     }
@@ -63,5 +65,22 @@ pub(super) async fn record_backup_time(context: &JobContext, unit: &SlotVolumes,
     let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
     if let Err(error) = context.control.record_backup_time(&ids, at).await {
         tracing::warn!(slot = unit.slot_name, %error, "cannot record the time of a backup");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restoring_one_volume_keeps_the_earlier_backups_of_all() {
+        let volumes = [("data", 9), ("wal", 1)].map(|(name, since)| VolumeToBackUp {
+            name: name.into(),
+            id: name.into(),
+            backups_since: Timestamp(since),
+        });
+        let slot = SlotVolumes { slot_name: "db.1".into(), node: "n1".into(), volumes: volumes.into(), problem: None };
+        let since: Vec<Timestamp> = slot.backup_series().iter().map(|series| series.since).collect();
+        assert_eq!(since, [Timestamp(9); 2]);
     }
 }

@@ -192,7 +192,8 @@ async fn download_backup(client: &Client, path: &str, flags: &VolumeBackupFlags)
         stream::get_stream(client, path).await?,
         byte_progress_bar().wrap_async_write(&mut output.file),
     )
-    .await?;
+    .await
+    .map_err(|error| anyhow!("the backup of volume {} was interrupted, so run it again: {error}", flags.volume))?;
     Ok(output.finish(true).await?)
 }
 

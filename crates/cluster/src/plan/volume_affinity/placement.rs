@@ -5,9 +5,9 @@ use crate::plan::placement_constraint;
 use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
 use crate::volumes::{
-    VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_move, has_volume_affinity,
-    is_partial_replacement, is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy, node_has_volume,
-    slots_mounting_volume, volume_availability,
+    VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_move, has_pinned_user,
+    has_volume_affinity, is_partial_replacement, is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy,
+    node_has_volume, slots_mounting_volume, volume_availability,
 };
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -47,7 +47,13 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
     let placed: Vec<(&Arc<Volume>, &Arc<Node>)> =
         records.iter().filter_map(|record| Some((record, store.node(record.node.as_str())?))).collect();
     let all_names = SlotVolumeMounts::for_task(task).volume_names();
-    let unusable = |node: &Node| all_names.iter().find(|name| must_new_volume_avoid_node(store, node, name));
+    let is_abandoned = |name: &str| records.iter().any(|record| record.name == name && record.node.is_empty());
+    let unusable = |node: &Node| {
+        all_names.iter().find(|name| {
+            must_new_volume_avoid_node(store, node, name)
+                || (is_abandoned(name) && has_leftover_volume(store, node, name))
+        })
+    };
     let found = match choose_node_for_split_volumes(store, service, task, &placed) {
         Some(found) => Some(found),
         None => match find_unrecorded_volumes(store, service, task, &|node| unusable(node).is_none()) {
@@ -95,13 +101,25 @@ pub(crate) fn must_new_volume_avoid_node(store: &Store, node: &Node, name: &str)
     };
     match find_volume_record_on_node(store, node, name) {
         Some(record) if is_lost(record) => true,
-        Some(record) if node_has_current_copy(record, node) => false,
+        // A global service gets a record for whichever copy its node has, even a stale one.
+        Some(record) if node_has_current_copy(record, node) => {
+            !record.is_binding
+                && record.copy.is_set()
+                && store.volumes_by_name(name).any(|other| other.is_binding && other.superseded.contains(&record.copy))
+        }
         // A node before level 0.4 cannot tell an abandoned copy from a new one.
         _ if node_has_volume(node, name) && !node.copies.contains_key(name) => {
             store.volumes_by_name(name).any(|record| record.node.is_empty())
         }
         _ => is_volume_copy_stale(store, node, name),
     }
+}
+
+/// Whether `node` has a volume `name` with the data of a removed service or replica.
+fn has_leftover_volume(store: &Store, node: &Node, name: &str) -> bool {
+    find_volume_record_on_node(store, node, name).is_some_and(|record| {
+        record.is_binding && node_has_current_copy(record, node) && !has_pinned_user(store, record)
+    })
 }
 
 fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
@@ -230,12 +248,21 @@ fn find_adoptable_volume<'a>(
                 && (is_unconstrained || is_allowed(record) || can_move_volume_for_service(store, record, service)))
     };
     let is_single = matches!(service.spec.mode, ServiceMode::Replicated { replicas: 0 | 1 });
+    let candidates: Vec<&Arc<Volume>> = store.volumes_by_name(name).filter(is_candidate).collect();
     let rank = |record: &&Arc<Volume>| {
+        // A constraint must not draw a renamed database to the copy of a replica that was scaled away.
+        let is_leftover = is_single && candidates.iter().any(|other| is_used_later_by_same_service(other, record));
         let has_same_slot = record.users.values().any(|slots| slots.contains(&task.slot));
         let is_excluded = store.node(record.node.as_str()).is_some() && !is_allowed(record);
-        (!is_excluded, !is_single && has_same_slot, last_use_sort_key(record), has_same_slot)
+        (!is_leftover, !is_excluded, !is_single && has_same_slot, last_use_sort_key(record), has_same_slot)
     };
-    store.volumes_by_name(name).filter(is_candidate).max_by_key(rank)
+    candidates.iter().copied().max_by_key(rank)
+}
+
+/// Whether one service has used both volumes, and `later` stayed in use after `earlier`.
+fn is_used_later_by_same_service(later: &Volume, earlier: &Volume) -> bool {
+    last_use_sort_key(later) > last_use_sort_key(earlier)
+        && later.users.keys().any(|service| earlier.users.contains_key(service))
 }
 
 /// Whether all replicas of `service` should mount the single volume `record`, which another service of the stack also

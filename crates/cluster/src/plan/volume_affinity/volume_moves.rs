@@ -245,7 +245,7 @@ impl<'a> MoveTargetRequirements<'a> {
             return Some(format!("node {} has not created volume {volume} yet", node_display_name(self.from)));
         }
         if let Some(task) = &self.stranded {
-            return Some(format!("task {task} uses it and would not go along"));
+            return Some(format!("task {task} uses it and would not go along: remove that mount or its service first"));
         }
         if let Some((task, _)) =
             self.users.iter().find(|(task, is_active)| !can_task_run_on_node(store, loads, task, to, *is_active))
@@ -258,7 +258,8 @@ impl<'a> MoveTargetRequirements<'a> {
         }
         if let Some(record) = store.volumes_of_node(to.id.as_str()).find(|record| self.volumes.contains(&record.name)) {
             return Some(format!(
-                "node {} has a volume of that name already, which {} used last",
+                "node {} has a volume of that name already, which {} used last: remove it there with skep volume rm, \
+                 or switch to it with skep volume use",
                 node_display_name(to),
                 record.last_user
             ));
