@@ -71,7 +71,8 @@ wire! {
 }
 
 wire! {
-    /// Response of `GET /skep/images/pin`: the image that a tag refers to, if that image was built on a swarm node.
+    /// Response of `GET /skep/images/pin`, which resolves a tag to an image that was built on a swarm node instead of
+    /// pulled from a registry.
     pub BuiltImage {
         #[serde(rename = "ImageID")]
         image_id: Option<String>,

@@ -56,8 +56,8 @@ wire! {
         /// The ID of the managers' record of this volume copy, or `None` if they have no record of it.
         #[serde(rename = "ID")]
         record_id: Option<String>,
-        /// Whether tasks must run on the node of this copy. False if only global services, or services with `--volumes
-        /// anywhere`, have used it.
+        /// Whether tasks that use the volume must run on the node that holds this copy. False if the volume has only
+        /// been used by global services or by services with `--volumes anywhere`.
         pins_tasks: bool,
         /// The state of this copy, such as `current` (services use it), `stale` (they use another node's copy) or
         /// `missing`.
@@ -75,7 +75,8 @@ wire! {
         backed_up_at: Option<String>,
         #[serde(rename = "Move")]
         moving: Option<VolumeMove>,
-        /// The reason why the volume cannot be moved to another node, if its own node is being drained.
+        /// If the node that holds this copy is being drained, the reason why the volume cannot be moved to another
+        /// node.
         drain_obstacle: Option<String>,
     }
 }

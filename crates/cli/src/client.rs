@@ -184,7 +184,8 @@ impl Client {
         Err(ApiError { status, message: Box::pin(self.replace_ids_with_names(message, &path)).await }.into())
     }
 
-    /// Replaces object IDs in an error message with the objects' names, where those can be looked up.
+    /// Replaces object IDs in an error message with the objects' names, where those can be looked up. IDs that occur in
+    /// `typed`, the text of the user's request, are kept.
     async fn replace_ids_with_names(&self, mut message: String, typed: &str) -> String {
         for (id, path) in error_hints::find_object_ids(&message, typed) {
             let Ok(object) = self.get(&path).await else { continue };

@@ -87,7 +87,7 @@ pub(crate) fn effective_format(typed: &str, formats: &ListFormats, quiet: bool) 
     }
 }
 
-/// Serializes a row as JSON, without the `Label` map that exists only for templates.
+/// Serializes a table row as JSON. Its `Label` map is omitted, because that exists only for `--format` templates.
 fn row_to_json(row: &Value) -> String {
     let mut row = row.clone();
     row.as_object_mut().map(|fields| fields.remove("Label"));

@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 /// Maximum size of one compose file in bytes.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
-/// Maximum total number of bytes that may be parsed again for one file. The limit is needed because parsing restarts
-/// each time that tab indentation inside a `[...]` or `{...}` is replaced with spaces.
+/// Maximum total number of bytes that may be reparsed for one file. The YAML parser rejects tab indentation inside
+/// `[...]` or `{...}`, so such tabs are replaced with spaces and parsing restarts; this limit bounds that repeated
+/// work.
 const READ_BYTES_MAX: usize = FILE_BYTES_MAX;
 /// An unknown tag at least this similar to `!reset` or `!override` is rejected as a typo.
 const TAG_SIMILARITY_MIN: f64 = 0.85;

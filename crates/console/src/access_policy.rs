@@ -101,8 +101,8 @@ pub(crate) fn is_cross_site(headers: &HeaderMap, host: &str, path: &str) -> bool
     }
 }
 
-/// Returns whether a `Host` header names the loopback interface. Any other name that resolves here indicates DNS
-/// rebinding.
+/// Returns whether a `Host` header names the loopback interface. This detects DNS rebinding, in which a request reaches
+/// a loopback listener under another host name.
 pub(crate) fn is_loopback_host(host: &str) -> bool {
     ["127.0.0.1", "localhost", "[::1]"].contains(&host.rsplit_once(':').map_or(host, |(name, _)| name))
 }

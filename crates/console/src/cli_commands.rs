@@ -10,7 +10,8 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Timeout for a command. It is long because a deployment waits for the services that others depend on.
+/// Timeout for a CLI command that the console runs. It is long because deploying a stack waits for each service's
+/// dependencies.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 static RUNNING: Semaphore = Semaphore::const_new(4);
 

@@ -88,7 +88,8 @@ pub(crate) async fn read_json_response(reply: Response<Incoming>) -> HttpResult<
     }
 }
 
-/// Maps the daemon's 401 to 403, because the page treats 401 as the end of its session.
+/// Maps a 401 status from the daemon to 403, because the console's web page takes a 401 to mean that the user's login
+/// session has ended.
 pub(crate) fn map_unauthorized_to_forbidden(status: StatusCode) -> StatusCode {
     if status == StatusCode::UNAUTHORIZED { StatusCode::FORBIDDEN } else { status }
 }

@@ -54,8 +54,8 @@ fn rate_limit_key(address: IpAddr) -> IpAddr {
 }
 
 impl SessionStore {
-    /// Returns whether the rate limit allows a login attempt from this address. The attempt counts as a failure unless
-    /// [`SessionStore::start_session`] then starts a session.
+    /// Returns whether the rate limit allows a login attempt from this address. The attempt is counted as failed in
+    /// advance, and [`SessionStore::start_session`] undoes that if the login succeeds.
     pub(crate) fn allow_login_attempt(&mut self, from: IpAddr, now: Instant) -> bool {
         let (tries, _) = self.failures.entry(rate_limit_key(from)).or_insert((0, now));
         *tries = tries.saturating_add(1);

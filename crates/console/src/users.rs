@@ -60,7 +60,8 @@ fn hash_password(password: &str) -> Result<String> {
     Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(|error| anyhow!("{error}"))?.to_string())
 }
 
-/// Returns the user if the name and password match. An unknown name takes as long to check as a wrong password.
+/// Returns the user if the name and password match. An unknown name takes as long to check as a wrong password, so that
+/// timing does not reveal which users exist.
 pub(crate) fn authenticate(users: Vec<User>, name: &str, password: &str) -> Option<User> {
     let Some(user) = users.into_iter().find(|user| user.name == name) else {
         // The hash is computed only for the time that it takes.

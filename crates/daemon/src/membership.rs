@@ -176,7 +176,7 @@ impl SwarmMembership {
         participant.parts.lock().await.as_ref().map(|parts| parts.agent.host_shutdown_handle())
     }
 
-    /// Makes the agent, if one runs, send the swarm's network state to netd again.
+    /// Makes the agent, if it is running, send the swarm's network state to the network daemon (netd) again.
     pub(crate) async fn resync_network(&self) {
         let MembershipState::Participant(participant) = self.shared.state() else { return };
         if let Some(parts) = participant.parts.lock().await.as_ref() {
@@ -467,8 +467,9 @@ impl MembershipController {
     }
 }
 
-/// If this node is being demoted from manager to worker, waits until that has finished. The swarm already lists the
-/// node as a worker shortly before then, but the node may not leave until the demotion is complete.
+/// If this node is being demoted from manager to worker, waits until that has finished, because the node may not leave
+/// the swarm before then. A user can ask too early, since the node is listed as a worker shortly before the demotion is
+/// complete.
 async fn wait_for_demotion(participant: &JoinedNode) {
     let stored = participant.manager_handle().and_then(|control| control.node(participant.node_id.as_str()).ok());
     // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.

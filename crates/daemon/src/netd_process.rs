@@ -216,9 +216,10 @@ impl NetdProcess {
     }
 }
 
-/// Takes over a network daemon that a previous daemon left running, if it runs the same binary as this process. If the
-/// binary differs, stops it and returns `None`, so that the caller starts a new one, which reuses the existing kernel
-/// state.
+/// Takes over a network daemon that a previous daemon left running, if it runs the same binary as this process.
+///
+/// A network daemon with a different binary is stopped, and `None` tells the caller to start a replacement. The
+/// replacement reuses the existing kernel state.
 async fn adopt_running_netd(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle> {
     if !command.is_listening().await {
         return None;

@@ -43,8 +43,8 @@ const REGISTRY_CERTIFICATES: &str = "/etc/docker/certs.d";
 /// Mode of the exec root, which clients must traverse to reach the API socket.
 const EXEC_ROOT_MODE: u32 = 0o711;
 
-/// Handles to the dedicated tokio runtimes of the API and the swarm manager, which keep container operations from
-/// delaying those two.
+/// Handles to the tokio runtimes of the API and the swarm manager. Each has its own runtime so that container
+/// operations cannot delay it.
 pub(crate) struct RuntimeHandles {
     pub(crate) api: Handle,
     pub(crate) manager: Handle,

@@ -56,7 +56,8 @@ impl WatchedComponent {
     }
 }
 
-/// Records that a shutdown was requested. The signal handler sets it directly, even if all threads are blocked.
+/// Records that a shutdown was requested. The signal handler sets the flag itself, so the request is recorded even if
+/// all threads are blocked.
 #[derive(Clone)]
 pub(crate) struct ShutdownRequest {
     asked: Arc<AtomicBool>,

@@ -35,8 +35,8 @@ const PROBES: u32 = 3;
 /// `TCP_USER_TIMEOUT`: a connection to a node is closed if data stays unacknowledged for this long.
 const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 
-/// The number of existing [`Backend`] values for each task, which shows whether the proxy still uses the task. A
-/// backend exists as long as a routing table or an in-flight request refers to it.
+/// Counts the live [`Backend`] values of each swarm task. Routing tables and in-flight requests keep those values
+/// alive, so a task with none is no longer used by the proxy.
 pub(crate) type BackendUseCounts = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -18,8 +18,8 @@ pub(crate) enum RouteError {
 /// Returns the index of the route that matches `path`, and the path to send to the backend. `routes` are the host's
 /// routes, sorted by longest path first.
 ///
-/// The path is normally sent unchanged. It is normalized if it has `.` or `..` segments or percent-encodes the route's
-/// prefix differently, so that even a backend that does no normalization sees a path under that prefix.
+/// The path is sent unchanged unless it has `.` or `..` segments, or percent-encodes the route's prefix differently.
+/// Such a path is normalized first, so that the backend always sees a path under the route's prefix.
 pub(crate) fn resolve_route<'a, 'p>(
     routes: &(impl Iterator<Item = &'a HttpsRoute> + Clone),
     path: &'p str,

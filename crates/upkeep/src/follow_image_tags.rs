@@ -38,8 +38,8 @@ pub(crate) async fn follow_image_tag(context: &JobContext, id: &ServiceId) {
     }
 }
 
-/// Returns the digest of the image that a container spec uses. If the spec is pinned to an image built on a swarm node,
-/// this is that image's digest. Otherwise it is the `@sha256:` part of the image reference, if any.
+/// Returns the digest of the image that a container spec uses. For an image built on a swarm node, this is the digest
+/// recorded in the spec. For any other image, it is the `@sha256:` part of the image reference, if any.
 fn current_image_digest(container: &TaskContainerSpec) -> Option<String> {
     let pinned = container.image_pin.as_ref().map(|pin| pin.content.clone());
     pinned.or_else(|| ImageReference::parse(&container.image).ok()?.digest)

@@ -16,8 +16,8 @@ const IDLE_DELAY: Duration = Duration::from_secs(60);
 /// about to be used.
 const PRUNE_AGE_MIN: Duration = Duration::from_secs(3600);
 
-/// Prunes the oldest unused images whenever disk usage reaches `percent`, until it falls below that. Prunes only while
-/// `may` returns `true`.
+/// Prunes the oldest unused images whenever disk usage reaches `percent`, until it falls below that. The caller can
+/// suspend pruning by returning `false` from the callback `may`.
 pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
     let is_full = || {
         rustix::fs::statvfs(data_root)

@@ -34,8 +34,7 @@ impl Service {
         self.extensions.as_ref()?.schedule.as_ref()
     }
 
-    /// Returns the ID of the image that the service is pinned to, if it runs an image that was built on a swarm node
-    /// instead of pulled from a registry.
+    /// Returns the ID of the service's image if that image was built on a swarm node instead of pulled from a registry.
     pub fn pinned_image_id(&self) -> Option<&str> {
         self.extensions.as_ref()?.image_id.as_deref()
     }

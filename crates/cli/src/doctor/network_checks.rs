@@ -13,8 +13,7 @@ const REMEDY_SEPARATOR: &str = ": type ";
 /// Substrings that identify warnings about a host firewall which blocks container traffic and which skep cannot
 /// reconfigure.
 const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
-/// The phrase at which the daemon's warning about an nftables table owned by another program is split. The text after
-/// it is the suggested fix.
+/// The phrase that precedes the suggested fix in the daemon's warning that another program owns an nftables table.
 const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
 pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {

@@ -106,9 +106,10 @@ impl MembershipController {
         }
     }
 
-    /// Returns the settings for `--force-new-cluster`. If the user gives an address, they are resolved as for a new
-    /// swarm; otherwise the current addresses are kept. Clients always send a listen address, so its default value does
-    /// not count as given.
+    /// Returns this node's swarm settings for `--force-new-cluster`. The current addresses are kept unless the user
+    /// gives an address, in which case the addresses are resolved as for a new swarm.
+    ///
+    /// The default listen address does not count as given, because clients send it even if the user named none.
     fn force_new_cluster_settings(&self, present: &SwarmSettings, request: &SwarmInitRequest) -> Result<SwarmSettings> {
         let is_kept = request.advertise_addr.is_empty()
             && advertise_address::is_default_listen_address(&request.listen_addr)

@@ -22,7 +22,8 @@ pub use user_requests::BackupRequestHandler;
 const FAILURE_TOPIC: &str = "backup";
 /// The key for an error about an unusable backup destination in the service's map of background job errors.
 const DESTINATION_TOPIC: &str = "backup destination";
-/// The key for the warnings of a successful backup in the service's map of background job errors.
+/// The key under which the warnings of a successful backup are stored. They are kept in the same per-service map as the
+/// errors of background jobs.
 const NOTE_TOPIC: &str = "backup note";
 pub(crate) const TOPICS: [&str; 3] = [FAILURE_TOPIC, DESTINATION_TOPIC, NOTE_TOPIC];
 

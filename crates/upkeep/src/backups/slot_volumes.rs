@@ -1,4 +1,5 @@
-//! Groups a service's volumes by slot. The volumes of one slot are backed up at the same instant.
+//! Groups a service's volumes by replica (Swarm's task slot), because the volumes of one replica are backed up at the
+//! same instant.
 
 use crate::job_context::JobContext;
 use skep_manager::volumes::BackupVolumeGroup;

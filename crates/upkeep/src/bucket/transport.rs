@@ -120,7 +120,7 @@ impl S3Transport {
         self.0.has_seen_version.load(Ordering::Relaxed)
     }
 
-    /// Sends a request, and retries it once if the store reports that the bucket is in another region.
+    /// Sends a request, and retries it once if the S3 server reports that the bucket is in another region.
     pub(super) async fn send(&self, request: &Request<Bytes>) -> Result<Response<Bytes>, S3Error> {
         let outcome = self.send_once(request).await;
         let named = outcome.as_ref().err().and_then(|failure| failure.region.clone());
@@ -191,7 +191,7 @@ impl S3Transport {
         Some(S3Error { status: Some(status), text, region: region.map(str::to_owned), code })
     }
 
-    /// Redacts credentials from an error message, because a store may quote the request in it.
+    /// Redacts credentials from an error message, because an S3 server may quote the request in it.
     fn redact_credentials(&self, text: &str) -> String {
         let AwsCredential { key_id, secret_key, token } = &self.0.credential;
         let signs = ["Signature=", "Credential="];

@@ -38,7 +38,7 @@ impl ContainerExitPolicy {
     }
 }
 
-/// Options for following the output.
+/// Options for `up` while it stays attached to the containers and shows their output.
 pub(super) struct FollowOptions {
     /// Show output from this time on, in seconds since the Unix epoch.
     pub(super) since: String,

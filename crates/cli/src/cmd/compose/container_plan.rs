@@ -22,8 +22,8 @@ pub(super) enum RecreatePolicy {
 pub(super) enum NetworkPlan {
     /// The network exists, with this ID.
     Present(String),
-    /// The network does not exist and must be created. A container that still lists a network of this name refers to a
-    /// deleted one.
+    /// The network does not exist and must be created. If a container still lists a network of this name, that network
+    /// has been deleted.
     Missing,
     /// The network is recreated, and its containers are reconnected.
     Renewed,
@@ -97,8 +97,8 @@ impl fmt::Display for ChangeReason {
     }
 }
 
-/// A planned action on one container, such as creating or replacing it. The steps of one service may run concurrently,
-/// after its `Rename` steps have finished.
+/// A planned action on one container, such as creating or replacing it. A service's `Rename` steps must finish first;
+/// its other steps may then run concurrently.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ContainerStep {
     Create {

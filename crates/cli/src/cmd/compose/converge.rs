@@ -1,4 +1,4 @@
-//! Converges a project to its desired state: inspects the current state, plans the changes, announces them and applies
+//! Makes a project match its compose files: inspects the current state, plans the changes, prints them and applies
 //! them.
 
 use super::container_plan::{self, ContainerStep, DesiredService, NetworkPlan, RecreatePolicy, ServiceSteps};
@@ -16,7 +16,7 @@ use images::LocalImage;
 use skep_compose::LocalService;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Options for converging a project.
+/// Options for making a project's containers match its compose files.
 #[derive(Default)]
 pub(super) struct ConvergeOptions {
     pub(super) named: Vec<String>,

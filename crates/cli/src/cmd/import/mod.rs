@@ -1,8 +1,8 @@
 //! Imports from Docker through its API: a swarm into this daemon's swarm, or a single host into this engine.
 //!
-//! `swarm_plan` and `docker_host_plan` compare two listings and plan the import without I/O. `swarm` and `machine` query
-//! both daemons and execute the plan. Docker's objects are never changed, and the import removes the helpers that it
-//! creates there.
+//! `swarm_plan` and `docker_host_plan` compare the objects of both daemons and plan the import without I/O. `swarm` and
+//! `docker_host` query both daemons and execute the plan. Docker's own objects are never changed, and the import
+//! removes the temporary objects that it creates there.
 
 mod docker_host;
 mod docker_host_plan;

@@ -1,4 +1,4 @@
-//! Shows a service's convergence, with one bar per task, until all tasks are running and stable.
+//! Shows a service's progress, with one bar per task, until all tasks are running and stable.
 
 use super::api_requests::fetch_service;
 use crate::client::{build_query_string, encode_filters};
@@ -41,11 +41,11 @@ pub(crate) struct ServiceProgress {
     pub(crate) error: Option<String>,
     /// The message that explains why the service is waiting for a volume, if it is.
     pub(crate) wait: Option<String>,
-    /// The reason why the service will not converge, if any.
+    /// The reason why the service's tasks will not reach their desired state, if any.
     pub(crate) ended: Option<String>,
 }
 
-/// Waits until the service has converged, showing its progress.
+/// Waits until the service's tasks have reached their desired state, showing their progress.
 ///
 /// # Errors
 /// The update was paused or rolled back, a task failed permanently, or the daemon returns an error.
@@ -127,7 +127,7 @@ pub(crate) async fn fetch_progress(client: &Client, name: &str) -> CommandResult
     Ok((service, progress))
 }
 
-/// Returns how long tasks must stay up before the service counts as converged.
+/// Returns how long a service's tasks must stay up before they count as stable.
 pub(crate) fn monitor_period(service: &Service) -> Duration {
     match service.spec.update_config.as_ref().map(|config| config.monitor) {
         Some(nanos) if nanos > 0 => Duration::from_nanos(nanos.unsigned_abs()),
@@ -156,7 +156,8 @@ impl ServiceProgress {
     }
 }
 
-/// Computes how far a service has converged. `tasks` must contain only the tasks that match the service's current spec.
+/// Computes how close a service's tasks are to their desired state. `tasks` must contain only the tasks that match the
+/// service's current spec.
 pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item = &'a Task>) -> ServiceProgress {
     let mode = &service.spec.mode;
     let per_node = mode.global.is_some() || mode.global_job.is_some();

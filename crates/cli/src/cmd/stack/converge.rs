@@ -1,4 +1,4 @@
-//! Waits until a deployed stack has converged, showing its progress.
+//! Waits until the tasks of a deployed stack have reached their desired state, showing their progress.
 
 use super::list_objects;
 use crate::cmd::service::progress::{ServiceProgress, UP_TO_DATE, compute_progress, monitor_period};

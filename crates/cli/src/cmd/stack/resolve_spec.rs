@@ -62,8 +62,8 @@ async fn resolve_image(
 /// Checks whether a service's image tag has been rebuilt on a swarm node since the last deployment, and returns the new
 /// image's ID if so.
 ///
-/// If the stored service `old` is not yet pinned to an image ID, only an image built on a worker counts. Such an image
-/// needs pinning because tasks cannot fetch it by name.
+/// If the stored service `old` does not yet record an image ID, an ID is returned only for an image built on a worker,
+/// because tasks cannot fetch such an image by name.
 pub(super) async fn find_rebuilt_image(
     client: &Client,
     flags: &DeployFlags,

@@ -145,7 +145,7 @@ async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &Vo
     Ok(())
 }
 
-/// Finds another volume on the same node that one of the services of `copy` uses.
+/// Finds another volume that is on the same node as the volume `copy` and is used by one of the same services.
 fn find_volume_used_together<'a>(all: &'a [VolumeCopyRow], copy: &VolumeCopyRow) -> Option<&'a VolumeCopyRow> {
     let services = copy.services();
     all.iter().find(|other| {
@@ -236,8 +236,8 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> Comm
     Ok(())
 }
 
-/// After a restore, tells the swarm to use the restored volume if the volume that services used before is lost. If
-/// services still use a volume of that name on another node, only prints a warning.
+/// After a restore, switches services to the restored volume if their previous volume is lost. If they still use a
+/// volume of that name on another node, only prints a warning.
 async fn make_restored_copy_current(
     client: &Client,
     place: &VolumeLocation,

@@ -225,8 +225,8 @@ pub(super) async fn abandon_volumes(client: &Client, flags: &VolumeAbandonFlags)
     .await
 }
 
-/// Lists the copies of `volume` that the managers have recorded as holding its latest data, even if they have since
-/// disappeared from their nodes. If any of them is in use by a service, the unused ones are left out.
+/// Lists the copies of `volume` that hold its latest data according to the managers' records, including copies that
+/// have since disappeared from their nodes. If services use some of these copies, only those are returned.
 pub(super) fn current_volume_copies<'a>(all: &'a [VolumeCopyRow], volume: &str) -> Vec<&'a VolumeCopyRow> {
     let mut found: Vec<&VolumeCopyRow> =
         all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
