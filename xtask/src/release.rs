@@ -56,8 +56,8 @@ pub(crate) fn build() -> Result<PathBuf> {
     Ok(target().join("dist/skep"))
 }
 
-/// Writes the archive, the Debian package and their checksums for `binary` to `directory`. `level` is the gzip compression
-/// level.
+/// Writes the archive, the Debian package and their checksums for `binary` to `directory`. `level` is the gzip
+/// compression level.
 pub(crate) fn pack(binary: &Path, directory: &Path, level: u32) -> Result<Vec<PathBuf>> {
     let version = env!("CARGO_PKG_VERSION");
     if directory.exists() {

@@ -1,12 +1,12 @@
 //! Converts a swarm task to the engine's container spec. Does no I/O.
 
-use crate::template::{NodeFacts, expand_spec_template};
+use crate::template::{NodeTemplateFields, expand_spec_template};
 use skep_model::container::{
     ContainerConfig, ContainerSpec, DeviceRequest, EndpointConfig, HostConfig, InjectedFile, LogConfig, Mount,
     Resources,
 };
 use skep_model::feature_level::FeatureLevel;
-use skep_model::host_access::GPU_RESOURCE;
+use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::network::{PortAndProtocol, PortBinding};
 use skep_model::service::{PublishMode, TaskContainerSpec, TaskResources};
 use skep_model::stored::Stored;
@@ -45,7 +45,7 @@ pub(crate) fn node_local_network_name(task: &Task) -> Option<&str> {
 /// The task's spec is malformed.
 pub(crate) fn build_container_spec(
     task: &Task,
-    node: &NodeFacts,
+    node: &NodeTemplateFields,
     gateway: Option<&str>,
     files: Vec<InjectedFile>,
 ) -> Result<ContainerSpec> {
@@ -74,7 +74,7 @@ pub(crate) fn build_container_spec(
 /// allocated, and one for the `gateway` network if that is given.
 fn build_endpoint_configs(
     task: &Task,
-    node: &NodeFacts,
+    node: &NodeTemplateFields,
     gateway: Option<&str>,
 ) -> Result<BTreeMap<String, EndpointConfig>> {
     let mut endpoints = BTreeMap::new();
@@ -94,16 +94,16 @@ fn build_endpoint_configs(
     Ok(endpoints)
 }
 
-fn endpoint_driver_options(task: &Task, node: &NodeFacts, network: &str) -> Result<BTreeMap<String, String>> {
+fn endpoint_driver_options(task: &Task, node: &NodeTemplateFields, network: &str) -> Result<BTreeMap<String, String>> {
     let Some(wanted) = task.spec.networks.iter().find(|wanted| wanted.target == network) else {
         return Ok(BTreeMap::new());
     };
     let text =
         |text: &str| expand_spec_template(text, task, node).map_err(|e| e.context("expanding driver options failed"));
-    expand_value_templates(&wanted.driver_opts, text)
+    expand_templates_in_map(&wanted.driver_opts, text)
 }
 
-fn build_container_config(task: &Task, node: &NodeFacts) -> Result<ContainerConfig> {
+fn build_container_config(task: &Task, node: &NodeTemplateFields) -> Result<ContainerConfig> {
     let container_spec = &task.spec.container;
     let env = container_spec
         .env
@@ -154,7 +154,7 @@ fn duration_to_whole_seconds(time: Duration) -> i64 {
 }
 
 /// Merges the service's container labels with the swarm's own labels, which take precedence.
-fn container_labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
+fn container_labels(task: &Task, node: &NodeTemplateFields) -> BTreeMap<String, String> {
     let mut labels = task.spec.container.labels.clone();
     let own = [
         (TASK_LABEL, String::new()),
@@ -169,7 +169,7 @@ fn container_labels(task: &Task, node: &NodeFacts) -> BTreeMap<String, String> {
     labels
 }
 
-fn build_host_config(task: &Task, node: &NodeFacts) -> Result<HostConfig> {
+fn build_host_config(task: &Task, node: &NodeTemplateFields) -> Result<HostConfig> {
     let container_spec = &task.spec.container;
     let access = &container_spec.host_access;
     let mut port_bindings: BTreeMap<PortAndProtocol, Vec<PortBinding>> = BTreeMap::new();
@@ -239,18 +239,18 @@ fn host_port_bindings(task: &Task) -> impl Iterator<Item = (PortAndProtocol, Por
     })
 }
 
-fn expand_mount_templates(mount: &Mount, task: &Task, node: &NodeFacts) -> Result<Mount> {
+fn expand_mount_templates(mount: &Mount, task: &Task, node: &NodeTemplateFields) -> Result<Mount> {
     let text = |text: &str| expand_spec_template(text, task, node).map_err(|e| e.context("expanding mount failed"));
     Ok(Mount {
         source: text(&mount.source)?,
         target: text(&mount.target)?,
-        volume_labels: expand_value_templates(&mount.volume_labels, text)?,
-        volume_options: expand_value_templates(&mount.volume_options, text)?,
+        volume_labels: expand_templates_in_map(&mount.volume_labels, text)?,
+        volume_options: expand_templates_in_map(&mount.volume_options, text)?,
         ..mount.clone()
     })
 }
 
-fn expand_value_templates(
+fn expand_templates_in_map(
     map: &BTreeMap<String, String>,
     text: impl Fn(&str) -> Result<String>,
 ) -> Result<BTreeMap<String, String>> {
@@ -295,15 +295,15 @@ mod tests {
     use super::*;
     use skep_model::container::MountKind;
     use skep_model::service::{NetworkAttachmentConfig, PortConfig};
-    use skep_model::task::TaskAttachment;
+    use skep_model::task::TaskNetworkAttachment;
     use std::sync::Arc;
 
     fn task() -> Task {
         Task { id: "t1".into(), service_name: "web".into(), service_id: "s1".into(), slot: 1, ..Task::default() }
     }
 
-    fn node() -> NodeFacts {
-        NodeFacts { id: "n1".into(), hostname: "node1".into(), ..NodeFacts::default() }
+    fn node() -> NodeTemplateFields {
+        NodeTemplateFields { id: "n1".into(), hostname: "node1".into(), ..NodeTemplateFields::default() }
     }
 
     fn check(task: &Task) -> ContainerSpec {
@@ -347,8 +347,11 @@ mod tests {
 
         let mut overlay = task();
         let address = "10.0.1.5/24".parse().unwrap();
-        overlay.attachments =
-            vec![TaskAttachment { network: "net1".into(), addresses: vec![address], ..TaskAttachment::default() }];
+        overlay.attachments = vec![TaskNetworkAttachment {
+            network: "net1".into(),
+            addresses: vec![address],
+            ..TaskNetworkAttachment::default()
+        }];
         let spec = check(&overlay);
         assert_eq!(spec.networks["net1"].ipv4_address, Some("10.0.1.5".parse().unwrap()));
         assert!(spec.networks.contains_key("docker_gwbridge"));
@@ -374,8 +377,11 @@ mod tests {
     #[test]
     fn a_local_network_replaces_all_endpoints() {
         let mut task = task();
-        task.attachments =
-            vec![TaskAttachment { network: "n1".into(), network_name: "host".into(), ..TaskAttachment::default() }];
+        task.attachments = vec![TaskNetworkAttachment {
+            network: "n1".into(),
+            network_name: "host".into(),
+            ..TaskNetworkAttachment::default()
+        }];
         task.endpoint.ports = vec![port(8080, PublishMode::Ingress)];
         let spec = check(&task);
         assert_eq!((spec.host.network_mode.as_str(), spec.networks.len()), ("host", 0));
@@ -398,7 +404,8 @@ mod tests {
         Arc::make_mut(&mut task.spec).networks =
             vec![NetworkAttachmentConfig { target: "net1".into(), driver_opts, ..NetworkAttachmentConfig::default() }];
         let addresses = vec!["10.0.1.5/24".parse().unwrap()];
-        task.attachments = vec![TaskAttachment { network: "net1".into(), addresses, ..TaskAttachment::default() }];
+        task.attachments =
+            vec![TaskNetworkAttachment { network: "net1".into(), addresses, ..TaskNetworkAttachment::default() }];
         let spec = check(&task);
         assert_eq!(spec.config.hostname, "node1-1");
         assert_eq!(spec.config.env, ["N=web"]);

@@ -2,18 +2,18 @@
 
 use crate::container_spec::{TASK_ID_LABEL, TASK_LABEL, build_container_spec, needs_gateway_bridge};
 use crate::image_sharing::{ImageSharing, verify_assigned_volumes};
-use crate::network_info::describe_overlay_network;
+use crate::network_inspect::describe_overlay_network;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::swarm_view::SwarmView;
 use crate::task_images::TaskImageFetcher;
 use crate::task_readiness;
 use crate::task_state_machine::StartedContainer;
-use crate::template::NodeFacts;
+use crate::template::NodeTemplateFields;
 use async_trait::async_trait;
 use skep_engine::Engine;
 use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
-use skep_engine::image::AllowedImageContent;
+use skep_engine::image::ContentPeerMayFetch;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
@@ -37,14 +37,14 @@ use tokio_util::sync::CancellationToken;
 
 /// The condition that `watch` waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WatchCondition {
+pub enum ContainerWaitCondition {
     Healthy,
     Exit,
 }
 
 /// The event that ended a `watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WatchOutcome {
+pub enum ContainerWaitOutcome {
     Healthy,
     Unhealthy,
     Exited { container: TaskContainerStatus, cause: String },
@@ -61,7 +61,7 @@ pub trait Executor: Send + Sync + 'static {
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<StartedContainer>;
 
     /// Waits for the condition `until`, or until the container becomes unhealthy or exits. Cancel-safe.
-    async fn watch(&self, task: &Task, until: WatchCondition) -> Result<WatchOutcome>;
+    async fn watch(&self, task: &Task, until: ContainerWaitCondition) -> Result<ContainerWaitOutcome>;
 
     /// Stops the container with the task's grace period. Returns `None` if there is no container.
     async fn stop(&self, task: &Task) -> Result<Option<TaskContainerStatus>>;
@@ -88,7 +88,7 @@ pub trait Executor: Send + Sync + 'static {
     fn set_proxy_table(&self, _table: &Arc<ProxyRoutingTable>) {}
 
     /// Sends an image to the node at the other end of a tunnel. The leader has already authorised the transfer.
-    async fn send_image(&self, _granted: AllowedImageContent<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
+    async fn send_image(&self, _granted: ContentPeerMayFetch<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
 
     /// Runs the executor's background work until the future is dropped.
     async fn run_background_work(&self, _view: watch::Receiver<SwarmView>) {}
@@ -105,8 +105,8 @@ pub trait Executor: Send + Sync + 'static {
     }
 
     /// Returns the facts about this node that templates can use.
-    fn node_facts(&self) -> NodeFacts {
-        NodeFacts::default()
+    fn node_facts(&self) -> NodeTemplateFields {
+        NodeTemplateFields::default()
     }
 }
 
@@ -114,7 +114,7 @@ pub trait Executor: Send + Sync + 'static {
 pub struct EngineExecutor {
     engine: Engine,
     netd: NetdClient,
-    node: NodeFacts,
+    node: NodeTemplateFields,
     /// The containers that this daemon process created. Only their secrets are still available, because the engine
     /// keeps secrets in memory.
     created: Mutex<BTreeSet<ContainerId>>,
@@ -124,7 +124,7 @@ pub struct EngineExecutor {
 }
 
 impl EngineExecutor {
-    pub fn new(engine: Engine, netd: NetdClient, node: NodeFacts, proxy: ProxyCommand) -> Self {
+    pub fn new(engine: Engine, netd: NetdClient, node: NodeTemplateFields, proxy: ProxyCommand) -> Self {
         let images = TaskImageFetcher::new(engine.clone());
         let proxy = ProxySupervisor::new(engine.clone(), proxy);
         Self { engine, netd, node, created: Mutex::default(), images, proxy, description: None }
@@ -176,10 +176,11 @@ impl EngineExecutor {
         }
         let gateway =
             if needs_gateway_bridge(task) { Some(self.engine.ensure_gateway_network().await?.spec.name) } else { None };
-        self.verify_host_access_allowed(task)?;
-        self.verify_task_volumes(task).await?;
+        self.verify_host_privileges_allowed(task)?;
+        self.verify_task_has_expected_volumes(task).await?;
         let mut spec = build_container_spec(task, &self.node, gateway.as_deref(), files)?;
-        spec.image_id = task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_pinned_image(pin));
+        spec.image_id =
+            task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_image_by_id_or_content(pin));
         let (id, warnings) = self.engine.create_container(spec).await?;
         for warning in warnings {
             tracing::warn!(task = %task.id, "{warning}");
@@ -197,9 +198,9 @@ impl EngineExecutor {
 
     /// Rejects a task that needs host privileges, such as devices or privileged mode, that this node's operator has not
     /// allowed. The node checks this itself instead of relying on the managers' scheduling decision.
-    fn verify_host_access_allowed(&self, task: &Task) -> Result<()> {
+    fn verify_host_privileges_allowed(&self, task: &Task) -> Result<()> {
         let granted = self.description.as_ref().map(|node| node.borrow().grants.clone()).unwrap_or_default();
-        match task.spec.container.host_access.required_grants().difference(&granted).next() {
+        match task.spec.container.host_access.required_node_permissions().difference(&granted).next() {
             Some(grant) => {
                 Err(Error::forbidden(format!("this node does not allow services {grant}: see allow-services")))
             }
@@ -207,7 +208,7 @@ impl EngineExecutor {
         }
     }
 
-    async fn verify_task_volumes(&self, task: &Task) -> Result<()> {
+    async fn verify_task_has_expected_volumes(&self, task: &Task) -> Result<()> {
         let checked = verify_assigned_volumes(task, |name| self.engine.find_volume_on_this_host(name));
         if let (Err(_), Some(sharing)) = (&checked, &self.images.sharing) {
             // This report makes the leader hold back the next task.
@@ -216,7 +217,7 @@ impl EngineExecutor {
         checked
     }
 
-    fn mark_volumes_used_by_task(&self, task: &Task) {
+    fn record_volume_use_by_task(&self, task: &Task) {
         for volume in SlotVolumeMounts::for_task(task).volume_names() {
             if let Err(error) = self.engine.record_slot_using_volume(&volume, &task.slot_name()) {
                 tracing::warn!(volume, %error, "cannot record which task uses a volume");
@@ -277,7 +278,7 @@ impl Executor for EngineExecutor {
         let info = self.require_container(task)?;
         if !was_container_started(&info) {
             // Check again, because only the container prevents a volume from being removed.
-            self.verify_task_volumes(task).await?;
+            self.verify_task_has_expected_volumes(task).await?;
             if let Some(sharing) =
                 self.images.sharing.as_ref().filter(|_| task.volumes.values().any(|copy| !copy.is_set()))
             {
@@ -302,11 +303,11 @@ impl Executor for EngineExecutor {
         Ok(StartedContainer { container, ports: bound_host_ports(task, &info), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: WatchCondition) -> Result<WatchOutcome> {
+    async fn watch(&self, task: &Task, until: ContainerWaitCondition) -> Result<ContainerWaitOutcome> {
         let (_, mut events) = self.engine.events().subscribe(None);
         let id = self.require_container(task)?.id.clone();
         // Done here rather than at start, so that tasks started by an earlier version are recorded too.
-        self.mark_volumes_used_by_task(task);
+        self.record_volume_use_by_task(task);
         let exited = self.engine.wait_for_container(id.as_str(), WaitCondition::NotRunning)?;
         tokio::pin!(exited);
         let ports = expected_listening_ports(task);
@@ -314,21 +315,23 @@ impl Executor for EngineExecutor {
             let info = self.engine.inspect_container(id.as_str())?;
             let health = info.state.status.is_running().then(|| container_health(&info));
             match health {
-                Some(HealthStatus::Unhealthy) => return Ok(WatchOutcome::Unhealthy),
-                Some(HealthStatus::Healthy) if until == WatchCondition::Healthy => return Ok(WatchOutcome::Healthy),
+                Some(HealthStatus::Unhealthy) => return Ok(ContainerWaitOutcome::Unhealthy),
+                Some(HealthStatus::Healthy) if until == ContainerWaitCondition::Healthy => {
+                    return Ok(ContainerWaitOutcome::Healthy);
+                }
                 _ => {}
             }
-            let is_awaited = until == WatchCondition::Healthy && health == Some(HealthStatus::None);
+            let is_awaited = until == ContainerWaitCondition::Healthy && health == Some(HealthStatus::None);
             tokio::select! {
                 result = &mut exited => {
                     let info = self.engine.inspect_container(id.as_str())?;
                     let mut container = container_status(&info);
                     container.exit_code = result.exit_code;
-                    return Ok(WatchOutcome::Exited { container, cause: result.error });
+                    return Ok(ContainerWaitOutcome::Exited { container, cause: result.error });
                 }
                 () = wait_for_health_change(&mut events, &id) => {}
                 () = task_readiness::wait_until_ready(info.state.pid, &ports, info.state.started_at), if is_awaited => {
-                    return Ok(WatchOutcome::Healthy);
+                    return Ok(ContainerWaitOutcome::Healthy);
                 }
             }
         }
@@ -380,7 +383,7 @@ impl Executor for EngineExecutor {
         self.proxy.set_desired_table(table);
     }
 
-    async fn send_image(&self, granted: AllowedImageContent<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    async fn send_image(&self, granted: ContentPeerMayFetch<'_>, receiver: NodeId, tunnel: DuplexStream) {
         if let Some(sharing) = &self.images.sharing {
             sharing.send_image(granted, receiver, tunnel).await;
         }
@@ -411,7 +414,7 @@ impl Executor for EngineExecutor {
         Some(self.engine.events().subscribe(None).1)
     }
 
-    fn node_facts(&self) -> NodeFacts {
+    fn node_facts(&self) -> NodeTemplateFields {
         self.node.clone()
     }
 }

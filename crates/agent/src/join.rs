@@ -69,7 +69,7 @@ pub(crate) async fn renew_certificate(store: &CertStore, channel: Channel, ident
         chain_pem: issued.certificate_chain_pem,
         key_pem: request.key_pem().to_owned().into(),
     };
-    install_identity(store, identity, &parts)
+    save_and_activate_identity(store, identity, &parts)
 }
 
 /// Replaces the node's trusted roots.
@@ -78,11 +78,11 @@ pub(crate) async fn renew_certificate(store: &CertStore, channel: Channel, ident
 /// The node's certificate was not issued by any of the new roots, and must be renewed first.
 pub(crate) fn replace_trusted_roots(store: &CertStore, root_pem: &str, identity: &Identity) -> Result<()> {
     let stored = store.load()?.ok_or_else(|| Error::internal("this node's certificate is gone"))?;
-    install_identity(store, identity, &StoredIdentity { root_pem: root_pem.to_owned(), ..stored })
+    save_and_activate_identity(store, identity, &StoredIdentity { root_pem: root_pem.to_owned(), ..stored })
 }
 
 /// Validates, saves and then activates the identity, so that a crash at any point leaves a valid one.
-fn install_identity(store: &CertStore, identity: &Identity, parts: &StoredIdentity) -> Result<()> {
+fn save_and_activate_identity(store: &CertStore, identity: &Identity, parts: &StoredIdentity) -> Result<()> {
     identity.validate_replacement(parts)?;
     store.save(parts)?;
     identity.replace_credentials(parts)?;

@@ -16,7 +16,7 @@ mod manager_addresses;
 mod manager_announcements;
 mod manager_dialer;
 mod network_attachments;
-mod network_info;
+mod network_inspect;
 mod network_reconciler;
 mod node_assignments;
 mod proxy_supervisor;
@@ -32,28 +32,28 @@ mod task_images;
 mod task_loop;
 mod task_readiness;
 mod task_state_machine;
+mod task_supervisor;
 mod template;
 #[cfg(test)]
 mod testing;
-mod worker;
 
 pub use container_spec::{TASK_ID_LABEL, TASK_LABEL};
-pub use executor::{EngineExecutor, Executor, WatchCondition, WatchOutcome};
+pub use executor::{ContainerWaitCondition, ContainerWaitOutcome, EngineExecutor, Executor};
 pub use host_shutdown::HostShutdown;
 pub use join::join_swarm;
-pub use network_attachments::{AttachmentGuard, NetworkAttachments};
+pub use network_attachments::{NetworkAttachmentGuard, NetworkAttachments};
 pub use proxy_supervisor::ProxyCommand;
-pub use reverse_tunnel::TaskApi;
+pub use reverse_tunnel::TunnelApiServer;
 pub use swarm_view::SwarmView;
 pub use task_state_machine::StartedContainer;
-pub use template::NodeFacts;
+pub use template::NodeTemplateFields;
 
 use futures_util::future::BoxFuture;
 use manager_addresses::ManagerAddresses;
 use manager_dialer::ManagerDialer;
 use network_reconciler::{NetworkReconciler, SILENCE_MAX};
 use reverse_tunnel::TunnelOpener;
-use secret_config_cache::ContentFetcher;
+use secret_config_cache::SecretConfigFetcher;
 use session::{ApplyAssignmentsRequest, SessionLoop};
 use skep_identity::{CertStore, Identity};
 use skep_model::node::NodeDescription;
@@ -64,12 +64,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use task_db::TaskDb;
-use task_loop::TaskLoopContext;
+use task_loop::TaskLoopSharedResources;
+use task_supervisor::Worker;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use worker::Worker;
 
 /// Capacity of the channel that passes assignments from the session to the task supervisor. One is enough, because the
 /// session waits until each message is applied.
@@ -95,7 +95,7 @@ pub struct AgentConfig {
     pub data_path_address: String,
     pub executor: Arc<dyn Executor>,
     /// Serves managers' API requests for task containers.
-    pub task_api: Arc<dyn TaskApi>,
+    pub task_api: Arc<dyn TunnelApiServer>,
 }
 
 /// A running agent.
@@ -140,9 +140,9 @@ impl Agent {
         let db = opened.map_err(|e| Error::internal(e.to_string()))??;
         let reporter = Arc::new(StatusQueue::default());
         let network = Arc::new(NetworkReconciler::new());
-        let contents = ContentFetcher::default();
+        let contents = SecretConfigFetcher::default();
         let host_shutdown = HostShutdown::default();
-        let shared = Arc::new(TaskLoopContext {
+        let shared = Arc::new(TaskLoopSharedResources {
             stopping: Default::default(),
             executor: config.executor.clone(),
             db: db.clone(),
@@ -197,7 +197,7 @@ impl Agent {
         let executor = config.executor.clone();
         let sessions_view = view.clone();
         loops.spawn(stop.clone().run_until_cancelled_owned(async move {
-            reconciler.watch_manager_outage(executor.as_ref(), sessions_view, SILENCE_MAX).await;
+            reconciler.report_manager_outages_to_dns(executor.as_ref(), sessions_view, SILENCE_MAX).await;
         }));
         let executor = config.executor.clone();
         let executor_view = view.clone();
@@ -205,7 +205,7 @@ impl Agent {
             stop.clone().run_until_cancelled_owned(async move { executor.run_background_work(executor_view).await }),
         );
         loops.spawn(sessions.run(stop.clone()));
-        let worker = tokio::spawn(run_worker(worker, receiver, stop.clone()));
+        let worker = tokio::spawn(run_task_supervisor(worker, receiver, stop.clone()));
         let executor = config.executor.clone();
         Ok(Self { stop, loops, worker, reporter, network, executor, db, view, attachments, host_shutdown })
     }
@@ -271,7 +271,7 @@ impl Agent {
 }
 
 /// Passes each assignments message to the task supervisor until `stop` is cancelled, and then returns the supervisor.
-async fn run_worker(
+async fn run_task_supervisor(
     mut worker: Worker,
     mut messages: mpsc::Receiver<ApplyAssignmentsRequest>,
     stop: CancellationToken,

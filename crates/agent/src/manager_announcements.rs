@@ -2,7 +2,7 @@
 //! not find the swarm again after its only manager has changed address.
 
 use crate::swarm_view::SwarmView;
-use skep_identity::tcp_types::TcpListener;
+use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_identity::{Identity, address_announcement};
 use skep_model::node::Role;
 use std::convert::Infallible;

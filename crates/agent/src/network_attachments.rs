@@ -36,14 +36,14 @@ pub struct NetworkAttachments {
 
 /// Keeps a container's addresses on a swarm network reserved, once that network is set up on this node. Dropping the
 /// guard releases the addresses, unless a container uses them by then.
-pub struct AttachmentGuard {
+pub struct NetworkAttachmentGuard {
     pub id: AttachmentId,
     pub network: NetworkId,
     pub addresses: Vec<IpNet>,
     pending: Arc<watch::Sender<AttachmentRequests>>,
 }
 
-impl Drop for AttachmentGuard {
+impl Drop for NetworkAttachmentGuard {
     fn drop(&mut self) {
         self.pending.send_modify(|pending| {
             pending.remove(&self.id);
@@ -61,7 +61,7 @@ impl NetworkAttachments {
     /// # Errors
     /// The network does not exist, is not attachable, or does not have the requested address. `Unavailable` if no
     /// manager responds.
-    pub async fn request(&self, request: AttachmentRequest) -> Result<AttachmentGuard> {
+    pub async fn request(&self, request: AttachmentRequest) -> Result<NetworkAttachmentGuard> {
         let id = AttachmentId(format_swarm_object_id(rand::random()));
         let mut attached = self.attached.subscribe();
         self.pending.send_modify(|pending| {
@@ -69,7 +69,7 @@ impl NetworkAttachments {
         });
         let pending = self.pending.clone();
         let mut given =
-            AttachmentGuard { id: id.clone(), network: NetworkId::default(), addresses: Vec::new(), pending };
+            NetworkAttachmentGuard { id: id.clone(), network: NetworkId::default(), addresses: Vec::new(), pending };
         let is_final = |error: &Error| error.kind != ErrorKind::Unavailable;
         let decided = attached.wait_for(|attached| {
             attached.attachments.contains_key(&id) || attached.refused.get(&id).is_some_and(is_final)
@@ -97,7 +97,7 @@ impl NetworkAttachments {
     }
 
     /// Records the managers' response to this node's requests to attach standalone containers to swarm networks.
-    pub(crate) fn record_granted(&self, attached: GrantedAttachments) {
+    pub(crate) fn record_granted_attachments(&self, attached: GrantedAttachments) {
         for (id, error) in &attached.refused {
             tracing::debug!(attachment = %id, %error, "a container is not attached to its network");
         }
@@ -105,19 +105,19 @@ impl NetworkAttachments {
     }
 
     /// Subscribes to changes in which swarm networks this node's standalone containers need to be attached to.
-    pub(crate) fn subscribe_to_changes(&self) -> AttachmentChanges {
-        AttachmentChanges { pending: self.pending.subscribe(), events: self.executor.container_events() }
+    pub(crate) fn subscribe_to_changes(&self) -> AttachmentRequestWatcher {
+        AttachmentRequestWatcher { pending: self.pending.subscribe(), events: self.executor.container_events() }
     }
 }
 
 /// Signals when this node's standalone containers may need different network attachments; see
 /// [`NetworkAttachments::subscribe_to_changes`].
-pub(crate) struct AttachmentChanges {
+pub(crate) struct AttachmentRequestWatcher {
     pending: watch::Receiver<AttachmentRequests>,
     events: Option<broadcast::Receiver<Event>>,
 }
 
-impl AttachmentChanges {
+impl AttachmentRequestWatcher {
     /// Waits until the attachments that this node needs may have changed. If `ask_again` is set because a request must
     /// be retried, waits no longer than the retry delay.
     pub(crate) async fn wait_for_change(&mut self, ask_again: bool) {

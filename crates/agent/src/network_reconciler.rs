@@ -89,7 +89,7 @@ impl NetworkReconciler {
     }
 
     /// Records that all nodes have applied the network state of `generation`.
-    pub(crate) fn record_applied_by_all_nodes(&self, generation: u64) {
+    pub(crate) fn record_generation_on_all_nodes(&self, generation: u64) {
         self.everywhere.send_if_modified(|known| {
             let newer = generation > *known;
             *known = generation.max(*known);
@@ -100,10 +100,10 @@ impl NetworkReconciler {
     /// Waits until no node's load balancer sends new connections to a stopping task. The wait is limited, since nodes
     /// and managers may be unreachable.
     pub(crate) async fn wait_until_task_drained(&self, task: &Task) {
-        self.drain_task_with_timeout(task, drain_timeout(task)).await;
+        self.wait_until_drained_or_timeout(task, drain_timeout(task)).await;
     }
 
-    async fn drain_task_with_timeout(&self, task: &Task, max: Duration) {
+    async fn wait_until_drained_or_timeout(&self, task: &Task, max: Duration) {
         if !is_load_balanced(task) {
             return;
         }
@@ -153,7 +153,7 @@ impl NetworkReconciler {
 
     /// Tells this node's DNS servers whenever the node has been disconnected from the managers for longer than `max`,
     /// since they may then lack new names. Returns when the session loop stops.
-    pub(crate) async fn watch_manager_outage(
+    pub(crate) async fn report_manager_outages_to_dns(
         &self,
         executor: &dyn Executor,
         mut view: watch::Receiver<SwarmView>,
@@ -291,7 +291,7 @@ mod tests {
     use super::*;
     use crate::testing::{FakeExecutor, overlay_network};
     use skep_model::network_state::DesiredIngressPort;
-    use skep_model::task::TaskAttachment;
+    use skep_model::task::TaskNetworkAttachment;
 
     fn state(generation: u64, ids: &[&str]) -> ClusterNetState {
         ClusterNetState {
@@ -304,7 +304,11 @@ mod tests {
     fn task(network: &str) -> Task {
         let addresses = vec!["10.0.1.2/24".parse().unwrap()];
         Task {
-            attachments: vec![TaskAttachment { network: network.into(), addresses, ..TaskAttachment::default() }],
+            attachments: vec![TaskNetworkAttachment {
+                network: network.into(),
+                addresses,
+                ..TaskNetworkAttachment::default()
+            }],
             ..Task::default()
         }
     }
@@ -355,7 +359,7 @@ mod tests {
         };
         tokio::select! {
             () = test => {}
-            () = reconciler.watch_manager_outage(&executor, session.subscribe(), Duration::from_millis(20)) => panic!("it ended"),
+            () = reconciler.report_manager_outages_to_dns(&executor, session.subscribe(), Duration::from_millis(20)) => panic!("it ended"),
             () = tokio::time::sleep(Duration::from_secs(10)) => panic!("{:?}", executor.silences.borrow()),
         }
     }
@@ -373,14 +377,14 @@ mod tests {
         };
         let manager = async {
             assert_eq!(reconciler.next_generation_to_confirm().await, 7);
-            reconciler.record_applied_by_all_nodes(6);
+            reconciler.record_generation_on_all_nodes(6);
             assert_eq!(reconciler.next_generation_to_confirm().await, 7, "older news is no answer");
-            reconciler.record_applied_by_all_nodes(8);
+            reconciler.record_generation_on_all_nodes(8);
         };
         assert_eq!(tokio::join!(drained, manager).0, 8);
         reconciler.wait_until_task_drained(&task).await;
         reconciler.record_assigned_generation(9);
-        reconciler.drain_task_with_timeout(&task, Duration::from_millis(5)).await;
+        reconciler.wait_until_drained_or_timeout(&task, Duration::from_millis(5)).await;
         assert_eq!(*reconciler.everywhere.borrow(), 8, "given up");
     }
 

@@ -1,6 +1,6 @@
 //! The node's current assignments, and how assignment messages update them.
 
-use crate::secret_config_cache::{ContentKind, ContentVersions};
+use crate::secret_config_cache::{ContentVersions, SecretOrConfigKind};
 use crate::secret_config_files::TaskDependencies;
 use skep_model::https_routing::ProxyRoutingTable;
 use skep_model::network_state::ClusterNetState;
@@ -49,7 +49,7 @@ impl NodeAssignments {
         self.generation
     }
 
-    pub(crate) fn has_received_full_set(&self) -> bool {
+    pub(crate) fn has_received_all_assignments(&self) -> bool {
         self.complete
     }
 
@@ -96,21 +96,21 @@ impl NodeAssignments {
             }
             Item::Secret(bytes) => {
                 let secret: Secret = decode(bytes)?;
-                self.named.remove(&(ContentKind::Secret, secret.id.0.clone()));
+                self.named.remove(&(SecretOrConfigKind::Secret, secret.id.0.clone()));
                 apply_change_to_map(&mut self.dependencies.secrets, secret.id.0.clone(), secret, update);
             }
             Item::Config(bytes) => {
                 let config: Config = decode(bytes)?;
-                self.named.remove(&(ContentKind::Config, config.id.0.clone()));
+                self.named.remove(&(SecretOrConfigKind::Config, config.id.0.clone()));
                 apply_change_to_map(&mut self.dependencies.configs, config.id.0.clone(), config, update);
             }
             Item::SecretContent(content) => {
                 self.dependencies.secrets.remove(&content.id);
-                self.named.insert((ContentKind::Secret, content.id.clone()), content.version);
+                self.named.insert((SecretOrConfigKind::Secret, content.id.clone()), content.version);
             }
             Item::ConfigContent(content) => {
                 self.dependencies.configs.remove(&content.id);
-                self.named.insert((ContentKind::Config, content.id.clone()), content.version);
+                self.named.insert((SecretOrConfigKind::Config, content.id.clone()), content.version);
             }
             Item::ProxyTable(bytes) => self.proxy = Arc::new(decode(bytes)?),
             Item::NetworkState(bytes) => self.network = if update { Some(decode(bytes)?) } else { None },
@@ -137,7 +137,7 @@ fn apply_change_to_map<T>(map: &mut BTreeMap<String, Arc<T>>, id: String, value:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{assignments_message, task_removal_change, task_update_change};
+    use crate::testing::{assignment_removing_task, assignment_updating_task, assignments_message};
     use skep_model::service::PullCredentials;
 
     fn task(id: &str, slot: u64) -> Task {
@@ -151,14 +151,14 @@ mod tests {
             Kind::Complete,
             0,
             5,
-            vec![task_update_change(&task("a", 1)), task_update_change(&task("b", 2))],
+            vec![assignment_updating_task(&task("a", 1)), assignment_updating_task(&task("b", 2))],
         ))
         .unwrap();
         set.apply_message(&assignments_message(
             Kind::Incremental,
             5,
             9,
-            vec![task_removal_change(&task("a", 1)), task_update_change(&task("b", 3))],
+            vec![assignment_removing_task(&task("a", 1)), assignment_updating_task(&task("b", 3))],
         ))
         .unwrap();
         assert_eq!(set.tasks.len(), 1);
@@ -168,9 +168,10 @@ mod tests {
     #[test]
     fn a_complete_set_replaces_everything() {
         let mut set = NodeAssignments::default();
-        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![task_update_change(&task("a", 1))])).unwrap();
+        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![assignment_updating_task(&task("a", 1))]))
+            .unwrap();
         set.apply_message(&assignments_message(Kind::Complete, 0, 6, Vec::new())).unwrap();
-        assert!(set.tasks.is_empty() && set.has_received_full_set());
+        assert!(set.tasks.is_empty() && set.has_received_all_assignments());
     }
 
     #[test]
@@ -178,9 +179,10 @@ mod tests {
         let mut set = NodeAssignments::default();
         let early = assignments_message(Kind::Incremental, 0, 1, Vec::new());
         assert!(matches!(set.apply_message(&early), Err(AssignmentError::Gap { .. })), "nothing to build on");
-        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![task_update_change(&task("a", 1))])).unwrap();
+        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![assignment_updating_task(&task("a", 1))]))
+            .unwrap();
         let before = set.clone();
-        let gap = assignments_message(Kind::Incremental, 6, 7, vec![task_removal_change(&task("a", 1))]);
+        let gap = assignments_message(Kind::Incremental, 6, 7, vec![assignment_removing_task(&task("a", 1))]);
         assert!(matches!(set.apply_message(&gap), Err(AssignmentError::Gap { applies_to: 6, generation: 5 })));
         let older = assignments_message(Kind::Complete, 0, 4, Vec::new());
         assert!(matches!(set.apply_message(&older), Err(AssignmentError::Older { offered: 4, generation: 5 })));
@@ -193,10 +195,11 @@ mod tests {
         Arc::make_mut(&mut with_auth.spec).container.pull_auth =
             PullCredentials { username: "u".into(), password: "p".into(), ..PullCredentials::default() };
         let mut set = NodeAssignments::default();
-        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![task_update_change(&with_auth)])).unwrap();
+        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![assignment_updating_task(&with_auth)]))
+            .unwrap();
         assert!(set.tasks["a"].spec.container.pull_auth.is_empty());
         assert_eq!(set.dependencies.pull_auth["a"].password, "p");
-        set.apply_message(&assignments_message(Kind::Incremental, 5, 6, vec![task_removal_change(&with_auth)]))
+        set.apply_message(&assignments_message(Kind::Incremental, 5, 6, vec![assignment_removing_task(&with_auth)]))
             .unwrap();
         assert!(set.dependencies.pull_auth.is_empty());
     }
@@ -212,7 +215,7 @@ mod tests {
             Kind::Complete,
             0,
             5,
-            [newer.to_vec(), vec![task_update_change(&task("a", 1))]].concat(),
+            [newer.to_vec(), vec![assignment_updating_task(&task("a", 1))]].concat(),
         ))
         .unwrap();
         let container = |id: &str| {
@@ -227,9 +230,10 @@ mod tests {
     #[test]
     fn foreign_bytes_change_nothing() {
         let mut set = NodeAssignments::default();
-        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![task_update_change(&task("a", 1))])).unwrap();
+        set.apply_message(&assignments_message(Kind::Complete, 0, 5, vec![assignment_updating_task(&task("a", 1))]))
+            .unwrap();
         let before = set.clone();
-        let mut bad = assignments_message(Kind::Incremental, 5, 6, vec![task_removal_change(&task("a", 1))]);
+        let mut bad = assignments_message(Kind::Incremental, 5, 6, vec![assignment_removing_task(&task("a", 1))]);
         bad.changes.push(AssignmentChange { action: 0, item: Some(Item::Secret(b"\xff\x00".to_vec())) });
         assert!(set.apply_message(&bad).is_err());
         bad.changes.pop();

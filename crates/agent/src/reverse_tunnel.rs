@@ -4,7 +4,7 @@
 use crate::executor::Executor;
 use crate::manager_dialer::ManagerDialer;
 use async_trait::async_trait;
-use skep_engine::image::AllowedImageContent;
+use skep_engine::image::ContentPeerMayFetch;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{TunnelPiece, TunnelRequest};
@@ -25,7 +25,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The API that this node serves to managers inside a tunnel.
 #[async_trait]
-pub trait TaskApi: Send + Sync + 'static {
+pub trait TunnelApiServer: Send + Sync + 'static {
     /// Serves one connection until the peer closes it. Only task containers are accessible.
     async fn serve(&self, connection: DuplexStream);
 }
@@ -33,7 +33,7 @@ pub trait TaskApi: Send + Sync + 'static {
 /// Opens and serves tunnels. A tunnel outlives the session that requested it.
 pub(crate) struct TunnelOpener {
     dial: Arc<dyn ManagerDialer>,
-    api: Arc<dyn TaskApi>,
+    api: Arc<dyn TunnelApiServer>,
     executor: Arc<dyn Executor>,
     slots: Arc<Semaphore>,
     tasks: TaskTracker,
@@ -43,7 +43,7 @@ pub(crate) struct TunnelOpener {
 impl TunnelOpener {
     pub(crate) fn new(
         dial: Arc<dyn ManagerDialer>,
-        api: Arc<dyn TaskApi>,
+        api: Arc<dyn TunnelApiServer>,
         executor: Arc<dyn Executor>,
         tasks: TaskTracker,
         stop: CancellationToken,
@@ -77,7 +77,7 @@ impl TunnelOpener {
 
 async fn serve_tunnel(
     dial: &dyn ManagerDialer,
-    (api, executor): (&dyn TaskApi, &dyn Executor),
+    (api, executor): (&dyn TunnelApiServer, &dyn Executor),
     address: &str,
     request: TunnelRequest,
     _slot: OwnedSemaphorePermit,
@@ -96,8 +96,8 @@ async fn serve_tunnel(
     // A tunnel that ends at another node never carries this node's HTTP.
     let serving = match (request.receiver.as_str(), request.layers_of.as_str()) {
         ("", _) => api.serve(served),
-        (receiver, "") => executor.send_image(AllowedImageContent::Image(&request.image_id), receiver.into(), served),
-        (receiver, digest) => executor.send_image(AllowedImageContent::LayersOf(digest), receiver.into(), served),
+        (receiver, "") => executor.send_image(ContentPeerMayFetch::Image(&request.image_id), receiver.into(), served),
+        (receiver, digest) => executor.send_image(ContentPeerMayFetch::LayersOf(digest), receiver.into(), served),
     };
     let (relayed, ()) = tokio::join!(relay_over_grpc(tunnels, incoming, outgoing, |piece| piece), serving);
     relayed.map_err(Error::from)

@@ -24,12 +24,12 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const CONTENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ContentKind {
+pub(crate) enum SecretOrConfigKind {
     Secret,
     Config,
 }
 
-pub(crate) type ContentKey = (ContentKind, String);
+pub(crate) type ContentKey = (SecretOrConfigKind, String);
 
 /// The secrets and configs that assignments reference, with their versions.
 pub(crate) type ContentVersions = BTreeMap<ContentKey, u64>;
@@ -50,7 +50,7 @@ impl SecretOrConfig {
 }
 
 #[derive(Debug, Default)]
-struct ContentCache {
+struct SecretConfigCache {
     named: ContentVersions,
     /// The fetched secrets and configs. A fetched version may be newer than the one that the node's assignments name.
     /// It is accepted, because assignments that name it are then already on their way.
@@ -60,7 +60,7 @@ struct ContentCache {
     gone: BTreeSet<ContentKey>,
 }
 
-impl ContentCache {
+impl SecretConfigCache {
     fn has_version(&self, key: &ContentKey, version: u64) -> bool {
         self.objects.get(key).is_some_and(|object| object.version() >= version)
     }
@@ -73,8 +73,8 @@ impl ContentCache {
 
     fn has_all_for_task(&self, task: &Task) -> bool {
         let container = &task.spec.container;
-        let secrets = container.secrets.iter().map(|used| (ContentKind::Secret, used.secret_id.0.clone()));
-        let configs = container.configs.iter().map(|used| (ContentKind::Config, used.config_id.0.clone()));
+        let secrets = container.secrets.iter().map(|used| (SecretOrConfigKind::Secret, used.secret_id.0.clone()));
+        let configs = container.configs.iter().map(|used| (SecretOrConfigKind::Config, used.config_id.0.clone()));
         let mut named = secrets.chain(configs).filter_map(|key| self.named.get(&key).map(|version| (key, *version)));
         named.all(|(key, version)| self.has_version(&key, version))
     }
@@ -90,22 +90,22 @@ pub(crate) enum FetchError {
 
 /// Handle to the cache of referenced and fetched secrets and configs. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct ContentFetcher {
-    known: watch::Sender<ContentCache>,
+pub(crate) struct SecretConfigFetcher {
+    known: watch::Sender<SecretConfigCache>,
     /// When the last chunk of a secret or config arrived. A recent chunk proves that the connection to the manager is
     /// alive, even if other responses are slow.
     arrival: watch::Sender<Instant>,
 }
 
-impl Default for ContentFetcher {
+impl Default for SecretConfigFetcher {
     fn default() -> Self {
         Self { known: watch::Sender::default(), arrival: watch::Sender::new(Instant::now()) }
     }
 }
 
-impl ContentFetcher {
+impl SecretConfigFetcher {
     /// Sets the secrets and configs that the assignments reference, and drops all others from the cache.
-    pub(crate) fn set_referenced(&self, named: &ContentVersions) {
+    pub(crate) fn set_required_versions(&self, named: &ContentVersions) {
         self.known.send_if_modified(|known| {
             let is_new = known.named != *named;
             if is_new {
@@ -119,7 +119,7 @@ impl ContentFetcher {
 
     /// Adds the separately fetched secrets and configs to `dependencies`, which holds those that the assignments
     /// messages carried in full.
-    pub(crate) fn add_to_dependencies(&self, dependencies: &mut TaskDependencies) {
+    pub(crate) fn copy_fetched_objects_into(&self, dependencies: &mut TaskDependencies) {
         let known = self.known.borrow();
         for (key, version) in &known.named {
             match known.objects.get(key).filter(|object| object.version() >= *version) {
@@ -157,13 +157,13 @@ impl ContentFetcher {
             };
             let call = match &mut call {
                 Some(call) => call,
-                None => call.insert(ContentStream::open(&mut client, session_id).await?),
+                None => call.insert(SecretConfigStream::open(&mut client, session_id).await?),
             };
-            let fetched = self.fetch_object(call, &key).await?;
+            let fetched = self.fetch_secret_or_config(call, &key).await?;
             let object = match (key.0, fetched) {
                 (_, None) => None,
-                (ContentKind::Secret, Some(bytes)) => Some(SecretOrConfig::Secret(Arc::new(decode(&bytes)?))),
-                (ContentKind::Config, Some(bytes)) => Some(SecretOrConfig::Config(Arc::new(decode(&bytes)?))),
+                (SecretOrConfigKind::Secret, Some(bytes)) => Some(SecretOrConfig::Secret(Arc::new(decode(&bytes)?))),
+                (SecretOrConfigKind::Config, Some(bytes)) => Some(SecretOrConfig::Config(Arc::new(decode(&bytes)?))),
             };
             self.known.send_modify(|known| match object {
                 Some(object) => {
@@ -177,7 +177,11 @@ impl ContentFetcher {
     }
 
     /// Fetches one secret or config. Returns `None` if the managers no longer have it.
-    async fn fetch_object(&self, call: &mut ContentStream, key: &ContentKey) -> Result<Option<Vec<u8>>, Status> {
+    async fn fetch_secret_or_config(
+        &self,
+        call: &mut SecretConfigStream,
+        key: &ContentKey,
+    ) -> Result<Option<Vec<u8>>, Status> {
         let mut bytes = Vec::new();
         loop {
             let piece = call.request_chunk(key, bytes.len()).await?;
@@ -213,13 +217,13 @@ impl ContentFetcher {
 }
 
 /// The bidirectional gRPC stream over which a session fetches secrets and configs.
-struct ContentStream {
+struct SecretConfigStream {
     session_id: String,
     requests: mpsc::Sender<ContentRequest>,
     pieces: Streaming<ContentPiece>,
 }
 
-impl ContentStream {
+impl SecretConfigStream {
     async fn open(client: &mut DispatcherClient<Channel>, session_id: &str) -> Result<Self, Status> {
         let (requests, receiver) = mpsc::channel(1);
         let pieces = with_chunk_timeout(client.contents(ReceiverStream::new(receiver))).await?.into_inner();
@@ -229,8 +233,8 @@ impl ContentStream {
     async fn request_chunk(&mut self, (kind, id): &ContentKey, has: usize) -> Result<ContentPiece, Status> {
         let content = Content { id: id.clone(), version: 0 };
         let wanted = match kind {
-            ContentKind::Secret => Wanted::Secret(content),
-            ContentKind::Config => Wanted::Config(content),
+            SecretOrConfigKind::Secret => Wanted::Secret(content),
+            SecretOrConfigKind::Config => Wanted::Config(content),
         };
         let request = ContentRequest { session_id: self.session_id.clone(), wanted: Some(wanted), offset: has as u64 };
         // If the stream is closed, the read below returns the reason.
@@ -253,7 +257,7 @@ mod tests {
     #[tokio::test]
     async fn a_response_may_be_late_while_bytes_arrive() {
         const MAX: Duration = Duration::from_millis(500);
-        let contents = ContentFetcher::default();
+        let contents = SecretConfigFetcher::default();
         let late = || tokio::time::sleep(3 * MAX);
         assert!(contents.with_idle_timeout(MAX, late()).await.is_none());
         let busy = contents.clone();
@@ -269,13 +273,13 @@ mod tests {
 
     #[test]
     fn what_has_come_is_kept_until_it_is_changed_or_not_assigned() {
-        let contents = ContentFetcher::default();
-        let key = |id: &str| (ContentKind::Config, id.to_owned());
+        let contents = SecretConfigFetcher::default();
+        let key = |id: &str| (SecretOrConfigKind::Config, id.to_owned());
         let missing = || contents.known.borrow().next_key_to_fetch();
         let mut task = Task::default();
         Arc::make_mut(&mut task.spec).container.configs =
             vec![ConfigReference { config_id: "c".into(), ..ConfigReference::default() }];
-        contents.set_referenced(&[(key("c"), 4)].into());
+        contents.set_required_versions(&[(key("c"), 4)].into());
         assert_eq!(missing(), Some(key("c")));
         assert!(!contents.known.borrow().has_all_for_task(&task));
 
@@ -284,16 +288,16 @@ mod tests {
         contents
             .known
             .send_modify(|known| drop(known.objects.insert(key("c"), SecretOrConfig::Config(Arc::new(config)))));
-        contents.set_referenced(&[(key("c"), 4), (key("d"), 1)].into());
+        contents.set_required_versions(&[(key("c"), 4), (key("d"), 1)].into());
         assert_eq!(missing(), Some(key("d")));
         assert!(contents.known.borrow().has_all_for_task(&task));
         let mut dependencies = TaskDependencies::default();
-        contents.add_to_dependencies(&mut dependencies);
+        contents.copy_fetched_objects_into(&mut dependencies);
         assert!(dependencies.configs.contains_key("c") && dependencies.configs.len() == 1);
 
-        contents.set_referenced(&[(key("c"), 5)].into());
+        contents.set_required_versions(&[(key("c"), 5)].into());
         assert_eq!(missing(), Some(key("c")), "it has new content");
-        contents.set_referenced(&ContentVersions::new());
+        contents.set_required_versions(&ContentVersions::new());
         assert!(contents.known.borrow().objects.is_empty());
     }
 }

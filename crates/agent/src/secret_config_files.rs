@@ -1,6 +1,6 @@
 //! Turns the secrets and configs of this node's tasks, which are held only in memory, into container files.
 
-use crate::template::{NodeFacts, TemplateSource, TemplateValues, expand_file_template, expand_spec_template};
+use crate::template::{NodeTemplateFields, TemplateSource, TemplateValues, expand_file_template, expand_spec_template};
 use skep_model::container::InjectedFile;
 use skep_model::id::TaskId;
 use skep_model::secret::{Config, Secret};
@@ -28,7 +28,7 @@ impl TaskDependencies {
     ///
     /// # Errors
     /// `Unavailable` if a secret or config has not arrived yet; `InvalidArgument` for a malformed owner or template.
-    pub(crate) fn build_task_files(&self, task: &Task, node: &NodeFacts) -> Result<Vec<InjectedFile>> {
+    pub(crate) fn build_task_files(&self, task: &Task, node: &NodeTemplateFields) -> Result<Vec<InjectedFile>> {
         let secrets = self.task_secrets(task)?;
         let configs = self.task_configs(task)?;
         let templates = secrets.iter().any(|(_, secret)| !secret.spec.template_driver.is_empty())
@@ -78,7 +78,7 @@ impl TaskDependencies {
 /// configs by target name.
 fn collect_template_values(
     task: &Task,
-    node: &NodeFacts,
+    node: &NodeTemplateFields,
     secrets: &[(&SecretReference, &Secret)],
     configs: &[(&ConfigReference, &Config)],
 ) -> Result<TemplateValues> {
@@ -178,7 +178,7 @@ mod tests {
         let files = dependencies()
             .build_task_files(
                 &task(SecretOrConfigTarget::default(), SecretOrConfigTarget::default()),
-                &NodeFacts::default(),
+                &NodeTemplateFields::default(),
             )
             .unwrap();
         assert_eq!(files[0].target, "/run/secrets/pw");
@@ -196,13 +196,13 @@ mod tests {
             unknown: Default::default(),
         };
         let files = dependencies()
-            .build_task_files(&task(target, SecretOrConfigTarget::default()), &NodeFacts::default())
+            .build_task_files(&task(target, SecretOrConfigTarget::default()), &NodeTemplateFields::default())
             .unwrap();
         assert_eq!((files[0].target.as_str(), files[0].uid, files[0].gid, files[0].mode), ("/etc/x", 33, 34, 0o400));
         let bad = SecretOrConfigTarget { uid: "bob".into(), ..SecretOrConfigTarget::default() };
         assert!(
             dependencies()
-                .build_task_files(&task(bad, SecretOrConfigTarget::default()), &NodeFacts::default())
+                .build_task_files(&task(bad, SecretOrConfigTarget::default()), &NodeTemplateFields::default())
                 .is_err()
         );
     }
@@ -212,7 +212,7 @@ mod tests {
         let error = TaskDependencies::default()
             .build_task_files(
                 &task(SecretOrConfigTarget::default(), SecretOrConfigTarget::default()),
-                &NodeFacts::default(),
+                &NodeTemplateFields::default(),
             )
             .unwrap_err();
         assert_eq!(error.kind, ErrorKind::Unavailable);
@@ -229,7 +229,7 @@ mod tests {
         task.slot = 2;
         Arc::make_mut(&mut task.spec).container.env = vec!["WHO={{.Service.Name}}".into()];
         task.service_name = "web".into();
-        let node = NodeFacts { hostname: "host1".into(), ..NodeFacts::default() };
+        let node = NodeTemplateFields { hostname: "host1".into(), ..NodeTemplateFields::default() };
         let files = dependencies.build_task_files(&task, &node).unwrap();
         assert_eq!(String::from_utf8(files[1].data.clone()).unwrap(), "host1 2 web hush");
         assert_eq!(files[0].data, b"hush", "only templates are filled in");

@@ -7,7 +7,7 @@ use crate::network_attachments::NetworkAttachments;
 use crate::network_reconciler::NetworkReconciler;
 use crate::node_assignments::AssignmentError;
 use crate::reverse_tunnel::TunnelOpener;
-use crate::secret_config_cache::{ContentFetcher, FetchError};
+use crate::secret_config_cache::{FetchError, SecretConfigFetcher};
 use crate::status_queue::StatusQueue;
 use crate::swarm_view::SwarmView;
 use crate::task_db::TaskDb;
@@ -107,7 +107,7 @@ pub(crate) struct SessionLoop {
     pub(crate) view: watch::Sender<SwarmView>,
     pub(crate) tunnels: Arc<TunnelOpener>,
     pub(crate) attachments: NetworkAttachments,
-    pub(crate) contents: ContentFetcher,
+    pub(crate) contents: SecretConfigFetcher,
 }
 
 impl SessionLoop {
@@ -214,9 +214,9 @@ impl SessionLoop {
                 fetched = contents.run_fetch_loop(client.clone(), &session_id) => fetched.map_err(SessionEndReason::from),
                 ended = send_status_reports(client.clone(), &session_id, &reporter, &contents) => ended,
                 ended = serve_tunnel_requests(client.clone(), &session_id, address, &opener) => ended,
-                ended = send_network_reports(client.clone(), &session_id, &network, &contents) => ended,
-                ended = confirm_network_generations(client.clone(), &session_id, &network, &contents) => ended,
-                ended = sync_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
+                ended = report_applied_network_state(client.clone(), &session_id, &network, &contents) => ended,
+                ended = confirm_peers_applied_network(client.clone(), &session_id, &network, &contents) => ended,
+                ended = sync_network_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
             }
         });
         loop {
@@ -273,7 +273,7 @@ async fn with_call_timeout<T>(call: impl Future<Output = T>) -> Result<T, Sessio
 
 /// Awaits a call with a timeout that is extended while secret or config chunks are arriving.
 async fn await_with_idle_timeout<T>(
-    contents: &ContentFetcher,
+    contents: &SecretConfigFetcher,
     call: impl Future<Output = T>,
 ) -> Result<T, SessionEndReason> {
     contents.with_idle_timeout(CALL_TIMEOUT, call).await.ok_or(SessionEndReason::Deadline)
@@ -283,7 +283,7 @@ async fn send_heartbeats(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     mut period: Duration,
-    contents: &ContentFetcher,
+    contents: &SecretConfigFetcher,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
         let share = rand::Rng::random_range(&mut rand::rng(), HEARTBEAT_SHARE.0..HEARTBEAT_SHARE.1);
@@ -325,7 +325,7 @@ async fn send_status_reports(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     reporter: &StatusQueue,
-    contents: &ContentFetcher,
+    contents: &SecretConfigFetcher,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
         let batch = reporter.next_batch().await;
@@ -366,11 +366,11 @@ async fn serve_tunnel_requests(
 
 /// Reports to the manager each generation of the network state that is applied to the kernel. Starts with the current
 /// generation, because a new leader has not seen earlier reports.
-async fn send_network_reports(
+async fn report_applied_network_state(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     network: &NetworkReconciler,
-    contents: &ContentFetcher,
+    contents: &SecretConfigFetcher,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     let mut last_sent = None;
     loop {
@@ -384,29 +384,29 @@ async fn send_network_reports(
 
 /// Asks the manager whether all other nodes have applied a given generation of the network state. Stopping tasks wait
 /// for this confirmation, because only then do they get no new connections.
-async fn confirm_network_generations(
+async fn confirm_peers_applied_network(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     network: &NetworkReconciler,
-    contents: &ContentFetcher,
+    contents: &SecretConfigFetcher,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
         let generation = network.next_generation_to_confirm().await;
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
         if await_with_idle_timeout(contents, client.await_network(request)).await??.into_inner().reached {
             tracing::debug!(generation, "all nodes have applied the network generation");
-            network.record_applied_by_all_nodes(generation);
+            network.record_generation_on_all_nodes(generation);
         }
     }
 }
 
 /// Sends the attachment requests of standalone containers to the manager whenever they change. Sends nothing if the
 /// node has no attachments and needs none.
-async fn sync_attachments(
+async fn sync_network_attachments(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     (attachments, any): (&NetworkAttachments, bool),
-    contents: &ContentFetcher,
+    contents: &SecretConfigFetcher,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     let mut changes = attachments.subscribe_to_changes();
     let mut last_sent = if any { None } else { Some(BTreeMap::new()) };
@@ -424,7 +424,7 @@ async fn sync_attachments(
             };
             let attached: GrantedAttachments = codec::decode(&response.attached)?;
             ask_again = attached.refused.values().any(|error| error.kind == ErrorKind::Unavailable);
-            attachments.record_granted(attached);
+            attachments.record_granted_attachments(attached);
             last_sent = (!ask_again).then_some(requested);
         }
         changes.wait_for_change(ask_again).await;

@@ -1,13 +1,13 @@
 use super::*;
-use crate::secret_config_cache::{ContentFetcher, ContentKind};
+use crate::secret_config_cache::{SecretConfigFetcher, SecretOrConfigKind};
 use crate::secret_config_files::TaskDependencies;
-use crate::testing::{FakeExecutor, assignments_message, new_assigned_task, overlay_network, task_update_change};
+use crate::testing::{FakeExecutor, assignment_updating_task, assignments_message, new_assigned_task, overlay_network};
 use crate::{Agent, AgentConfig};
 use async_trait::async_trait;
 use skep_identity::Identity;
 use skep_model::id::AttachmentId;
 use skep_model::network_state::ClusterNetState;
-use skep_model::node::{AttachmentRequest, ContainerAttachment};
+use skep_model::node::{AttachmentRequest, ContainerNetworkAttachment};
 use skep_model::secret::{Config, ConfigSpec};
 use skep_model::task::{TaskState, TaskStatus};
 use skep_proto::dispatcher::assignment_change::Item;
@@ -104,7 +104,7 @@ impl Dispatcher for FakeManager {
             Kind::Complete,
             0,
             7,
-            vec![task_update_change(&new_assigned_task("t1", TaskState::Running)), network],
+            vec![assignment_updating_task(&new_assigned_task("t1", TaskState::Running)), network],
         );
         sender.send(Ok(set)).await.unwrap();
         // Kept open by a task that ends with the sessions.
@@ -192,7 +192,7 @@ impl Dispatcher for FakeManager {
                 let network = attachment_request.network.as_str().into();
                 attached.attachments.insert(
                     id,
-                    ContainerAttachment {
+                    ContainerNetworkAttachment {
                         network,
                         addresses,
                         names: attachment_request.names,
@@ -236,7 +236,7 @@ impl FakeManager {
 struct Echo;
 
 #[async_trait]
-impl crate::TaskApi for Echo {
+impl crate::TunnelApiServer for Echo {
     async fn serve(&self, connection: tokio::io::DuplexStream) {
         let (mut reader, mut writer) = tokio::io::split(connection);
         tokio::io::copy(&mut reader, &mut writer).await.unwrap();
@@ -506,9 +506,10 @@ async fn an_attachment_is_requested_until_granted_and_released_when_unused() {
 async fn what_assignments_name_comes_piece_by_piece() {
     let (_manager, address) = FakeManager::serve().await;
     let client = DispatcherClient::new(FakeDial(address).dial("").await.unwrap());
-    let contents = ContentFetcher::default();
+    let contents = SecretConfigFetcher::default();
     // The managers have dropped one of them meanwhile.
-    contents.set_referenced(&["dropped", "large"].map(|id| ((ContentKind::Config, id.to_owned()), 0)).into());
+    contents
+        .set_required_versions(&["dropped", "large"].map(|id| ((SecretOrConfigKind::Config, id.to_owned()), 0)).into());
     let mut task = new_assigned_task("t1", TaskState::Running);
     let reference = skep_model::service::ConfigReference { config_id: "large".into(), ..Default::default() };
     Arc::make_mut(&mut task.spec).container.configs = vec![reference];
@@ -518,7 +519,7 @@ async fn what_assignments_name_comes_piece_by_piece() {
         () = tokio::time::sleep(Duration::from_secs(10)) => panic!("it never came"),
     }
     let mut dependencies = TaskDependencies::default();
-    contents.add_to_dependencies(&mut dependencies);
+    contents.copy_fetched_objects_into(&mut dependencies);
     assert_eq!(*dependencies.configs["large"], large_config());
     assert_eq!(dependencies.configs.len(), 1);
 }

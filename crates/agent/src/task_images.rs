@@ -1,11 +1,11 @@
 //! Brings the images of a task to this node: from another node if one has them, else from their registry.
 
-use crate::image_sharing::{FetchOutcome, ImageSharing, SwarmLayerSource};
+use crate::image_sharing::{ImageFetchOutcome, ImageSharing, SwarmLayerSource};
 use skep_engine::Engine;
-use skep_engine::image::{LayerSource, RegistryAuth};
+use skep_engine::image::{PeerLayerSource, RegistryAuth};
 use skep_engine::progress::Progress;
 use skep_model::image::ImageReference;
-use skep_model::node_inventory::ImagePin;
+use skep_model::node_inventory::ExactImageRef;
 use skep_model::service::PullCredentials;
 use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result};
@@ -37,27 +37,27 @@ impl TaskImageFetcher {
     }
 
     /// Returns the id of the local image that has the id or the content digest given in `pin`, if there is one.
-    pub(crate) fn find_pinned_image(&self, pin: &ImagePin) -> Option<String> {
+    pub(crate) fn find_image_by_id_or_content(&self, pin: &ExactImageRef) -> Option<String> {
         let images = self.engine.images();
         let equal =
             || images.image_inventory().into_iter().find(|held| held.content == pin.content).map(|held| held.id);
         images.resolve(&pin.id).ok().map(|image| image.id).or_else(equal)
     }
 
-    /// Makes the task's own image available locally, like [`TaskImageFetcher::ensure_image`]. If the task is pinned to an exact image
-    /// build, another image of the same name is never used instead.
+    /// Makes the task's own image available locally, like [`TaskImageFetcher::ensure_image`]. If the task is pinned to
+    /// an exact image build, another image of the same name is never used instead.
     pub(crate) async fn ensure_task_image(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
         let container = &task.spec.container;
         let (Some(pin), Some(sharing)) = (&container.image_pin, &self.sharing) else {
             return self.ensure_image(task, &container.image, cancel).await;
         };
-        let is_here = || self.find_pinned_image(pin).is_some();
+        let is_here = || self.find_image_by_id_or_content(pin).is_some();
         let fetch = Box::pin(sharing.fetch_image(task, &container.image, Some(pin), false, &is_here));
         match cancel.run_until_cancelled(fetch).await.ok_or_else(pull_cancelled_error)? {
-            FetchOutcome::Here => Ok(None),
-            FetchOutcome::OldLeader => self.ensure_image(task, &container.image, cancel).await,
-            FetchOutcome::Pull(_) => Err(Error::internal("the leader asked this node to pull a pinned image")),
-            FetchOutcome::Failed(error) => {
+            ImageFetchOutcome::Here => Ok(None),
+            ImageFetchOutcome::OldLeader => self.ensure_image(task, &container.image, cancel).await,
+            ImageFetchOutcome::Pull(_) => Err(Error::internal("the leader asked this node to pull a pinned image")),
+            ImageFetchOutcome::Failed(error) => {
                 let name = ImageReference::parse(&container.image)?.with_default_tag().to_familiar_string();
                 Err(error.context(format!("No such image: {name} ({})", pin.id.get(7..19).unwrap_or(&pin.id))))
             }
@@ -87,7 +87,7 @@ impl TaskImageFetcher {
             tracing::warn!(image, %error, "pulling the image of a task failed");
         }
         cancel
-            .run_until_cancelled(Box::pin(self.verify_local_image(task, image)))
+            .run_until_cancelled(Box::pin(self.verify_tag_matches_managers(task, image)))
             .await
             .ok_or_else(pull_cancelled_error)??;
         Ok(failed)
@@ -97,7 +97,7 @@ impl TaskImageFetcher {
     ///
     /// The local image may have been built on a worker and fetched for another service. The user trusted that build
     /// only for the other service, so this task must not run it unchecked.
-    async fn verify_local_image(&self, task: &Task, image: &str) -> Result<()> {
+    async fn verify_tag_matches_managers(&self, task: &Task, image: &str) -> Result<()> {
         let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
         let is_unproven = local.is_some_and(|local| {
             !local.last_tag_time.is_set() && !local.repo_tags.is_empty() && local.repo_digests.is_empty()
@@ -105,7 +105,7 @@ impl TaskImageFetcher {
         let Some(sharing) = self.sharing.as_ref().filter(|_| is_unproven) else { return Ok(()) };
         // Only missing layers are transferred, so this is cheap if the copy is the right one.
         match sharing.fetch_image(task, image, None, false, &|| false).await {
-            FetchOutcome::Failed(error) if error.kind == ErrorKind::Forbidden => {
+            ImageFetchOutcome::Failed(error) if error.kind == ErrorKind::Forbidden => {
                 Err(error.context(format!("No such image: {image}")))
             }
             // If a manager has the tag but cannot send it now, the copy keeps the task running.
@@ -140,31 +140,31 @@ impl TaskImageFetcher {
             // The registry may just be slow, and it is more authoritative about the tag than any node.
             let Err(error) = self.pull(image, None, auth).await else { return Ok(()) };
             return match sharing.fetch_image(task, &exact, None, false, &is_here).await {
-                FetchOutcome::Here => Ok(()),
+                ImageFetchOutcome::Here => Ok(()),
                 _ => Err(error),
             };
         }
         match sharing.fetch_image(task, &exact, None, true, &is_here).await {
-            FetchOutcome::Here if is_tag => {
+            ImageFetchOutcome::Here if is_tag => {
                 let images = images.clone();
                 let exact = exact.clone();
                 let tag = image.to_owned();
                 let tagged = tokio::task::spawn_blocking(move || images.tag(&exact, &tag)).await;
                 tagged.map_err(|error| Error::internal(error.to_string()))?
             }
-            FetchOutcome::Here => Ok(()),
-            FetchOutcome::Pull(_turn) => {
+            ImageFetchOutcome::Here => Ok(()),
+            ImageFetchOutcome::Pull(_turn) => {
                 let layers = SwarmLayerSource::new(sharing, task, &exact);
                 self.pull(image, (!is_tag).then_some(&layers), auth).await?;
                 // Report before releasing the turn, or the next node would pull too.
                 sharing.report_inventory_now().await;
                 Ok(())
             }
-            FetchOutcome::OldLeader | FetchOutcome::Failed(_) => self.pull(image, None, auth).await,
+            ImageFetchOutcome::OldLeader | ImageFetchOutcome::Failed(_) => self.pull(image, None, auth).await,
         }
     }
 
-    async fn pull(&self, image: &str, nearer: Option<&dyn LayerSource>, auth: Option<RegistryAuth>) -> Result<()> {
+    async fn pull(&self, image: &str, nearer: Option<&dyn PeerLayerSource>, auth: Option<RegistryAuth>) -> Result<()> {
         let (sender, mut progress) = mpsc::channel(PULL_PROGRESS_QUEUE);
         let drain = async move {
             while let Some(step) = progress.recv().await {
@@ -174,7 +174,7 @@ impl TaskImageFetcher {
                 }
             }
         };
-        tokio::join!(self.engine.images().pull_missing_layers(image, nearer, auth, sender), drain).0.map(drop)
+        tokio::join!(self.engine.images().pull_preferring_peer_layers(image, nearer, auth, sender), drain).0.map(drop)
     }
 }
 

@@ -1,9 +1,9 @@
 //! The per-task loop: asks [`crate::task_state_machine`] for the next action, performs it and records the outcome.
 
-use crate::executor::{Executor, WatchCondition, WatchOutcome};
+use crate::executor::{ContainerWaitCondition, ContainerWaitOutcome, Executor};
 use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdown, ShutdownPhaseTokens};
 use crate::network_reconciler::{NetworkReconciler, is_load_balanced};
-use crate::secret_config_cache::ContentFetcher;
+use crate::secret_config_cache::SecretConfigFetcher;
 use crate::secret_config_files::TaskDependencies;
 use crate::status_queue::StatusQueue;
 use crate::stopping_tasks::StoppingTasks;
@@ -23,13 +23,13 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument;
 
 /// State shared by all task loops of a node.
-pub(crate) struct TaskLoopContext {
+pub(crate) struct TaskLoopSharedResources {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) db: TaskDb,
     pub(crate) reporter: Arc<StatusQueue>,
     pub(crate) network: Arc<NetworkReconciler>,
     pub(crate) dependencies: RwLock<TaskDependencies>,
-    pub(crate) contents: ContentFetcher,
+    pub(crate) contents: SecretConfigFetcher,
     /// Whether assignments have been received since startup. Until then no task is prepared or started, since it may
     /// have been moved elsewhere.
     pub(crate) has_assignments: watch::Sender<bool>,
@@ -62,7 +62,7 @@ impl DesiredTask {
 }
 
 pub(crate) struct TaskLoop {
-    shared: Arc<TaskLoopContext>,
+    shared: Arc<TaskLoopSharedResources>,
     task: Task,
     wanted: watch::Receiver<DesiredTask>,
     status: watch::Sender<TaskStatus>,
@@ -73,7 +73,7 @@ pub(crate) struct TaskLoop {
 impl TaskLoop {
     /// Creates the loop. `task.status` comes from this node's own record if there is one, otherwise from the manager.
     pub(crate) fn new(
-        shared: Arc<TaskLoopContext>,
+        shared: Arc<TaskLoopSharedResources>,
         task: Task,
         wanted: watch::Receiver<DesiredTask>,
         status: watch::Sender<TaskStatus>,
@@ -159,12 +159,12 @@ impl TaskLoop {
         }
         drop(stopping);
         // The worker would start another loop for the task if this one ended.
-        while self.wait_for_desired_change().await.is_some() {}
+        while self.wait_for_desired_state_change().await.is_some() {}
     }
 
     async fn drain_and_stop(&mut self, draining: TaskTrackerToken) -> ActionOutcome {
-        let seen = self.shared.executor.watch(&self.task, WatchCondition::Exit).now_or_never();
-        if let Some(Ok(WatchOutcome::Exited { container, cause })) = seen {
+        let seen = self.shared.executor.watch(&self.task, ContainerWaitCondition::Exit).now_or_never();
+        if let Some(Ok(ContainerWaitOutcome::Exited { container, cause })) = seen {
             // The container had already exited, and a completed job must not run again.
             return ActionOutcome::Exited { container, cause };
         }
@@ -222,18 +222,18 @@ impl TaskLoop {
     async fn perform_action(&mut self, action: TaskAction) -> Option<Option<ActionOutcome>> {
         match action {
             TaskAction::Again => Some(None),
-            TaskAction::Hold => self.wait_for_desired_change().await.map(|()| None),
+            TaskAction::Hold => self.wait_for_desired_state_change().await.map(|()| None),
             TaskAction::HoldUntil(at) => {
                 let pause = at.duration_since(now()).max(Duration::from_millis(1));
                 tokio::select! {
-                    changed = self.wait_for_desired_change() => changed.map(|()| None),
+                    changed = self.wait_for_desired_state_change() => changed.map(|()| None),
                     () = tokio::time::sleep(pause) => Some(None),
                 }
             }
             TaskAction::Prepare => self.prepare_container().await,
             TaskAction::Start => self.start_container().await,
-            TaskAction::AwaitHealthy => self.watch_container(WatchCondition::Healthy).await,
-            TaskAction::AwaitExit => self.watch_container(WatchCondition::Exit).await,
+            TaskAction::AwaitHealthy => self.watch_container(ContainerWaitCondition::Healthy).await,
+            TaskAction::AwaitExit => self.watch_container(ContainerWaitCondition::Exit).await,
             TaskAction::Stop => {
                 // Remove the task from the swarm's load balancers before stopping it.
                 if self.task.status.state == TaskState::Running {
@@ -254,7 +254,7 @@ impl TaskLoop {
         }
     }
 
-    async fn wait_for_desired_change(&mut self) -> Option<()> {
+    async fn wait_for_desired_state_change(&mut self) -> Option<()> {
         self.wanted.changed().await.ok()
     }
 
@@ -317,16 +317,16 @@ impl TaskLoop {
         Some(Some(started.await.map_or_else(named, ActionOutcome::Started)))
     }
 
-    async fn watch_container(&mut self, until: WatchCondition) -> Option<Option<ActionOutcome>> {
+    async fn watch_container(&mut self, until: ContainerWaitCondition) -> Option<Option<ActionOutcome>> {
         let shared = self.shared.clone();
         let seen = tokio::select! {
             seen = shared.executor.watch(&self.task, until) => seen,
             changed = self.wanted.changed() => return changed.ok().map(|()| None),
         };
         Some(Some(match seen {
-            Ok(WatchOutcome::Healthy) => ActionOutcome::Healthy,
-            Ok(WatchOutcome::Unhealthy) => ActionOutcome::Unhealthy,
-            Ok(WatchOutcome::Exited { container, cause }) => ActionOutcome::Exited { container, cause },
+            Ok(ContainerWaitOutcome::Healthy) => ActionOutcome::Healthy,
+            Ok(ContainerWaitOutcome::Unhealthy) => ActionOutcome::Unhealthy,
+            Ok(ContainerWaitOutcome::Exited { container, cause }) => ActionOutcome::Exited { container, cause },
             Err(error) => error_to_action_outcome(error),
         }))
     }
@@ -354,7 +354,7 @@ impl TaskLoop {
     }
 }
 
-async fn prepare_task(shared: &TaskLoopContext, task: &Task, cancel: &CancellationToken) -> Result<()> {
+async fn prepare_task(shared: &TaskLoopSharedResources, task: &Task, cancel: &CancellationToken) -> Result<()> {
     let needs = async {
         shared.contents.wait_until_fetched(task).await;
         shared.network.wait_for_task_networks(task).await
@@ -370,10 +370,13 @@ async fn prepare_task(shared: &TaskLoopContext, task: &Task, cancel: &Cancellati
     shared.executor.prepare(&task, files, cancel).await
 }
 
-fn secret_and_config_files(shared: &TaskLoopContext, task: &Task) -> Result<Vec<skep_model::container::InjectedFile>> {
+fn secret_and_config_files(
+    shared: &TaskLoopSharedResources,
+    task: &Task,
+) -> Result<Vec<skep_model::container::InjectedFile>> {
     let node = shared.executor.node_facts();
     let mut dependencies = shared.dependencies.read().unwrap_or_else(PoisonError::into_inner).clone();
-    shared.contents.add_to_dependencies(&mut dependencies);
+    shared.contents.copy_fetched_objects_into(&mut dependencies);
     dependencies.build_task_files(task, &node)
 }
 

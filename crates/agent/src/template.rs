@@ -31,7 +31,7 @@ const PUBLIC_REASONS: [&str; 9] = [
 
 /// Facts about the node a task runs on.
 #[derive(Debug, Clone, Default)]
-pub struct NodeFacts {
+pub struct NodeTemplateFields {
     pub id: NodeId,
     pub hostname: String,
     pub platform: Platform,
@@ -63,7 +63,7 @@ pub(crate) enum TemplateSource {
 ///
 /// # Errors
 /// The template is malformed, exceeds a limit, or refers to something that does not exist.
-pub(crate) fn expand_spec_template(text: &str, task: &Task, node: &NodeFacts) -> Result<String> {
+pub(crate) fn expand_spec_template(text: &str, task: &Task, node: &NodeTemplateFields) -> Result<String> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
@@ -78,7 +78,7 @@ pub(crate) fn expand_file_template(
     data: &[u8],
     source: TemplateSource,
     task: &Task,
-    node: &NodeFacts,
+    node: &NodeTemplateFields,
     template_values: &TemplateValues,
 ) -> Result<Vec<u8>> {
     let text = std::str::from_utf8(data).map_err(|_| Error::invalid("the template is not text"))?;
@@ -115,7 +115,7 @@ fn redact_template_error(error: &TemplateError, source: TemplateSource) -> Error
     Error::invalid(format!("template {stage} error: {details}"))
 }
 
-fn template_context(task: &Task, node: &NodeFacts) -> Value {
+fn template_context(task: &Task, node: &NodeTemplateFields) -> Value {
     // Tasks of a global service have no slot number, so the node id is used.
     let slot = if task.api_slot_number() == 0 { task.node_id.to_string() } else { task.api_slot_number().to_string() };
     let service_fields = service_template_value(task.service_id.as_str(), &task.service_name, &task.service_labels);
@@ -152,8 +152,8 @@ mod tests {
         }
     }
 
-    fn node() -> NodeFacts {
-        NodeFacts { id: "n1".into(), hostname: "node1".into(), platform: Platform::default() }
+    fn node() -> NodeTemplateFields {
+        NodeTemplateFields { id: "n1".into(), hostname: "node1".into(), platform: Platform::default() }
     }
 
     fn check(text: &str, expect: Option<&str>) {

@@ -1,10 +1,10 @@
 //! Fakes of the host and the manager for this crate's tests.
 
-use crate::executor::{Executor, WatchCondition, WatchOutcome};
+use crate::executor::{ContainerWaitCondition, ContainerWaitOutcome, Executor};
 use crate::network_reconciler::NetworkReconciler;
 use crate::status_queue::StatusQueue;
 use crate::task_db::TaskDb;
-use crate::task_loop::TaskLoopContext;
+use crate::task_loop::TaskLoopSharedResources;
 use crate::task_state_machine::StartedContainer;
 use async_trait::async_trait;
 use skep_model::container::InjectedFile;
@@ -138,7 +138,7 @@ impl Executor for FakeExecutor {
         Ok(StartedContainer { container: container_status(&task.id, 0), ports: Vec::new(), healthy })
     }
 
-    async fn watch(&self, task: &Task, until: WatchCondition) -> Result<WatchOutcome> {
+    async fn watch(&self, task: &Task, until: ContainerWaitCondition) -> Result<ContainerWaitOutcome> {
         let mut changed = self.changed.subscribe();
         loop {
             {
@@ -147,13 +147,13 @@ impl Executor for FakeExecutor {
                     machine.containers.get(&task.id).ok_or_else(|| Error::not_found("No such container"))?;
                 if let Some(exit_code) = container.exit_code {
                     let container = container_status(&task.id, exit_code);
-                    return Ok(WatchOutcome::Exited { container, cause: String::new() });
+                    return Ok(ContainerWaitOutcome::Exited { container, cause: String::new() });
                 }
                 if container.unhealthy {
-                    return Ok(WatchOutcome::Unhealthy);
+                    return Ok(ContainerWaitOutcome::Unhealthy);
                 }
-                if until == WatchCondition::Healthy && container.healthy {
-                    return Ok(WatchOutcome::Healthy);
+                if until == ContainerWaitCondition::Healthy && container.healthy {
+                    return Ok(ContainerWaitOutcome::Healthy);
                 }
             }
             changed.changed().await.unwrap();
@@ -203,8 +203,8 @@ impl Executor for FakeExecutor {
 }
 
 /// Builds the task loops' shared state on a fake executor. The network reconciler is not started.
-pub(crate) fn fake_task_loop_context(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskLoopContext> {
-    Arc::new(TaskLoopContext {
+pub(crate) fn fake_task_loop_context(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskLoopSharedResources> {
+    Arc::new(TaskLoopSharedResources {
         stopping: Default::default(),
         executor,
         db: TaskDb::open(directory).unwrap(),
@@ -234,11 +234,11 @@ pub(crate) fn assignments_message(
     AssignmentsMessage { kind: kind as i32, applies_to, results_in, changes }
 }
 
-pub(crate) fn task_update_change(task: &Task) -> AssignmentChange {
+pub(crate) fn assignment_updating_task(task: &Task) -> AssignmentChange {
     AssignmentChange { action: Action::Update as i32, item: Some(Item::Task(codec::encode(task))) }
 }
 
-pub(crate) fn task_removal_change(task: &Task) -> AssignmentChange {
+pub(crate) fn assignment_removing_task(task: &Task) -> AssignmentChange {
     AssignmentChange { action: Action::Remove as i32, item: Some(Item::Task(codec::encode(task))) }
 }
 

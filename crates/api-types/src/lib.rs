@@ -17,7 +17,7 @@ pub mod network_endpoint;
 pub mod node;
 pub mod object_metadata;
 pub mod packet_trace;
-pub mod rebalance_and_why;
+pub mod rebalance_and_explain;
 pub mod resource_usage;
 pub mod secret;
 pub mod service;

@@ -41,7 +41,7 @@ impl<'de> Deserializer<'de> for CaseInsensitiveJson {
         visitor: V,
     ) -> Result<V::Value, Error> {
         // Always visit a map: also generating each struct's sequence visitor would double the code size.
-        let map = to_field_map(self.0, fields, &visitor)?;
+        let map = json_value_to_struct_fields(self.0, fields, &visitor)?;
         visitor.visit_map(case_insensitive_map_access(map))
     }
 
@@ -74,7 +74,11 @@ fn case_insensitive_map_access<'de>(map: Map<String, Value>) -> impl MapAccess<'
 
 /// Converts a JSON value to an object whose keys are spelled like the struct's `fields`. An array is also accepted, as
 /// the field values in order, because PHP and Lua clients encode an empty object as `[]`.
-fn to_field_map(value: Value, fields: &[&'static str], expected: &dyn Expected) -> Result<Map<String, Value>, Error> {
+fn json_value_to_struct_fields(
+    value: Value,
+    fields: &[&'static str],
+    expected: &dyn Expected,
+) -> Result<Map<String, Value>, Error> {
     let found = match value {
         Value::Object(map) => return Ok(match_keys_to_field_names(map, fields)),
         Value::Array(list) if list.len() <= fields.len() => {

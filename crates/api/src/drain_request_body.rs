@@ -15,7 +15,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A request body that is drained when dropped early. Docker clients send the whole body before reading the response,
 /// and would otherwise report a broken connection instead of the real error.
-struct DrainOnDrop {
+struct DrainOnDropBody {
     /// The unread part of the request body; `None` once the body has ended.
     stream: Option<BodyDataStream>,
 }
@@ -24,7 +24,7 @@ struct DrainOnDrop {
 pub(crate) async fn drain_body_on_drop(request: Request) -> Request {
     request.map(|body| match body.is_end_stream() {
         true => body,
-        false => Body::from_stream(DrainOnDrop { stream: Some(body.into_data_stream()) }),
+        false => Body::from_stream(DrainOnDropBody { stream: Some(body.into_data_stream()) }),
     })
 }
 
@@ -33,7 +33,7 @@ pub(crate) fn body_reader(body: Body) -> impl AsyncBufRead + Send + Unpin + 'sta
     StreamReader::new(body.into_data_stream().map_err(std::io::Error::other))
 }
 
-impl Stream for DrainOnDrop {
+impl Stream for DrainOnDropBody {
     type Item = Result<Bytes, axum::Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -46,7 +46,7 @@ impl Stream for DrainOnDrop {
     }
 }
 
-impl Drop for DrainOnDrop {
+impl Drop for DrainOnDropBody {
     fn drop(&mut self) {
         let (Some(mut rest), Ok(runtime)) = (self.stream.take(), Handle::try_current()) else { return };
         runtime.spawn(async move {

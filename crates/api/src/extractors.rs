@@ -117,7 +117,7 @@ impl QueryParams {
     }
 
     /// Parses the `version` parameter: the object version that an update is based on.
-    pub(crate) fn object_version(&self) -> Result<u64> {
+    pub(crate) fn swarm_object_version(&self) -> Result<u64> {
         let text = self.get("version");
         text.parse().map_err(|_| Error::invalid(format!("invalid version {text:?}: a number is needed")))
     }

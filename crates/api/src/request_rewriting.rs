@@ -34,12 +34,12 @@ pub(crate) struct OversizedQueryString(pub(crate) Arc<str>);
 /// Holds a query string that was taken out of a request because it is too long for hyper, until hyper has parsed the
 /// rest of the request.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct QueryStringStash(Arc<Mutex<Option<String>>>);
+pub(crate) struct OversizedQueryHolder(Arc<Mutex<Option<String>>>);
 
-impl QueryStringStash {
+impl OversizedQueryHolder {
     /// If the request's query string was taken out for being too long, attaches it to the parsed request as a
     /// [`OversizedQueryString`] extension.
-    pub(crate) fn restore_query<B>(&self, mut request: Request<B>) -> Request<B> {
+    pub(crate) fn attach_query_to_request<B>(&self, mut request: Request<B>) -> Request<B> {
         if request.uri().query() == Some(QUERY_PLACEHOLDER)
             && let Some(query) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
         {
@@ -68,14 +68,14 @@ impl QueryStringStash {
 /// suffices in practice, since clients send at most a version check before a request with a long URL.
 pub(crate) struct RequestHeadRewriter<S> {
     inner: S,
-    state: RewriterState,
-    taken: QueryStringStash,
-    rewrite: ResponseRewrite,
+    state: RequestBufferingPhase,
+    taken: OversizedQueryHolder,
+    rewrite: UpgradeResponseRewrite,
 }
 
 /// How to rewrite the next HTTP response, in order to hide a connection upgrade that the client did not ask for.
 #[derive(Debug, PartialEq, Eq)]
-enum ResponseRewrite {
+enum UpgradeResponseRewrite {
     AsItIs,
     /// Turn a 101 response into a 200, because the client did not ask for an upgrade.
     WithoutUpgrade,
@@ -83,7 +83,7 @@ enum ResponseRewrite {
     Rest(Vec<u8>),
 }
 
-enum RewriterState {
+enum RequestBufferingPhase {
     /// The next byte starts a new request.
     Start,
     /// Buffering a request line that needs rewriting.
@@ -94,8 +94,8 @@ enum RewriterState {
 }
 
 impl<S> RequestHeadRewriter<S> {
-    pub(crate) fn new(inner: S, taken: QueryStringStash) -> Self {
-        Self { inner, state: RewriterState::Start, taken, rewrite: ResponseRewrite::AsItIs }
+    pub(crate) fn new(inner: S, taken: OversizedQueryHolder) -> Self {
+        Self { inner, state: RequestBufferingPhase::Start, taken, rewrite: UpgradeResponseRewrite::AsItIs }
     }
 }
 
@@ -142,14 +142,14 @@ fn upgrade_header_insert_offset(request: &[u8]) -> Option<usize> {
 }
 
 /// Decides from the first bytes of an HTTP request whether it must be buffered in order to be rewritten for hyper.
-fn state_after_first_chunk(piece: &[u8]) -> RewriterState {
+fn buffering_phase_for_new_request(piece: &[u8]) -> RequestBufferingPhase {
     let line = piece.iter().position(|byte| *byte == b'\n');
     let is_typed =
         || find_request_target(piece).is_some_and(|address| piece[address].iter().copied().any(needs_percent_encoding));
     if line.map_or(piece.len() >= TYPED_CHUNK_BYTES_MAX, |length| length > LINE_BYTES || is_typed())
         || upgrade_header_insert_offset(piece).is_some()
     {
-        return RewriterState::Line(piece.to_vec());
+        return RequestBufferingPhase::Line(piece.to_vec());
     }
     let is_whole = piece.ends_with(b"\r\n\r\n") && (piece.starts_with(b"GET ") || piece.starts_with(b"HEAD "));
     let goes_on = || {
@@ -157,7 +157,7 @@ fn state_after_first_chunk(piece: &[u8]) -> RewriterState {
             .into_iter()
             .any(|name| has_header(piece, name))
     };
-    if is_whole && !goes_on() { RewriterState::Start } else { RewriterState::Passing }
+    if is_whole && !goes_on() { RequestBufferingPhase::Start } else { RequestBufferingPhase::Passing }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
@@ -169,25 +169,25 @@ impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
         let Self { inner, state, taken, rewrite } = &mut *self;
         loop {
             match state {
-                RewriterState::Passing => return Pin::new(inner).poll_read(context, buffer),
-                RewriterState::Start => {
+                RequestBufferingPhase::Passing => return Pin::new(inner).poll_read(context, buffer),
+                RequestBufferingPhase::Start => {
                     let before = buffer.filled().len();
                     ready!(Pin::new(&mut *inner).poll_read(context, buffer))?;
-                    *state = state_after_first_chunk(&buffer.filled()[before..]);
-                    if !matches!(state, RewriterState::Line(_)) {
+                    *state = buffering_phase_for_new_request(&buffer.filled()[before..]);
+                    if !matches!(state, RequestBufferingPhase::Line(_)) {
                         return Poll::Ready(Ok(()));
                     }
                     buffer.set_filled(before);
                 }
-                RewriterState::Line(line) if line.contains(&b'\n') || line.len() > LINE_BYTES_MAX => {
+                RequestBufferingPhase::Line(line) if line.contains(&b'\n') || line.len() > LINE_BYTES_MAX => {
                     let mut request = taken.escape_and_shorten_url(std::mem::take(line));
                     if let Some(at) = upgrade_header_insert_offset(&request) {
                         request.splice(at..at, *UPGRADE);
-                        *rewrite = ResponseRewrite::WithoutUpgrade;
+                        *rewrite = UpgradeResponseRewrite::WithoutUpgrade;
                     }
-                    *state = RewriterState::Rest(request, 0);
+                    *state = RequestBufferingPhase::Rest(request, 0);
                 }
-                RewriterState::Line(line) => {
+                RequestBufferingPhase::Line(line) => {
                     let length = line.len();
                     line.resize(length + READ_BYTES, 0);
                     let mut piece = ReadBuf::new(&mut line[length..]);
@@ -196,15 +196,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
                     line.truncate(length + count);
                     ready!(read)?;
                     if count == 0 {
-                        *state = RewriterState::Rest(std::mem::take(line), 0);
+                        *state = RequestBufferingPhase::Rest(std::mem::take(line), 0);
                     }
                 }
-                RewriterState::Rest(bytes, from) => {
+                RequestBufferingPhase::Rest(bytes, from) => {
                     let count = buffer.remaining().min(bytes.len() - *from);
                     buffer.put_slice(&bytes[*from..*from + count]);
                     *from += count;
                     if *from == bytes.len() {
-                        *state = RewriterState::Passing;
+                        *state = RequestBufferingPhase::Passing;
                     }
                     return Poll::Ready(Ok(()));
                 }
@@ -216,9 +216,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
 impl<S: AsyncWrite + Unpin> RequestHeadRewriter<S> {
     /// Writes the remainder of a rewritten response.
     fn poll_write_pending_response(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let ResponseRewrite::Rest(rest) = &mut self.rewrite {
+        while let UpgradeResponseRewrite::Rest(rest) = &mut self.rewrite {
             if rest.is_empty() {
-                self.rewrite = ResponseRewrite::AsItIs;
+                self.rewrite = UpgradeResponseRewrite::AsItIs;
                 break;
             }
             let count = ready!(Pin::new(&mut self.inner).poll_write(context, rest))?;
@@ -234,8 +234,8 @@ impl<S: AsyncWrite + Unpin> RequestHeadRewriter<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for RequestHeadRewriter<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_write_pending_response(context))?;
-        if self.rewrite == ResponseRewrite::WithoutUpgrade && !bytes.is_empty() {
-            self.rewrite = ResponseRewrite::Rest(rewrite_101_to_200(bytes));
+        if self.rewrite == UpgradeResponseRewrite::WithoutUpgrade && !bytes.is_empty() {
+            self.rewrite = UpgradeResponseRewrite::Rest(rewrite_101_to_200(bytes));
             return Poll::Ready(Ok(bytes.len()));
         }
         Pin::new(&mut self.inner).poll_write(context, bytes)
@@ -246,7 +246,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RequestHeadRewriter<S> {
         context: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.rewrite != ResponseRewrite::AsItIs {
+        if self.rewrite != UpgradeResponseRewrite::AsItIs {
             let first = pieces.iter().find(|piece| !piece.is_empty()).map_or(&[][..], |piece| piece);
             return self.poll_write(context, first);
         }
@@ -282,7 +282,7 @@ mod tests {
     /// Returns the bytes that hyper would read from these chunks, and the removed query string.
     async fn read(pieces: Vec<Vec<u8>>) -> (Vec<u8>, Option<String>) {
         let (mut client, ours) = tokio::io::duplex(4 << 20);
-        let taken = QueryStringStash::default();
+        let taken = OversizedQueryHolder::default();
         let mut ours = RequestHeadRewriter::new(ours, taken.clone());
         let mut found = Vec::new();
         let mut buffer = vec![0; 8192];
@@ -325,7 +325,7 @@ mod tests {
     #[tokio::test]
     async fn a_conversation_without_an_upgrade_is_one_all_the_same() {
         let (mut client, ours) = tokio::io::duplex(1 << 10);
-        let mut ours = RequestHeadRewriter::new(ours, QueryStringStash::default());
+        let mut ours = RequestHeadRewriter::new(ours, OversizedQueryHolder::default());
         client.write_all(b"POST /v1.41/containers/a/attach?stdin=1 HTTP/1.1\r\nHost: x\r\n\r\nhello").await.unwrap();
         let mut buffer = vec![0; 1 << 10];
         let count = ours.read(&mut buffer).await.unwrap();

@@ -12,8 +12,8 @@ use crate::node_forwarding::forwardable_call::ForwardableCall;
 use crate::node_forwarding::is_task_container;
 use crate::request_log::log_request;
 use crate::route::{
-    build, container_files_and_stats, container_streams, containers, events, exec, images, live_monitoring, networks,
-    networks_verify, node_backups, packet_trace, volume_backup_and_move, volumes,
+    build, container_files_and_stats, container_streams, containers, events, exec, images, live_monitoring,
+    local_volume_backups, networks, networks_verify, packet_trace, volume_backup_and_move, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found};
 use async_trait::async_trait;
@@ -42,7 +42,7 @@ pub struct RestrictedNodeApi {
 impl RestrictedNodeApi {
     pub fn new(engine: Engine, network: Arc<dyn NetworkDiagnostics>) -> Self {
         let (_, system) = watch::channel(SystemInfo::default());
-        let backend = ApiBackend { engine, swarm: Arc::new(DisabledSwarm), network, system };
+        let backend = ApiBackend { engine, swarm: Arc::new(DisabledSwarmLifecycle), network, system };
         let inner = Router::new()
             .route(live_monitoring::LOAD_PATH, get(live_monitoring::local_resource_usage))
             .route(packet_trace::PATH, get(packet_trace::trace_service_on_this_node))
@@ -77,7 +77,7 @@ impl RestrictedNodeApi {
             .route("/skep/volumes/{name}/stale", post(volumes::mark_volume_copy_stale))
             .merge(volume_backup_and_move::public_routes())
             .merge(volume_backup_and_move::leader_only_routes())
-            .merge(node_backups::routes())
+            .merge(local_volume_backups::routes())
             .fallback(page_not_found)
             .method_not_allowed_fallback(page_not_found)
             .layer(DefaultBodyLimit::disable())
@@ -119,7 +119,7 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
     if is_prune
         || is_removal
         || path.starts_with(volume_backup_and_move::PREFIX)
-        || path.starts_with(node_backups::PREFIX)
+        || path.starts_with(local_volume_backups::PREFIX)
         || [live_monitoring::LOAD_PATH, packet_trace::PATH, networks_verify::PATH].contains(&path)
     {
         return Ok(true);
@@ -134,16 +134,16 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
     if is_task_container(&info) { Ok(true) } else { Err(Error::not_found(format!("No such container: {container}"))) }
 }
 
-/// An implementation of [`SwarmLifecycle`] that fails every call, so that a request forwarded from a manager is never forwarded
-/// again.
-struct DisabledSwarm;
+/// An implementation of [`SwarmLifecycle`] that fails every call, so that a request forwarded from a manager is never
+/// forwarded again.
+struct DisabledSwarmLifecycle;
 
 fn swarm_unavailable_error<T>() -> Result<T> {
     Err(Error::unavailable("the swarm is not reached through a node's tunnel"))
 }
 
 #[async_trait]
-impl SwarmLifecycle for DisabledSwarm {
+impl SwarmLifecycle for DisabledSwarmLifecycle {
     async fn init(&self, _: SwarmInitRequest) -> Result<NodeId> {
         swarm_unavailable_error()
     }

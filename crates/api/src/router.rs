@@ -5,9 +5,10 @@ use crate::drain_request_body::drain_body_on_drop;
 use crate::node_forwarding::TaskRequestForwarder;
 use crate::request_log::log_request;
 use crate::route::{
-    build, buildkit, container_files_and_stats, container_streams, containers, cross_node, disk_usage, events, exec,
-    images, live_monitoring, networks, networks_verify, nodes_health, packet_trace, plugins, rebalance_and_explain,
-    secrets, service_backups, service_logs, services, swarm, swarm_backup, system, volume_backup_and_move, volumes,
+    build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec, images,
+    live_monitoring, networks, networks_verify, nodes_health, packet_trace, plugins, rebalance_and_diagnose_tasks,
+    secrets, service_backups, service_logs, services, swarm, swarm_backup, swarm_wide_endpoints, system,
+    volume_backup_and_move, volumes,
 };
 use crate::stale_read_warning::add_stale_warning_header;
 use crate::version::{VersionMiddleware, page_not_found};
@@ -163,9 +164,9 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/swarm/unlock", post(swarm::unlock))
         .route("/swarm/unlockkey", get(swarm::get_unlock_key))
         .route(nodes_health::PATH, get(nodes_health::get_nodes_health))
-        .route("/skep/nodes/{name}/{*rest}", any(cross_node::forward_to_node))
-        .route("/skep/images", get(cross_node::list_images_on_all_nodes))
-        .route("/skep/images/pin", get(cross_node::preview_image_pin))
+        .route("/skep/nodes/{name}/{*rest}", any(swarm_wide_endpoints::forward_to_node))
+        .route("/skep/images", get(swarm_wide_endpoints::list_images_on_all_nodes))
+        .route("/skep/images/pin", get(swarm_wide_endpoints::preview_service_image_id))
         .merge(crate::route::swarm_volumes::routes())
         .route("/nodes", get(swarm::list_nodes))
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
@@ -181,11 +182,11 @@ fn service_routes() -> Router<ApiBackend> {
         .route("/services/{name}/update", post(services::update))
         .route("/services/{name}/backup", post(service_backups::run_backup_now))
         .route("/services/{name}/logs", get(service_logs::service_logs))
-        .route("/services/{name}/rebalance", post(rebalance_and_explain::rebalance_service))
-        .route("/services/{name}/run", post(cross_node::run_job))
-        .route("/services/{name}/why", get(rebalance_and_explain::explain_service))
+        .route("/services/{name}/rebalance", post(rebalance_and_diagnose_tasks::rebalance_service))
+        .route("/services/{name}/run", post(swarm_wide_endpoints::run_job_service_now))
+        .route("/services/{name}/why", get(rebalance_and_diagnose_tasks::explain_why_service_not_running))
         .route("/tasks", get(services::list_tasks))
         .route("/tasks/{name}", get(services::inspect_task))
         .route("/tasks/{name}/logs", get(service_logs::task_logs))
-        .route("/tasks/{name}/why", get(rebalance_and_explain::explain_task))
+        .route("/tasks/{name}/why", get(rebalance_and_diagnose_tasks::explain_why_task_not_running))
 }

@@ -2,7 +2,7 @@
 
 use crate::backend::ApiBackend;
 use crate::http_settings::http1_connection_builder;
-use crate::request_rewriting::{QueryStringStash, RequestHeadRewriter};
+use crate::request_rewriting::{OversizedQueryHolder, RequestHeadRewriter};
 use crate::router::build_router;
 use http::Request;
 use hyper::body::Incoming;
@@ -138,9 +138,9 @@ async fn serve_connection(
     app: axum::Router,
     mut stopped: watch::Receiver<bool>,
 ) -> hyper::Result<()> {
-    let taken = QueryStringStash::default();
+    let taken = OversizedQueryHolder::default();
     let stream = RequestHeadRewriter::new(stream, taken.clone());
-    let app = app.map_request(move |request: Request<Incoming>| taken.restore_query(request));
+    let app = app.map_request(move |request: Request<Incoming>| taken.attach_query_to_request(request));
     let connection = http1_connection_builder()
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(app))
         .with_upgrades();

@@ -14,8 +14,10 @@ use std::convert::Infallible;
 /// manager stops.
 pub async fn publish_swarm_events(engine: &Engine, control: &ControlApi) -> Infallible {
     let mut changes = control.subscribe_to_changes();
-    let first =
-        control.watchable_objects().into_iter().filter_map(|key| Some((key.clone(), snapshot_object(control, &key)?)));
+    let first = control
+        .watchable_objects()
+        .into_iter()
+        .filter_map(|key| Some((key.clone(), snapshot_swarm_object(control, &key)?)));
     let mut last: BTreeMap<SwarmObjectKey, SwarmObjectSnapshot> = first.collect();
     loop {
         let changed = match changes.next().await {
@@ -26,7 +28,7 @@ pub async fn publish_swarm_events(engine: &Engine, control: &ControlApi) -> Infa
         // Sorting by kind name puts a service after the configs, networks and secrets created for it.
         changed.sort_by_key(|(kind, _)| kind.name());
         for key in changed {
-            let present = snapshot_object(control, &key);
+            let present = snapshot_swarm_object(control, &key);
             let event = event_from_snapshot_diff(key.0.name(), &key.1, last.get(&key), present.as_ref(), now());
             event.into_iter().for_each(|event| engine.events().emit(event));
             match present {
@@ -44,7 +46,7 @@ pub async fn publish_swarm_events(engine: &Engine, control: &ControlApi) -> Infa
 type SwarmObjectKey = (ObjectKind, String);
 
 /// Takes a snapshot of a swarm object. Returns `None` if it no longer exists or its kind has no events.
-fn snapshot_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> Option<SwarmObjectSnapshot> {
+fn snapshot_swarm_object(control: &ControlApi, (kind, id): &SwarmObjectKey) -> Option<SwarmObjectSnapshot> {
     match kind {
         ObjectKind::Cluster | ObjectKind::Task | ObjectKind::Volume | ObjectKind::Unknown => None,
         ObjectKind::Service => control.service(id).ok().map(|service| snapshot_service(&service)),

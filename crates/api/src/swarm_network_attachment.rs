@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 /// Asks a manager for a new container's addresses on each swarm network in `spec`. Dropping the result releases the
 /// addresses again, unless a container uses them by then.
-pub(crate) async fn acquire_container_attachments(
+pub(crate) async fn reserve_swarm_network_addresses(
     backend: &ApiBackend,
     spec: &mut ContainerSpec,
 ) -> Result<Vec<SwarmNetworkAttachment>> {
@@ -24,11 +24,12 @@ pub(crate) async fn acquire_container_attachments(
     let mut attachments = Vec::new();
     for name in ours {
         let config = spec.networks.entry(name.clone()).or_default();
-        let attachment = acquire_attachment(backend, &name, config).await.map_err(|error| match error.kind {
-            // Clients treat "not found" as a missing image and would pull it.
-            ErrorKind::NotFound => Error::invalid(error.message),
-            _ => error,
-        })?;
+        let attachment =
+            reserve_addresses_on_network(backend, &name, config).await.map_err(|error| match error.kind {
+                // Clients treat "not found" as a missing image and would pull it.
+                ErrorKind::NotFound => Error::invalid(error.message),
+                _ => error,
+            })?;
         attachments.push(attachment);
     }
     let ways_out = attachments.iter().any(|attachment| !backend.is_internal_network(attachment.network.as_str()));
@@ -51,7 +52,7 @@ pub(crate) async fn connect_to_network(
     }
     let info = backend.engine.inspect_container(container)?;
     // Released on drop unless the container uses it.
-    let attachment = acquire_attachment(backend, network, &mut config).await?;
+    let attachment = reserve_addresses_on_network(backend, network, &mut config).await?;
     let network = attachment.network.as_str();
     backend.engine.network_connect(network, container, config).await?;
     let inside = info.endpoints.keys().all(|name| backend.is_internal_network(name));
@@ -73,7 +74,7 @@ fn is_swarm_network(backend: &ApiBackend, name: &str) -> bool {
     !here && backend.swarm.status().state == LocalNodeState::Active
 }
 
-async fn acquire_attachment(
+async fn reserve_addresses_on_network(
     backend: &ApiBackend,
     network: &str,
     config: &mut EndpointConfig,

@@ -97,7 +97,7 @@ impl Service<Request> for VersionMiddleware {
                 }
                 Err(error) => ApiError(error).into_response(),
             };
-            add_common_headers(&mut response);
+            add_common_response_headers(&mut response);
             Ok(response)
         })
     }
@@ -128,7 +128,7 @@ fn split_version_prefix(uri: &Uri) -> Result<(ApiVersion, Uri), Error> {
     Ok((version, uri))
 }
 
-fn add_common_headers(response: &mut Response<Body>) {
+fn add_common_response_headers(response: &mut Response<Body>) {
     let headers = response.headers_mut();
     headers.insert("Api-Version", HeaderValue::from_static("1.50"));
     headers.insert("Docker-Experimental", HeaderValue::from_static("false"));

@@ -9,7 +9,7 @@ use crate::proto::control::{
     StatusResponse, UsageRecord, WorkerRecord,
 };
 use crate::session_tunnel;
-use crate::state::BuildKitServer;
+use crate::sessions_and_builds::BuildKitServer;
 use crate::status_encoder::{StatusEncoder, to_proto_timestamp};
 use crate::status_log::BuildStatusLog;
 use futures_util::{Stream, stream};
@@ -143,7 +143,7 @@ impl Control for ControlService {
 
     async fn disk_usage(&self, _: Request<DiskUsageRequest>) -> Result<Response<DiskUsageResponse>, Status> {
         let records = self.0.0.engine.image_builder().list_cache_mounts().await.map_err(error_to_grpc_status)?;
-        Ok(Response::new(DiskUsageResponse { record: records.iter().map(to_usage_record).collect() }))
+        Ok(Response::new(DiskUsageResponse { record: records.iter().map(to_buildkit_usage_record).collect() }))
     }
 
     async fn prune(&self, request: Request<PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
@@ -167,7 +167,7 @@ impl Control for ControlService {
             .ids
             .into_iter()
             .map(|id| match before.iter().find(|record| record.id == id) {
-                Some(record) => Ok(to_usage_record(record)),
+                Some(record) => Ok(to_buildkit_usage_record(record)),
                 // Cached steps share their layers, so their total size is reported on the first record.
                 None => Ok(UsageRecord {
                     id,
@@ -243,7 +243,7 @@ fn add_cache_imports(build: &mut BuildKitRequest, request: &SolveRequest) {
     }
 }
 
-fn to_usage_record(record: &CacheMountInfo) -> UsageRecord {
+fn to_buildkit_usage_record(record: &CacheMountInfo) -> UsageRecord {
     UsageRecord {
         id: record.id.clone(),
         mutable: true,

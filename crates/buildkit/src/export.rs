@@ -1,8 +1,8 @@
 //! Sends a build result to the client, as a directory or as a single file.
 //!
-//! A directory uses the protocol of [`crate::context_download`] with the roles reversed: we list the files, the client requests
-//! them by index, and we send their contents in chunks. Both forms use the same gRPC method with different message
-//! types.
+//! A directory uses the protocol of [`crate::context_download`] with the roles reversed: we list the files, the client
+//! requests them by index, and we send their contents in chunks. Both forms use the same gRPC method with different
+//! message types.
 
 use crate::context_download::{
     GO_CHARACTER, GO_DEVICE, GO_DIRECTORY, GO_LINK, GO_PIPE, GO_SETGID, GO_SETUID, GO_STICKY,
@@ -13,7 +13,7 @@ use crate::proto::filesync::packet::Type;
 use crate::proto::filesync::{Packet, Stat};
 use crate::proto::upload::BytesMessage;
 use crate::session::Session;
-use crate::state::BuildKitServer;
+use crate::sessions_and_builds::BuildKitServer;
 use crate::status_log::BuildStatusLog;
 use http::uri::PathAndQuery;
 use skep_engine::build::BuiltImages;

@@ -12,7 +12,7 @@ use crate::proto::gateway::{
     Capability, PingRequest, PongResponse, Ref, Result as BuildResult, ReturnRequest, ReturnResponse,
     SolveRequest as BridgeRequest, SolveResponse as BridgeResponse,
 };
-use crate::state::BuildKitServer;
+use crate::sessions_and_builds::BuildKitServer;
 use crate::status_log::BuildStatusLog;
 use skep_engine::build::BuiltImages;
 use skep_model::{Error, Result};

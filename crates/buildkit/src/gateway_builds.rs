@@ -36,8 +36,10 @@ impl GatewayBuild {
             None => return Ok(BuiltImages::default()),
             Some(Reference::RefDeprecated(id)) => id,
             Some(Reference::Ref(reference)) => reference.id,
-            Some(Reference::Refs(map)) => single_result_id(map.refs.into_values().map(|reference| reference.id))?,
-            Some(Reference::RefsDeprecated(map)) => single_result_id(map.refs.into_values())?,
+            Some(Reference::Refs(map)) => {
+                require_single_result_id(map.refs.into_values().map(|reference| reference.id))?
+            }
+            Some(Reference::RefsDeprecated(map)) => require_single_result_id(map.refs.into_values())?,
         };
         if id.is_empty() {
             return Ok(BuiltImages::default());
@@ -47,7 +49,7 @@ impl GatewayBuild {
     }
 }
 
-fn single_result_id(mut ids: impl Iterator<Item = String>) -> Result<String> {
+fn require_single_result_id(mut ids: impl Iterator<Item = String>) -> Result<String> {
     let first = ids.next().unwrap_or_default();
     match ids.next() {
         None => Ok(first),

@@ -3,9 +3,9 @@
 //! Dockerfile.
 //!
 //! Two connections are upgraded to HTTP/2: `/session`, where the client is the server ([`session`]), and `/grpc`, where
-//! the daemon is ([`control_service`], [`gateway`]). Older clients request the build with `POST /build?version=2` instead
-//! ([`solve`] serves both). [`context_download`] converts a client directory to a tar stream, and [`status_encoder`] reports progress in
-//! BuildKit's format.
+//! the daemon is ([`control_service`], [`gateway`]). Older clients request the build with `POST /build?version=2`
+//! instead ([`solve`] serves both). [`context_download`] converts a client directory to a tar stream, and
+//! [`status_encoder`] reports progress in BuildKit's format.
 
 mod context_download;
 mod context_uploads;
@@ -20,15 +20,15 @@ mod server;
 pub mod session;
 mod session_client;
 mod session_tunnel;
+mod sessions_and_builds;
 mod solve;
-mod state;
 pub mod status_encoder;
 mod status_log;
 mod subrequest;
 
 pub use context_uploads::UploadedContext;
 pub use frontend_attributes::BuildKitRequest;
-pub use state::{BuildKitServer, CancellableBuildGuard};
+pub use sessions_and_builds::{BuildKitServer, CancellableBuildGuard};
 pub use subrequest::lint_dockerfile_to_json;
 
 /// Generated protobuf messages and gRPC services.

@@ -1,12 +1,12 @@
 //! Fetches the Dockerfile and context from a client's session and runs the engine's builder.
 
-use crate::context_download::{self, FileSelection};
+use crate::context_download::{self, ClientFileSelection};
 use crate::frontend_attributes::BuildKitRequest;
 use crate::session::Session;
 use crate::session_client::{self, SessionClient};
-use crate::state::BuildKitServer;
+use crate::sessions_and_builds::BuildKitServer;
 use skep_engine::build::{
-    BuildEvent, BuildInput, BuiltImages, ContextSource, NamedContext, PreloadedBuildClient, build_image,
+    BuildContextSource, BuildEvent, BuildInput, BuiltImages, NamedBuildContext, PreloadedBuildClient, build_image,
     parse_dockerignore,
 };
 use skep_engine::progress::{Progress, ProgressSender};
@@ -40,7 +40,8 @@ impl BuildKitServer {
         }
     }
 
-    /// Builds from a context that the client uploads in a separate request, supplied through [`BuildKitServer::deliver_uploaded_context`].
+    /// Builds from a context that the client uploads in a separate request, supplied through
+    /// [`BuildKitServer::deliver_uploaded_context`].
     ///
     /// # Errors
     /// The engine's `build` fails, or the context does not arrive in time.
@@ -61,7 +62,7 @@ impl BuildKitServer {
     }
 
     /// Returns the session that serves the named client directory.
-    pub(crate) async fn session_serving_directory(
+    pub(crate) async fn find_session_for_client_dir(
         &self,
         request: &BuildKitRequest,
         directory: &str,
@@ -80,8 +81,8 @@ impl BuildKitServer {
         session: &Session,
         progress: &ProgressSender,
     ) -> Result<BuildInput> {
-        let of_context = self.session_serving_directory(request, &request.context_directory, session).await?;
-        let of_dockerfile = self.session_serving_directory(request, &request.dockerfile_directory, session).await?;
+        let of_context = self.find_session_for_client_dir(request, &request.context_directory, session).await?;
+        let of_dockerfile = self.find_session_for_client_dir(request, &request.dockerfile_directory, session).await?;
         let name = request.dockerfile_name();
         let mut steps = InternalStepReporter { progress, number: INTERNAL_STEPS };
         for warning in &request.warnings {
@@ -110,11 +111,14 @@ impl BuildKitServer {
         let found = fetch_ignore_patterns(&of_context, &request.context_directory, own_ignore).await;
         let exclude = steps.report_step_finished(number, found).await?;
         let number = steps.report_step_started("[internal] load build context").await?;
-        let wanted =
-            FileSelection { directory: request.context_directory.clone(), exclude, ..FileSelection::default() };
+        let wanted = ClientFileSelection {
+            directory: request.context_directory.clone(),
+            exclude,
+            ..ClientFileSelection::default()
+        };
         // The context streams in while it is unpacked, so later transfer errors fail the build itself.
         let context = context_download::download_as_tar(&of_context, wanted).await;
-        let context = ContextSource::Tar(Box::new(steps.report_step_finished(number, context).await?));
+        let context = BuildContextSource::Tar(Box::new(steps.report_step_finished(number, context).await?));
         Ok(BuildInput { context, dockerfile: Some(text), named, client })
     }
 
@@ -124,30 +128,30 @@ impl BuildKitServer {
         request: &BuildKitRequest,
         session: &Session,
         value: &str,
-    ) -> Result<NamedContext> {
+    ) -> Result<NamedBuildContext> {
         if let Some(image) = value.strip_prefix("docker-image://") {
-            return Ok(NamedContext::Image(image.to_owned()));
+            return Ok(NamedBuildContext::Image(image.to_owned()));
         }
         let Some(directory) = value.strip_prefix("local:") else {
-            return Ok(NamedContext::Files(open_remote_context(session, value).await?));
+            return Ok(NamedBuildContext::Files(open_remote_context(session, value).await?));
         };
-        let session_for_dir = self.session_serving_directory(request, directory, session).await?;
+        let session_for_dir = self.find_session_for_client_dir(request, directory, session).await?;
         let exclude = fetch_ignore_patterns(&session_for_dir, directory, None).await?;
-        let wanted = FileSelection { directory: directory.to_owned(), exclude, ..FileSelection::default() };
-        Ok(NamedContext::Files(ContextSource::Tar(Box::new(
+        let wanted = ClientFileSelection { directory: directory.to_owned(), exclude, ..ClientFileSelection::default() };
+        Ok(NamedBuildContext::Files(BuildContextSource::Tar(Box::new(
             context_download::download_as_tar(&session_for_dir, wanted).await?,
         ))))
     }
 }
 
 /// Opens a context that is not a client directory: the client's standard input or a remote URL.
-async fn open_remote_context(session: &Session, address: &str) -> Result<ContextSource> {
+async fn open_remote_context(session: &Session, address: &str) -> Result<BuildContextSource> {
     match address.strip_prefix(session_client::UPLOAD_ADDRESS) {
-        Some(path) => Ok(ContextSource::Tar(Box::new(session_client::stream_client_stdin(session, path).await?))),
+        Some(path) => Ok(BuildContextSource::Tar(Box::new(session_client::stream_client_stdin(session, path).await?))),
         None if address.contains("://") && !address.starts_with("http") && !address.starts_with("git") => {
             Err(Error::not_implemented(format!("building from {address} is not supported")))
         }
-        None => Ok(ContextSource::Address(address.to_owned())),
+        None => Ok(BuildContextSource::Address(address.to_owned())),
     }
 }
 
@@ -159,7 +163,7 @@ pub(crate) async fn fetch_dockerfile(
 ) -> Result<(String, Option<String>)> {
     let own = format!("{name}.dockerignore");
     let include = vec![name.to_owned(), own.clone()];
-    let wanted = FileSelection { directory: directory.to_owned(), include, ..FileSelection::default() };
+    let wanted = ClientFileSelection { directory: directory.to_owned(), include, ..ClientFileSelection::default() };
     let mut files = context_download::download_dir_to_memory(session, wanted, DOCKERFILE_BYTES_MAX).await?;
     let content = files
         .remove(name)
@@ -176,10 +180,10 @@ async fn fetch_ignore_patterns(session: &Session, directory: &str, own: Option<S
     let rules = match own {
         Some(own) => Some(own),
         None => {
-            let wanted = FileSelection {
+            let wanted = ClientFileSelection {
                 directory: directory.to_owned(),
                 include: vec![NAME.to_owned()],
-                ..FileSelection::default()
+                ..ClientFileSelection::default()
             };
             let mut files = context_download::download_dir_to_memory(session, wanted, DOCKERFILE_BYTES_MAX).await?;
             files.remove(NAME).map(|content| decode_utf8_lossy(&content))

@@ -1,8 +1,8 @@
 //! Frontend subrequests, which inspect a Dockerfile without building it (`docker build --check` and `--call`).
 
 use crate::frontend_attributes::{BuildKitRequest, FrontendSubrequest};
+use crate::sessions_and_builds::BuildKitServer;
 use crate::solve::fetch_dockerfile;
-use crate::state::BuildKitServer;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -29,7 +29,8 @@ impl BuildKitServer {
             return Err(Error::not_implemented("only a Dockerfile of this machine can be looked at without a build"));
         }
         let session = self.0.sessions.wait_for_session(&request.session).await?;
-        let session_for_dir = self.session_serving_directory(request, &request.dockerfile_directory, &session).await?;
+        let session_for_dir =
+            self.find_session_for_client_dir(request, &request.dockerfile_directory, &session).await?;
         let name = request.dockerfile_name();
         let (text, _) = fetch_dockerfile(&session_for_dir, &request.dockerfile_directory, name).await?;
         let reply = match question {

@@ -1,7 +1,7 @@
 //! The cgroup operations for a container that libcontainer does not cover. Supports cgroup v1 (including hybrid) and
 //! v2.
 //!
-//! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`TemporaryMembership`]).
+//! * At start: creates a cgroup in each hierarchy that libcontainer skips ([`TemporarilyJoinedCgroups`]).
 //! * At exit: detects OOM kills, kills leftover processes and removes the cgroups ([`CgroupDirs`]). The container's
 //!   shim does this, or the engine if the shim was killed.
 //! * Lists the CPUs available to containers ([`ProcessorSet`]).
@@ -9,12 +9,12 @@
 mod cpu_set;
 mod hierarchy;
 mod oom_watcher;
-mod temporary_membership;
+mod temporary_cgroup_join;
 
 pub use cpu_set::{ProcessorSet, reset_cpu_affinity};
 pub use hierarchy::Hierarchy;
 pub use oom_watcher::OomWatcher;
-pub use temporary_membership::TemporaryMembership;
+pub use temporary_cgroup_join::TemporarilyJoinedCgroups;
 
 use nix::unistd::Pid;
 use std::fs;

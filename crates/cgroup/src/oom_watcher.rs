@@ -19,8 +19,8 @@ pub struct OomWatcher {
 }
 
 impl CgroupDirs {
-    /// Starts watching for OOM kills. The returned descriptor becomes readable when [`OomWatcher::check_for_new_oom_kill`]
-    /// should be checked; the data read from it is meaningless.
+    /// Starts watching for OOM kills. The returned descriptor becomes readable when
+    /// [`OomWatcher::check_for_new_oom_kill`] should be checked; the data read from it is meaningless.
     ///
     /// # Errors
     /// The cgroup has no memory controller or no longer exists.

@@ -195,14 +195,14 @@ fn minify_json(json: &[u8]) -> anyhow::Result<String> {
 /// # Errors
 /// Malformed JSON.
 pub(crate) fn indent_json(json: &[u8]) -> anyhow::Result<String> {
-    indent_json_with(json, b"    ")
+    format_json_with_indent(json, b"    ")
 }
 
 /// Indents JSON with the given string and keeps the order of its fields.
 ///
 /// # Errors
 /// Malformed JSON.
-pub(crate) fn indent_json_with(json: &[u8], indent: &[u8]) -> anyhow::Result<String> {
+pub(crate) fn format_json_with_indent(json: &[u8], indent: &[u8]) -> anyhow::Result<String> {
     let mut out = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(indent);
     let mut serializer = serde_json::Serializer::with_formatter(&mut out, formatter);

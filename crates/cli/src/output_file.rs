@@ -13,7 +13,8 @@ use tokio::io::AsyncWriteExt;
 /// Maximum number of symlinks followed, as in the kernel.
 const SYMLINKS_MAX: usize = 40;
 
-/// The destination of a download. Dropping it before [`AtomicOutputFile::finish`] leaves an existing regular file unchanged.
+/// The destination of a download. Dropping it before [`AtomicOutputFile::finish`] leaves an existing regular file
+/// unchanged.
 pub(crate) struct AtomicOutputFile {
     pub(crate) file: File,
     /// The temporary file and its final path. `None` for a pipe or device, which is written directly.

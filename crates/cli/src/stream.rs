@@ -270,7 +270,7 @@ pub(crate) fn forward_signals(client: Client, id: String) -> tokio::task::JoinHa
 ///
 /// # Errors
 /// The daemon returns an error.
-pub(crate) async fn get_stream(client: &Client, path: &str) -> CommandResult<Response<Incoming>> {
+pub(crate) async fn get_streaming_response(client: &Client, path: &str) -> CommandResult<Response<Incoming>> {
     client.send(Method::GET, path, &[], crate::client::RequestPayload::Empty).await
 }
 

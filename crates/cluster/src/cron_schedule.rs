@@ -63,7 +63,7 @@ impl CronSchedule {
     }
 
     /// Returns the oldest `major.minor` version of skep that can parse this cron pattern.
-    pub(crate) fn required_feature_level(pattern: &str) -> FeatureLevel {
+    pub(crate) fn min_version_for_pattern(pattern: &str) -> FeatureLevel {
         let is_rewritten = Self::parse_v0_3_syntax(pattern, "").is_err() && Self::parse(pattern, "").is_ok();
         if is_rewritten { EXTENDED_SYNTAX_LEVEL } else { FeatureLevel::INVENTORIES }
     }
@@ -183,7 +183,7 @@ mod tests {
             assert_eq!(CronSchedule::validate_new_pattern(pattern, ""), Ok(()), "{pattern}");
         }
         assert_eq!(
-            ["*/30 * * * *", "0/30 * * * *"].map(CronSchedule::required_feature_level),
+            ["*/30 * * * *", "0/30 * * * *"].map(CronSchedule::min_version_for_pattern),
             [FeatureLevel(0, 3), FeatureLevel(0, 4)]
         );
     }

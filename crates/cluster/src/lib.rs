@@ -5,9 +5,7 @@
 //! bytes on every manager.
 
 pub mod affected_nodes;
-pub mod backup_plan;
 pub mod edit;
-pub mod feature_levels;
 pub mod https_routing_table;
 pub mod id_source;
 mod job_runs;
@@ -19,6 +17,8 @@ pub mod service_label_parsing;
 pub mod store;
 pub mod store_command;
 mod stored_object;
+pub mod version_compatibility;
+pub mod volume_backup_plan;
 
 pub mod cron_schedule;
 #[cfg(test)]

@@ -14,7 +14,7 @@ use skep_model::network_state::{
     ClusterNetState, DesiredIngressPort, DesiredNetwork, DesiredService, IngressBackend, NetworkKind,
     PeerEncryptionKeys, RemoteEndpoint, ServiceBackend, Subnet,
 };
-use skep_model::node::{ContainerAttachment, Node, NodeState};
+use skep_model::node::{ContainerNetworkAttachment, Node, NodeState};
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, PullCredentials, Service};
 use skep_model::task::{Task, TaskState};
@@ -258,7 +258,7 @@ fn find_container_attachment<'a>(
     store: &'a Store,
     node: &str,
     id: &str,
-) -> Option<(&'a Arc<Node>, &'a ContainerAttachment)> {
+) -> Option<(&'a Arc<Node>, &'a ContainerNetworkAttachment)> {
     let node = store.node(node)?;
     node.container_attachments.get(id).map(|interface| (node, interface))
 }

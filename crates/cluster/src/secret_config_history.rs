@@ -33,7 +33,7 @@ impl SecretOrConfigKind {
     pub(crate) fn is_referenced_by_container(self, store: &Store, container: &TaskContainerSpec, id: &str) -> bool {
         self.referenced_ids(container)
             .into_iter()
-            .any(|found| found == id || self.original_id(store, found).as_deref() == Some(id))
+            .any(|found| found == id || self.id_of_current_version(store, found).as_deref() == Some(id))
     }
 
     /// Replaces each secret or config id in a container spec for which the closure `id` returns a new id.
@@ -52,7 +52,7 @@ impl SecretOrConfigKind {
 
     /// If `id` belongs to an old version of a secret or config that is kept for rollback, returns the id of that secret
     /// or config.
-    fn original_id(self, store: &Store, id: &str) -> Option<String> {
+    fn id_of_current_version(self, store: &Store, id: &str) -> Option<String> {
         match self {
             Self::Secret => store.secret(id)?.former_of.as_ref().map(ToString::to_string),
             Self::Config => store.config(id)?.former_of.as_ref().map(ToString::to_string),
@@ -121,7 +121,7 @@ pub(crate) fn update_dependent_services(
     id: &str,
     previous_version: &str,
 ) -> Vec<Write> {
-    let is_it = |found: &str| found == id || file.original_id(store, found).as_deref() == Some(id);
+    let is_it = |found: &str| found == id || file.id_of_current_version(store, found).as_deref() == Some(id);
     let use_previous_version = |spec: &mut ServiceSpec| {
         file.rewrite_referenced_ids(&mut spec.task.container, |found| {
             (found == id).then(|| previous_version.to_owned())
@@ -162,25 +162,25 @@ pub(crate) fn is_needed_for_rollback(store: &Store, file: SecretOrConfigKind, id
 pub(crate) fn spec_for_rollback(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
     let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
     match service.previous_spec.as_deref() {
-        Some(previous) if !is_through && differs_only_in_file_versions(store, previous, &service.spec) => {
+        Some(previous) if !is_through && differs_only_in_secrets_or_configs(store, previous, &service.spec) => {
             previous.clone()
         }
         _ => before,
     }
 }
 
-fn differs_only_in_file_versions(store: &Store, previous: &ServiceSpec, present: &ServiceSpec) -> bool {
+fn differs_only_in_secrets_or_configs(store: &Store, previous: &ServiceSpec, present: &ServiceSpec) -> bool {
     let with_originals = |spec: &ServiceSpec| {
         let mut spec = spec.clone();
         spec.task.force_update = 0;
         for file in FILES {
-            file.rewrite_referenced_ids(&mut spec.task.container, |id| file.original_id(store, id));
+            file.rewrite_referenced_ids(&mut spec.task.container, |id| file.id_of_current_version(store, id));
         }
         spec
     };
     let has_previous_version = |file: SecretOrConfigKind| {
         let ids = file.referenced_ids(&previous.task.container);
-        ids.into_iter().any(|id| file.original_id(store, id).is_some())
+        ids.into_iter().any(|id| file.id_of_current_version(store, id).is_some())
     };
     FILES.into_iter().any(has_previous_version) && with_originals(previous) == with_originals(present)
 }
@@ -188,13 +188,13 @@ fn differs_only_in_file_versions(store: &Store, previous: &ServiceSpec, present:
 /// Whether a task already runs with the old secret and config contents that a rollback to the container spec `wanted`
 /// would restore. This is so if the task started before the contents were updated. The rollback then need not replace
 /// the task.
-pub(crate) fn task_has_rollback_content(store: &Store, wanted: &TaskContainerSpec, task: &Task) -> bool {
+pub(crate) fn task_already_matches_rollback(store: &Store, wanted: &TaskContainerSpec, task: &Task) -> bool {
     let mut own = task.spec.container.clone();
     for file in FILES {
         file.rewrite_referenced_ids(&mut own, |id| {
             let mut wanted = file.referenced_ids(wanted).into_iter();
-            let previous_version =
-                wanted.find(|previous_version| file.original_id(store, previous_version).as_deref() == Some(id))?;
+            let previous_version = wanted
+                .find(|previous_version| file.id_of_current_version(store, previous_version).as_deref() == Some(id))?;
             let ran_before =
                 task.running_at.is_set() && task.running_at <= file.version_replaced_at(store, previous_version);
             ran_before.then(|| previous_version.to_owned())

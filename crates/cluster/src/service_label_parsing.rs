@@ -3,7 +3,7 @@
 
 use crate::cron_schedule::CronSchedule;
 use skep_model::container::DeviceMapping;
-use skep_model::host_access::HostAccess;
+use skep_model::host_privileges::HostPrivileges;
 use skep_model::https_routing::{ROUTES_LABEL, SECRET_LABEL};
 use skep_model::id::NodeId;
 use skep_model::job_schedule::{JobSchedule, RunOverlapPolicy};
@@ -119,13 +119,13 @@ pub fn ineffective_label_warnings(labels: &Labels) -> Vec<String> {
     given.map(|(key, other)| format!("label {other} has no effect without {key}")).collect()
 }
 
-pub(crate) fn parse_host_access(labels: &Labels) -> Result<HostAccess, String> {
+pub(crate) fn parse_host_privileges(labels: &Labels) -> Result<HostPrivileges, String> {
     let count = |value: &str| if value == "all" { Some(-1) } else { value.parse().ok().filter(|count| *count >= 0) };
     let mode = |key, choices: &[&'static str]| {
         let choices: Vec<_> = choices.iter().map(|word| (*word, *word)).collect();
         parse_choice_label(labels, key, &choices).map(|mode| mode.unwrap_or_default().to_owned())
     };
-    Ok(HostAccess {
+    Ok(HostPrivileges {
         privileged: parse_choice_label(labels, PRIVILEGED, &[("true", true), ("false", false)])?.unwrap_or(false),
         devices: split_list_label(labels, DEVICES).map(parse_device).collect::<Result<_, _>>()?,
         gpus: parse_label(labels, GPUS, "a number or all", count)?.unwrap_or(0),
@@ -280,7 +280,7 @@ pub(crate) fn parse_volume_policy(labels: &Labels) -> Result<VolumePolicy, Strin
 
 /// A service's scheduled backups, from its `skep.backup*` labels.
 #[derive(Debug, Clone)]
-pub struct BackupPlan {
+pub struct VolumeBackupPlan {
     /// The schedule as written in the label.
     pub schedule: String,
     pub timetable: CronSchedule,
@@ -298,7 +298,7 @@ pub struct BackupPlan {
 ///
 /// # Errors
 /// A label is malformed or missing.
-pub fn parse_backup_plan(labels: &Labels) -> Result<Option<BackupPlan>, String> {
+pub fn parse_backup_plan(labels: &Labels) -> Result<Option<VolumeBackupPlan>, String> {
     let Some(pattern) = non_empty_label(labels, BACKUP) else { return Ok(None) };
     let text = |key: &str| non_empty_label(labels, key).unwrap_or_default().to_owned();
     let timetable = CronSchedule::parse(pattern, &text(ZONE)).map_err(|reason| format!("label {BACKUP}: {reason}"))?;
@@ -317,7 +317,14 @@ pub fn parse_backup_plan(labels: &Labels) -> Result<Option<BackupPlan>, String> 
     let keep =
         parse_label(labels, BACKUP_KEEP, "a number above 0", |value| value.parse().ok().filter(|count| *count > 0))?;
     let keep = keep.unwrap_or(BACKUPS_KEPT_DEFAULT);
-    Ok(Some(BackupPlan { schedule: pattern.to_owned(), timetable, to, keep, command: text(BACKUP_COMMAND), secret }))
+    Ok(Some(VolumeBackupPlan {
+        schedule: pattern.to_owned(),
+        timetable,
+        to,
+        keep,
+        command: text(BACKUP_COMMAND),
+        secret,
+    }))
 }
 
 /// Lists the names of the secrets that a service's labels refer to, as written there and without looking them up.

@@ -1,5 +1,5 @@
-//! The kinds of stored objects. [`with_kinds`] is the single list from which [`Object`], [`ObjectKind`], the store's tables
-//! and the snapshot are generated. The Raft dump and the change watch build on those.
+//! The kinds of stored objects. [`with_kinds`] is the single list from which [`Object`], [`ObjectKind`], the store's
+//! tables and the snapshot are generated. The Raft dump and the change watch build on those.
 
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

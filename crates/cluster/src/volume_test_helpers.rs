@@ -74,8 +74,8 @@ impl TestCluster {
         self.report_changed_inventory(node, |disk| disk.copies.retain(|name, _| !names.contains(&name.as_str())));
     }
 
-    /// Like [`TestCluster::run_until_idle`], but tasks also create their volumes, and nodes mark the copies that services no
-    /// longer use as stale.
+    /// Like [`TestCluster::run_until_idle`], but tasks also create their volumes, and nodes mark the copies that
+    /// services no longer use as stale.
     pub(crate) fn run_with_volumes_until_idle(&mut self) {
         for _ in 0..100 {
             self.plan_until_idle();

@@ -1,10 +1,10 @@
-//! Converts compose files to Docker API objects. The crate does no I/O: it reads files through [`FileReader`] and takes the
-//! environment as an argument.
+//! Converts compose files to Docker API objects. The crate does no I/O: it reads files through [`FileReader`] and takes
+//! the environment as an argument.
 //!
 //! [`load`] parses the YAML, interpolates variables, validates the schema, expands the short syntax, resolves `extends`
 //! and `include`, and merges the files into a project. [`Project::to_stack`] converts that to the networks, secrets,
-//! configs and services (in start order) that `docker stack deploy` would create. [`Project::to_single_host`] converts it to
-//! the containers, networks and volumes that `docker compose` would create on one host.
+//! configs and services (in start order) that `docker stack deploy` would create. [`Project::to_single_host`] converts
+//! it to the containers, networks and volumes that `docker compose` would create on one host.
 
 mod command_splitting;
 mod convert;

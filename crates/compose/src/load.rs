@@ -6,10 +6,10 @@ use crate::error::{Error, Result};
 use crate::file_reader::{ComposeFileInput, FileReader, read_text};
 use crate::interpolate::{self, InterpolationMode, VariableUsage};
 use crate::long_syntax::{
-    RewriteContext, resolve_path, rewrite_to_long_syntax, set_default_build_contexts, validate_service_values,
+    LongSyntaxRewriter, resolve_path, rewrite_to_long_syntax, set_default_build_contexts, validate_service_values,
 };
 use crate::merge::{merge, remove_reset_entries};
-use crate::project::{Project, SingleHostContext};
+use crate::project::{Project, SingleHostSettings};
 use crate::schema_types::DeploymentKind;
 use crate::yaml::{self, FILE_BYTES_MAX};
 use crate::yaml_tree::Node;
@@ -115,7 +115,7 @@ pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
 /// the project.
 fn finalize_project(project: &mut Project, name: String, request: &LoadRequest, files: &dyn FileReader) -> Result<()> {
     if let Some(local) = &request.local {
-        project.set_single_host_context(SingleHostContext {
+        project.set_single_host_settings(SingleHostSettings {
             name,
             directory: request.directory.clone(),
             unchecked: local.unchecked,
@@ -204,7 +204,7 @@ impl ProjectLoader<'_> {
     fn parse_document(&mut self, path: &Path, text: &str, scope: &FileLoadContext<'_>) -> Result<Node> {
         let shown = path.to_string_lossy();
         let home = self.home.clone();
-        let mut around = RewriteContext::new(scope.directory, home.as_deref(), self.purpose);
+        let mut around = LongSyntaxRewriter::new(scope.directory, home.as_deref(), self.purpose);
         around.ports = self.ports.into();
         around.interpolated = self.interpolate;
         around.keep_paths = self.keep_paths;
@@ -253,7 +253,7 @@ impl ProjectLoader<'_> {
         };
         let paths = if item.is_scalar() { vec![item.as_text().unwrap_or_default()] } else { words("path") };
         let home = self.home.clone();
-        let base = RewriteContext::new(scope.directory, home.as_deref(), self.purpose);
+        let base = LongSyntaxRewriter::new(scope.directory, home.as_deref(), self.purpose);
         let absolute = |path: &String| PathBuf::from(resolve_path(&base, path));
         let paths: Vec<PathBuf> = paths.iter().map(absolute).collect();
         let Some(first) = paths.first().filter(|path| !path.as_os_str().is_empty()) else {

@@ -218,7 +218,7 @@ fn can_null_override(path: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::long_syntax::{RewriteContext, rewrite_to_long_syntax};
+    use crate::long_syntax::{LongSyntaxRewriter, rewrite_to_long_syntax};
     use serde_json::Value as Json;
     use serde_json::json;
 
@@ -227,7 +227,7 @@ mod tests {
             let mut node = crate::yaml::parse("f.yml", text).unwrap().remove(0);
             rewrite_to_long_syntax(
                 &mut node,
-                &RewriteContext::new(std::path::Path::new("/p"), None, crate::schema_types::DeploymentKind::Stack),
+                &LongSyntaxRewriter::new(std::path::Path::new("/p"), None, crate::schema_types::DeploymentKind::Stack),
             )
             .unwrap();
             node

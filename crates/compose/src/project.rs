@@ -38,7 +38,7 @@ pub struct Project {
     ignored: BTreeSet<String>,
     unset: BTreeSet<String>,
     used: BTreeSet<VariableReference>,
-    local: Option<SingleHostContext>,
+    local: Option<SingleHostSettings>,
     /// Services that are disabled because none of their profiles is enabled.
     left_out: BTreeSet<String>,
     /// The error message for each invalid or unsupported service of a single-host project, by service name. These
@@ -47,7 +47,7 @@ pub struct Project {
 }
 
 /// A local project's name, base directory and loading options.
-pub(crate) struct SingleHostContext {
+pub(crate) struct SingleHostSettings {
     pub(crate) name: String,
     pub(crate) directory: PathBuf,
     /// Whether services may refer to networks, volumes and other objects that the compose files do not define.
@@ -69,7 +69,7 @@ impl Project {
         Self { root, environment, ignored, unset, used, local: None, left_out, refused }
     }
 
-    pub(crate) fn set_single_host_context(&mut self, surroundings: SingleHostContext) {
+    pub(crate) fn set_single_host_settings(&mut self, surroundings: SingleHostSettings) {
         self.local = Some(surroundings);
     }
 
@@ -132,7 +132,7 @@ impl Project {
         self.local.as_ref().map_or_else(|| Path::new("/"), |local| local.directory.as_path())
     }
 
-    pub(crate) fn root_node(&self) -> &Node {
+    pub(crate) fn root_yaml_node(&self) -> &Node {
         &self.root
     }
 

@@ -29,7 +29,7 @@ pub(crate) fn validate_against_schema(
             format!("top-level object must be a mapping, not {}", root.type_name()),
         ));
     }
-    validate_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
+    validate_yaml_node(root, &ROOT, &mut Vec::new(), &mut IgnoredKeys { purpose, ignored })
 }
 
 /// Collects the compose file keys that are valid but have no effect, so that the user can be warned about them.
@@ -38,7 +38,12 @@ struct IgnoredKeys<'a> {
     ignored: &'a mut BTreeSet<String>,
 }
 
-fn validate_node(node: &Node, shape: &ValueShape, path: &mut Vec<String>, ignored: &mut IgnoredKeys<'_>) -> Result<()> {
+fn validate_yaml_node(
+    node: &Node,
+    shape: &ValueShape,
+    path: &mut Vec<String>,
+    ignored: &mut IgnoredKeys<'_>,
+) -> Result<()> {
     if node.is_null() {
         return Ok(());
     }
@@ -55,7 +60,7 @@ fn validate_node(node: &Node, shape: &ValueShape, path: &mut Vec<String>, ignore
         ValueShape::Table(keys) if node.as_map().is_some() => validate_mapping(node, keys, path, ignored),
         ValueShape::Names(of) if node.as_map().is_some() => validate_named_entries(node, of, path, ignored),
         ValueShape::Either(shapes) => match shapes.iter().find(|shape| matches_shape(node, shape)) {
-            Some(shape) => validate_node(node, shape, path, ignored),
+            Some(shape) => validate_yaml_node(node, shape, path, ignored),
             None => Err(type_mismatch_error(node, shape, path)),
         },
         ValueShape::Scalar | ValueShape::Typed(_) | ValueShape::Table(_) | ValueShape::Names(_) => {
@@ -72,7 +77,7 @@ fn validate_list_items(
     shape: &ValueShape,
 ) -> Result<()> {
     let Value::List(items) = &node.value else { return Err(type_mismatch_error(node, shape, path)) };
-    items.iter().try_for_each(|item| validate_node(item, of, path, ignored))
+    items.iter().try_for_each(|item| validate_yaml_node(item, of, path, ignored))
 }
 
 fn validate_named_entries(
@@ -83,7 +88,7 @@ fn validate_named_entries(
 ) -> Result<()> {
     for (key, child) in node.entries() {
         path.push(key.clone());
-        validate_node(child, of, path, ignored)?;
+        validate_yaml_node(child, of, path, ignored)?;
         path.pop();
     }
     Ok(())
@@ -105,10 +110,10 @@ fn validate_mapping(
             if known.used != KeySupport::Unread {
                 // Keys nested under an ignored key are not reported separately.
                 let mut below = IgnoredKeys { purpose: found.purpose, ignored: &mut BTreeSet::new() };
-                validate_node(&entry.node, &known.shape, path, &mut below)?;
+                validate_yaml_node(&entry.node, &known.shape, path, &mut below)?;
             }
         } else {
-            validate_node(&entry.node, &known.shape, path, found)?;
+            validate_yaml_node(&entry.node, &known.shape, path, found)?;
         }
         path.pop();
     }

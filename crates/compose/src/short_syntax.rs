@@ -25,7 +25,7 @@ pub(crate) fn expand_port_spec(node: &Node, purpose: DeploymentKind) -> Result<V
             ("protocol", Value::Text("https".into())),
             ("host_ip", Value::Text(place.into())),
         ];
-        return Ok(vec![mapping_node(&node.at, fields.into())]);
+        return Ok(vec![build_yaml_mapping(&node.at, fields.into())]);
     }
     let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
@@ -70,7 +70,7 @@ pub(crate) fn expand_port_spec(node: &Node, purpose: DeploymentKind) -> Result<V
         if !address.is_empty() {
             fields.push(("host_ip", Value::Text(address.trim_matches(['[', ']']).to_owned())));
         }
-        mapping_node(&node.at, fields)
+        build_yaml_mapping(&node.at, fields)
     };
     Ok(pairs.into_iter().map(long).collect())
 }
@@ -134,7 +134,9 @@ pub(crate) fn expand_mount(node: &Node) -> Result<Node> {
         match option {
             "z" | "Z" if is_path => bind.push(("selinux", Value::Text(option.into()))),
             "ro" => fields.push(("read_only", Value::Bool(true))),
-            "nocopy" => fields.push(("volume", mapping_node(&node.at, vec![("nocopy", Value::Bool(true))]).value)),
+            "nocopy" => {
+                fields.push(("volume", build_yaml_mapping(&node.at, vec![("nocopy", Value::Bool(true))]).value))
+            }
             "shared" | "rshared" | "slave" | "rslave" | "private" | "rprivate" => {
                 bind.push(("propagation", Value::Text(option.into())));
             }
@@ -143,9 +145,9 @@ pub(crate) fn expand_mount(node: &Node) -> Result<Node> {
         }
     }
     if !bind.is_empty() {
-        fields.push(("bind", mapping_node(&node.at, bind).value));
+        fields.push(("bind", build_yaml_mapping(&node.at, bind).value));
     }
-    Ok(mapping_node(&node.at, fields))
+    Ok(build_yaml_mapping(&node.at, fields))
 }
 
 /// Expands the device syntax `host[:container[:permissions]]`. The container path may be omitted.
@@ -160,7 +162,7 @@ pub(crate) fn expand_device(node: &Node) -> Node {
     };
     let permissions = if permissions.is_empty() { "rwm" } else { permissions };
     let fields = [("source", source), ("target", target), ("permissions", permissions)];
-    mapping_node(&node.at, fields.map(|(key, value)| (key, Value::Text(value.to_owned()))).into())
+    build_yaml_mapping(&node.at, fields.map(|(key, value)| (key, Value::Text(value.to_owned()))).into())
 }
 
 /// Normalizes `extra_hosts` in any syntax to `name:address` strings, one per address.
@@ -193,7 +195,7 @@ pub(crate) fn normalize_extra_hosts(node: &Node) -> Vec<Node> {
 }
 
 /// Builds a mapping node from key-value pairs.
-pub(crate) fn mapping_node(at: &SourcePosition, fields: Vec<(&str, Value)>) -> Node {
+pub(crate) fn build_yaml_mapping(at: &SourcePosition, fields: Vec<(&str, Value)>) -> Node {
     let entry = |value| MappingEntry { key_at: at.clone(), node: Node::new(at, value) };
     let map: Map = fields.into_iter().map(|(key, value)| (key.to_owned(), entry(value))).collect();
     Node::new(at, Value::Map(map))

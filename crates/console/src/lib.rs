@@ -16,4 +16,4 @@ pub mod users;
 
 pub use cli_commands::CliRunner;
 pub use daemon_client::{DaemonConnector, DaemonStream};
-pub use listener::{AccessMode, ConsoleListener};
+pub use listener::{ConsoleListener, LoginMode};

@@ -31,7 +31,7 @@ const RELOAD_PERIOD: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub enum AccessMode {
+pub enum LoginMode {
     /// The console listens on loopback, and the user logs in by opening a URL that works only once. Port 0 picks a free
     /// port.
     Link { port: u16 },
@@ -84,14 +84,14 @@ impl ConsoleListener {
     /// # Errors
     /// The address is in use, or a file is malformed.
     pub async fn bind(
-        access: AccessMode,
+        access: LoginMode,
         dial: DaemonConnector,
         program: CliRunner,
         log_line: fn(&str),
     ) -> Result<Self> {
         let (address, certificate, users) = match access {
-            AccessMode::Link { port } => (format!("127.0.0.1:{port}"), None, None),
-            AccessMode::Users { address, certificate, users } => {
+            LoginMode::Link { port } => (format!("127.0.0.1:{port}"), None, None),
+            LoginMode::Users { address, certificate, users } => {
                 if users::read_users_file(&users)?.is_empty() {
                     log_line("the console has no users yet: run skep console adduser NAME");
                 }

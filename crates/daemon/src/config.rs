@@ -177,7 +177,7 @@ fn build_config(values: OptionValues) -> Result<Config> {
         oom_score_adj: text("oom-score-adjust").map(parse_oom_score).transpose()?,
         counted_resources: resources.0,
         named_resources: resources.1,
-        allowed: extension_options::parse_allowed_host_access(&list("allow-service"))?,
+        allowed: extension_options::parse_allowed_host_privileges(&list("allow-service"))?,
         prune_images_at: text("prune-images-at").map(extension_options::parse_percentage).transpose()?,
         metrics_addr: text("metrics-addr").filter(|text| !text.is_empty()).map(str::to_owned),
         console: text("console").filter(|text| !text.is_empty()).map(str::to_owned),

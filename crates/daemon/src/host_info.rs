@@ -6,7 +6,7 @@ use procfs::{Current, Meminfo};
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::container::LOG_DRIVERS;
-use skep_model::host_access::{GPU_RESOURCE, GPUS_GRANT};
+use skep_model::host_privileges::{GPU_RESOURCE, GPUS_GRANT};
 use skep_model::node::{ENCRYPTION_PLUGIN, NodeDescription, Platform};
 use skep_model::stored::UnknownFields;
 use skep_os::{AtomicFile, Durability};
@@ -99,7 +99,7 @@ pub(crate) async fn build_node_description(system: SystemInfo, volume_plugins: &
     let names = volume_plugins.iter().flat_map(|name| [Some(name.as_str()), name.strip_suffix(":latest")]);
     let volume_drivers = names.flatten().map(|name| ("Volume", name));
     let plugins = log_drivers.chain(PLUGINS).chain(encrypts.then_some(ENCRYPTION_PLUGIN)).chain(volume_drivers);
-    let (grants, gpus) = available_host_access(system.allowed, &system.cdi_directories);
+    let (grants, gpus) = available_host_privileges(system.allowed, &system.cdi_directories);
     let gpus = (!gpus.is_empty()).then(|| (GPU_RESOURCE.to_owned(), gpus));
     NodeDescription {
         grants,
@@ -123,7 +123,7 @@ pub(crate) async fn build_node_description(system: SystemInfo, volume_plugins: &
 /// Filters `allowed`, the host privileges that `--allow-service` grants to services, by removing devices that this host
 /// does not have. Returns the remaining privileges and the GPUs that services may use. `cdi` holds the paths to search
 /// for CDI device specs.
-fn available_host_access(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
+fn available_host_privileges(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
     let (described, gpus) =
         if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };
     allowed.retain(|grant| match grant.as_str() {

@@ -1,8 +1,8 @@
 //! The `skep` binary, which acts as CLI, daemon, network daemon, HTTPS proxy or shim. This is the only crate that wires
 //! the others together.
 //!
-//! [`startup`] starts the daemon's components in order and stops them in reverse, [`membership`] manages this node's swarm
-//! membership, and [`netd_process`] supervises the network daemon.
+//! [`startup`] starts the daemon's components in order and stops them in reverse, [`membership`] manages this node's
+//! swarm membership, and [`netd_process`] supervises the network daemon.
 
 mod advertise_address;
 mod config;

@@ -23,7 +23,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration
 
 /// The state of this node's manager.
 #[derive(Clone, Default)]
-pub(crate) struct ManagerState {
+pub(crate) struct LocalManagerStatus {
     /// Whether this node has the manager role, even if its manager is down.
     pub(crate) wanted: bool,
     /// The handle to the running manager. `None` while the manager is down.
@@ -33,7 +33,7 @@ pub(crate) struct ManagerState {
 }
 
 /// Everything needed to restart the manager.
-pub(crate) struct ManagerParams {
+pub(crate) struct ManagerStartParams {
     pub(crate) config: ManagerConfig,
     pub(crate) identity: Identity,
     /// What this node's agent knows about the swarm, including the existing managers through which a new manager can
@@ -44,7 +44,7 @@ pub(crate) struct ManagerParams {
 }
 
 pub(crate) struct ManagerSupervisor {
-    state: watch::Receiver<ManagerState>,
+    state: watch::Receiver<LocalManagerStatus>,
     stop: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -59,16 +59,16 @@ enum StopReason {
 impl ManagerSupervisor {
     /// Spawns the task that supervises this node's swarm manager on `runtime`. `manager` is an already running manager,
     /// if there is one. Otherwise the task starts one as soon as the node has the manager role.
-    pub(crate) fn start(params: ManagerParams, manager: Option<Manager>, runtime: &Handle) -> Self {
+    pub(crate) fn start(params: ManagerStartParams, manager: Option<Manager>, runtime: &Handle) -> Self {
         let stop = CancellationToken::new();
         let control = manager.as_ref().map(Manager::control_api);
         let wanted = params.identity.role() == Role::Manager;
-        let (sender, state) = watch::channel(ManagerState { wanted, control, error: String::new() });
+        let (sender, state) = watch::channel(LocalManagerStatus { wanted, control, error: String::new() });
         let task = runtime.spawn(supervise_manager(params, manager, sender, stop.clone()));
         Self { state, stop, task }
     }
 
-    pub(crate) fn watch_state(&self) -> watch::Receiver<ManagerState> {
+    pub(crate) fn watch_state(&self) -> watch::Receiver<LocalManagerStatus> {
         self.state.clone()
     }
 
@@ -82,9 +82,9 @@ impl ManagerSupervisor {
 }
 
 async fn supervise_manager(
-    params: ManagerParams,
+    params: ManagerStartParams,
     mut manager: Option<Manager>,
-    state: watch::Sender<ManagerState>,
+    state: watch::Sender<LocalManagerStatus>,
     stop: CancellationToken,
 ) {
     let mut renewed = params.identity.subscribe_to_changes();
@@ -92,7 +92,7 @@ async fn supervise_manager(
     loop {
         renewed.borrow_and_update();
         let error = if params.identity.role() == Role::Worker {
-            state.send_replace(ManagerState::default());
+            state.send_replace(LocalManagerStatus::default());
             match remove_demoted_manager(&params, manager.take()).await {
                 Ok(()) => {
                     tokio::select! {
@@ -106,7 +106,7 @@ async fn supervise_manager(
         } else if let Some(running) = manager.take() {
             let ended = wait_for_stop_reason(&running, &params, &mut renewed, &stop).await;
             let wanted = !matches!(ended, StopReason::Demoted);
-            state.send_replace(ManagerState { wanted, ..ManagerState::default() });
+            state.send_replace(LocalManagerStatus { wanted, ..LocalManagerStatus::default() });
             running.shutdown().await;
             match ended {
                 StopReason::Stop => return,
@@ -114,11 +114,11 @@ async fn supervise_manager(
                 StopReason::Failed(error) => error,
             }
         } else {
-            let opened = AssertUnwindSafe(open_or_join_manager(&params, &stop)).catch_unwind().await;
+            let opened = AssertUnwindSafe(resume_or_join_as_manager(&params, &stop)).catch_unwind().await;
             match opened.unwrap_or_else(|_| Err(Error::internal("it panicked during startup"))) {
                 Ok(opened) => {
                     let control = Some(opened.control_api());
-                    state.send_replace(ManagerState { wanted: true, control, error: String::new() });
+                    state.send_replace(LocalManagerStatus { wanted: true, control, error: String::new() });
                     manager = Some(opened);
                     backoff.reset();
                     continue;
@@ -129,7 +129,7 @@ async fn supervise_manager(
         };
         let delay = backoff.next_delay();
         tracing::error!(%error, retry_in = ?delay, "the manager is down");
-        state.send_replace(ManagerState { wanted: true, control: None, error: error.message });
+        state.send_replace(LocalManagerStatus { wanted: true, control: None, error: error.message });
         tokio::select! {
             () = tokio::time::sleep(delay) => {}
             _ = renewed.changed() => {}
@@ -143,7 +143,7 @@ async fn supervise_manager(
 pub(crate) async fn run_manager_background_jobs(
     engine: Engine,
     acme: skep_upkeep::AcmeSettings,
-    mut state: watch::Receiver<ManagerState>,
+    mut state: watch::Receiver<LocalManagerStatus>,
 ) {
     loop {
         let control = state.borrow_and_update().control.clone();
@@ -166,7 +166,7 @@ pub(crate) async fn run_manager_background_jobs(
 /// Waits until the manager fails, the node is demoted or a stop is requested.
 async fn wait_for_stop_reason(
     manager: &Manager,
-    params: &ManagerParams,
+    params: &ManagerStartParams,
     renewed: &mut watch::Receiver<u64>,
     stop: &CancellationToken,
 ) -> StopReason {
@@ -185,7 +185,7 @@ async fn wait_for_stop_reason(
 }
 
 /// Stops the manager of a node that is now a worker and deletes its obsolete Raft state.
-async fn remove_demoted_manager(params: &ManagerParams, manager: Option<Manager>) -> Result<()> {
+async fn remove_demoted_manager(params: &ManagerStartParams, manager: Option<Manager>) -> Result<()> {
     if let Some(manager) = manager {
         manager.shutdown().await;
     }
@@ -193,12 +193,12 @@ async fn remove_demoted_manager(params: &ManagerParams, manager: Option<Manager>
 }
 
 /// Opens this node's existing manager state, or joins the swarm as a new manager.
-async fn open_or_join_manager(params: &ManagerParams, stop: &CancellationToken) -> Result<Manager> {
+async fn resume_or_join_as_manager(params: &ManagerStartParams, stop: &CancellationToken) -> Result<Manager> {
     let mut managers: Vec<String> = params.view.borrow().managers.iter().map(|(_, address)| address.clone()).collect();
     managers.extend(params.managers.iter().filter(|known| !managers.contains(known)).cloned().collect::<Vec<_>>());
     let config =
         ManagerConfig { advertise_addr: advertise_address(&params.config, &managers).await, ..params.config.clone() };
-    if Manager::has_resumable_state(&config) {
+    if Manager::has_resumable_raft_state(&config) {
         return Manager::open_existing(config, params.identity.clone()).await;
     }
     Manager::join_raft_cancellable(stop, config, params.identity.clone(), &managers).await

@@ -10,18 +10,21 @@ mod unlock;
 
 use crate::advertise_address::local_manager_address;
 use crate::host_info;
-use crate::manager_supervisor::{ManagerParams, ManagerState, ManagerSupervisor, run_manager_background_jobs};
+use crate::manager_supervisor::{
+    LocalManagerStatus, ManagerStartParams, ManagerSupervisor, run_manager_background_jobs,
+};
 use crate::netd_adapter::NetdAdapter;
 use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, unreadable_file_error};
 use ipnet::IpNet;
 use preconditions::check_may_leave;
 use skep_agent::{
-    Agent, AgentConfig, EngineExecutor, Executor, HostShutdown, NetworkAttachments, NodeFacts, ProxyCommand, SwarmView,
+    Agent, AgentConfig, EngineExecutor, Executor, HostShutdown, NetworkAttachments, NodeTemplateFields, ProxyCommand,
+    SwarmView,
 };
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
 use skep_engine::network::GATEWAY_NETWORK;
-use skep_identity::{CertStore, DataKeyVault, Identity, IdentityError};
+use skep_identity::{CertStore, DataKeyStore, Identity, IdentityError};
 use skep_manager::{ControlApi, Manager, ManagerConfig};
 use skep_model::id::NodeId;
 use skep_model::node::Role;
@@ -47,7 +50,7 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 const WORKER_DIR: &str = "worker";
 
 /// The components and settings that this node's agent and manager depend on.
-pub(crate) struct MembershipContext {
+pub(crate) struct SwarmNodeDependencies {
     pub(crate) engine: Engine,
     pub(crate) netd: NetdClient,
     pub(crate) system: watch::Receiver<SystemInfo>,
@@ -70,9 +73,9 @@ pub(crate) struct SwarmMembership {
 }
 
 pub(crate) struct MembershipController {
-    pub(crate) deps: MembershipContext,
+    pub(crate) deps: SwarmNodeDependencies,
     /// Holds the key that encrypts this manager's files, and the swarm's unlock key once the user provides it.
-    pub(crate) vault: DataKeyVault,
+    pub(crate) vault: DataKeyStore,
     /// Held while the node joins, changes its address or leaves.
     pub(crate) changing: Mutex<()>,
     state: watch::Sender<MembershipState>,
@@ -95,7 +98,7 @@ pub(crate) struct JoinedNode {
     pub(crate) settings: SwarmSettings,
     pub(crate) node_id: NodeId,
     pub(crate) view: watch::Receiver<SwarmView>,
-    pub(crate) manager: watch::Receiver<ManagerState>,
+    pub(crate) manager: watch::Receiver<LocalManagerStatus>,
     pub(crate) attachments: NetworkAttachments,
     /// The running agent and manager. Set to `None` when they are stopped.
     parts: Mutex<Option<RunningAgentAndManager>>,
@@ -127,8 +130,8 @@ impl RunningAgentAndManager {
 }
 
 impl SwarmMembership {
-    pub(crate) fn new(deps: MembershipContext) -> Self {
-        let vault = ManagerConfig::vault_for_state_dir(deps.store.directory());
+    pub(crate) fn new(deps: SwarmNodeDependencies) -> Self {
+        let vault = ManagerConfig::data_key_store_in(deps.store.directory());
         let shared = MembershipController {
             deps,
             vault,
@@ -308,7 +311,7 @@ impl MembershipController {
         let present = settings.as_ref().filter(|settings| !settings.leaving);
         check_may_leave(
             &state,
-            present.is_some_and(|present| Manager::has_resumable_state(&self.manager_config(present))),
+            present.is_some_and(|present| Manager::has_resumable_raft_state(&self.manager_config(present))),
             force,
         )?;
         let participant = if let MembershipState::Participant(participant) = state { Some(participant) } else { None };
@@ -362,7 +365,7 @@ impl MembershipController {
     ) -> Result<Arc<JoinedNode>> {
         let config = self.manager_config(&settings);
         // The local manager, if there is one, knows how to reach the others.
-        let is_manager = manager.is_some() || Manager::has_resumable_state(&config);
+        let is_manager = manager.is_some() || Manager::has_resumable_raft_state(&config);
         let own = is_manager.then(|| local_manager_address(settings.listen_addr).to_string());
         let managers = own.into_iter().chain(settings.managers.clone()).collect();
         if let Err(error) = self.deps.engine.ensure_gateway_network().await {
@@ -384,7 +387,7 @@ impl MembershipController {
             description,
             data_path_address: settings.data_path_addr.clone(),
             executor: Arc::new(executor),
-            task_api: Arc::new(TunnelHandler(self.build_task_api_service())),
+            task_api: Arc::new(ManagerRequestHandler(self.build_restricted_node_api())),
         })
         .await;
         let agent = match started {
@@ -397,7 +400,7 @@ impl MembershipController {
             }
         };
         let node_id = identity.node_id();
-        let params = ManagerParams {
+        let params = ManagerStartParams {
             config,
             identity: identity.clone(),
             view: agent.watch_swarm_view(),
@@ -426,7 +429,7 @@ impl MembershipController {
 
     /// Builds the restricted HTTP API through which managers access this node, for example to exec into its task
     /// containers.
-    fn build_task_api_service(&self) -> skep_api::RestrictedNodeApi {
+    fn build_restricted_node_api(&self) -> skep_api::RestrictedNodeApi {
         skep_api::RestrictedNodeApi::new(
             self.deps.engine.clone(),
             Arc::new(NetdAdapter(self.deps.netd.clone(), self.deps.proxy.clone())),
@@ -434,7 +437,7 @@ impl MembershipController {
     }
 
     fn build_task_executor(&self, node_id: NodeId) -> EngineExecutor {
-        let node = NodeFacts {
+        let node = NodeTemplateFields {
             id: node_id,
             hostname: self.deps.system.borrow().hostname.clone(),
             platform: host_info::platform(),
@@ -443,7 +446,7 @@ impl MembershipController {
     }
 
     fn certificate_store(&self) -> CertStore {
-        CertStore::with_vault(self.certificates_directory(), self.vault.clone())
+        CertStore::with_key_encryption(self.certificates_directory(), self.vault.clone())
     }
 
     fn certificates_directory(&self) -> PathBuf {
@@ -494,10 +497,10 @@ async fn leave_raft(participant: &JoinedNode) {
 
 /// Serves the HTTP requests that managers tunnel to this node to access its task containers, using the ordinary Engine
 /// API handlers.
-struct TunnelHandler(skep_api::RestrictedNodeApi);
+struct ManagerRequestHandler(skep_api::RestrictedNodeApi);
 
 #[async_trait::async_trait]
-impl skep_agent::TaskApi for TunnelHandler {
+impl skep_agent::TunnelApiServer for ManagerRequestHandler {
     async fn serve(&self, connection: tokio::io::DuplexStream) {
         self.0.serve_connection(connection).await;
     }

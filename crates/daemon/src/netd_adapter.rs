@@ -8,7 +8,7 @@ use skep_model::Result;
 use skep_model::https_routing::{ProxyStatus, RequestCounts};
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::{
-    ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
+    ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
 use skep_model::packet_path_trace::ServicePathTrace;
 use skep_netd::client::NetdClient;
@@ -40,7 +40,7 @@ impl Netd for NetdAdapter {
         self.0.remove_network(id).await
     }
 
-    async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()> {
+    async fn connect_container(&self, request: ConnectContainerRequest) -> Result<()> {
         self.0.connect_container(request).await
     }
 

@@ -5,7 +5,7 @@ use crate::config::{ApiListenAddress, ApiTlsSettings, Config, DEFAULT_GROUP};
 use crate::data_root_lock::{DataRootLock, PidFile};
 use crate::host_info;
 use crate::host_shutdown::{self, DaemonArgumentsFile};
-use crate::membership::{MembershipContext, SwarmMembership};
+use crate::membership::{SwarmMembership, SwarmNodeDependencies};
 use crate::netd_adapter::NetdAdapter;
 use crate::netd_process::{NetdCommand, NetdProcess};
 use crate::optional_components;
@@ -142,7 +142,7 @@ async fn serve_until_shutdown(
     // Do this after the engine has read the original limit, which containers inherit.
     raise_descriptor_limit();
     let (facts, system) = watch::channel(host_info::collect_system_info(config)?);
-    let roles = SwarmMembership::new(MembershipContext {
+    let roles = SwarmMembership::new(SwarmNodeDependencies {
         engine: engine.clone(),
         netd: netd.client(),
         system: system.clone(),
@@ -170,7 +170,7 @@ async fn serve_until_shutdown(
     if serves {
         tokio::select! {
             () = ending.signals.handle_until_shutdown(reloaded) => {}
-            () = resync_after_netd_restarts(netd, &roles) => {}
+            () = resync_network_on_netd_restart(netd, &roles) => {}
         }
     }
     // Containers have their own stop timeouts, which the daemon's shutdown timeout must not cut short.
@@ -195,7 +195,7 @@ async fn serve_until_shutdown(
 
 /// Sends the swarm's network state to netd after each of its restarts, because the state that netd saved may be
 /// unreadable. Never returns.
-async fn resync_after_netd_restarts(netd: &NetdProcess, roles: &SwarmMembership) {
+async fn resync_network_on_netd_restart(netd: &NetdProcess, roles: &SwarmMembership) {
     loop {
         netd.wait_for_restart().await;
         roles.resync_network().await;

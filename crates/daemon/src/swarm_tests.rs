@@ -1,8 +1,10 @@
 //! Tests a real manager with real agents over TLS on loopback. Only the container executor is faked.
 
-use crate::manager_supervisor::{ManagerParams, ManagerSupervisor};
+use crate::manager_supervisor::{ManagerStartParams, ManagerSupervisor};
 use async_trait::async_trait;
-use skep_agent::{Agent, AgentConfig, Executor, StartedContainer, TaskApi, WatchCondition, WatchOutcome};
+use skep_agent::{
+    Agent, AgentConfig, ContainerWaitCondition, ContainerWaitOutcome, Executor, StartedContainer, TunnelApiServer,
+};
 use skep_identity::{CertStore, Identity};
 use skep_manager::{ControlApi, Manager, ManagerConfig, SwarmInitOptions};
 use skep_model::container::InjectedFile;
@@ -68,14 +70,17 @@ impl Executor for Machine {
         Ok(StartedContainer { container: status(&task.id, 0), ports: Vec::new(), healthy: true })
     }
 
-    async fn watch(&self, task: &Task, _: WatchCondition) -> Result<WatchOutcome> {
+    async fn watch(&self, task: &Task, _: ContainerWaitCondition) -> Result<ContainerWaitOutcome> {
         let mut changed = self.changed.subscribe();
         loop {
             let exit = self.containers.lock().unwrap().get(&task.id).copied();
             match exit {
                 None => return Err(Error::not_found("No such container")),
                 Some(Some(code)) => {
-                    return Ok(WatchOutcome::Exited { container: status(&task.id, code), cause: String::new() });
+                    return Ok(ContainerWaitOutcome::Exited {
+                        container: status(&task.id, code),
+                        cause: String::new(),
+                    });
                 }
                 Some(None) => changed.changed().await.unwrap(),
             }
@@ -113,7 +118,7 @@ impl Executor for Machine {
 struct Greeting;
 
 #[async_trait]
-impl TaskApi for Greeting {
+impl TunnelApiServer for Greeting {
     async fn serve(&self, mut connection: DuplexStream) {
         let mut heard = String::new();
         connection.read_to_string(&mut heard).await.unwrap();
@@ -126,7 +131,7 @@ pub(crate) fn config(dir: &Path) -> ManagerConfig {
         state_dir: dir.join("swarm"),
         listen_addr: "127.0.0.1:0".parse().unwrap(),
         advertise_addr: String::new(),
-        vault: ManagerConfig::vault_for_state_dir(&dir.join("swarm")),
+        vault: ManagerConfig::data_key_store_in(&dir.join("swarm")),
     }
 }
 
@@ -198,8 +203,12 @@ async fn a_service_runs_is_replaced_and_scaled_on_the_managers_own_node() {
     let address = manager.local_addr().to_string();
     let machine = Arc::new(Machine::default());
     let agent = agent(dir.path(), identity.clone(), &address, machine.clone()).await;
-    let kept =
-        ManagerParams { config: config(dir.path()), identity, view: agent.watch_swarm_view(), managers: Vec::new() };
+    let kept = ManagerStartParams {
+        config: config(dir.path()),
+        identity,
+        view: agent.watch_swarm_view(),
+        managers: Vec::new(),
+    };
     let supervisor = ManagerSupervisor::start(kept, Some(manager), &Handle::current());
 
     let secret = SecretSpec { name: "pw".into(), data: b"hush".to_vec(), ..SecretSpec::default() };
@@ -288,7 +297,7 @@ impl Node {
         let agent = agent(dir, identity.clone(), manager, machine.clone()).await;
         let config = config(dir);
         let raft_dir = config.state_dir.join("raft");
-        let kept = ManagerParams {
+        let kept = ManagerStartParams {
             config,
             identity: identity.clone(),
             view: agent.watch_swarm_view(),

@@ -120,7 +120,7 @@ impl Default for DefaultBridgeConfig {
 impl EngineDefaults {
     /// Returns the host UID and GID range to which the container's users are remapped, or `None` if it runs in the
     /// host's user namespace.
-    pub(crate) fn userns_range(&self, host: &HostConfig) -> Option<UserNamespaceIdRange> {
+    pub(crate) fn userns_remap_id_range(&self, host: &HostConfig) -> Option<UserNamespaceIdRange> {
         self.users.filter(|_| host.userns_mode != "host")
     }
 

@@ -4,7 +4,7 @@ use crate::{build, container, image, plugin};
 
 /// Feeds `text` to the builder's parsers for Dockerfiles, `.dockerignore` files, glob patterns and variable expansion.
 pub fn fuzz_dockerfile(text: &str) {
-    build::fuzz(text);
+    build::fuzz_build_parsers(text);
 }
 
 /// Parses the input as the JSON documents of registries and image archives.
@@ -14,9 +14,9 @@ pub fn fuzz_image_json(bytes: &[u8]) {
 
 /// Parses the input as a managed plugin's config and as a CDI specification.
 pub fn fuzz_plugin_and_cdi_configs(bytes: &[u8]) {
-    plugin::fuzz(bytes);
+    plugin::fuzz_plugin_config(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
-        container::fuzz_devices(text);
+        container::fuzz_cdi_spec(text);
     }
 }
 
@@ -26,5 +26,5 @@ pub fn fuzz_plugin_and_cdi_configs(bytes: &[u8]) {
 ///
 /// If the layer escapes its directory, or no directory to unpack into can be created.
 pub fn fuzz_layer_unpacking(bytes: &[u8]) {
-    image::fuzz_layer(bytes);
+    image::fuzz_layer_tar(bytes);
 }

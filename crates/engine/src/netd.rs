@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use skep_model::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::network_state::{ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState};
+use skep_model::network_state::{ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState};
 
 /// Applies desired networks and endpoints to the kernel. Implemented by netd's client and by a recording mock in tests.
 /// Every call is idempotent and returns once the change is in effect.
@@ -20,7 +20,7 @@ pub trait Netd: Send + Sync + 'static {
     async fn remove_network(&self, id: &NetworkId) -> Result<()>;
 
     /// Atomically adds all endpoints of a container. A port in use fails with `Conflict`.
-    async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()>;
+    async fn connect_container(&self, request: ConnectContainerRequest) -> Result<()>;
 
     /// Removes all endpoints of a container.
     async fn disconnect_container(&self, container: &ContainerId) -> Result<()>;
@@ -50,7 +50,7 @@ impl Netd for NoopNetd {
         Ok(())
     }
 
-    async fn connect_container(&self, _: ConnectEndpointsRequest) -> Result<()> {
+    async fn connect_container(&self, _: ConnectContainerRequest) -> Result<()> {
         Ok(())
     }
 

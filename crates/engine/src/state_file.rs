@@ -114,8 +114,8 @@ pub(crate) fn recover_json_array_items<T: DeserializeOwned>(bytes: &[u8]) -> Vec
     found.into_iter().filter_map(|item| serde_json::from_value(item).ok()).collect()
 }
 
-/// Removes the field `name` from `fields`, a JSON object from [`recover_json_object_fields`], and deserializes it. Returns the
-/// default value if the field is missing or invalid.
+/// Removes the field `name` from `fields`, a JSON object from [`recover_json_object_fields`], and deserializes it.
+/// Returns the default value if the field is missing or invalid.
 pub(crate) fn take_field_or_default<T: DeserializeOwned + Default>(fields: &mut Map<String, Value>, name: &str) -> T {
     fields.remove(name).and_then(|value| serde_json::from_value(value).ok()).unwrap_or_default()
 }

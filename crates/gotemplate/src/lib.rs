@@ -1,6 +1,6 @@
 //! The commonly used parts of Go's `text/template`: the language, its functions, and Go's value formatting. Pure: takes
-//! text and a [`Value`] and returns text. Templates are untrusted, so execution is bounded by [`RenderLimits`] and by maximum
-//! nesting depths.
+//! text and a [`Value`] and returns text. Templates are untrusted, so execution is bounded by [`RenderLimits`] and by
+//! maximum nesting depths.
 
 mod evaluator;
 mod float_format;

@@ -1,7 +1,7 @@
 //! Announcement of a manager's new address, the only connection that goes from a manager to a worker. It uses mutual
 //! TLS and transfers only `host:port`.
 
-use crate::tcp_types::TcpStream;
+use crate::tokio_or_simulated_tcp::TcpStream;
 use crate::{Identity, PeerIdentity};
 use rustls::pki_types::ServerName;
 use skep_model::node::Role;

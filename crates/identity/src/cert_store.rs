@@ -4,7 +4,7 @@
 //! completes or discards an interrupted replacement.
 
 use crate::certificate_fields::PeerIdentity;
-use crate::data_key_vault::{self, DataKeyVault};
+use crate::data_key_store::{self, DataKeyStore};
 use crate::error::{IdentityError, Result};
 use crate::pem::first_certificate;
 use crate::tls::build_certified_key;
@@ -37,7 +37,7 @@ pub struct StoredIdentity {
 #[derive(Debug, Clone)]
 pub struct CertStore {
     dir: PathBuf,
-    vault: Option<DataKeyVault>,
+    vault: Option<DataKeyStore>,
 }
 
 impl CertStore {
@@ -48,7 +48,7 @@ impl CertStore {
 
     /// Creates the certificate store of a node that may be a manager. While autolock is on, a manager's private key is
     /// encrypted on disk, with the data encryption key that `vault` provides.
-    pub fn with_vault(dir: impl Into<PathBuf>, vault: DataKeyVault) -> Self {
+    pub fn with_key_encryption(dir: impl Into<PathBuf>, vault: DataKeyStore) -> Self {
         Self { dir: dir.into(), vault: Some(vault) }
     }
 
@@ -58,7 +58,7 @@ impl CertStore {
     /// The files cannot be read, or the certificate and key do not match. [`IdentityError::Locked`] if the private key
     /// is encrypted and the swarm's unlock key has not been supplied.
     pub fn load(&self) -> Result<Option<StoredIdentity>> {
-        let _changing = self.vault.as_ref().map(DataKeyVault::lock_file_mutex);
+        let _changing = self.vault.as_ref().map(DataKeyStore::lock_file_mutex);
         self.load_with_mutex_held()
     }
 
@@ -85,9 +85,9 @@ impl CertStore {
     /// # Errors
     /// As for `load` and `save`.
     pub fn rewrite_private_key(&self) -> Result<()> {
-        let _changing = self.vault.as_ref().map(DataKeyVault::lock_file_mutex);
+        let _changing = self.vault.as_ref().map(DataKeyStore::lock_file_mutex);
         let Some(identity) = self.load_with_mutex_held()? else { return Ok(()) };
-        let present = self.read_file(KEY_FILE)?.is_some_and(|text| data_key_vault::is_private_key_encrypted(&text));
+        let present = self.read_file(KEY_FILE)?.is_some_and(|text| data_key_store::is_private_key_encrypted(&text));
         if present == self.should_encrypt_private_key(&identity)? {
             Ok(())
         } else {
@@ -103,8 +103,8 @@ impl CertStore {
 
     fn decrypt_private_key(&self, key_pem: String) -> Result<Zeroizing<String>> {
         match &self.vault {
-            Some(vault) if data_key_vault::is_private_key_encrypted(&key_pem) => vault.decrypt_private_key(&key_pem),
-            None if data_key_vault::is_private_key_encrypted(&key_pem) => Err(IdentityError::Locked),
+            Some(vault) if data_key_store::is_private_key_encrypted(&key_pem) => vault.decrypt_private_key(&key_pem),
+            None if data_key_store::is_private_key_encrypted(&key_pem) => Err(IdentityError::Locked),
             Some(_) | None => Ok(Zeroizing::new(key_pem)),
         }
     }
@@ -121,7 +121,7 @@ impl CertStore {
     /// # Errors
     /// The certificate and key do not match, or a file cannot be written.
     pub fn save(&self, identity: &StoredIdentity) -> Result<()> {
-        let _changing = self.vault.as_ref().map(DataKeyVault::lock_file_mutex);
+        let _changing = self.vault.as_ref().map(DataKeyStore::lock_file_mutex);
         self.save_with_mutex_held(identity)
     }
 

@@ -11,7 +11,7 @@ mod certificate_fields;
 mod certificate_issuer;
 mod cfssl_api;
 mod csr;
-mod data_key_vault;
+mod data_key_store;
 mod error;
 mod join_token;
 pub mod node_connection;
@@ -20,8 +20,8 @@ mod passphrase_kdf;
 mod pem;
 mod private_key;
 mod renewal_time;
-pub mod tcp_types;
 mod tls;
+pub mod tokio_or_simulated_tcp;
 mod unlock_key;
 
 pub use cert_store::{CertStore, StoredIdentity};
@@ -37,7 +37,7 @@ pub use cfssl_api::{
     CA_RESPONSE_BYTES_MAX, build_cross_sign_request, build_sign_request, parse_sign_response, verify_issued_chain,
 };
 pub use csr::CertificateRequest;
-pub use data_key_vault::{DataKeyVault, aead_decrypt, aead_encrypt};
+pub use data_key_store::{DataKeyStore, aead_decrypt, aead_encrypt};
 pub use error::IdentityError;
 pub use join_token::{JoinToken, RootCaDigest};
 pub use node_identity::Identity;

@@ -1,6 +1,6 @@
 //! Direct node-to-node connections over mutual TLS.
 
-use crate::tcp_types::TcpStream;
+use crate::tokio_or_simulated_tcp::TcpStream;
 use crate::{Identity, PeerIdentity};
 use rustls::pki_types::ServerName;
 use skep_model::id::NodeId;

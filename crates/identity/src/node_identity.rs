@@ -17,10 +17,10 @@ use tonic::transport::Channel;
 /// Handle to this node's identity; cheap to clone, all clones follow a renewal.
 #[derive(Clone)]
 pub struct Identity {
-    shared: Arc<SharedIdentityState>,
+    shared: Arc<IdentityInner>,
 }
 
-struct SharedIdentityState {
+struct IdentityInner {
     node_id: NodeId,
     cluster_id: ClusterId,
     live: RwLock<TlsCredentials>,
@@ -64,8 +64,7 @@ impl Identity {
     /// A part is malformed, or the key does not match the certificate.
     pub fn new(parts: &StoredIdentity) -> Result<Self> {
         let (PeerIdentity { node_id, cluster_id, .. }, live) = TlsCredentials::new(parts)?;
-        let shared =
-            SharedIdentityState { node_id, cluster_id, live: RwLock::new(live), changed: watch::Sender::new(0) };
+        let shared = IdentityInner { node_id, cluster_id, live: RwLock::new(live), changed: watch::Sender::new(0) };
         Ok(Self { shared: Arc::new(shared) })
     }
 

@@ -6,7 +6,7 @@
 use crate::error::{IdentityError, Result};
 use crate::join_token::{JoinToken, RootCaDigest};
 use crate::pem::{CHAIN_LENGTH_MAX, first_certificate, parse_certificates};
-use crate::tcp_types::TcpStream;
+use crate::tokio_or_simulated_tcp::TcpStream;
 use futures_util::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;

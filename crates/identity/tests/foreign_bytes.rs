@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 use skep_identity::{
-    CertStore, CertificateAuthority, CertificateIssuer, CertificateRequest, DataKeyVault, Identity, JoinToken,
+    CertStore, CertificateAuthority, CertificateIssuer, CertificateRequest, DataKeyStore, Identity, JoinToken,
     NodeCertificateSubject, PeerIdentity, RootCaDigest, StoredIdentity, UnlockKey, parse_sign_response,
     validate_user_root_ca, verify_issued_chain,
 };
@@ -124,8 +124,8 @@ proptest! {
         for name in ["swarm-root-ca.crt", "swarm-node.crt", "swarm-node.key", "data.key"] {
             std::fs::write(dir.path().join(name), &body).unwrap();
         }
-        let vault = DataKeyVault::new(dir.path().join("data.key"));
-        prop_assert!(CertStore::with_vault(dir.path(), vault.clone()).load().is_err());
+        let vault = DataKeyStore::new(dir.path().join("data.key"));
+        prop_assert!(CertStore::with_key_encryption(dir.path(), vault.clone()).load().is_err());
         prop_assert_eq!(vault.data_key().is_ok(), body.len() == 32);
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::blocking_work::run_blocking;
 use crate::raft::RaftNode;
-use crate::store_handle::StoreChanges;
+use crate::store_handle::StoreChangeEvent;
 use skep_cluster::store_command::ObjectKind;
-use skep_identity::{CertStore, DataKeyVault, UnlockKey};
+use skep_identity::{CertStore, DataKeyStore, UnlockKey};
 use skep_model::cluster::{Cluster, SecretBytes};
 use skep_model::{Error, Result};
 use skep_recurring::LogLimiter;
@@ -55,7 +55,7 @@ pub(crate) fn swarm_unlock_key(cluster: &Cluster) -> Result<Option<UnlockKey>> {
 /// cancelled.
 pub(crate) async fn run_autolock_loop(
     replicator: RaftNode,
-    vault: DataKeyVault,
+    vault: DataKeyStore,
     certificates: CertStore,
     settled: watch::Sender<AutolockStatus>,
     stop: CancellationToken,
@@ -92,7 +92,7 @@ pub(crate) async fn run_autolock_loop(
             () = async {
                 loop {
                     match changes.recv().await {
-                        Ok(StoreChanges::Keys(_, keys, _)) if keys.iter().all(|key| key.kind != ObjectKind::Cluster) => {}
+                        Ok(StoreChangeEvent::Keys(_, keys, _)) if keys.iter().all(|key| key.kind != ObjectKind::Cluster) => {}
                         Ok(_) | Err(RecvError::Lagged(_)) => return,
                         Err(RecvError::Closed) => return std::future::pending().await,
                     }
@@ -104,7 +104,7 @@ pub(crate) async fn run_autolock_loop(
 
 /// Rewrites this manager's key files to match the swarm's autolock setting: first the data key, then the node's private
 /// key. This also completes an earlier rewrite that was interrupted.
-fn apply_autolock_to_key_files(vault: &DataKeyVault, certificates: &CertStore, cluster: &Cluster) -> Result<()> {
+fn apply_autolock_to_key_files(vault: &DataKeyStore, certificates: &CertStore, cluster: &Cluster) -> Result<()> {
     let key = swarm_unlock_key(cluster)?;
     if vault.rewrap_data_key(key.as_ref(), cluster.unlock_key_version)? {
         tracing::info!(locked = key.is_some(), "this manager's keys now match the swarm's autolock setting");

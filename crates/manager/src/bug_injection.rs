@@ -27,7 +27,7 @@ pub enum InjectedBug {
     IgnoreSnapshot,
 }
 
-impl Sabotage {
+impl InjectedBug {
     pub const ALL: [Self; 5] =
         [Self::AnswerEarly, Self::ForgetVote, Self::ForgetIds, Self::SkipEntry, Self::IgnoreSnapshot];
 
@@ -42,15 +42,15 @@ impl Sabotage {
 
     /// Whether the bug is enabled and triggers this time.
     pub(crate) fn should_trigger(self) -> bool {
-        self.is_planted() && rand::random_ratio(1, STRIKES_EVERY)
+        self.is_enabled() && rand::random_ratio(1, STRIKES_EVERY)
     }
 
     /// Returns the command to forward to the leader. If the injected bug `ForgetIds` is enabled, the command gets a new
     /// id, so that a retry is not recognised as a duplicate.
     pub(crate) fn maybe_replace_command_id(command: &Arc<Command>) -> Arc<Command> {
-        if !Self::ForgetIds.is_planted() {
+        if !Self::ForgetIds.is_enabled() {
             return command.clone();
         }
-        Arc::new(Command { id: RandomIds.swarm_id(), ..Command::clone(command) })
+        Arc::new(Command { id: RandomIds.next_object_id(), ..Command::clone(command) })
     }
 }

@@ -1,7 +1,7 @@
 //! A manager's settings.
 
 use ipnet::IpNet;
-use skep_identity::{CertStore, DataKeyVault};
+use skep_identity::{CertStore, DataKeyStore};
 use skep_model::cluster::ClusterSpec;
 use skep_model::node::{Availability, NodeDescription};
 use std::net::SocketAddr;
@@ -19,8 +19,8 @@ pub struct ManagerConfig {
     /// The `host:port` at which other nodes reach this manager. If it is empty or has port 0, the listening address is
     /// used.
     pub advertise_addr: String,
-    /// Provides the key that encrypts the contents of `state_dir`; see [`ManagerConfig::vault_for_state_dir`].
-    pub vault: DataKeyVault,
+    /// Provides the key that encrypts the contents of `state_dir`; see [`ManagerConfig::data_key_store_in`].
+    pub vault: DataKeyStore,
 }
 
 impl ManagerConfig {
@@ -31,13 +31,13 @@ impl ManagerConfig {
 
     /// Creates the handle to the key that encrypts the files in `state_dir`. A process should create only one, because
     /// each handle has to be given the swarm's unlock key separately.
-    pub fn vault_for_state_dir(state_dir: &Path) -> DataKeyVault {
-        DataKeyVault::new(raft_dir(state_dir).join(DATA_KEY_FILE))
+    pub fn data_key_store_in(state_dir: &Path) -> DataKeyStore {
+        DataKeyStore::new(raft_dir(state_dir).join(DATA_KEY_FILE))
     }
 
     /// Returns this node's certificate store, which encrypts a manager's private key while autolock is on.
     pub fn cert_store(&self) -> CertStore {
-        CertStore::with_vault(self.certificates_dir(), self.vault.clone())
+        CertStore::with_key_encryption(self.certificates_dir(), self.vault.clone())
     }
 
     pub(crate) fn raft_dir(&self) -> PathBuf {

@@ -3,7 +3,7 @@
 
 use crate::node_name::{node_display_name, node_name_by_id};
 use crate::raft::{LeadershipState, RaftMembers, RaftNode};
-use crate::store_handle::StoreChanges;
+use crate::store_handle::StoreChangeEvent;
 use skep_cluster::Store;
 use skep_cluster::store_command::{ObjectKey, ObjectKind};
 use skep_model::Error;
@@ -30,7 +30,7 @@ pub(crate) async fn run_event_logger(replicator: RaftNode, stop: CancellationTok
     let mut changes = replicator.store().subscribe_to_changes();
     let mut leaders = LeaderChangeLogger::default();
     let mut managers = ReachabilityLogger::default();
-    let mut facts = StateChangeLogger::default();
+    let mut facts = NodeAndUpdateLogger::default();
     loop {
         let leads = *leadership.borrow_and_update() == LeadershipState::Us;
         leaders.log_leader_change(&replicator);
@@ -40,7 +40,7 @@ pub(crate) async fn run_event_logger(replicator: RaftNode, stop: CancellationTok
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = leadership.changed() => changed.map_err(|_| Error::internal("Raft has stopped"))?,
-            followed = facts.log_until_node_changes(&replicator, &mut changes) => followed?,
+            followed = facts.log_events_until_a_node_changes(&replicator, &mut changes) => followed?,
             () = tokio::time::sleep(POLL_INTERVAL), if !alone => {}
         }
     }
@@ -156,7 +156,7 @@ impl ReachabilityLogger {
 /// Logs changes in the state of nodes and of service updates. All managers track these states, but only the leader logs
 /// the changes.
 #[derive(Default)]
-struct StateChangeLogger {
+struct NodeAndUpdateLogger {
     /// Whether the first scan of the store is done. That scan logs nothing, because there are no earlier states to
     /// compare with.
     has_looked: bool,
@@ -166,29 +166,29 @@ struct StateChangeLogger {
     away: KeyedLogLimiter<NodeId>,
 }
 
-impl StateChangeLogger {
+impl NodeAndUpdateLogger {
     /// Logs the events in each store change, until a node changes. It returns then because the node may have become a
     /// manager, which the caller needs to know.
     ///
     /// # Errors
     /// The store is gone.
-    async fn log_until_node_changes(
+    async fn log_events_until_a_node_changes(
         &mut self,
         replicator: &RaftNode,
-        changes: &mut broadcast::Receiver<StoreChanges>,
+        changes: &mut broadcast::Receiver<StoreChangeEvent>,
     ) -> Result<(), Error> {
         if !self.has_looked {
             self.log_object_changes(replicator, None);
         }
         loop {
             match changes.recv().await {
-                Ok(StoreChanges::Keys(_, keys, _)) => {
+                Ok(StoreChangeEvent::Keys(_, keys, _)) => {
                     self.log_object_changes(replicator, Some(&keys));
                     if keys.iter().any(|key| key.kind == ObjectKind::Node) {
                         return Ok(());
                     }
                 }
-                Ok(StoreChanges::All) | Err(RecvError::Lagged(_)) => {
+                Ok(StoreChangeEvent::All) | Err(RecvError::Lagged(_)) => {
                     self.log_object_changes(replicator, None);
                     return Ok(());
                 }

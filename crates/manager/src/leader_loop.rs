@@ -4,7 +4,7 @@
 use crate::blocking_work::run_blocking;
 use crate::raft::{ProposeError, RaftNode};
 use crate::random_ids::RandomIds;
-use crate::store_handle::StoreChanges;
+use crate::store_handle::StoreChangeEvent;
 use skep_cluster::plan::{ReconcilePlan, run_planners};
 use skep_cluster::store_command::{ObjectKey, WRITES_PER_COMMAND_MAX, Write};
 use skep_model::{Error, Timestamp};
@@ -30,7 +30,7 @@ const WAKE_MIN: Duration = Duration::from_millis(10);
 /// Everything the loop reacts to.
 enum LeaderLoopEvent {
     Leadership(bool),
-    Changed(StoreChanges),
+    Changed(StoreChangeEvent),
     /// The change subscription overflowed, so anything may have changed.
     Lagged,
     Due,
@@ -87,7 +87,7 @@ pub(crate) async fn run_leader_loop(replicator: RaftNode, stop: CancellationToke
 impl LeaderLoop {
     async fn next_event(
         &self,
-        changes: &mut broadcast::Receiver<StoreChanges>,
+        changes: &mut broadcast::Receiver<StoreChangeEvent>,
         stop: &CancellationToken,
     ) -> Result<LeaderLoopEvent, Error> {
         let wake_in = self.wake_at.map_or(Duration::MAX, |at| at.duration_since(now()).max(WAKE_MIN));
@@ -172,16 +172,16 @@ impl LeaderLoop {
 }
 
 impl DirtyObjects {
-    fn mark_dirty(&mut self, changes: &StoreChanges) {
+    fn mark_dirty(&mut self, changes: &StoreChangeEvent) {
         match (&mut *self, changes) {
-            (Self::Keys(keys), StoreChanges::Keys(_, changed, _)) => keys.extend(changed.iter().cloned()),
-            (Self::Keys(_), StoreChanges::All) => *self = Self::All,
+            (Self::Keys(keys), StoreChangeEvent::Keys(_, changed, _)) => keys.extend(changed.iter().cloned()),
+            (Self::Keys(_), StoreChangeEvent::All) => *self = Self::All,
             (Self::All, _) => {}
         }
     }
 
     /// Marks all pending changes as dirty, so that one plan covers them.
-    fn mark_pending_changes(&mut self, changes: &mut broadcast::Receiver<StoreChanges>) {
+    fn mark_pending_changes(&mut self, changes: &mut broadcast::Receiver<StoreChangeEvent>) {
         loop {
             match changes.try_recv() {
                 Ok(change) => self.mark_dirty(&change),
@@ -217,12 +217,12 @@ mod tests {
     fn changes_gather_and_all_swallows_keys() {
         let mut dirty = DirtyObjects::Keys(BTreeSet::new());
         assert!(dirty.is_clean());
-        let changes = |keys: &[ObjectKey]| StoreChanges::Keys(1, keys.into(), Default::default());
+        let changes = |keys: &[ObjectKey]| StoreChangeEvent::Keys(1, keys.into(), Default::default());
         dirty.mark_dirty(&changes(&[key("a")]));
         dirty.mark_dirty(&changes(&[key("b"), key("a")]));
         assert_eq!(dirty.take(), BTreeSet::from([key("a"), key("b")]));
         assert!(dirty.is_clean());
-        dirty.mark_dirty(&StoreChanges::All);
+        dirty.mark_dirty(&StoreChangeEvent::All);
         dirty.mark_dirty(&changes(&[key("a")]));
         assert!(!dirty.is_clean());
         assert!(dirty.take().is_empty());

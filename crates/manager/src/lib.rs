@@ -22,7 +22,6 @@ mod grpc_server;
 mod grpc_status;
 mod leader_loop;
 mod manager;
-mod member_reconciler;
 #[cfg(test)]
 mod member_tests;
 mod new_swarm;
@@ -30,19 +29,20 @@ mod node_name;
 #[cfg(test)]
 mod partition_tests;
 mod raft;
+mod raft_member_reconciler;
 mod random_ids;
 mod recovery;
 mod store_handle;
 pub mod timing_metrics;
 
 #[cfg(skep_simulated)]
-pub use bug_injection::Sabotage;
+pub use bug_injection::InjectedBug;
 pub use config::{ManagerConfig, SwarmInitOptions};
-pub use control::{
-    BackupPlan, backup_plan, labels_without_effect, parse_tag_poll_interval, service_https_routes, volumes,
-};
 pub use control::{
     ControlApi, CredentialsToRotate, JoinTokens, RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove,
 };
+pub use control::{
+    VolumeBackupPlan, backup_plan, labels_without_effect, parse_tag_poll_interval, service_https_routes, volumes,
+};
 pub use manager::Manager;
-pub use raft::{DumpSummary, RaftState};
+pub use raft::{DumpSummary, RaftStatusSummary};

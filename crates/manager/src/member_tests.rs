@@ -54,7 +54,7 @@ async fn begin_anew(dir: &tempfile::TempDir, failed: Manager, through: &Manager)
     let identity = failed.identity().clone();
     let config = config(dir.path());
     failed.shutdown().await;
-    assert!(!Manager::has_resumable_state(&config), "it would go on as it is");
+    assert!(!Manager::has_resumable_raft_state(&config), "it would go on as it is");
     Manager::join_raft(config, identity, &[through.advertise_addr().to_owned()]).await.unwrap()
 }
 
@@ -105,7 +105,7 @@ async fn a_manager_without_its_log_is_not_a_member_until_it_has_rejoined() {
     let config = config(dirs[1].path());
     let refused = Manager::open_existing(config.clone(), identity.clone()).await.err().unwrap();
     assert!(refused.message.contains("neither votes nor leads"), "{refused}");
-    assert!(!Manager::has_resumable_state(&config));
+    assert!(!Manager::has_resumable_raft_state(&config));
     // While no manager is reachable, the old files stay.
     let nowhere = ["127.0.0.1:1".to_owned()];
     let refused = Manager::join_raft(config.clone(), identity.clone(), &nowhere).await.err().unwrap();
@@ -118,7 +118,7 @@ async fn a_manager_without_its_log_is_not_a_member_until_it_has_rejoined() {
     eventually("it has the config", || second.control_api().configs().len() == 1).await;
     let members = first.replicator().members();
     assert!(members.voters.len() == 3 && !members.voters.contains_key(&previous_id), "{members:?}");
-    assert!(Manager::has_resumable_state(&config) && !dirs[1].path().join("raft/former").exists());
+    assert!(Manager::has_resumable_raft_state(&config) && !dirs[1].path().join("raft/former").exists());
     stop([second, third, first]).await;
 }
 
@@ -139,13 +139,13 @@ async fn a_single_manager_without_its_log_continues_from_its_snapshot_when_force
     let right = std::fs::read(&key).unwrap();
     std::fs::write(&key, [7; 32]).unwrap();
     assert!(Manager::open_existing(config.clone(), identity.clone()).await.is_err());
-    assert!(Manager::has_resumable_state(&config), "it is whole, and only its key is missing");
+    assert!(Manager::has_resumable_raft_state(&config), "it is whole, and only its key is missing");
     std::fs::write(&key, right).unwrap();
     std::fs::remove_dir_all(dir.path().join("raft/log")).unwrap();
 
     let refused = Manager::open_existing(config.clone(), identity.clone()).await.err().unwrap();
     assert!(refused.message.contains("skep swarm init --force-new-cluster"), "{refused}");
-    assert!(Manager::has_resumable_state(&config), "it waits for a decision");
+    assert!(Manager::has_resumable_raft_state(&config), "it waits for a decision");
     let manager = Manager::force_new_cluster(config.clone(), identity.clone()).await.unwrap();
     assert!(!manager.control_api().configs().is_empty());
     write(&manager.control_api(), "after").await.unwrap();

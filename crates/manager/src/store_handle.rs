@@ -11,7 +11,7 @@ const CHANGES_KEPT_MAX: usize = 256;
 
 /// The changes made by applying an entry.
 #[derive(Debug, Clone)]
-pub(crate) enum StoreChanges {
+pub(crate) enum StoreChangeEvent {
     /// The Raft index, the keys that changed at it (possibly none), and the affected nodes.
     Keys(u64, Arc<[ObjectKey]>, Arc<AffectedNodes>),
     /// The whole store was replaced.
@@ -21,13 +21,13 @@ pub(crate) enum StoreChanges {
 /// Handle to the store; cheap to clone. Written only by the Raft state machine.
 #[derive(Clone)]
 pub(crate) struct StoreHandle {
-    inner: Arc<SharedStore>,
+    inner: Arc<StoreHandleInner>,
 }
 
-struct SharedStore {
+struct StoreHandleInner {
     current: RwLock<Arc<Store>>,
     version: watch::Sender<u64>,
-    changes: broadcast::Sender<StoreChanges>,
+    changes: broadcast::Sender<StoreChangeEvent>,
     /// A snapshot of the store for comparing it with the other managers' stores. All managers take it at the same empty
     /// command in the Raft log. `None` once the comparison has consumed it.
     checkpoint: watch::Sender<Option<Arc<Store>>>,
@@ -38,7 +38,9 @@ impl StoreHandle {
         let version = watch::Sender::new(store.applied_index());
         let changes = broadcast::Sender::new(CHANGES_KEPT_MAX);
         let checkpoint = watch::Sender::default();
-        Self { inner: Arc::new(SharedStore { current: RwLock::new(Arc::new(store)), version, changes, checkpoint }) }
+        Self {
+            inner: Arc::new(StoreHandleInner { current: RwLock::new(Arc::new(store)), version, changes, checkpoint }),
+        }
     }
 
     /// Returns an immutable snapshot of the current store.
@@ -51,19 +53,19 @@ impl StoreHandle {
         self.inner.version.subscribe()
     }
 
-    pub(crate) fn subscribe_to_changes(&self) -> broadcast::Receiver<StoreChanges> {
+    pub(crate) fn subscribe_to_changes(&self) -> broadcast::Receiver<StoreChangeEvent> {
         self.inner.changes.subscribe()
     }
 
     /// Subscribes to checkpoints. A checkpoint is a snapshot of the store that every manager takes at the same empty
     /// command, so that their stores can be compared.
-    pub(crate) fn watch_checkpoints(&self) -> watch::Receiver<Option<Arc<Store>>> {
+    pub(crate) fn watch_comparison_snapshots(&self) -> watch::Receiver<Option<Arc<Store>>> {
         self.inner.checkpoint.subscribe()
     }
 
     /// Removes and returns the snapshot that was last taken for comparing the managers' stores. It is removed because
     /// holding a snapshot makes later changes to the store more expensive.
-    pub(crate) fn take_checkpoint(&self) -> Option<Arc<Store>> {
+    pub(crate) fn take_comparison_snapshot(&self) -> Option<Arc<Store>> {
         let mut taken = None;
         self.inner.checkpoint.send_if_modified(|store| {
             taken = store.take();
@@ -93,7 +95,7 @@ impl StoreHandle {
         self.inner.version.send_replace(index);
         let changed = result.as_ref().map(|applied| applied.changed.as_slice()).unwrap_or_default();
         // Sending fails only if there are no subscribers.
-        let _ = self.inner.changes.send(StoreChanges::Keys(index, changed.into(), Arc::new(audience)));
+        let _ = self.inner.changes.send(StoreChangeEvent::Keys(index, changed.into(), Arc::new(audience)));
         result
     }
 
@@ -102,7 +104,7 @@ impl StoreHandle {
         *self.inner.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(store);
         self.inner.version.send_replace(index);
         // Sending fails only if there are no subscribers.
-        let _ = self.inner.changes.send(StoreChanges::All);
+        let _ = self.inner.changes.send(StoreChangeEvent::All);
     }
 
     /// Advances the store's applied index to `index`, for a Raft entry that contains no command.

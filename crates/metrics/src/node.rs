@@ -2,7 +2,7 @@
 
 use crate::prometheus_page::MetricsPage;
 use skep_api::ApiBackend;
-use skep_engine::container::ContainerUsage;
+use skep_engine::container::ContainerResourceUsage;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_netd::kernel::conntrack;
 use skep_netd::nft::expression::{PROTOCOL_TCP, PROTOCOL_UDP};
@@ -79,7 +79,7 @@ fn add_all_container_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
     }
 }
 
-fn add_container_metrics(page: &mut MetricsPage, info: &ContainerInfo, stats: &ContainerUsage) {
+fn add_container_metrics(page: &mut MetricsPage, info: &ContainerInfo, stats: &ContainerResourceUsage) {
     let label = |key: &str| info.config.labels.get(key).map_or("", String::as_str);
     // Strip the task ID, so that a slot's time series continues across its tasks.
     let slot = label("com.docker.swarm.task.name").rsplit_once('.').map_or("", |(slot, _)| slot);

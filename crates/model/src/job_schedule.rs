@@ -30,7 +30,7 @@ pub struct JobSchedule {
 }
 
 impl JobSchedule {
-    pub fn run_in_progress(&self) -> Option<&ScheduledRun> {
+    pub fn current_run(&self) -> Option<&ScheduledRun> {
         self.runs.iter().find(|run| run.result == ScheduledRunResult::Running)
     }
 }

@@ -13,7 +13,7 @@ pub mod error;
 pub mod feature_level;
 pub mod fnv_hash;
 pub mod glob;
-pub mod host_access;
+pub mod host_privileges;
 pub mod https_routing;
 pub mod id;
 pub mod image;

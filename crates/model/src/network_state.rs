@@ -364,7 +364,7 @@ pub struct NetdCounters {
 
 /// A request to attach all endpoints of one container atomically.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConnectEndpointsRequest {
+pub struct ConnectContainerRequest {
     pub endpoints: Vec<DesiredEndpoint>,
     pub resolver: Option<ResolverConfig>,
 }

@@ -91,7 +91,8 @@ pub struct NodeDescription {
     /// Named generic resources, such as GPU ids, by kind. A kind is either counted or named.
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
     pub engine_version: String,
-    /// The oldest `major.minor` version of skep that can be in the same swarm as this node; see [`FeatureLevel::OLDEST_PEER`].
+    /// The oldest `major.minor` version of skep that can be in the same swarm as this node; see
+    /// [`FeatureLevel::OLDEST_PEER`].
     #[stored(sparse)]
     pub oldest_peer: FeatureLevel,
     /// IPv4 and IPv6 addresses of the node's interfaces at which other nodes may reach it.
@@ -100,7 +101,7 @@ pub struct NodeDescription {
     #[stored(sparse)]
     pub subnets: BTreeSet<IpNet>,
     /// The host privileges, such as privileged mode or devices, that the node's operator allows services to use; see
-    /// [`crate::host_access::HostAccess::required_grants`].
+    /// [`crate::host_privileges::HostPrivileges::required_node_permissions`].
     #[stored(sparse)]
     pub grants: BTreeSet<String>,
     /// Whether the host is shutting down, in which case the node takes no new tasks.
@@ -154,7 +155,7 @@ pub struct NodeCertificate {
 
 /// Addresses and names of a standalone container on an attachable network.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct ContainerAttachment {
+pub struct ContainerNetworkAttachment {
     pub network: NetworkId,
     /// One address for each address family of the network.
     pub addresses: Vec<IpNet>,
@@ -178,7 +179,7 @@ pub struct AttachmentRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GrantedAttachments {
-    pub attachments: BTreeMap<AttachmentId, ContainerAttachment>,
+    pub attachments: BTreeMap<AttachmentId, ContainerNetworkAttachment>,
     /// Rejected requests with their errors. `Unavailable` is temporary and worth retrying.
     pub refused: BTreeMap<AttachmentId, Error>,
 }
@@ -199,7 +200,7 @@ pub struct Node {
     /// The node's IPv6 load balancer address on each overlay that has IPv6 and on which the node runs tasks.
     pub attachments_ipv6: BTreeMap<NetworkId, IpNet>,
     /// The addresses and DNS names that this node's standalone containers have on swarm networks.
-    pub container_attachments: BTreeMap<AttachmentId, ContainerAttachment>,
+    pub container_attachments: BTreeMap<AttachmentId, ContainerNetworkAttachment>,
     /// Host part of the address that peers use for data path traffic to this node.
     pub data_path_address: String,
     pub certificate: NodeCertificate,

@@ -34,7 +34,7 @@ pub type ChainIdPrefix = u64;
 #[serde(default)]
 pub struct InventoryImage {
     pub id: String,
-    /// Digest of the image's layers and settings; see [`ImagePin::content`].
+    /// Digest of the image's layers and settings; see [`ExactImageRef::content`].
     pub content: String,
     /// The image's references, as `name:tag` or `name@digest` in Docker's short form.
     pub names: Vec<String>,
@@ -55,7 +55,7 @@ pub type ImagesByNode = BTreeMap<NodeId, Vec<InventoryImage>>;
 /// Identifies the exact image that a service's tasks must run. It is used when the service's tag is in no registry, and
 /// was instead resolved to an image on one of the nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct ImagePin {
+pub struct ExactImageRef {
     pub id: String,
     /// Digest of the image's layers and settings. Identical builds on two nodes have different ids but the same content
     /// digest.
@@ -69,7 +69,7 @@ pub struct ImagePin {
 impl InventoryImage {
     /// Whether this is the image that a task needs. If the task is pinned to an exact build (`pin`), only that build
     /// matches. Otherwise any image named `image` does.
-    pub fn matches_task_image(&self, image: &str, pin: Option<&ImagePin>) -> bool {
+    pub fn matches_task_image(&self, image: &str, pin: Option<&ExactImageRef>) -> bool {
         match pin {
             Some(pin) => self.id == pin.id || self.content == pin.content,
             None => normalise_image_name(image).is_some_and(|name| self.names.contains(&name)),
@@ -89,8 +89,8 @@ impl InventoryImage {
         name.map_or(Timestamp::NEVER, |name| self.tagged_at.get(&name).copied().unwrap_or(self.named_at))
     }
 
-    pub fn to_image_pin(&self) -> ImagePin {
-        ImagePin { id: self.id.clone(), content: self.content.clone(), ..ImagePin::default() }
+    pub fn to_exact_image_ref(&self) -> ExactImageRef {
+        ExactImageRef { id: self.id.clone(), content: self.content.clone(), ..ExactImageRef::default() }
     }
 }
 
@@ -196,8 +196,10 @@ mod tests {
                 && image.matches_task_image("library/web:1", None)
         );
         assert!(!image.matches_task_image(&format!("web:1@{digest}"), None));
-        assert!(!image.matches_task_image("web:1", Some(&held("2", &[], 0).to_image_pin())));
-        assert!(image.matches_task_image("gone", Some(&ImagePin { id: "3".into(), ..image.to_image_pin() })));
+        assert!(!image.matches_task_image("web:1", Some(&held("2", &[], 0).to_exact_image_ref())));
+        assert!(
+            image.matches_task_image("gone", Some(&ExactImageRef { id: "3".into(), ..image.to_exact_image_ref() }))
+        );
         assert!(image.is_in_repository_of("team/web:2") && !image.is_in_repository_of("web:1"));
     }
 

@@ -3,12 +3,12 @@
 use crate::cluster::ObjectMeta;
 use crate::container::{HealthConfig, Mount, Ulimit};
 use crate::feature_level::FeatureLevel;
-use crate::host_access::HostAccess;
+use crate::host_privileges::HostPrivileges;
 use crate::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use crate::job_schedule::{BackupStatus, JobSchedule};
 use crate::network::{NetworkSpec, Protocol};
 use crate::node::Platform;
-use crate::node_inventory::ImagePin;
+use crate::node_inventory::ExactImageRef;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
@@ -312,9 +312,9 @@ pub struct TaskContainerSpec {
     /// Registry credentials with which nodes pull the image. They affect only the pull, not the container.
     pub pull_auth: PullCredentials,
     #[stored(sparse)]
-    pub image_pin: Option<ImagePin>,
+    pub image_pin: Option<ExactImageRef>,
     #[stored(sparse)]
-    pub host_access: HostAccess,
+    pub host_access: HostPrivileges,
     pub unknown: UnknownFields,
 }
 

@@ -110,7 +110,7 @@ pub const JOB_RUN_LABEL: &str = "skep.job-run";
 
 /// A task's connection to one network, with the addresses that the managers allocated for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct TaskAttachment {
+pub struct TaskNetworkAttachment {
     pub network: NetworkId,
     /// Allocated addresses. Empty for node-local networks (`host`, `bridge`).
     pub addresses: Vec<IpNet>,
@@ -148,7 +148,7 @@ pub struct Task {
     pub node_id: NodeId,
     pub status: TaskStatus,
     pub desired_state: TaskState,
-    pub attachments: Vec<TaskAttachment>,
+    pub attachments: Vec<TaskNetworkAttachment>,
     /// Generic resources that the scheduler reserved on the node, by kind.
     pub resources: BTreeMap<String, AssignedGenericResource>,
     pub endpoint: ServiceEndpoint,

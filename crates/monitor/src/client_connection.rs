@@ -18,7 +18,7 @@ const FRAME_HEADER_LENGTH: usize = 8;
 
 /// What a client's connection to the shim is currently used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ConnectionState {
+pub(crate) enum ClientProtocolPhase {
     /// The client has not sent its request yet.
     Requesting,
     Stream {
@@ -36,7 +36,7 @@ pub(crate) enum ConnectionState {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ClientConnection {
     socket: InheritedFd<UnixStream>,
-    pub(crate) role: ConnectionState,
+    pub(crate) role: ClientProtocolPhase,
     request: Vec<u8>,
     output: VecDeque<u8>,
     /// The last time that the client read some output or had nothing left to read. It is used to detect stalled
@@ -56,7 +56,7 @@ impl ClientConnection {
         socket.set_nonblocking(true)?;
         Ok(Self {
             socket: InheritedFd(socket),
-            role: ConnectionState::Requesting,
+            role: ClientProtocolPhase::Requesting,
             request: Vec::new(),
             output: VecDeque::new(),
             last_progress: Instant::now(),
@@ -72,16 +72,16 @@ impl ClientConnection {
 
     pub(crate) fn is_attached_to_stream(&self, stream: OutputStream) -> bool {
         match self.role {
-            ConnectionState::Stream { stdout, stderr, .. } => match stream {
+            ClientProtocolPhase::Stream { stdout, stderr, .. } => match stream {
                 OutputStream::Stdout => stdout,
                 OutputStream::Stderr => stderr,
             },
-            ConnectionState::Requesting | ConnectionState::Waiting | ConnectionState::Responded => false,
+            ClientProtocolPhase::Requesting | ClientProtocolPhase::Waiting | ClientProtocolPhase::Responded => false,
         }
     }
 
     pub(crate) fn is_attached_to_stdin(&self) -> bool {
-        matches!(self.role, ConnectionState::Stream { stdin: true, .. })
+        matches!(self.role, ClientProtocolPhase::Stream { stdin: true, .. })
     }
 
     pub(crate) fn has_pending_output(&self) -> bool {

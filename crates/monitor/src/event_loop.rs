@@ -1,7 +1,7 @@
 //! The shim's event loop. Relays process output to the log and to clients and client input to the process, serves
 //! requests, and detects the process's exit.
 
-use crate::client_connection::{ClientConnection, ConnectionState};
+use crate::client_connection::{ClientConnection, ClientProtocolPhase};
 use crate::error::ShimError;
 use crate::inherited_fd::InheritedFd;
 use crate::json_file_log::LogFile;
@@ -38,7 +38,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The lifecycle state of the container or exec process that the shim supervises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum ProcessState {
+enum ProcessLifecyclePhase {
     NotStarted,
     Running(libc::pid_t),
     /// The process has exited.
@@ -71,7 +71,7 @@ pub struct ShimEventLoop {
     terminal: bool,
     stdin_once: bool,
     log: Option<LogFile>,
-    process: ProcessState,
+    process: ProcessLifecyclePhase,
     record: Option<ExitRecord>,
 }
 
@@ -109,7 +109,7 @@ impl ShimEventLoop {
             terminal,
             stdin_once,
             log,
-            process: ProcessState::NotStarted,
+            process: ProcessLifecyclePhase::NotStarted,
             record: None,
         })
     }
@@ -118,14 +118,14 @@ impl ShimEventLoop {
     ///
     /// # Errors
     /// A system call fails.
-    pub fn serve_until_readable(&mut self, other: BorrowedFd<'_>) -> Result<(), ShimError> {
-        while !self.run_once(Some(other))? {}
+    pub fn serve_clients_until_fd_readable(&mut self, other: BorrowedFd<'_>) -> Result<(), ShimError> {
+        while !self.run_one_iteration(Some(other))? {}
         Ok(())
     }
 
     /// Records that the process has started, and takes over the shim's ends of its standard streams.
     pub fn on_process_started(&mut self, pid: Pid, ends: ShimStdioFds) {
-        self.process = ProcessState::Running(pid.as_raw());
+        self.process = ProcessLifecyclePhase::Running(pid.as_raw());
         self.stdin = ends.stdin.map(InheritedFd);
         self.stdout = ends.stdout.map(InheritedFd);
         self.stderr = ends.stderr.map(InheritedFd);
@@ -137,9 +137,9 @@ impl ShimEventLoop {
     /// Serves clients until the process has exited and all its output is in the log. Returns the exit code and time.
     pub(crate) fn run_until_process_exits(&mut self) -> Result<(i32, Timestamp), ShimError> {
         loop {
-            self.run_once(None)?;
+            self.run_one_iteration(None)?;
             self.reap_children();
-            if let ProcessState::Ended { exit_code, at, seen } = self.process {
+            if let ProcessLifecyclePhase::Ended { exit_code, at, seen } = self.process {
                 let drained = self.stdout.is_none() && self.stderr.is_none();
                 if drained || seen.elapsed() >= DRAIN_TIMEOUT {
                     if let Some(log) = &mut self.log {
@@ -157,21 +157,21 @@ impl ShimEventLoop {
         self.stdout = None;
         self.stderr = None;
         for client in &mut self.clients {
-            if client.role == ConnectionState::Waiting {
+            if client.role == ClientProtocolPhase::Waiting {
                 client.queue_reply(&ShimReply::Exited(record.clone()));
             }
-            client.closing |= client.role != ConnectionState::Requesting;
+            client.closing |= client.role != ClientProtocolPhase::Requesting;
         }
         self.record = Some(record);
         self.clients.retain(|client| !client.can_be_dropped());
         while self.clients.iter().any(ClientConnection::has_pending_output) {
-            self.run_once(None)?;
+            self.run_one_iteration(None)?;
         }
         Ok(())
     }
 
     /// Runs one iteration of the event loop. Returns `true` if `extra` is readable or closed.
-    fn run_once(&mut self, extra: Option<BorrowedFd<'_>>) -> Result<bool, ShimError> {
+    fn run_one_iteration(&mut self, extra: Option<BorrowedFd<'_>>) -> Result<bool, ShimError> {
         let ready = self.poll_descriptors(extra)?;
         if ready.signal {
             while nix::unistd::read(&self.signals, &mut [0; size_of::<libc::signalfd_siginfo>()]).is_ok() {}
@@ -206,7 +206,7 @@ impl ShimEventLoop {
     fn poll_descriptors<'a>(&'a self, extra: Option<BorrowedFd<'a>>) -> Result<ReadyDescriptors, ShimError> {
         // Once the process has exited, drain the pipes immediately, so that a client that does not read cannot delay
         // the exit notification.
-        let has_ended = matches!(self.process, ProcessState::Ended { .. });
+        let has_ended = matches!(self.process, ProcessLifecyclePhase::Ended { .. });
         let blocked = self
             .clients
             .iter()
@@ -228,7 +228,7 @@ impl ShimEventLoop {
         let mut clients = Vec::with_capacity(self.clients.len());
         for client in &self.clients {
             let mut flags = PollFlags::empty();
-            let reads = client.role != ConnectionState::Responded && !client.input_ended && !client.closing;
+            let reads = client.role != ClientProtocolPhase::Responded && !client.input_ended && !client.closing;
             if reads && (room_for_input || !client.is_attached_to_stdin()) {
                 flags |= PollFlags::POLLIN;
             }
@@ -254,7 +254,7 @@ impl ShimEventLoop {
             stdin: any(stdin),
             clients: clients
                 .into_iter()
-                .map(|index| ClientReadiness {
+                .map(|index| ClientPollEvents {
                     readable: events(index).intersects(readable),
                     writable: events(index).intersects(PollFlags::POLLOUT),
                     hung_up: events(index).intersects(PollFlags::POLLHUP | PollFlags::POLLERR),
@@ -273,10 +273,12 @@ impl ShimEventLoop {
             .map(|client| STALL_TIMEOUT.saturating_sub(client.last_progress.elapsed()))
             .min();
         let drain = match self.process {
-            ProcessState::Ended { seen, .. } if self.record.is_none() => {
+            ProcessLifecyclePhase::Ended { seen, .. } if self.record.is_none() => {
                 Some(DRAIN_TIMEOUT.saturating_sub(seen.elapsed()))
             }
-            ProcessState::NotStarted | ProcessState::Running(_) | ProcessState::Ended { .. } => None,
+            ProcessLifecyclePhase::NotStarted
+            | ProcessLifecyclePhase::Running(_)
+            | ProcessLifecyclePhase::Ended { .. } => None,
         };
         match stall.into_iter().chain(drain).min() {
             // Add a millisecond so that the deadline has passed when the timeout fires.
@@ -298,7 +300,7 @@ impl ShimEventLoop {
 
     fn serve_client(&mut self, index: usize) {
         match self.clients[index].role {
-            ConnectionState::Requesting => {
+            ClientProtocolPhase::Requesting => {
                 if let Some((line, rest)) = self.clients[index].read_request() {
                     self.handle_request(index, &line);
                     if self.clients[index].is_attached_to_stdin() {
@@ -306,7 +308,7 @@ impl ShimEventLoop {
                     }
                 }
             }
-            ConnectionState::Stream { stdin, .. } => {
+            ClientProtocolPhase::Stream { stdin, .. } => {
                 let mut buffer = [0; READ_LENGTH];
                 match self.clients[index].read(&mut buffer) {
                     None => {}
@@ -316,7 +318,7 @@ impl ShimEventLoop {
                     Some(_) => {}
                 }
             }
-            ConnectionState::Waiting | ConnectionState::Responded => {
+            ClientProtocolPhase::Waiting | ClientProtocolPhase::Responded => {
                 let mut buffer = [0; 64];
                 if self.clients[index].read(&mut buffer) == Some(0) {
                     self.clients[index].broken = true;
@@ -339,13 +341,13 @@ impl ShimEventLoop {
                 self.reply_and_close(index, &ShimReply::Error { message });
             }
             ShimRequest::Attach { stdin, stdout, stderr } => {
-                self.clients[index].role = ConnectionState::Stream { stdin, stdout, stderr };
+                self.clients[index].role = ClientProtocolPhase::Stream { stdin, stdout, stderr };
                 self.clients[index].queue_reply(&ShimReply::Ok);
                 self.clients[index].closing |= self.record.is_some();
             }
             ShimRequest::Wait => match self.record.clone() {
                 Some(record) => self.reply_and_close(index, &ShimReply::Exited(record)),
-                None => self.clients[index].role = ConnectionState::Waiting,
+                None => self.clients[index].role = ClientProtocolPhase::Waiting,
             },
             ShimRequest::Resize { height, width } => {
                 let reply = self.resize_terminal(height, width);
@@ -363,11 +365,11 @@ impl ShimEventLoop {
     }
 
     fn attached_client_count(&self) -> usize {
-        self.clients.iter().filter(|client| matches!(client.role, ConnectionState::Stream { .. })).count()
+        self.clients.iter().filter(|client| matches!(client.role, ClientProtocolPhase::Stream { .. })).count()
     }
 
     fn reply_and_close(&mut self, index: usize, reply: &ShimReply) {
-        self.clients[index].role = ConnectionState::Responded;
+        self.clients[index].role = ClientProtocolPhase::Responded;
         self.clients[index].queue_reply(reply);
         self.clients[index].closing = true;
     }
@@ -384,7 +386,7 @@ impl ShimEventLoop {
 
     /// Sends a signal to the process. Only the shim can reap the process, so its pid cannot have been reused.
     fn signal_process(&self, number: i32) -> ShimReply {
-        let ProcessState::Running(pid) = self.process else {
+        let ProcessLifecyclePhase::Running(pid) = self.process else {
             return ShimReply::Error { message: "the process is not running".into() };
         };
         match syscalls::send_signal(Pid::from_raw(pid), number) {
@@ -394,7 +396,7 @@ impl ShimEventLoop {
     }
 
     fn queue_stdin(&mut self, bytes: &[u8]) {
-        let open = self.stdin.is_some() || self.process == ProcessState::NotStarted;
+        let open = self.stdin.is_some() || self.process == ProcessLifecyclePhase::NotStarted;
         if open && !self.input_ended {
             self.input.extend(bytes);
             self.write_queued_stdin();
@@ -474,8 +476,8 @@ impl ShimEventLoop {
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
                 Ok(_) => continue,
             };
-            if self.process == ProcessState::Running(ended.0.as_raw()) {
-                self.process = ProcessState::Ended { exit_code: ended.1, at: now(), seen: Instant::now() };
+            if self.process == ProcessLifecyclePhase::Running(ended.0.as_raw()) {
+                self.process = ProcessLifecyclePhase::Ended { exit_code: ended.1, at: now(), seen: Instant::now() };
             }
         }
     }
@@ -489,10 +491,10 @@ struct ReadyDescriptors {
     stdout: bool,
     stderr: bool,
     stdin: bool,
-    clients: Vec<ClientReadiness>,
+    clients: Vec<ClientPollEvents>,
 }
 
-struct ClientReadiness {
+struct ClientPollEvents {
     readable: bool,
     writable: bool,
     hung_up: bool,

@@ -1,6 +1,6 @@
 //! The monitor, which supervises a container or exec process after the shim has started it. It copies output to the log
-//! and to clients, serves requests, and records the exit status. See [`skep_model::shim_protocol`] for the protocol with the
-//! engine.
+//! and to clients, serves requests, and records the exit status. See [`skep_model::shim_protocol`] for the protocol
+//! with the engine.
 //!
 //! This is both a library for `skep_shim` and a standalone program. A container's shim executes that program once the
 //! container runs, in order to release the memory of `skep` and libcontainer. It is single-threaded, with one `poll`

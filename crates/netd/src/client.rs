@@ -4,7 +4,7 @@ use hyper_util::rt::TokioIo;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::state_delta::ClusterNetDelta;
 use skep_model::network_state::{
-    ClusterNetState, ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
+    ClusterNetState, ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
 use skep_model::packet_path_trace::ServicePathTrace;
 use skep_model::{Error, ErrorKind, Result};
@@ -31,11 +31,11 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A client for netd that reconnects automatically and has a timeout on every call. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct NetdClient {
-    inner: Arc<NetdClientState>,
+    inner: Arc<NetdClientInner>,
 }
 
 #[derive(Debug)]
-struct NetdClientState {
+struct NetdClientInner {
     path: PathBuf,
     channel: OnceLock<Channel>,
     /// The cluster state that netd last accepted, used as the base for deltas.
@@ -46,7 +46,7 @@ impl NetdClient {
     /// A client for the socket at `path`; connects at first use.
     pub fn new(path: &Path) -> Self {
         Self {
-            inner: Arc::new(NetdClientState {
+            inner: Arc::new(NetdClientInner {
                 path: path.to_owned(),
                 channel: OnceLock::new(),
                 cluster: Mutex::default(),
@@ -80,7 +80,7 @@ impl NetdClient {
         .await
     }
 
-    pub async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()> {
+    pub async fn connect_container(&self, request: ConnectContainerRequest) -> Result<()> {
         let body = codec::encode(&request);
         self.call_with_retry(|mut rpc| {
             let state = State { body: body.clone() };

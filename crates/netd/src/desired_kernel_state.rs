@@ -3,7 +3,7 @@
 
 use crate::desired_state::DesiredState;
 use crate::ingress_port::{ForwardTarget, IngressPort};
-use crate::internal_isolation;
+use crate::internal_network_isolation;
 use crate::ipsec::{self, DesiredIpsec};
 use crate::ipvs::table::IpvsServices;
 use crate::kernel_state::{
@@ -153,8 +153,8 @@ pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostProperti
         endpoints_with_published_ports(desired).flat_map(|endpoint| endpoint.addresses.iter().map(IpNet::addr));
     wanted.backends.extend(published.map(|address| (NamespaceId::Host, address, None)));
     add_ipsec_state(desired, circumstances, &mut wanted);
-    let HostRules { table, guard, balanced, udp_destinations } =
-        host_rules_for_ingress(desired, mesh.as_ref(), &ingress, circumstances);
+    let HostNftAndIpvsRules { table, guard, balanced, udp_destinations } =
+        build_host_nft_and_ipvs_rules(desired, mesh.as_ref(), &ingress, circumstances);
     wanted.udp_destinations.extend(udp_destinations);
     if let Some(table) = table {
         let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
@@ -187,7 +187,7 @@ fn add_ipsec_state(desired: &DesiredState, circumstances: &HostProperties<'_>, w
 }
 
 /// The host's nftables tables and IPVS services, which is all that published ports need.
-pub struct HostRules {
+pub struct HostNftAndIpvsRules {
     pub table: Option<Table>,
     /// skep's nftables table of the `bridge` family in the host's namespace.
     pub guard: Option<Table>,
@@ -198,19 +198,19 @@ pub struct HostRules {
 }
 
 /// Computes only the nftables tables and IPVS services that the host's namespace should have.
-pub fn compute_host_rules(desired: &DesiredState, circumstances: &HostProperties<'_>) -> HostRules {
+pub fn compute_host_rules(desired: &DesiredState, circumstances: &HostProperties<'_>) -> HostNftAndIpvsRules {
     let mesh = RoutingMesh::from_desired_state(desired);
     let ingress =
         ingress_targets::compute_ingress_ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut Vec::new());
-    host_rules_for_ingress(desired, mesh.as_ref(), &ingress, circumstances)
+    build_host_nft_and_ipvs_rules(desired, mesh.as_ref(), &ingress, circumstances)
 }
 
-fn host_rules_for_ingress(
+fn build_host_nft_and_ipvs_rules(
     desired: &DesiredState,
     mesh: Option<&RoutingMesh<'_>>,
     ingress: &[IngressPort],
     circumstances: &HostProperties<'_>,
-) -> HostRules {
+) -> HostNftAndIpvsRules {
     let hops = mesh.map(RoutingMesh::peer_mesh_addresses).unwrap_or_default();
     // Without a published port, netd leaves the host's IPVS alone for other programs.
     let balanced = if ingress.is_empty() {
@@ -218,14 +218,14 @@ fn host_rules_for_ingress(
     } else {
         circumstances.balancer.routing_mesh_ipvs_services(ingress, &hops, circumstances.enabled_ip_families())
     };
-    let confined = internal_isolation::reply_only_endpoints(desired);
+    let confined = internal_network_isolation::reply_only_endpoints(desired);
     let facts = rules::host_table::HostTableInputs {
         ingress,
         mesh,
         tunnels: local_vxlan_endpoint(desired, circumstances),
         encrypted: desired.cluster.networks.iter().filter_map(tunnel_id_if_encrypted).collect(),
         marked: balanced.is_some(),
-        routed: [IpFamily::V4, IpFamily::V6].map(|family| desired.previously_forwarding_links(family)),
+        routed: [IpFamily::V4, IpFamily::V6].map(|family| desired.links_forwarding_before_netd(family)),
         confined: &confined,
         prepares_downgrade: circumstances.prepares_downgrade,
         asymmetric_routes: asymmetric_routing::find_asymmetric_routes(desired),
@@ -233,9 +233,9 @@ fn host_rules_for_ingress(
     };
     let table =
         rules::host_table::build_host_table(desired.networks(), endpoints_with_published_ports(desired), &facts);
-    HostRules {
+    HostNftAndIpvsRules {
         table,
-        guard: rules::reply_only_endpoints::build_mac_anti_spoofing_table(&confined),
+        guard: rules::egress_blocking::build_mac_anti_spoofing_table(&confined),
         balanced,
         udp_destinations: forwarded_udp_ports(desired, ingress),
     }
@@ -316,7 +316,7 @@ pub fn compute_container_kernel_state(
 /// Removes the default route of containers whose networks are all internal, so that their outgoing connections fail
 /// immediately instead of timing out.
 fn remove_isolated_default_routes(desired: &DesiredState, wanted: &mut DesiredKernelState) {
-    let ids = internal_isolation::endpoints_without_default_route(desired);
+    let ids = internal_network_isolation::endpoints_without_default_route(desired);
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| ids.contains(&endpoint.id)) {
         if let Some(container) = wanted.namespaces.get_mut(&NamespaceId::Container(endpoint.netns.clone())) {
             container.routes.clear();

@@ -9,7 +9,7 @@ use skep_model::error::{Error, Result};
 use skep_model::id::NetworkId;
 use skep_model::network_state::state_delta::ClusterNetDelta;
 use skep_model::network_state::{
-    ClusterNetState, ConnectEndpointsRequest, DesiredEndpoint, DesiredNetwork, LocalNetState, NetworkKind,
+    ClusterNetState, ConnectContainerRequest, DesiredEndpoint, DesiredNetwork, LocalNetState, NetworkKind,
     PeerEncryptionKeys, RemoteEndpoint,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +71,7 @@ impl DesiredState {
     /// Returns the host interfaces that already had IP forwarding enabled before netd enabled it globally. Returns
     /// `None` if forwarding between all interfaces is allowed, because the host was already a router or is configured
     /// to be one.
-    pub fn previously_forwarding_links(&self, family: IpFamily) -> Option<BTreeSet<&str>> {
+    pub fn links_forwarding_before_netd(&self, family: IpFamily) -> Option<BTreeSet<&str>> {
         if self.local.forwards_all {
             return None;
         }
@@ -148,7 +148,7 @@ impl DesiredState {
     ///
     /// # Errors
     /// An endpoint is malformed or its network is unknown. Nothing is changed then.
-    pub fn add_endpoints(&mut self, request: &ConnectEndpointsRequest) -> Result<()> {
+    pub fn add_endpoints(&mut self, request: &ConnectContainerRequest) -> Result<()> {
         if self.local.endpoints.len() + request.endpoints.len() > ENDPOINTS_MAX {
             return Err(Error::unavailable(format!("more than {ENDPOINTS_MAX} endpoints on one node")));
         }

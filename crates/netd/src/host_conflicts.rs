@@ -8,7 +8,7 @@ use crate::kernel_state::{MESH_TUNNEL, ObservedNamespace};
 use crate::nft::expression::{CT_ESTABLISHED, CT_NEW, CT_UNTRACKED, IpFamily, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, HOOK_PREROUTING, RECENT_MINUTES};
 use crate::routing_mesh::{RoutingMesh, node_number_to_mesh_address};
-use crate::rules::{forwarding_guard, protocol_number};
+use crate::rules::{open_router_prevention, protocol_number};
 use skep_model::network_state::{ConflictSeverity, GATEWAY_NETWORK, HostNetworkConflict, NetworkKind};
 use std::collections::BTreeSet;
 
@@ -167,13 +167,13 @@ fn diagnose_blocked_forwarding(desired: &DesiredState, host: &ObservedNamespace)
         name == MESH_TUNNEL || desired.networks().any(|network| is_it(&network.kind))
     };
     let is_guarded =
-        |name: &str, family| desired.previously_forwarding_links(family).is_some_and(|routed| !routed.contains(name));
+        |name: &str, family| desired.links_forwarding_before_netd(family).is_some_and(|routed| !routed.contains(name));
     let addresses = host.addresses.iter().filter(|(name, address)| {
         let is_local = matches!(address.addr(), std::net::IpAddr::V6(address) if address.is_unicast_link_local());
         name != "lo" && !is_local && !is_ours(name) && is_guarded(name, IpFamily::from_address(address.addr()))
     });
     let links: BTreeSet<&str> = addresses.map(|(name, _)| name.as_str()).collect();
-    let pairs = host.table.as_ref().map(forwarding_guard::blocked_link_pairs).unwrap_or_default();
+    let pairs = host.table.as_ref().map(open_router_prevention::blocked_link_pairs).unwrap_or_default();
     let (is_likely_needed, found) = if !pairs.is_empty() {
         let pairs: Vec<String> =
             pairs.iter().take(PAIRS_MAX).map(|(from, to)| format!("from {from} to {to}")).collect();

@@ -24,15 +24,15 @@ use std::fmt;
 const USER_RULES: &str = "DOCKER-USER";
 /// The chains that skep adds to the host's firewall tables for the forward and input hooks. Their rules use only names
 /// that iptables accepts, so that iptables can still list those tables.
-const GATES: [InjectedChains; 2] = [
-    InjectedChains { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
-    InjectedChains { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
+const GATES: [SkepChainsForHook; 2] = [
+    SkepChainsForHook { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
+    SkepChainsForHook { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
 ];
 /// The kernel's maximum jump depth.
 const JUMPS_MAX: usize = 16;
 
 /// The chains that skep adds to a host's table for one netfilter hook.
-struct InjectedChains {
+struct SkepChainsForHook {
     hook: u32,
     /// Name of the chain that passes container traffic to the operator's `DOCKER-USER` chain ([`USER_RULES`]).
     user: &'static str,
@@ -140,7 +140,7 @@ pub fn diff_host_table(passage: Option<&TrafficToAllow>, table: &ObservedTable) 
         let gate = GATES.iter().find(|gate| gate.hook == hook.hook);
         let ours =
             gate.zip(passage).map(|(gate, passage)| gate.desired_jumps(passage, chain, table)).unwrap_or_default();
-        jumps.extend(jump_replacement_changes(name, chain, &ours));
+        jumps.extend(changes_to_replace_skep_jumps(name, chain, &ours));
         wanted.extend(ours.into_iter().map(|jump| (jump.target, jump.rules)));
     }
     let mut changes = Vec::new();
@@ -175,7 +175,7 @@ struct JumpToSkepChain {
     rules: Vec<Rule>,
 }
 
-impl InjectedChains {
+impl SkepChainsForHook {
     fn desired_jumps(
         &self,
         passage: &TrafficToAllow,
@@ -192,7 +192,7 @@ impl InjectedChains {
         let user_rules = Rule::new().with_verdict(&Verdict::Jump(USER_RULES.into()));
         let is_called =
             rules.iter().any(|rule| rule_classifier::classify_rule(rule).1 == FilterVerdict::Jump(USER_RULES.into()));
-        let user = (!is_called && filter.has_specific_verdict(&user_rules, 0)).then(|| JumpToSkepChain {
+        let user = (!is_called && filter.decides_only_specific_packets(&user_rules, 0)).then(|| JumpToSkepChain {
             position: 0,
             target: self.user,
             rules: to(&Verdict::Goto(USER_RULES.into())),
@@ -227,7 +227,11 @@ fn skep_jump_target(rule: &Rule) -> Option<String> {
     }
 }
 
-fn jump_replacement_changes(name: &str, chain: &ObservedChain, wanted: &[JumpToSkepChain]) -> Vec<HostTableChange> {
+fn changes_to_replace_skep_jumps(
+    name: &str,
+    chain: &ObservedChain,
+    wanted: &[JumpToSkepChain],
+) -> Vec<HostTableChange> {
     let mut before = 0;
     let mut present = Vec::new();
     for (handle, rule) in &chain.rules {
@@ -267,7 +271,7 @@ impl FilterTableAnalyser<'_> {
             scope == MatchScope::All && self.rejects_all_packets(&act, 0)
         };
         let end = rules.iter().position(refuses).or_else(|| drops.then_some(rules.len()))?;
-        let idle = rules[..end].iter().rev().take_while(|rule| !self.has_specific_verdict(rule, 0)).count();
+        let idle = rules[..end].iter().rev().take_while(|rule| !self.decides_only_specific_packets(rule, 0)).count();
         Some(end - idle)
     }
 
@@ -294,13 +298,14 @@ impl FilterTableAnalyser<'_> {
     }
 
     /// Whether a rule accepts or rejects only specific packets. Rejecting a whole protocol does not count as specific.
-    fn has_specific_verdict(&self, rule: &Rule, depth: usize) -> bool {
+    fn decides_only_specific_packets(&self, rule: &Rule, depth: usize) -> bool {
         match rule_classifier::classify_rule(rule) {
             (_, FilterVerdict::Nothing) | (MatchScope::Protocol, FilterVerdict::Refuse) => false,
             (_, FilterVerdict::Return) => depth == 0,
             (_, FilterVerdict::Jump(target) | FilterVerdict::Goto(target)) => {
                 let rules = self.0.get(&target).into_iter().flat_map(|chain| &chain.rules);
-                depth < JUMPS_MAX && rules.into_iter().any(|(_, rule)| self.has_specific_verdict(rule, depth + 1))
+                depth < JUMPS_MAX
+                    && rules.into_iter().any(|(_, rule)| self.decides_only_specific_packets(rule, depth + 1))
             }
             (_, FilterVerdict::Accept | FilterVerdict::Refuse | FilterVerdict::Other) => true,
         }

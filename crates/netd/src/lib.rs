@@ -2,9 +2,9 @@
 //! publishes ports and serves DNS.
 //!
 //! One worker thread owns the desired state and all kernel access ([`worker`]); the async side only receives requests
-//! ([`server`]) and serves DNS queries ([`dns`]). Decisions are pure functions: [`desired_kernel_state`] computes the target state,
-//! [`kernel::read_state`] reads the actual state, and [`kernel_state_diff`] derives the operations. The same desired state always leads
-//! to the same kernel state, and stopping netd leaves the kernel unchanged.
+//! ([`server`]) and serves DNS queries ([`dns`]). Decisions are pure functions: [`desired_kernel_state`] computes the
+//! target state, [`kernel::read_state`] reads the actual state, and [`kernel_state_diff`] derives the operations. The
+//! same desired state always leads to the same kernel state, and stopping netd leaves the kernel unchanged.
 
 pub mod client;
 pub mod desired_kernel_state;
@@ -13,11 +13,11 @@ pub mod dns;
 mod host_conflicts;
 pub mod host_firewall;
 pub mod ingress_port;
-pub mod internal_isolation;
+pub mod internal_network_isolation;
 pub mod ipsec;
 pub mod ipvs;
 pub mod kernel;
-mod kernel_op_action;
+mod kernel_op_description;
 pub mod kernel_state;
 pub mod kernel_state_diff;
 pub mod load_balancer;

@@ -3,7 +3,7 @@
 
 use crate::desired_kernel_state::OVERLAY_BRIDGE;
 use crate::desired_state::DesiredState;
-use crate::kernel::apply_ops::NamespaceTraffic;
+use crate::kernel::apply_ops::NamespaceFlowsAndCounters;
 use crate::kernel_state::host_veth_name;
 use crate::kernel_state::{
     DesiredKernelState, ForwardingEntry, MESH_TUNNEL, NamespaceId, OVERLAY_TUNNEL, ObservedKernelState,
@@ -31,7 +31,7 @@ pub struct TraceInputs<'a> {
     /// The target state, excluding container namespaces.
     pub wanted: &'a DesiredKernelState,
     pub seen: &'a ObservedKernelState,
-    pub traffic: &'a BTreeMap<NamespaceId, NamespaceTraffic>,
+    pub traffic: &'a BTreeMap<NamespaceId, NamespaceFlowsAndCounters>,
     pub balancer: &'static str,
     /// Host ports that could not be reserved, with the reason.
     pub taken_ports: &'a BTreeMap<HostPort, String>,

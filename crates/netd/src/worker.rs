@@ -15,7 +15,7 @@ use crate::port_reservations::{self, ReservedPorts};
 use crate::reconcile_failures::ReconcileFailures;
 use crate::rules::encrypted_tunnels::TunnelId;
 use crate::worker_command::{WorkerCommand, WorkerEvent, send_reply};
-use crate::{NetdConfig, internal_isolation, namespace_names};
+use crate::{NetdConfig, internal_network_isolation, namespace_names};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::network_state::{DesiredNetwork, HostNetworkConflict, LocalNetState, NetworkKind};
@@ -85,7 +85,8 @@ pub struct ReconcileWorker {
     foreign_tunnels: BTreeMap<String, TunnelId>,
     /// Whether a downgrade to a version before 0.4 is being prepared.
     prepares_downgrade: bool,
-    /// The endpoints that currently get no default route, as last returned by [`internal_isolation::endpoints_without_default_route`].
+    /// The endpoints that currently get no default route, as last returned by
+    /// [`internal_network_isolation::endpoints_without_default_route`].
     routeless: BTreeSet<EndpointId>,
     /// Host configuration conflicts found by the last verification.
     host_findings: Vec<HostNetworkConflict>,
@@ -274,7 +275,7 @@ impl ReconcileWorker {
                 NamespaceId::Host
             }
             NetworkKind::Bridge { bridge, .. } => {
-                self.kernel.check_bridge_name(bridge)?;
+                self.kernel.check_name_usable_for_bridge(bridge)?;
                 NamespaceId::Host
             }
             NetworkKind::Mesh { .. } => NamespaceId::Host,
@@ -322,7 +323,7 @@ impl ReconcileWorker {
             self.check_deadline = None;
             return Vec::new();
         }
-        let needs_route = self.refresh_routeless_endpoints();
+        let needs_route = self.refresh_default_route_exclusions();
         let scope = if was_held || needs_route { ReconcileScope::Everything } else { scope };
         let mut wanted = self.compute_desired_kernel_state();
         if self.save_and_restore_sysctls(&wanted) {
@@ -346,7 +347,7 @@ impl ReconcileWorker {
                 Vec::new()
             }
         };
-        self.reconcile_host_filters();
+        self.reconcile_host_firewall();
         let names = self
             .with_desired_state(|desired| namespace_names::desired_namespace_names(desired, &self.overlay_directory));
         if let Err(error) = namespace_names::reconcile_namespace_mounts(&self.names_directory, &names) {
@@ -363,8 +364,8 @@ impl ReconcileWorker {
 
     /// Recomputes which endpoints get no default route because their container's networks are all internal. Returns
     /// whether any endpoint that had no default route must now get it.
-    fn refresh_routeless_endpoints(&mut self) -> bool {
-        let now = self.with_desired_state(internal_isolation::endpoints_without_default_route);
+    fn refresh_default_route_exclusions(&mut self) -> bool {
+        let now = self.with_desired_state(internal_network_isolation::endpoints_without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);
         let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
         self.with_desired_state(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))

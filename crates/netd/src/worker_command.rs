@@ -4,7 +4,7 @@ use skep_model::error::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::state_delta::ClusterNetDelta;
 use skep_model::network_state::{
-    ClusterNetState, ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
+    ClusterNetState, ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
 use skep_model::packet_path_trace::ServicePathTrace;
 use tokio::sync::oneshot;
@@ -17,7 +17,7 @@ pub enum WorkerCommand {
     SyncLocal(LocalNetState, ReplySender<()>),
     PutNetwork(DesiredNetwork, ReplySender<()>),
     RemoveNetwork(NetworkId, ReplySender<()>),
-    Connect(ConnectEndpointsRequest, ReplySender<()>),
+    Connect(ConnectContainerRequest, ReplySender<()>),
     Disconnect(ContainerId, ReplySender<()>),
     DisconnectEndpoint(EndpointId, ReplySender<()>),
     RenameEndpoints(DnsNamesByEndpoint, ReplySender<()>),

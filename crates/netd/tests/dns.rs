@@ -7,7 +7,7 @@ mod common;
 use common::{HOST, Lab, Namespace, OUTSIDE, bridge_network, connect_request, endpoint};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
-use skep_model::network_state::ConnectEndpointsRequest;
+use skep_model::network_state::ConnectContainerRequest;
 use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
@@ -121,7 +121,7 @@ async fn a_slow_name_server_is_waited_for_and_the_next_one_asked_meanwhile() {
         };
         let attachment = endpoint(1, last, &namespace.path());
         lab.client
-            .connect_container(ConnectEndpointsRequest {
+            .connect_container(ConnectContainerRequest {
                 resolver: Some(resolver),
                 ..connect_request(vec![attachment])
             })
@@ -150,7 +150,7 @@ async fn containers_resolve_each_other_and_the_world() {
     let two = Namespace::new();
     let three = Namespace::new();
     lab.client.put_network(bridge_network(1)).await.unwrap();
-    let with_upstream = |attachment, server: &str| ConnectEndpointsRequest {
+    let with_upstream = |attachment, server: &str| ConnectContainerRequest {
         resolver: Some(skep_model::network_state::ResolverConfig {
             upstream: vec![server.parse().unwrap()],
             ..Default::default()

@@ -2,5 +2,5 @@
 //! image a service runs, sending requests to other nodes, and describing volume backups.
 
 pub mod backup;
-pub mod image_pinning;
+pub mod node_built_images;
 pub mod node_client;

@@ -5,8 +5,8 @@ use crate::backend::{Backend, BackendAddress, BackendLease};
 use crate::body::{ByteCounter, RequestBody, ResponseBody};
 use crate::headers::{self, HOPS, RemotePeer, RequestRoutingInfo};
 use crate::path_routing::RouteError;
+use crate::proxy_state::ProxyState;
 use crate::request_counters::RequestCounters;
-use crate::shared_state::ProxyState;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{Either, Full};
@@ -140,7 +140,7 @@ async fn forward_request(
     let (mut response, lease) = outcome
         .map_err(|refusal| if meter.is_some_and(|meter| meter.exceeds_limit()) { TOO_LARGE } else { refusal })?;
     let is_switch = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    headers::remove_hop_by_hop(response.headers_mut(), is_switch);
+    headers::remove_hop_by_hop_headers(response.headers_mut(), is_switch);
     *response.version_mut() = http::Version::HTTP_11;
     if !is_switch {
         return Ok(response.map(|body| Either::Left(ResponseBody { body, _held: lease })));

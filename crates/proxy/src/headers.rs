@@ -63,7 +63,7 @@ pub(crate) fn rewrite_request_head(
         true => (text(REAL_IP)?.parse().ok()?, text(HOPS)?.parse().ok()?),
         false => (caller.address, 0),
     };
-    remove_hop_by_hop(headers, is_upgrade);
+    remove_hop_by_hop_headers(headers, is_upgrade);
     let host = HeaderValue::from_str(authority.as_str()).ok()?;
     let claims: Vec<HeaderName> = headers.keys().filter(|name| is_forwarding_header(name.as_str())).cloned().collect();
     for name in claims {
@@ -118,7 +118,7 @@ fn join_cookies(headers: &mut HeaderMap) -> Option<()> {
 }
 
 /// Removes hop-by-hop headers (RFC 9110, 7.6.1), except those needed for an upgrade.
-pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
+pub(crate) fn remove_hop_by_hop_headers(headers: &mut HeaderMap, is_upgrade: bool) {
     let upgrade = headers.remove(header::UPGRADE).filter(|_| is_upgrade);
     let listed = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     let listed: Vec<HeaderName> =

@@ -1,8 +1,8 @@
 //! The HTTPS proxy. Listens on ports 80 and 443 of a node and forwards requests to tasks by host and path.
 //!
 //! It handles untrusted input, so it runs as a separate process under the user `nobody`, and it outlives the daemon.
-//! Its only state is the routing table that the agent sends over [`control_protocol`]. It connects to local tasks directly, and
-//! to remote tasks through their node's proxy over mutual TLS.
+//! Its only state is the routing table that the agent sends over [`control_protocol`]. It connects to local tasks
+//! directly, and to remote tasks through their node's proxy over mutual TLS.
 
 mod backend;
 mod body;
@@ -14,13 +14,13 @@ mod headers;
 mod listener;
 mod path_routing;
 mod process_watch;
+mod proxy_state;
 mod request_counters;
 mod routing_table;
-mod shared_state;
 mod worker_threads;
 
 use nix::unistd::{Gid, Uid};
-use shared_state::ProxyState;
+use proxy_state::ProxyState;
 use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, ProxyRoutingTable, ProxyStatus};
 use std::io::{self, Write};
 use std::path::Path;

@@ -2,8 +2,8 @@
 
 use crate::forward::{self, ProxyResponse};
 use crate::headers::{RemotePeer, normalize_host_name};
+use crate::proxy_state::ProxyState;
 use crate::routing_table::ALPN_H2;
-use crate::shared_state::ProxyState;
 use crate::worker_threads::WorkerThreads;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;

@@ -31,7 +31,7 @@ impl DatabaseActor {
     fn execute_batch(&mut self, requests: &mut Vec<DatabaseRequest>) -> (Vec<WriteCallback>, io::Result<()>) {
         let mut requests = VecDeque::from(std::mem::take(requests));
         let mut waiting = Vec::new();
-        let outcome = match self.take_database() {
+        let outcome = match self.take_or_reopen_database() {
             Ok(mut database) => {
                 // sled panics at some kinds of damage that it finds late.
                 let served = catch_unwind(AssertUnwindSafe(|| {
@@ -57,7 +57,7 @@ impl DatabaseActor {
     }
 
     /// Takes the open database. After an error, reopens it if the settings allow that.
-    fn take_database(&mut self) -> io::Result<SledDatabase> {
+    fn take_or_reopen_database(&mut self) -> io::Result<SledDatabase> {
         match self.database.take() {
             Some(database) => Ok(database),
             None if self.settings.reopens_after_errors => {

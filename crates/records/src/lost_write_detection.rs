@@ -19,13 +19,13 @@ const KEY: &[u8] = b"\0batch";
 
 /// Numbers the batches of writes to a database, so that the loss of the latest batch can be detected when the database
 /// is opened.
-pub(crate) struct BatchSequence {
+pub(crate) struct WriteBatchCounter {
     file: File,
     table: sled::Tree,
     newest: u64,
 }
 
-impl BatchSequence {
+impl WriteBatchCounter {
     /// Compares the batch number in the table with the one in the file. Returns `None` if the latest batch is missing
     /// from the database.
     pub(crate) fn open(path: &Path, table: sled::Tree) -> io::Result<Option<Self>> {

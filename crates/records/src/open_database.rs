@@ -1,7 +1,7 @@
 //! Opens sled's files, handling damage from a crash, a full disk or outside modification.
 
 use crate::DatabaseSettings;
-use crate::lost_write_detection::BatchSequence;
+use crate::lost_write_detection::WriteBatchCounter;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -34,7 +34,7 @@ pub(crate) struct SledDatabase {
     /// The database file, for `fdatasync`. sled flushes with `sync_file_range`, which survives a process crash but not
     /// a machine crash.
     pub(crate) file: File,
-    pub(crate) mark: BatchSequence,
+    pub(crate) mark: WriteBatchCounter,
 }
 
 impl SledDatabase {
@@ -47,7 +47,7 @@ impl SledDatabase {
             Ok(Ok((sled, tables))) => {
                 let file = File::open(path.join("db")).map_err(failed)?;
                 let last = tables.last().unwrap_or(&sled).clone();
-                match BatchSequence::open(path, last).map_err(failed)? {
+                match WriteBatchCounter::open(path, last).map_err(failed)? {
                     Some(mark) => return Ok(Self { sled, tables, file, mark }),
                     None => "it has lost what was written last".to_owned(),
                 }

@@ -15,21 +15,21 @@ const KEYS_MAX: usize = 1024;
 
 /// Rate limiter for the log lines of one operation that may fail repeatedly.
 #[derive(Debug, Default)]
-pub struct LogLimiter(Mutex<LogLimiterState>);
+pub struct LogLimiter(Mutex<FailureLogHistory>);
 
 /// A separate [`LogLimiter`] for each key.
 #[derive(Debug)]
-pub struct KeyedLogLimiter<K>(Mutex<BTreeMap<K, LogLimiterState>>);
+pub struct KeyedLogLimiter<K>(Mutex<BTreeMap<K, FailureLogHistory>>);
 
 /// The rate limiter's state for one operation.
 #[derive(Debug, Default)]
-struct LogLimiterState {
-    last: Option<LastLogLine>,
+struct FailureLogHistory {
+    last: Option<LastLoggedFailure>,
 }
 
 /// The failure that was logged most recently, and what has happened since.
 #[derive(Debug)]
-struct LastLogLine {
+struct LastLoggedFailure {
     at: Instant,
     /// Number of consecutive log lines about this failure before the most recent one. Each of them doubles the wait
     /// until the next line.
@@ -61,11 +61,12 @@ impl<K> Default for KeyedLogLimiter<K> {
 }
 
 impl<K: Ord + Clone> KeyedLogLimiter<K> {
-    /// Records a failure for the key `thing`, and returns `Some` if it should be logged; see [`LogLimiter::record_failure`].
+    /// Records a failure for the key `thing`, and returns `Some` if it should be logged; see
+    /// [`LogLimiter::record_failure`].
     pub fn record_failure(&self, thing: &K, reason: impl ToString, now: Instant) -> Option<u64> {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !things.contains_key(thing) && things.len() >= KEYS_MAX {
-            let logged_at = |state: &LogLimiterState| state.last.as_ref().map(|line| line.at);
+            let logged_at = |state: &FailureLogHistory| state.last.as_ref().map(|line| line.at);
             let oldest = things.iter().min_by_key(|(_, state)| logged_at(state)).map(|(thing, _)| thing.clone());
             oldest.map(|oldest| things.remove(&oldest));
         }
@@ -76,14 +77,14 @@ impl<K: Ord + Clone> KeyedLogLimiter<K> {
     /// [`LogLimiter::record_success`].
     pub fn record_success(&self, thing: &K) -> bool {
         let mut things = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        things.get_mut(thing).is_some_and(LogLimiterState::record_success)
+        things.get_mut(thing).is_some_and(FailureLogHistory::record_success)
     }
 }
 
-impl LogLimiterState {
+impl FailureLogHistory {
     fn record_failure(&mut self, reason: String, now: Instant) -> Option<u64> {
         let Some(line) = &mut self.last else {
-            self.last = Some(LastLogLine { at: now, repeats: 0, reason, suppressed: 0, works: false });
+            self.last = Some(LastLoggedFailure { at: now, repeats: 0, reason, suppressed: 0, works: false });
             return Some(0);
         };
         let is_new = line.works || line.reason != reason;
@@ -93,7 +94,7 @@ impl LogLimiterState {
             return None;
         }
         let suppressed = line.suppressed;
-        *line = LastLogLine { at: now, repeats: repeats.saturating_add(1), reason, suppressed: 0, works: false };
+        *line = LastLoggedFailure { at: now, repeats: repeats.saturating_add(1), reason, suppressed: 0, works: false };
         Some(suppressed)
     }
 

@@ -29,7 +29,7 @@ const ERROR_BODY_BYTES_MAX: u64 = 64 * 1024;
 
 /// The access to request for the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RepositoryAccess {
+pub enum RequestedRepositoryScope {
     Pull,
     Push,
     /// No repository access; only checks the credentials.
@@ -63,7 +63,7 @@ impl RegistryClient {
         endpoint: &RegistryEndpoint,
         reference: &ImageReference,
         auth: Option<&RegistryAuth>,
-        access: RepositoryAccess,
+        access: RequestedRepositoryScope,
     ) -> RegistryResult<Self> {
         let directory = endpoint.certificates.clone();
         let is_insecure = endpoint.trust != RegistryTlsPolicy::Known;
@@ -79,7 +79,7 @@ impl RegistryClient {
         tls: ClientConfig,
         reference: &ImageReference,
         auth: Option<&RegistryAuth>,
-        access: RepositoryAccess,
+        access: RequestedRepositoryScope,
     ) -> RegistryResult<Self> {
         let http = build_http_client(endpoint, tls)?;
         Ok(Self::connect(http, endpoint, reference, auth, access).await)
@@ -92,7 +92,7 @@ impl RegistryClient {
         endpoint: &RegistryEndpoint,
         reference: &ImageReference,
         auth: Option<&RegistryAuth>,
-        access: RepositoryAccess,
+        access: RequestedRepositoryScope,
     ) -> Self {
         let secure = format!("https://{}", endpoint.place);
         let is_secure = match endpoint.trust {
@@ -105,9 +105,9 @@ impl RegistryClient {
         };
         let base = if is_secure { secure } else { format!("http://{}", endpoint.place) };
         let scope = match access {
-            RepositoryAccess::Pull => format!("repository:{}:pull", reference.repository),
-            RepositoryAccess::Push => format!("repository:{}:pull,push", reference.repository),
-            RepositoryAccess::Login => String::new(),
+            RequestedRepositoryScope::Pull => format!("repository:{}:pull", reference.repository),
+            RequestedRepositoryScope::Push => format!("repository:{}:pull,push", reference.repository),
+            RequestedRepositoryScope::Login => String::new(),
         };
         Self {
             http,

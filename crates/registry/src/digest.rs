@@ -100,7 +100,7 @@ impl<T> HashingStream<T> {
 
     /// Adds `data` to the hash and the byte count without passing it through the stream. This is for bytes that were
     /// transferred earlier, as when a download is resumed.
-    pub fn hash_earlier_bytes(&mut self, data: &[u8]) {
+    pub fn hash_already_transferred_bytes(&mut self, data: &[u8]) {
         self.hash_and_count(data);
     }
 

@@ -14,10 +14,10 @@ mod tls_config;
 mod upload;
 
 pub use auth::RegistryAuth;
-pub use client::{FetchedManifest, JSON_BYTES_MAX, RegistryClient, RepositoryAccess, tag_or_digest};
+pub use client::{FetchedManifest, JSON_BYTES_MAX, RegistryClient, RequestedRepositoryScope, tag_or_digest};
 pub use digest::{Digest, HashingStream, chain_ids};
 pub use endpoint::{RegistryEndpoint, RegistrySettings, RegistryTlsPolicy, TransferLimits};
 pub use error::{RegistryError, RegistryResult};
 pub use http::read_chunk;
 pub use login::verify_credentials;
-pub use upload::{IdleDeadline, UploadStartResponse};
+pub use upload::{UploadIdleDeadline, UploadStartResponse};

@@ -1,7 +1,7 @@
 //! Verifies credentials against a registry.
 
 use crate::auth::RegistryAuth;
-use crate::client::{RegistryClient, RepositoryAccess};
+use crate::client::{RegistryClient, RequestedRepositoryScope};
 use crate::endpoint::RegistrySettings;
 use crate::error::RegistryError;
 use skep_model::image::ImageReference;
@@ -17,7 +17,7 @@ const DOCKER_HUB_LOGIN: [&str; 4] = ["", "docker.io", "index.docker.io", "regist
 pub async fn verify_credentials(registries: &RegistrySettings, server: &str, auth: &RegistryAuth) -> Result<()> {
     let reference = placeholder_image_reference(server)?;
     let endpoint = registries.endpoint_for_image(&reference).await;
-    let client = RegistryClient::open(&endpoint, &reference, Some(auth), RepositoryAccess::Login).await?;
+    let client = RegistryClient::open(&endpoint, &reference, Some(auth), RequestedRepositoryScope::Login).await?;
     client.ping().await.map_err(|failure: RegistryError| match failure {
         RegistryError::Denied(_) | RegistryError::BadCredentials(_) => Error::unauthenticated(format!(
             "login attempt to {}/v2/ failed with status: 401 Unauthorized",

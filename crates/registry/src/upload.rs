@@ -25,15 +25,15 @@ pub enum UploadStartResponse {
 
 /// The idle deadline of an upload, extended whenever more of the body is sent.
 #[derive(Debug, Clone)]
-pub struct IdleDeadline(Arc<Mutex<Instant>>);
+pub struct UploadIdleDeadline(Arc<Mutex<Instant>>);
 
-impl Default for IdleDeadline {
+impl Default for UploadIdleDeadline {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl IdleDeadline {
+impl UploadIdleDeadline {
     pub fn new() -> Self {
         Self(Arc::new(Mutex::new(Instant::now() + IDLE_TIMEOUT)))
     }
@@ -84,8 +84,8 @@ impl RegistryClient {
         response.url().join(location).map(|url| UploadStartResponse::At(url.into())).map_err(|_| bad())
     }
 
-    /// Mounts a blob from the repository `source`. Unlike [`RegistryClient::start_upload`], fails if the registry does not
-    /// mount it.
+    /// Mounts a blob from the repository `source`. Unlike [`RegistryClient::start_upload`], fails if the registry does
+    /// not mount it.
     pub async fn mount_blob(&self, digest: &Digest, source: &str) -> RegistryResult<()> {
         let url = self.repository_url(&format!("blobs/uploads/?mount={digest}&from={source}"));
         let response = self.send_authenticated(&url, || self.http.post(&url).header(CONTENT_LENGTH, 0)).await?;
@@ -96,14 +96,14 @@ impl RegistryClient {
         Ok(())
     }
 
-    /// Uploads a whole blob to `location`, a URL from [`RegistryClient::start_upload`]. It reuses the authorization from that
-    /// call, because the body cannot be sent again after an authentication challenge.
+    /// Uploads a whole blob to `location`, a URL from [`RegistryClient::start_upload`]. It reuses the authorization
+    /// from that call, because the body cannot be sent again after an authentication challenge.
     pub async fn finish_upload(
         &self,
         location: &str,
         (digest, size): (&Digest, u64),
         body: reqwest::Body,
-        flow: &IdleDeadline,
+        flow: &UploadIdleDeadline,
     ) -> RegistryResult<()> {
         let bad = |e| RegistryError::Other(Error::internal(format!("bad upload address: {e}")));
         let mut url = url::Url::parse(location).map_err(bad)?;
@@ -125,13 +125,13 @@ impl RegistryClient {
 mod tests {
     use super::*;
 
-    fn time_left(flow: &IdleDeadline) -> Duration {
+    fn time_left(flow: &UploadIdleDeadline) -> Duration {
         flow.0.lock().unwrap().duration_since(Instant::now())
     }
 
     #[tokio::test]
     async fn an_upload_is_given_up_only_when_nothing_moves() {
-        let flow = IdleDeadline::new();
+        let flow = UploadIdleDeadline::new();
         flow.record_progress(false);
         assert!(time_left(&flow) > IDLE_TIMEOUT - Duration::from_secs(10));
         flow.record_progress(true);

@@ -49,7 +49,7 @@ pub(crate) fn fork_command_and_exec_init(
             if send_pid_and_wait_for_init(there).is_err() {
                 return EXIT_NOT_STARTED;
             }
-            become_foreground_group();
+            become_foreground_process_group();
             syscalls::reset_signals();
             syscalls::exit_without_cleanup(execute())
         }
@@ -86,7 +86,7 @@ fn exec_init(program: RawFd, child: RawFd, args: &[String], env: &[String]) -> s
     Ok(execve(&path, &shown, &env)?)
 }
 
-fn become_foreground_group() {
+fn become_foreground_process_group() {
     if setpgid(Pid::from_raw(0), Pid::from_raw(0)).is_err() {
         return;
     }

@@ -89,21 +89,21 @@ fn compile_device_rules(rules: &[LinuxDeviceCgroup]) -> std::io::Result<Option<V
         if is_last && rule.allow() && index == 0 {
             return Ok(None);
         }
-        program.extend(rule_instructions(conditions, rule.allow()));
+        program.extend(compile_device_rule(conditions, rule.allow()));
         if is_last {
             // The kernel rejects programs with unreachable code.
             return Ok(Some(program));
         }
     }
     let nothing_said = rules.is_empty();
-    program.extend(verdict_instructions(nothing_said));
+    program.extend(allow_or_deny_instructions(nothing_said));
     Ok((!nothing_said).then_some(program))
 }
 
 /// Returns the BPF instructions for one device rule. They return the rule's verdict (`allow`) if all `conditions` hold,
 /// and otherwise jump to the next rule.
-fn rule_instructions(conditions: Vec<DeviceRuleCondition>, allow: bool) -> Vec<BpfInstruction> {
-    let return_verdict = verdict_instructions(allow);
+fn compile_device_rule(conditions: Vec<DeviceRuleCondition>, allow: bool) -> Vec<BpfInstruction> {
+    let return_verdict = allow_or_deny_instructions(allow);
     let mut rest: usize =
         conditions.iter().map(DeviceRuleCondition::instruction_count).sum::<usize>() + return_verdict.len();
     let mut block = Vec::with_capacity(rest);
@@ -117,7 +117,7 @@ fn rule_instructions(conditions: Vec<DeviceRuleCondition>, allow: bool) -> Vec<B
     block
 }
 
-fn verdict_instructions(allow: bool) -> [BpfInstruction; 2] {
+fn allow_or_deny_instructions(allow: bool) -> [BpfInstruction; 2] {
     [BpfInstruction::new(MOVE, RETURN_VALUE, 0, 0, i32::from(allow)), BpfInstruction::new(EXIT, 0, 0, 0, 0)]
 }
 

@@ -22,7 +22,8 @@ impl LaunchError {
         Self { exit_code: EXIT_NOT_STARTED, text: format!("OCI runtime create failed: {detail}: unknown") }
     }
 
-    /// Creates an error for a command that could not be executed. `detail` is the message from [`crate::executable_lookup`].
+    /// Creates an error for a command that could not be executed. `detail` is the message from
+    /// [`crate::executable_lookup`].
     pub(crate) fn exec_failure(exit_code: i32, detail: impl std::fmt::Display) -> Self {
         Self {
             exit_code,

@@ -43,7 +43,7 @@ struct PreparedExec<'a> {
     namespaces: Vec<(File, CloneFlags)>,
     /// The open cgroup v1 files that the exec's process writes to in order to join the container's cgroups.
     groups: Vec<File>,
-    unified_cgroup: Option<UnifiedCgroup>,
+    unified_cgroup: Option<ContainerCgroupV2>,
     process: &'a Process,
     confinement: ProcessConfinement,
     apparmor_profile: Option<&'a str>,
@@ -54,7 +54,7 @@ struct PreparedExec<'a> {
 
 /// The v2 cgroup of the container's init process. An exec is cloned directly into it, because migrating a process takes
 /// a slow kernel lock (see [`CgroupJoinFile`]).
-struct UnifiedCgroup {
+struct ContainerCgroupV2 {
     directory: File,
     /// The file that the exec's process writes to in order to join the cgroup after the fork. It is needed on kernels
     /// before 5.7, which lack `CLONE_INTO_CGROUP`.
@@ -170,14 +170,14 @@ fn open_namespaces_to_join(pid: u32) -> std::io::Result<Vec<(File, CloneFlags)>>
 
 /// Opens a container's v1 and v2 cgroups for an exec to join. A cgroup that no longer exists is skipped, since none of
 /// the container's processes can be in it.
-fn open_cgroups(groups: &CgroupDirs) -> (Vec<File>, Option<UnifiedCgroup>) {
+fn open_cgroups(groups: &CgroupDirs) -> (Vec<File>, Option<ContainerCgroupV2>) {
     let mut entries = Vec::new();
     let mut unified_cgroup = None;
     for group in groups.dirs() {
         let CgroupJoinFile { file, is_version_2 } = CgroupJoinFile::for_cgroup_dir(group);
         let Ok(entry) = OpenOptions::new().write(true).open(file) else { continue };
         match File::open(group) {
-            Ok(directory) if is_version_2 => unified_cgroup = Some(UnifiedCgroup { directory, entry }),
+            Ok(directory) if is_version_2 => unified_cgroup = Some(ContainerCgroupV2 { directory, entry }),
             _ => entries.push(entry),
         }
     }

@@ -64,7 +64,7 @@ pub(crate) fn create_container(
         create_with_pipes(builder, config, &bundle, spec)
     };
     // Leave the container's cgroups first, so that this process is not killed along with the container.
-    let left = bundle.undo_cgroup_setup();
+    let left = bundle.leave_and_unmount_cgroups();
     let (container, ends) = created?;
     drop((status_write, init));
     let pid = container.pid().ok_or_else(|| LaunchError::runtime_failure("init has no pid"))?;

@@ -11,7 +11,7 @@ use crate::error::{LaunchError, ShimError};
 use crate::user_namespace::UserNamespace;
 use libcontainer::oci_spec::runtime::{LinuxNamespaceBuilder, LinuxNamespaceType, Mount, MountBuilder, Spec};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use skep_cgroup::{Hierarchy, TemporaryMembership};
+use skep_cgroup::{Hierarchy, TemporarilyJoinedCgroups};
 use skep_monitor::write_json_atomically;
 use std::collections::BTreeSet;
 use std::fs::Permissions;
@@ -30,10 +30,10 @@ const REVISED: &str = "bundle";
 pub(crate) struct OciBundle {
     /// The directory that contains the `config.json` for libcontainer.
     pub(crate) path: PathBuf,
-    /// The process's working directory, if entering it must wait until [`unmount_tmpfs_over_dev`] has run. This is set when a
-    /// temporary tmpfs hides the user's own mount at `/dev`, because the directory may lie below `/dev`.
+    /// The process's working directory, if entering it must wait until [`unmount_tmpfs_over_dev`] has run. This is set
+    /// when a temporary tmpfs hides the user's own mount at `/dev`, because the directory may lie below `/dev`.
     pub(crate) covered: Option<PathBuf>,
-    visit: TemporaryMembership,
+    visit: TemporarilyJoinedCgroups,
     groups: Option<PathBuf>,
 }
 
@@ -41,7 +41,7 @@ impl OciBundle {
     /// Adapts the OCI `spec` for libcontainer and creates the mount sources that the adapted spec needs.
     ///
     /// Also moves this process into the container's cgroups in the hierarchies that libcontainer ignores, so that the
-    /// container inherits them. [`OciBundle::undo_cgroup_setup`] undoes that move.
+    /// container inherits them. [`OciBundle::leave_and_unmount_cgroups`] undoes that move.
     pub(crate) fn prepare(
         run_dir: &Path,
         spec: &Spec,
@@ -50,7 +50,8 @@ impl OciBundle {
     ) -> Result<Self, LaunchError> {
         let group = spec.linux().as_ref().and_then(|linux| linux.cgroups_path().clone()).unwrap_or_default();
         let hierarchies = Hierarchy::list_mounted();
-        let visit = TemporaryMembership::join_cgroups(&hierarchies, &group).map_err(LaunchError::runtime_failure)?;
+        let visit =
+            TemporarilyJoinedCgroups::join_cgroups(&hierarchies, &group).map_err(LaunchError::runtime_failure)?;
         let mut bundle = Self { path: run_dir.to_owned(), covered: None, visit, groups: None };
         let mut revised = spec.clone();
         if let Some(users) = users {
@@ -61,7 +62,7 @@ impl OciBundle {
             && let Some(wanted) = mounts.iter_mut().find(|mount| mount.typ().as_deref() == Some("cgroup"))
             && !version_1.is_empty()
         {
-            let tree = users.map_or(run_dir, UserNamespace::staging_dir).join(GROUPS);
+            let tree = users.map_or(run_dir, UserNamespace::mount_staging_dir).join(GROUPS);
             mount_cgroup_tree(&tree, &version_1, &group, wanted.options().as_deref().unwrap_or_default())
                 .map_err(ShimError::for_failed_step("mount control groups"))
                 .map_err(LaunchError::runtime_failure)?;
@@ -83,7 +84,7 @@ impl OciBundle {
 
     /// Cleans up after libcontainer has created the container: unmounts the shim's copy of the container's
     /// `/sys/fs/cgroup`, and moves the shim back to its own cgroups.
-    pub(crate) fn undo_cgroup_setup(self) -> Result<(), LaunchError> {
+    pub(crate) fn leave_and_unmount_cgroups(self) -> Result<(), LaunchError> {
         if let Some(tree) = &self.groups {
             // The container has copies of these mounts.
             umount2(tree, MntFlags::MNT_DETACH)
@@ -100,7 +101,9 @@ fn apply_user_namespace(users: &UserNamespace, revised: &mut Spec, run_dir: &Pat
     for mount in revised.mounts_mut().iter_mut().flatten() {
         let is_bind = mount.typ().as_deref() == Some("bind");
         if let Some(source) = mount.source().clone().filter(|_| is_bind) {
-            mount.set_source(Some(users.expose_bind_source(&source, run_dir).map_err(LaunchError::runtime_failure)?));
+            mount.set_source(Some(
+                users.make_bind_source_accessible(&source, run_dir).map_err(LaunchError::runtime_failure)?,
+            ));
         }
     }
     if let Some(root) = revised.root_mut() {

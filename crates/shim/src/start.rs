@@ -33,9 +33,10 @@ enum ProcessToStart {
 pub(crate) fn run_shim(run_dir: &Path) -> Result<(), ShimError> {
     syscalls::close_inherited_fds();
     let channel = UnixStream::from(
-        syscalls::move_stdio_fd_aside(syscalls::STDIN).map_err(ShimError::for_failed_step("take start channel"))?,
+        syscalls::take_file_passed_as_stdio(syscalls::STDIN)
+            .map_err(ShimError::for_failed_step("take start channel"))?,
     );
-    let monitor_program = syscalls::move_stdio_fd_aside(syscalls::STDOUT)
+    let monitor_program = syscalls::take_file_passed_as_stdio(syscalls::STDOUT)
         .map_err(ShimError::for_failed_step("take the monitor's program"))?;
     inherited_process_state::reset_inherited_state()?;
     // Fails only for a process group leader, which a freshly spawned process is not.
@@ -152,7 +153,7 @@ fn send_start_report(mut channel: &UnixStream, report: &ShimStartReport) -> Resu
 fn wait_for_start_command(server: &mut ShimEventLoop, mut channel: &UnixStream) -> Result<(), ShimError> {
     let mut line = Vec::new();
     loop {
-        server.serve_until_readable(channel.as_fd())?;
+        server.serve_clients_until_fd_readable(channel.as_fd())?;
         let mut buffer = [0; 256];
         let count = channel.read(&mut buffer).map_err(ShimError::for_failed_step("read start command"))?;
         if count == 0 || line.len() > START_COMMAND_LENGTH_MAX {

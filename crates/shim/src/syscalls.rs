@@ -16,7 +16,7 @@ pub(crate) fn close_inherited_fds() {
 
 /// Takes over a file that the engine passed as one of the shim's standard streams. Returns a duplicate of the
 /// descriptor, and redirects the standard stream to `/dev/null`.
-pub(crate) fn move_stdio_fd_aside(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
+pub(crate) fn take_file_passed_as_stdio(standard: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
     let taken = rustix::io::fcntl_dupfd_cloexec(standard, 10)?;
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
     dup_onto_stdio_fd(null.as_raw_fd(), standard.as_raw_fd())?;

@@ -40,9 +40,9 @@ pub(crate) struct UserNamespace {
 }
 
 /// A child process that only keeps namespaces alive.
-struct NamespaceHolder(Pid);
+struct NamespaceHolderProcess(Pid);
 
-impl NamespaceHolder {
+impl NamespaceHolderProcess {
     /// Forks a child that creates the namespaces in `flags`, inside the user namespace `of` if given. The calling
     /// process must be single-threaded.
     fn start(of: Option<&OwnedFd>, flags: CloneFlags) -> io::Result<Self> {
@@ -83,7 +83,7 @@ impl NamespaceHolder {
     }
 }
 
-impl Drop for NamespaceHolder {
+impl Drop for NamespaceHolderProcess {
     fn drop(&mut self) {
         // Both calls fail only if the process is already gone.
         let _ = kill(self.0, Signal::SIGKILL);
@@ -102,20 +102,21 @@ impl UserNamespace {
         let range = settings.range;
         let at = ShimError::for_failed_step::<io::Error>;
         let own = format!("0 {} {}\n", range.first, range.count);
-        let files = NamespaceHolder::start(None, CloneFlags::CLONE_NEWUSER).map_err(at("make a user namespace"))?;
+        let files =
+            NamespaceHolderProcess::start(None, CloneFlags::CLONE_NEWUSER).map_err(at("make a user namespace"))?;
         files.write_uid_and_gid_maps(&format!("{own}{} 0 1\n", range.count)).map_err(at("map owners of files"))?;
         let files = files.open_namespace("user").map_err(at("open a user namespace"))?;
         let namespace = match &settings.namespace {
             Some(other) => File::open(other).map(OwnedFd::from).map_err(at("open a user namespace"))?,
             None => {
-                let holder =
-                    NamespaceHolder::start(None, CloneFlags::CLONE_NEWUSER).map_err(at("make a user namespace"))?;
+                let holder = NamespaceHolderProcess::start(None, CloneFlags::CLONE_NEWUSER)
+                    .map_err(at("make a user namespace"))?;
                 holder.write_uid_and_gid_maps(&own).map_err(at("map users"))?;
                 holder.open_namespace("user").map_err(at("open a user namespace"))?
             }
         };
         if new_network {
-            let holder = NamespaceHolder::start(Some(&namespace), CloneFlags::CLONE_NEWNET);
+            let holder = NamespaceHolderProcess::start(Some(&namespace), CloneFlags::CLONE_NEWNET);
             let holder = holder.map_err(at("make a network namespace"))?;
             let network = holder.open_namespace("net").map_err(at("open a network namespace"))?;
             setns(&network, CloneFlags::CLONE_NEWNET)
@@ -139,7 +140,7 @@ impl UserNamespace {
 
     /// Returns the directory in which the shim mounts the container's root file system and mount sources, so that its
     /// remapped users can access them.
-    pub(crate) fn staging_dir(&self) -> &Path {
+    pub(crate) fn mount_staging_dir(&self) -> &Path {
         &self.settings.place
     }
 
@@ -168,7 +169,7 @@ impl UserNamespace {
     /// Makes a bind mount's `source` available at a path that the container's remapped users can reach, and returns
     /// that path. This is needed because they cannot enter directories restricted to the host's root. `run_dir` is the
     /// directory of the files that the engine created for this run.
-    pub(crate) fn expose_bind_source(&self, source: &Path, run_dir: &Path) -> Result<PathBuf, ShimError> {
+    pub(crate) fn make_bind_source_accessible(&self, source: &Path, run_dir: &Path) -> Result<PathBuf, ShimError> {
         let is_image = self.images.borrow().iter().any(|image| source.starts_with(image));
         // A volume subpath is mounted in the run directory, but is treated like its volume.
         let subpath = self.subpaths.iter().find(|mount| mount.target == source);
@@ -201,7 +202,7 @@ impl UserNamespace {
             LinuxDeviceType::P => SFlag::S_IFIFO,
             _ => SFlag::S_IFCHR,
         };
-        let path = self.next_staging_path();
+        let path = self.next_mount_staging_path();
         let mode = Mode::from_bits_truncate(device.file_mode().unwrap_or(0o666));
         mknod(&path, kind, mode, makedev(number(device.major()), number(device.minor())))
             .map_err(at("make a device"))?;
@@ -213,13 +214,13 @@ impl UserNamespace {
         Ok(path)
     }
 
-    fn next_staging_path(&self) -> PathBuf {
+    fn next_mount_staging_path(&self) -> PathBuf {
         let number = self.mount_count.replace(self.mount_count.get() + 1);
         self.settings.place.join(number.to_string())
     }
 
     fn create_mount_point(&self, source: &Path) -> Result<PathBuf, ShimError> {
-        let target = self.next_staging_path();
+        let target = self.next_mount_staging_path();
         let made = if source.is_dir() { std::fs::create_dir(&target) } else { File::create(&target).map(drop) };
         made.map_err(ShimError::for_failed_step("make a mount point")).map(|()| target)
     }

@@ -6,8 +6,8 @@ use skep_model::id::ServiceId;
 use skep_model::image::ImageReference;
 use skep_model::service::{Service, TaskContainerSpec, UpdateState};
 use skep_model::{Error, Result};
-use skep_operations::image_pinning::{
-    ImageLookupTrigger, ImagePinOutcome, pull_auth_to_registry_auth, resolve_node_built_image,
+use skep_operations::node_built_images::{
+    ImageLookupReason, NodeBuiltImageLookupResult, pull_credentials_to_registry_auth, resolve_node_built_image,
 };
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -56,20 +56,20 @@ async fn update_if_tag_changed(context: &JobContext, service: &Service) -> Resul
     let mut next = TaskContainerSpec { image_pin: None, ..present.clone() };
     let looked_at = skep_os::now();
     let built = match is_in_registry {
-        true => ImagePinOutcome::Needless,
+        true => NodeBuiltImageLookupResult::Needless,
         false => {
             resolve_node_built_image(
                 &context.engine,
                 &context.control,
                 &service.spec,
                 Some(service),
-                ImageLookupTrigger::Following,
+                ImageLookupReason::Following,
             )
             .await
         }
     };
     match (built, &present.image_pin) {
-        (ImagePinOutcome::To { pin, .. }, Some(own)) if pin.content == own.content => {
+        (NodeBuiltImageLookupResult::To { pin, .. }, Some(own)) if pin.content == own.content => {
             // Updating the pin's timestamp would restart the tasks, so store the timestamp on the service instead.
             if own.named_at.max(service.followed_build_at) < pin.named_at && pin.named_at < looked_at {
                 let note = |service: &mut Service| service.followed_build_at = pin.named_at;
@@ -77,16 +77,16 @@ async fn update_if_tag_changed(context: &JobContext, service: &Service) -> Resul
             }
             return Ok(());
         }
-        (ImagePinOutcome::To { pin, .. }, _) => next.image_pin = Some(pin),
-        (ImagePinOutcome::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
-        (ImagePinOutcome::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),
+        (NodeBuiltImageLookupResult::To { pin, .. }, _) => next.image_pin = Some(pin),
+        (NodeBuiltImageLookupResult::Refused { pin, .. }, Some(own)) if pin.content == own.content => return Ok(()),
+        (NodeBuiltImageLookupResult::Refused { reason, .. }, Some(_)) => return Err(Error::forbidden(reason)),
         // An image built on a worker must not keep the service from following a slow registry.
-        (ImagePinOutcome::Refused { reason, .. }, None) => {
+        (NodeBuiltImageLookupResult::Refused { reason, .. }, None) => {
             let digest = fetch_registry_digest(context, service, &tag).await;
             next.image = format!("{tag}@{}", digest.map_err(|error| error.context(reason))?);
         }
-        (ImagePinOutcome::Unknown { reason }, _) => return Err(Error::unavailable(reason)),
-        (ImagePinOutcome::Needless | ImagePinOutcome::Nowhere, _) => {
+        (NodeBuiltImageLookupResult::Unknown { reason }, _) => return Err(Error::unavailable(reason)),
+        (NodeBuiltImageLookupResult::Needless | NodeBuiltImageLookupResult::Nowhere, _) => {
             next.image = format!("{tag}@{}", fetch_registry_digest(context, service, &tag).await?);
         }
     }
@@ -108,11 +108,11 @@ async fn fetch_registry_digest(context: &JobContext, service: &Service, tag: &st
     let images = context.engine.images();
     let present = &service.spec.task.container;
     let asked = async {
-        let stated = images.fetch_tag_digest(tag, pull_auth_to_registry_auth(&present.pull_auth)).await?;
+        let stated = images.fetch_tag_digest(tag, pull_credentials_to_registry_auth(&present.pull_auth)).await?;
         if current_image_digest(present).as_ref() == Some(&stated) || stated == service.followed {
             return Ok(stated);
         }
-        Ok(images.fetch_remote_descriptor(tag, pull_auth_to_registry_auth(&present.pull_auth)).await?.digest)
+        Ok(images.fetch_remote_descriptor(tag, pull_credentials_to_registry_auth(&present.pull_auth)).await?.digest)
     };
     timeout(REGISTRY_TIMEOUT, asked).await.map_err(|_| Error::unavailable("its registry does not answer"))?
 }

@@ -1,7 +1,7 @@
 //! Removes unused images while the disk usage of the data root is above the configured threshold.
 
 use skep_engine::Engine;
-use skep_engine::image::UntaggedOrDeleted;
+use skep_engine::image::ImageRemovalItem;
 use skep_model::Timestamp;
 use skep_model::image::ImageInfo;
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ const PRUNE_AGE_MIN: Duration = Duration::from_secs(3600);
 pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, may: impl Fn() -> bool) -> Infallible {
     let is_full = || {
         rustix::fs::statvfs(data_root)
-            .is_ok_and(|disk| is_over_threshold(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
+            .is_ok_and(|disk| is_disk_usage_over_threshold(disk.f_blocks - disk.f_bfree, disk.f_bavail, percent))
     };
     let mut logged = Vec::new();
     loop {
@@ -63,7 +63,7 @@ async fn prune_images_while(engine: &Engine, percent: u8, is_due: impl Fn() -> b
         }
         let names = if image.repo_tags.is_empty() { vec![image.id] } else { image.repo_tags };
         match engine.image_prune(names.clone()).await {
-            Ok(removed) if removed.iter().any(|one| matches!(one, UntaggedOrDeleted::Deleted(_))) => {
+            Ok(removed) if removed.iter().any(|one| matches!(one, ImageRemovalItem::Deleted(_))) => {
                 tracing::info!(?names, "removed an unused image, because the disk is {percent} % full");
                 round.has_removed = true;
             }
@@ -90,7 +90,7 @@ fn image_last_modified(image: &ImageInfo, added_at: Timestamp) -> Timestamp {
 }
 
 /// Returns whether usage is at least `percent`. Like `df`, this excludes the blocks reserved for root.
-fn is_over_threshold(used: u64, available: u64, percent: u8) -> bool {
+fn is_disk_usage_over_threshold(used: u64, available: u64, percent: u8) -> bool {
     u128::from(used) * 100 >= u128::from(used + available) * u128::from(percent)
 }
 

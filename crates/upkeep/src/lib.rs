@@ -23,7 +23,7 @@ pub use image_pruning::auto_prune_images;
 pub use job_context::AcmeSettings;
 use job_context::JobContext;
 use skep_engine::Engine;
-use skep_manager::volumes::VolumeStalenessUpdate;
+use skep_manager::volumes::MarkVolumeStaleRequest;
 use skep_manager::{ControlApi, backup_plan, parse_tag_poll_interval, service_https_routes};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::SECRET_LABEL;
@@ -49,7 +49,7 @@ enum UpkeepJob {
     Backups(ServiceId),
     /// Runs one phase of moving volumes to another node. Holds the source node, the move's ID and the phase's number.
     Move(NodeId, String, u8),
-    Mark(VolumeStalenessUpdate),
+    Mark(MarkVolumeStaleRequest),
 }
 
 /// Runs the upkeep jobs while this manager is the leader, until the future is dropped.

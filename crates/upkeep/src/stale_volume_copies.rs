@@ -4,7 +4,7 @@
 use crate::job_context::{JobContext, path_with_query};
 use axum::body::Body;
 use http::Method;
-use skep_manager::volumes::VolumeStalenessUpdate;
+use skep_manager::volumes::MarkVolumeStaleRequest;
 use skep_operations::node_client::call_node_api;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Asks a node to set or clear the flag that marks its copy of a volume as outdated. The job is repeated until the node
 /// reports the new value.
-pub(crate) async fn update_volume_stale_flag(context: &JobContext, mark: &VolumeStalenessUpdate) {
+pub(crate) async fn update_volume_stale_flag(context: &JobContext, mark: &MarkVolumeStaleRequest) {
     let created = mark.created.0.to_string();
     let since = mark.stale_since.0.to_string();
     let path =

@@ -1,7 +1,7 @@
 //! Invariants, checked after each step, and the conditions for a swarm at rest.
 
 use crate::shared::{AGENTS, MANAGERS, Shared, manager_name};
-use skep_manager::{Control, RaftState};
+use skep_manager::{Control, RaftStatusSummary};
 use skep_model::node::NodeState;
 use skep_model::service::ServiceMode;
 use skep_model::task::TaskState;
@@ -29,7 +29,7 @@ pub(crate) struct Checks {
     /// two may be elected in one term, the later one with the larger ID.
     leaders: BTreeMap<(u64, u64), u64>,
     /// Per manager, while it is up.
-    states: [Option<RaftState>; MANAGERS],
+    states: [Option<RaftStatusSummary>; MANAGERS],
     /// How often each manager was started.
     starts: [u64; MANAGERS],
     /// Tasks in the newest store, and its index.
@@ -73,7 +73,12 @@ impl Checks {
         self.leaders.len()
     }
 
-    fn check_term(&mut self, manager: usize, before: Option<RaftState>, state: RaftState) -> Result<(), String> {
+    fn check_term(
+        &mut self,
+        manager: usize,
+        before: Option<RaftStatusSummary>,
+        state: RaftStatusSummary,
+    ) -> Result<(), String> {
         let name = manager_name(manager);
         if let Some(before) = before.filter(|before| before.term > state.term) {
             return Err(format!("{name} went back from term {} to {}", before.term, state.term));
@@ -141,7 +146,7 @@ pub(crate) fn convergence_problem(shared: &Shared) -> Option<String> {
             None => return Some(format!("{} is not up", manager_name(manager))),
         }
     }
-    let states: Vec<RaftState> = controls.iter().map(Control::raft_state).collect();
+    let states: Vec<RaftStatusSummary> = controls.iter().map(Control::raft_state).collect();
     if let Some(state) = states.iter().find(|state| state.voters != MANAGERS) {
         return Some(format!("{} of {MANAGERS} managers vote", state.voters));
     }

@@ -6,7 +6,7 @@
 
 use skep_identity::Identity;
 use skep_identity::node_connection::{self, NodeTlsStream};
-use skep_identity::tcp_types::TcpListener;
+use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_model::id::NodeId;
 use skep_model::node_inventory::{IMAGE_PORT, ImageSource};
 use std::collections::BTreeMap;

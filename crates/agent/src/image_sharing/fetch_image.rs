@@ -1,8 +1,8 @@
 //! Fetches an image from another node. The leader chooses the sending node, and chooses another if the transfer fails.
 
 use super::{ImageSharing, with_call_timeout};
-use skep_engine::image::{ImageMetadata, OfferedImage, PeerConnection};
-use skep_model::node_inventory::{ImagePin, ImageRequest, ImageSource, normalise_image_name};
+use skep_engine::image::{ImageMetadata, ImageOfferedByPeer, PeerConnection};
+use skep_model::node_inventory::{ExactImageRef, ImageRequest, ImageSource, normalise_image_name};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
@@ -23,16 +23,16 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// An open `Fetch` RPC, with which this node asks the leader for an image.
-pub(crate) struct FetchRpcStream {
+pub(crate) struct ImageFetchStream {
     incoming: Streaming<TunnelPiece>,
     outgoing: mpsc::Sender<TunnelPiece>,
 }
 
-pub(crate) enum FetchOutcome {
+pub(crate) enum ImageFetchOutcome {
     Here,
     /// This node should pull the image from its registry. Other nodes and local tasks that need the same image wait
     /// until this value is dropped.
-    Pull(Box<(FetchRpcStream, OwnedMutexGuard<()>)>),
+    Pull(Box<(ImageFetchStream, OwnedMutexGuard<()>)>),
     /// The leader's version does not support image sharing.
     OldLeader,
     Failed(Error),
@@ -46,12 +46,12 @@ impl ImageSharing {
         &self,
         task: &Task,
         name: &str,
-        pin: Option<&ImagePin>,
+        pin: Option<&ExactImageRef>,
         may_pull: bool,
         is_here: &(dyn Fn() -> bool + Sync),
-    ) -> FetchOutcome {
+    ) -> ImageFetchOutcome {
         if is_here() {
-            return FetchOutcome::Here;
+            return ImageFetchOutcome::Here;
         }
         let turn = self
             .image_fetch_lock(pin.map_or_else(|| normalise_image_name(name).unwrap_or_default(), |pin| pin.id.clone()))
@@ -62,20 +62,22 @@ impl ImageSharing {
         let mut failure = None;
         let outcome = loop {
             if is_here() {
-                break FetchOutcome::Here;
+                break ImageFetchOutcome::Here;
             }
             let (source, call) = match self.request_source_with_retry(&image_request).await {
-                Ok((source, call)) if source.node.is_empty() => return FetchOutcome::Pull(Box::new((call, turn))),
+                Ok((source, call)) if source.node.is_empty() => return ImageFetchOutcome::Pull(Box::new((call, turn))),
                 Ok(response) => response,
-                Err(status) if status.code() == Code::Unimplemented => break FetchOutcome::OldLeader,
+                Err(status) if status.code() == Code::Unimplemented => break ImageFetchOutcome::OldLeader,
                 Err(status) if status.code() == Code::Unavailable => {
-                    break FetchOutcome::Failed(Error::unavailable(status.message()));
+                    break ImageFetchOutcome::Failed(Error::unavailable(status.message()));
                 }
                 Err(status) if status.code() == Code::PermissionDenied => {
-                    break FetchOutcome::Failed(Error::forbidden(status.message()));
+                    break ImageFetchOutcome::Failed(Error::forbidden(status.message()));
                 }
                 Err(status) => {
-                    break FetchOutcome::Failed(failure.clone().unwrap_or_else(|| Error::not_found(status.message())));
+                    break ImageFetchOutcome::Failed(
+                        failure.clone().unwrap_or_else(|| Error::not_found(status.message())),
+                    );
                 }
             };
             // A tag without digest cannot be verified, and a 0.3 leader offers any worker's image for it.
@@ -83,12 +85,12 @@ impl ImageSharing {
                 true => self.receive_image(&source, name, None, call).await,
                 false => Err(Error::forbidden("only a worker has an image of that name")),
             };
-            let Err(error) = received else { break FetchOutcome::Here };
+            let Err(error) = received else { break ImageFetchOutcome::Here };
             tracing::warn!(image = name, node = %source.node, %error, "an image did not come from a node");
             let error = Error::internal(format!("from {}: {}", source.address, error.message));
             image_request.failed.insert(source.node);
             if image_request.failed.len() == SENDERS_MAX {
-                break FetchOutcome::Failed(error);
+                break ImageFetchOutcome::Failed(error);
             }
             failure = Some(error);
         };
@@ -112,7 +114,7 @@ impl ImageSharing {
     pub(super) async fn request_source_with_retry(
         &self,
         image_request: &ImageRequest,
-    ) -> Result<(ImageSource, FetchRpcStream), Status> {
+    ) -> Result<(ImageSource, ImageFetchStream), Status> {
         let mut give_up = None;
         loop {
             match self.request_image_source(image_request).await {
@@ -132,7 +134,7 @@ impl ImageSharing {
     async fn request_image_source(
         &self,
         image_request: &ImageRequest,
-    ) -> Result<(ImageSource, FetchRpcStream), Status> {
+    ) -> Result<(ImageSource, ImageFetchStream), Status> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
         let _ = outgoing.try_send(TunnelPiece { data: encode(image_request), ..TunnelPiece::default() });
@@ -142,7 +144,7 @@ impl ImageSharing {
         let mut incoming = with_call_timeout(opened).await?.into_inner();
         // No timeout: the response comes when it is this node's turn, and keepalives detect a dead leader.
         let first = incoming.message().await?.ok_or_else(|| Status::unavailable("the leader has stopped"))?;
-        Ok((decode(&first.data)?, FetchRpcStream { incoming, outgoing }))
+        Ok((decode(&first.data)?, ImageFetchStream { incoming, outgoing }))
     }
 
     /// Receives the image `name` from another node. If `pulled` describes an image that is being pulled from a
@@ -152,11 +154,11 @@ impl ImageSharing {
         source: &ImageSource,
         name: &str,
         pulled: Option<&ImageMetadata>,
-        FetchRpcStream { incoming, outgoing }: FetchRpcStream,
+        ImageFetchStream { incoming, outgoing }: ImageFetchStream,
     ) -> Result<()> {
         let (mut tunnel, far_end) = new_duplex_pipe();
         let offered =
-            OfferedImage { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
+            ImageOfferedByPeer { id: source.image_id.clone(), name: name.to_owned(), is_trusted: source.is_manager };
         let received = async {
             let direct = self.direct_listener.respond_to_connection_offer(source, &mut tunnel).await?;
             let way = if direct.is_some() { "directly" } else { "through the leader" };

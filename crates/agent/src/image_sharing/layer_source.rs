@@ -1,9 +1,9 @@
 //! Lets a pull fetch layers from other nodes that have them, or are downloading them, as part of other images.
 
 use super::ImageSharing;
-use super::fetch_image::{FetchRpcStream, SENDERS_MAX};
+use super::fetch_image::{ImageFetchStream, SENDERS_MAX};
 use async_trait::async_trait;
-use skep_engine::image::{ImageMetadata, LayerSource};
+use skep_engine::image::{ImageMetadata, PeerLayerSource};
 use skep_model::node_inventory::ImageRequest;
 use skep_model::task::Task;
 use tokio::sync::Mutex;
@@ -14,7 +14,7 @@ pub(crate) struct SwarmLayerSource<'a> {
     image_request: ImageRequest,
     /// The open RPC in which the leader chose this node to download the remaining layers. Other nodes that need those
     /// layers wait until it is dropped.
-    turn: Mutex<Option<FetchRpcStream>>,
+    turn: Mutex<Option<ImageFetchStream>>,
 }
 
 impl<'a> SwarmLayerSource<'a> {
@@ -27,7 +27,7 @@ impl<'a> SwarmLayerSource<'a> {
 }
 
 #[async_trait]
-impl LayerSource for SwarmLayerSource<'_> {
+impl PeerLayerSource for SwarmLayerSource<'_> {
     async fn fetch_layers(&self, image: &ImageMetadata) {
         let mut image_request = self.image_request.clone();
         let mut turn = self.turn.lock().await;

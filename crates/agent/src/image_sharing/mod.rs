@@ -9,10 +9,10 @@ mod volume_inventory;
 use crate::swarm_view::SwarmView;
 use async_trait::async_trait;
 use direct_connection::ImageTransferListener;
-pub(crate) use fetch_image::FetchOutcome;
+pub(crate) use fetch_image::ImageFetchOutcome;
 pub(crate) use layer_source::SwarmLayerSource;
-use skep_engine::image::AllowedImageContent;
-use skep_engine::{Engine, ImagePruneGuard, VolumeWatcher};
+use skep_engine::image::ContentPeerMayFetch;
+use skep_engine::{Engine, ImageRetentionPolicy, VolumeWatcher};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
 use skep_model::image::ImageInfo;
@@ -79,7 +79,7 @@ impl ImageSharing {
             layer_came: Notify::new(),
             meter: VolumeUsageMeter::default(),
         });
-        sharing.engine.set_image_prune_guard(Arc::<Self>::downgrade(&sharing));
+        sharing.engine.set_image_retention_policy(Arc::<Self>::downgrade(&sharing));
         sharing.engine.set_volume_watcher(Arc::<Self>::downgrade(&sharing));
         sharing
     }
@@ -151,7 +151,7 @@ impl ImageSharing {
         images.truncate(IMAGES_MAX);
         let (copies, volume_space_bytes) = self.meter.describe_volumes(&self.engine);
         let volumes = copies.keys().cloned().collect();
-        let layers = self.engine.images().layer_keys().into_iter().take(LAYERS_MAX).collect();
+        let layers = self.engine.images().layer_chain_id_prefixes().into_iter().take(LAYERS_MAX).collect();
         let present = (session, NodeInventory { images, volumes, copies, volume_space_bytes, layers });
         if reported.as_ref() == Some(&present) {
             return Ok(());
@@ -178,7 +178,7 @@ impl ImageSharing {
     }
 
     /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
-    pub(crate) async fn send_image(&self, granted: AllowedImageContent<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    pub(crate) async fn send_image(&self, granted: ContentPeerMayFetch<'_>, receiver: NodeId, tunnel: DuplexStream) {
         let sent = match self.direct_listener.offer_direct_connection(&receiver, tunnel).await {
             // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
             Ok((Some(direct), _tunnel)) => self.engine.images().send_to_peer(granted, Box::new(direct)).await,
@@ -205,7 +205,7 @@ impl VolumeWatcher for ImageSharing {
 }
 
 #[async_trait]
-impl ImagePruneGuard for ImageSharing {
+impl ImageRetentionPolicy for ImageSharing {
     async fn images_to_keep(&self, images: &[ImageInfo]) -> BTreeSet<String> {
         let ids: BTreeSet<&str> = images.iter().map(|image| image.id.as_str()).collect();
         let asked = async {

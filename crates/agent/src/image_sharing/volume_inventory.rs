@@ -61,7 +61,7 @@ impl VolumeUsageMeter {
     /// Periodically measures volumes and free space until the future is dropped.
     pub(super) async fn run_measuring_loop(&self, engine: &Engine) {
         loop {
-            if self.measure_once(engine).await {
+            if self.measure_disk_usage(engine).await {
                 self.changed.notify_one();
             }
             tokio::time::sleep(MEASURE_PERIOD).await;
@@ -70,7 +70,7 @@ impl VolumeUsageMeter {
 
     /// Measures the volumes' sizes and the free disk space once. Returns whether any of them changed enough to be
     /// reported to the leader.
-    async fn measure_once(&self, engine: &Engine) -> bool {
+    async fn measure_disk_usage(&self, engine: &Engine) -> bool {
         let mut has_changed = false;
         let volumes: Vec<VolumeInfo> = named_volumes(engine).collect();
         self.lock_disk_usage().sizes.retain(|(name, created), _| {

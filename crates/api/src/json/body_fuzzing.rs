@@ -5,14 +5,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use skep_api_types::service;
 
-fn parse_and_convert<T: DeserializeOwned, Converted>(value: &Value, convert: impl FnOnce(T) -> Converted) {
+fn parse_and_convert_to_model<T: DeserializeOwned, Converted>(value: &Value, convert: impl FnOnce(T) -> Converted) {
     if let Ok(wire) = serde_json::from_value::<T>(value.clone()) {
         convert(wire);
     }
 }
 
 pub(crate) fn parse_as_every_request_type(value: &Value) {
-    parse_and_convert(value, |wire: container::ContainerCreateBody| {
+    parse_and_convert_to_model(value, |wire: container::ContainerCreateBody| {
         if let Ok((spec, _)) = wire.into_spec("name") {
             // Any accepted container must be serializable by `inspect`.
             let info = skep_model::container::ContainerInfo {
@@ -24,16 +24,16 @@ pub(crate) fn parse_as_every_request_type(value: &Value) {
             serde_json::to_string(&shown).expect("what was accepted is shown");
         }
     });
-    parse_and_convert(value, |wire: container::ContainerUpdateBody| wire.into_model());
-    parse_and_convert(value, |wire: exec::ExecCreate| wire.into_model());
-    parse_and_convert(value, |wire: network::CreateBody| wire.into_model());
-    parse_and_convert(value, |wire: network::ConnectBody| wire.endpoint_config.into_model());
-    parse_and_convert(value, |wire: volume::CreateBody| wire.validate());
-    parse_and_convert(value, |wire: node::NodeSpec| wire.into_model());
-    parse_and_convert(value, |wire: secret::SecretOrConfigBody| wire.into_secret());
-    parse_and_convert(value, |wire: swarm::InitBody| wire.into_model());
-    parse_and_convert(value, |wire: swarm::JoinBody| wire.into_model());
-    parse_and_convert(value, |wire: service::ServiceSpec| {
+    parse_and_convert_to_model(value, |wire: container::ContainerUpdateBody| wire.into_model());
+    parse_and_convert_to_model(value, |wire: exec::ExecCreate| wire.into_model());
+    parse_and_convert_to_model(value, |wire: network::CreateBody| wire.into_model());
+    parse_and_convert_to_model(value, |wire: network::ConnectBody| wire.endpoint_config.into_model());
+    parse_and_convert_to_model(value, |wire: volume::CreateBody| wire.validate());
+    parse_and_convert_to_model(value, |wire: node::NodeSpec| wire.into_model());
+    parse_and_convert_to_model(value, |wire: secret::SecretOrConfigBody| wire.into_secret());
+    parse_and_convert_to_model(value, |wire: swarm::InitBody| wire.into_model());
+    parse_and_convert_to_model(value, |wire: swarm::JoinBody| wire.into_model());
+    parse_and_convert_to_model(value, |wire: service::ServiceSpec| {
         if let Ok(spec) = wire.into_model() {
             let back =
                 service::ServiceSpec::from_model(&spec).into_model().expect("what was accepted is accepted again");

@@ -91,7 +91,7 @@ impl ContainerCreateBody {
             networks.insert(network, settings.unwrap_or_default().into_model()?);
         }
         if !links.is_empty() {
-            add_links_to_endpoint(&host.network_mode, links, &mut networks)?;
+            add_links_to_primary_network(&host.network_mode, links, &mut networks)?;
         }
         let driver_options = networks.iter().map(|(name, config)| (name.as_str(), &config.driver_opts));
         warnings.extend(ignored_option_warnings(&host.log_config.options, driver_options));
@@ -100,7 +100,7 @@ impl ContainerCreateBody {
 }
 
 /// Adds `HostConfig.Links` to the endpoint on the container's primary network.
-fn add_links_to_endpoint(
+fn add_links_to_primary_network(
     mode: &str,
     links: Vec<String>,
     networks: &mut BTreeMap<String, EndpointConfig>,

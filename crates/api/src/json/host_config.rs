@@ -4,7 +4,7 @@ mod limits;
 mod validate;
 
 use super::container_config::parse_port;
-use super::mount::{creates_missing_source, mount_to_bind_string};
+use super::mount::{mount_to_bind_string, should_create_bind_source};
 use super::{FromModel, IntoModel};
 use super::{is_default, reject_unsupported_fields, wire};
 use limits::{DeviceJson, DeviceRequest, ThrottleDevice, ThrottleDevices};
@@ -144,7 +144,7 @@ impl HostConfig {
         let mut binds = self.binds.unwrap_or_default();
         let mut mounts = Vec::new();
         for mount in self.mounts {
-            if creates_missing_source(&mount) {
+            if should_create_bind_source(&mount) {
                 binds.push(mount_to_bind_string(mount)?);
             } else {
                 mounts.push(mount.into_model()?);

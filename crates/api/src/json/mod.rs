@@ -1,6 +1,7 @@
 //! Pure conversions between the model and the API's JSON types.
 //!
-//! The types that the CLI also reads are defined in `skep_api_types`. Those that only the server needs are defined here.
+//! The types that the CLI also reads are defined in `skep_api_types`. Those that only the server needs are defined
+//! here.
 
 pub(crate) mod build_event;
 pub(crate) mod container;
@@ -16,17 +17,17 @@ pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod plugin;
 pub(crate) mod privileges;
-pub(crate) mod rebalance_and_explain;
 pub(crate) mod secret;
 pub(crate) mod service;
-mod service_extensions;
 pub(crate) mod service_from_model;
 mod service_omitted_fields;
+mod service_skep_field;
 pub(crate) mod service_to_model;
 pub(crate) mod stats;
 pub(crate) mod swarm;
 pub(crate) mod system;
 pub(crate) mod task;
+pub(crate) mod task_rebalancing_and_diagnosis;
 pub(crate) mod volume;
 
 pub(crate) use skep_api_types::{EmptyJsonObject, RedactedString, deserialize_null_as_default, is_default, wire};

@@ -8,7 +8,7 @@ use skep_model::{Error, Result};
 
 /// Whether this is a bind mount that asks for its host path to be created if it is missing. The engine supports that
 /// only for the `source:target` strings in `Binds`.
-pub(crate) fn creates_missing_source(mount: &Mount) -> bool {
+pub(crate) fn should_create_bind_source(mount: &Mount) -> bool {
     mount.kind == "bind" && mount.bind_options.as_ref().is_some_and(|options| options.create_mountpoint)
 }
 
@@ -229,7 +229,7 @@ mod tests {
         let wire = json!({"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": true,
             "BindOptions": {"CreateMountpoint": true, "Propagation": "rslave"}});
         let mount: Mount = serde_json::from_value(wire).unwrap();
-        assert!(creates_missing_source(&mount));
+        assert!(should_create_bind_source(&mount));
         assert_eq!(mount_to_bind_string(mount).unwrap(), "/a:/b:ro,rslave");
     }
 }

@@ -303,7 +303,7 @@ impl NetworkResponse {
                 "VIP": vips.map(|vip| vip.address.addr().to_string()).next().unwrap_or_default(),
                 "Ports": ports.collect::<Vec<_>>(),
                 "LocalLBIndex": 0,
-                "Tasks": tasks.filter_map(|task| self.running_task_json(task, nodes)).collect::<Vec<_>>(),
+                "Tasks": tasks.filter_map(|task| self.running_task_addresses_json(task, nodes)).collect::<Vec<_>>(),
             });
             (service.spec.name.clone(), wire)
         });
@@ -312,7 +312,7 @@ impl NetworkResponse {
 
     /// Describes a task by its address on this network and its node's address. Returns `None` unless the task is
     /// running.
-    fn running_task_json(&self, task: &Task, nodes: &[Arc<Node>]) -> Option<Value> {
+    fn running_task_addresses_json(&self, task: &Task, nodes: &[Arc<Node>]) -> Option<Value> {
         let endpoint = task.attachments.iter().find(|endpoint| endpoint.network.as_str() == self.id);
         let address = endpoint.and_then(|endpoint| endpoint.addresses.first()).map(|net| net.addr().to_string());
         let node = nodes.iter().find(|node| node.id == task.node_id)?;

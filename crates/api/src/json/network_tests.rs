@@ -2,7 +2,7 @@ use super::*;
 use skep_model::ErrorKind;
 use skep_model::network::NetworkContainer;
 use skep_model::service::{NetworkAttachmentConfig, VirtualIp};
-use skep_model::task::TaskAttachment;
+use skep_model::task::TaskNetworkAttachment;
 
 fn create(value: Value) -> Result<(NetworkSpec, NetworkScope)> {
     serde_json::from_value::<CreateBody>(value).unwrap().into_model()
@@ -102,8 +102,11 @@ fn verbose_lists_the_services_and_where_their_tasks_are() {
         address: address("10.0.1.2/24"),
         unknown: Default::default(),
     });
-    let attachments =
-        vec![TaskAttachment { network: "lsgk".into(), addresses: vec![address("10.0.1.3/24")], ..Default::default() }];
+    let attachments = vec![TaskNetworkAttachment {
+        network: "lsgk".into(),
+        addresses: vec![address("10.0.1.3/24")],
+        ..Default::default()
+    }];
     let mut running =
         Task { id: "t1".into(), service_id: "s1".into(), service_name: "web".into(), slot: 1, ..Task::default() };
     running.attachments = attachments;

@@ -15,7 +15,7 @@ use skep_api_types::service::{
     Replicated, ReplicatedJob, Reservations, Resources, RestartPolicy, SecretReference, ServiceSpec, Spread, TaskSpec,
     UpdateConfig, UpdateStatus, VirtualIp,
 };
-use skep_model::host_access::GPU_RESOURCE;
+use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::job_schedule::SENT_AS_SERVICE;
 use skep_model::service as model;
 use skep_model::task::{Task, TaskState};
@@ -42,7 +42,7 @@ impl Service {
                 .as_ref()
                 .map(JobStatus::from_model)
                 .filter(|_| !service.spec.left_out.contains(SENT_AS_SERVICE)),
-            extensions: super::service_extensions::build_service_extensions(service),
+            extensions: super::service_skep_field::build_service_extensions(service),
         })
     }
 }

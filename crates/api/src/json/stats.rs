@@ -3,7 +3,7 @@
 use super::is_default;
 use serde::Serialize;
 use serde_json::{Value, json};
-use skep_engine::container::{ContainerUsage as Counters, CpuCounters};
+use skep_engine::container::{ContainerResourceUsage as Counters, CpuCounters};
 use skep_model::container::ContainerInfo;
 use std::collections::BTreeMap;
 

@@ -264,7 +264,7 @@ pub(crate) fn local_node_state_name(state: LocalNodeState) -> &'static str {
 }
 
 /// Returns the `Swarm` header of `/_ping`, which clients use to show or hide commands.
-pub(crate) fn ping_swarm_header(status: &SwarmStatus) -> &'static str {
+pub(crate) fn swarm_header_for_ping(status: &SwarmStatus) -> &'static str {
     match (status.state, status.control_available) {
         (LocalNodeState::Active, true) => "active/manager",
         (LocalNodeState::Active, false) => "active/worker",
@@ -354,9 +354,9 @@ mod tests {
     #[test]
     fn the_ping_header_shows_the_role() {
         let status = |state, control_available| SwarmStatus { state, control_available, ..SwarmStatus::default() };
-        assert_eq!(ping_swarm_header(&status(LocalNodeState::Active, true)), "active/manager");
-        assert_eq!(ping_swarm_header(&status(LocalNodeState::Active, false)), "active/worker");
-        assert_eq!(ping_swarm_header(&status(LocalNodeState::Locked, false)), "locked");
+        assert_eq!(swarm_header_for_ping(&status(LocalNodeState::Active, true)), "active/manager");
+        assert_eq!(swarm_header_for_ping(&status(LocalNodeState::Active, false)), "active/worker");
+        assert_eq!(swarm_header_for_ping(&status(LocalNodeState::Locked, false)), "locked");
     }
 
     #[test]

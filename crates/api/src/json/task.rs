@@ -41,7 +41,8 @@ impl Task {
             let addresses: Vec<String> = attachment.addresses.iter().map(ToString::to_string).collect();
             Some(json!({ "Network": TaskNetwork::from_model(network), "Addresses": addresses }))
         });
-        let attachments = ingress_attachment_json(task, node, networks).into_iter().chain(attachments).collect();
+        let attachments =
+            ingress_network_attachment_json(task, node, networks).into_iter().chain(attachments).collect();
         Self(shared::Task {
             id: task.id.to_string(),
             meta: Meta::from_model(&task.meta),
@@ -65,7 +66,11 @@ impl Task {
 /// Returns the `NetworksAttachments` entry for the ingress network, if the task publishes ports through the routing
 /// mesh. The address shown is that of the task's node. The entry is provided because monitoring tools use it to
 /// discover tasks.
-fn ingress_attachment_json(task: &Model, node: Option<&Node>, networks: &[Arc<ClusterNetwork>]) -> Option<Value> {
+fn ingress_network_attachment_json(
+    task: &Model,
+    node: Option<&Node>,
+    networks: &[Arc<ClusterNetwork>],
+) -> Option<Value> {
     let is_served = |port: &Published| port.publish_mode == PublishMode::Ingress;
     let is_there = (TaskState::Starting..=TaskState::Running).contains(&task.status.state);
     if !is_there || !task.endpoint.ports.iter().any(is_served) {
@@ -149,7 +154,7 @@ impl TaskFilters {
 mod tests {
     use super::*;
     use skep_model::service::{PortConfig as ModelPort, ServiceSpec};
-    use skep_model::task::{TaskAttachment, TaskContainerStatus};
+    use skep_model::task::{TaskContainerStatus, TaskNetworkAttachment};
 
     fn task() -> Model {
         let mut task = Model {
@@ -161,10 +166,10 @@ mod tests {
             node_id: "uykr".into(),
             desired_state: TaskState::Running,
             spec_version: 7,
-            attachments: vec![TaskAttachment {
+            attachments: vec![TaskNetworkAttachment {
                 network: "n1".into(),
                 addresses: vec!["10.0.1.4/24".parse().unwrap()],
-                ..TaskAttachment::default()
+                ..TaskNetworkAttachment::default()
             }],
             ..Model::default()
         };

@@ -55,14 +55,14 @@ enum RequestDestination {
     /// The request is handled on this node, unchanged.
     Here,
     /// A task's container on this node or another.
-    Task(Box<ResolvedTask>),
+    Task(Box<RequestedSwarmTask>),
     /// The request is handled on this node, after the name in its path is replaced by this container ID.
     HereAs(String),
     /// An exec on another node.
     Exec(NodeId),
 }
 
-struct ResolvedTask {
+struct RequestedSwarmTask {
     control: ControlApi,
     task: Arc<Task>,
     container: String,
@@ -134,7 +134,7 @@ impl TaskRequestForwarder {
             return Err(task_has_no_container_error(name, &task));
         };
         let by_task_id = task.id.as_str().starts_with(name);
-        Ok(RequestDestination::Task(Box::new(ResolvedTask { control, task, container, by_task_id })))
+        Ok(RequestDestination::Task(Box::new(RequestedSwarmTask { control, task, container, by_task_id })))
     }
 
     /// Finds the local container for `name`, which names a task or a service replica such as `web.1`. A running
@@ -154,7 +154,7 @@ impl TaskRequestForwarder {
 
     async fn serve_task_container_request(
         &self,
-        found: ResolvedTask,
+        found: RequestedSwarmTask,
         verb: &str,
         request: Request,
     ) -> Result<Response, ApiError> {
@@ -169,7 +169,7 @@ impl TaskRequestForwarder {
         };
         match (method.as_str(), verb) {
             ("POST", "exec") if !here && response.status() == StatusCode::CREATED => {
-                self.record_exec_node(node.clone(), response).await
+                self.remember_node_running_exec(node.clone(), response).await
             }
             ("GET", "json") if found.by_task_id && response.status() == StatusCode::OK => {
                 add_task_fields_to_inspect(&found, response).await
@@ -180,7 +180,7 @@ impl TaskRequestForwarder {
 
     /// Reads the exec ID from another node's `response` to exec create, and remembers that node, so that later requests
     /// for the exec can be forwarded to it.
-    async fn record_exec_node(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
+    async fn remember_node_running_exec(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
         let body = read_body(body).await?;
         let created: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed_response_error())?;
@@ -222,7 +222,7 @@ fn rewrite_path_to_container_id(mut request: Request, container: &str, verb: &st
 ///
 /// `docker inspect TASK_ID` tries the container endpoint first, and that lookup succeeds here, so the response must
 /// describe the task too. The task's `ID` is left out, because clients would mistake it for the container's `Id`.
-async fn add_task_fields_to_inspect(found: &ResolvedTask, response: Response) -> Result<Response, ApiError> {
+async fn add_task_fields_to_inspect(found: &RequestedSwarmTask, response: Response) -> Result<Response, ApiError> {
     let mut shown: serde_json::Map<String, serde_json::Value> =
         serde_json::from_slice(&read_body(response.into_body()).await?).map_err(|_| malformed_response_error())?;
     let service = found.control.service(found.task.service_id.as_str()).ok();

@@ -16,7 +16,8 @@ use http::HeaderMap;
 use serde_json::json;
 use skep_buildkit::BuildKitServer;
 use skep_engine::build::{
-    BuildInput, ContextSource, NamedContext, OutputStyle, PreloadedBuildClient, PruneOptions, build_image as run_build,
+    BuildContextSource, BuildInput, NamedBuildContext, OutputStyle, PreloadedBuildClient, PruneOptions,
+    build_image as run_build,
 };
 use skep_engine::progress::Progress;
 use skep_model::{Error, Result, Timestamp};
@@ -50,7 +51,7 @@ pub(crate) async fn build_image(
     };
     let mut input = BuildInput::from_tar(Box::new(body_reader(body)), Arc::new(client));
     if let Some(address) = query.get_nonempty("remote") {
-        input.context = ContextSource::Address(address.to_owned());
+        input.context = BuildContextSource::Address(address.to_owned());
     }
     input.named = parse_json_parameter::<BTreeMap<String, String>>(&query, CONTEXTS_PARAMETER)?
         .into_iter()
@@ -78,11 +79,11 @@ pub(crate) async fn build_image(
     run_and_stream_progress(work, false, |()| vec![]).await
 }
 
-fn parse_named_context(value: &str) -> NamedContext {
+fn parse_named_context(value: &str) -> NamedBuildContext {
     match (value.strip_prefix("docker-image://"), value.strip_prefix("folder:")) {
-        (Some(image), _) => NamedContext::Image(image.to_owned()),
-        (_, Some(path)) => NamedContext::Folder(path.to_owned()),
-        _ => NamedContext::Files(ContextSource::Address(value.to_owned())),
+        (Some(image), _) => NamedBuildContext::Image(image.to_owned()),
+        (_, Some(path)) => NamedBuildContext::Folder(path.to_owned()),
+        _ => NamedBuildContext::Files(BuildContextSource::Address(value.to_owned())),
     }
 }
 

@@ -15,11 +15,11 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
-use skep_buildkit::session::SessionInfo;
+use skep_buildkit::session::SessionIdAndMethods;
 use skep_buildkit::status_encoder::StatusEncoder;
 use skep_buildkit::{BuildKitRequest, BuildKitServer, CancellableBuildGuard};
 use skep_engine::build::{
-    BuildInput, BuildOptions, BuilderSemantics, BuiltImages, OutputStyle, PreloadedBuildClient,
+    BuildInput, BuildOptions, BuilderCompatMode, BuiltImages, OutputStyle, PreloadedBuildClient,
     build_image as run_build,
 };
 use skep_engine::progress::{Progress, ProgressSender};
@@ -43,7 +43,7 @@ pub(crate) async fn serve_session(
     Extension(buildkit): Extension<BuildKitServer>,
     mut request: Request,
 ) -> std::result::Result<Response, ApiError> {
-    let announced = SessionInfo::from_headers(request.headers())?;
+    let announced = SessionIdAndMethods::from_headers(request.headers())?;
     upgrade_to_h2c(&mut request, |upgrade| async move {
         let served = match upgrade.await {
             Ok(connection) => buildkit.serve_session(announced, connection).await,
@@ -96,7 +96,7 @@ pub(crate) async fn run_buildkit_build(
 ) -> HandlerResult {
     let name = query.get("buildid").to_owned();
     if let Some(name) = name.strip_prefix(UPLOAD_PREFIX) {
-        let (noted, taken) = NotifyOnDrop::new(body_reader(body));
+        let (noted, taken) = DropNotifyingReader::new(body_reader(body));
         buildkit.deliver_uploaded_context(name, Box::new(noted))?;
         // The client treats the response as the end of its upload.
         let _ = taken.await;
@@ -118,7 +118,7 @@ pub(crate) async fn run_buildkit_build(
                 run_build(
                     &engine,
                     input,
-                    BuildOptions { style: OutputStyle::Events, rules: BuilderSemantics::BuildKit, ..options },
+                    BuildOptions { style: OutputStyle::Events, rules: BuilderCompatMode::BuildKit, ..options },
                     progress,
                 )
                 .await
@@ -127,11 +127,11 @@ pub(crate) async fn run_buildkit_build(
             address => buildkit.run_build(request.with_context_url(address), progress).await,
         }
     };
-    Ok(stream_build_traces(work, quiet, running))
+    Ok(stream_buildkit_progress(work, quiet, running))
 }
 
 /// Runs a build and streams its progress as BuildKit traces, followed by the image ID or the error.
-fn stream_build_traces<F>(
+fn stream_buildkit_progress<F>(
     work: impl FnOnce(ProgressSender) -> F,
     quiet: bool,
     running: CancellableBuildGuard,
@@ -180,19 +180,19 @@ where
 }
 
 /// A reader wrapper that signals a channel when it is dropped.
-struct NotifyOnDrop<R> {
+struct DropNotifyingReader<R> {
     inner: R,
     _done: oneshot::Sender<()>,
 }
 
-impl<R> NotifyOnDrop<R> {
+impl<R> DropNotifyingReader<R> {
     fn new(inner: R) -> (Self, oneshot::Receiver<()>) {
         let (done, dropped) = oneshot::channel();
         (Self { inner, _done: done }, dropped)
     }
 }
 
-impl<R: AsyncRead + Unpin> AsyncRead for NotifyOnDrop<R> {
+impl<R: AsyncRead + Unpin> AsyncRead for DropNotifyingReader<R> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -208,7 +208,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_is_over_when_its_reader_is_gone() {
-        let (noted, taken) = NotifyOnDrop::new(&b"x"[..]);
+        let (noted, taken) = DropNotifyingReader::new(&b"x"[..]);
         drop(noted);
         assert!(taken.await.is_err(), "dropped, without a word");
     }

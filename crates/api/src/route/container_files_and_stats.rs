@@ -154,8 +154,8 @@ async fn stream_stats(backend: ApiBackend, id: String, lines: mpsc::Sender<Bytes
 
 fn encode_stats_line(
     info: &ContainerInfo,
-    before: Option<&skep_engine::container::ContainerUsage>,
-    now: &skep_engine::container::ContainerUsage,
+    before: Option<&skep_engine::container::ContainerResourceUsage>,
+    now: &skep_engine::container::ContainerResourceUsage,
 ) -> Result<Bytes, ApiError> {
     let mut line = serde_json::to_vec(&StatsResponse::from_samples(info, before, now))
         .map_err(|error| Error::internal(format!("cannot encode counters: {error}")))?;

@@ -54,7 +54,7 @@ pub(crate) async fn create(
         }
         require_runnable_platform(platform)?;
     }
-    let _attachments = crate::swarm_network_attachment::acquire_container_attachments(&backend, &mut spec).await?;
+    let _attachments = crate::swarm_network_attachment::reserve_swarm_network_addresses(&backend, &mut spec).await?;
     let (id, more) = backend.engine.create_container(spec).await?;
     warnings.extend(more);
     Ok(json_reply(StatusCode::CREATED, &Created { id: id.to_string(), warnings }))

@@ -5,7 +5,7 @@ use skep_manager::ControlApi;
 use skep_model::container::{Mount, MountKind};
 use skep_model::node_inventory::has_registry_host;
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
-use skep_operations::image_pinning::pull_auth_to_registry_auth;
+use skep_operations::node_built_images::pull_credentials_to_registry_auth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
@@ -81,7 +81,7 @@ async fn find_image_volume_paths(
     if !is_in_registry || !may_ask_registry {
         return None;
     }
-    let asked = images.fetch_image_volume_paths(image, pull_auth_to_registry_auth(&container.pull_auth));
+    let asked = images.fetch_image_volume_paths(image, pull_credentials_to_registry_auth(&container.pull_auth));
     tokio::time::timeout(LOOKUP_TIMEOUT, asked).await.ok()?.inspect_err(unknown).ok()
 }
 

@@ -103,7 +103,7 @@ async fn update(
     JsonBody(body): JsonBody<SecretOrConfigBody>,
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
-    let version = query.object_version()?;
+    let version = query.swarm_object_version()?;
     match kind {
         SecretOrConfigKind::Secret => control.update_secret(&name, version, body.into_secret()?).await?,
         SecretOrConfigKind::Config => control.update_config(&name, version, body.into_config()?).await?,

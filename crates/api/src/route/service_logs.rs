@@ -140,7 +140,7 @@ async fn collect_logs(subject: ServiceOrTask, reader: TaskLogReader) {
         tokio::select! {
             () = reader.lines.closed() => return,
             Some(ended) = readers.join_next() => missing.extend(log_reader_error_message(ended)),
-            () = wait_for_store_change(&mut version) => {}
+            () = wait_for_swarm_state_change(&mut version) => {}
         }
     }
     while let Some(ended) = readers.join_next().await {
@@ -152,7 +152,7 @@ async fn collect_logs(subject: ServiceOrTask, reader: TaskLogReader) {
     }
 }
 
-async fn wait_for_store_change(version: &mut watch::Receiver<u64>) {
+async fn wait_for_swarm_state_change(version: &mut watch::Receiver<u64>) {
     tokio::time::sleep(TASK_POLL_INTERVAL).await;
     if version.changed().await.is_err() {
         // The manager has stopped, so no more changes will arrive.

@@ -1,7 +1,7 @@
 //! `/services` and `/tasks`.
 
 use super::data_loss_warnings::collect_data_loss_warnings;
-use super::lost_settings_warning::removed_settings_warning;
+use super::removed_labels_warning::removed_skep_labels_warning;
 use super::service_backups;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, json_reply, ok_json};
@@ -23,7 +23,7 @@ use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, Ser
 use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
-use skep_operations::image_pinning::{ImageLookupTrigger, ImagePinOutcome, resolve_node_built_image};
+use skep_operations::node_built_images::{ImageLookupReason, NodeBuiltImageLookupResult, resolve_node_built_image};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ pub(crate) async fn create(
         spec.name = skep_engine::container::random_name();
     }
     spec.task.container.pull_auth = pull_auth_from_headers(&headers).unwrap_or_default();
-    let mut warnings = pin_image_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
+    let mut warnings = resolve_image_and_collect_warnings(&backend, &control, &mut spec, None, true).await?;
     let id = control.create_service(spec).await?;
     warnings.extend(service_backups::backup_destination_warning(&backend, id.as_str(), None).await);
     let response = if warnings.is_empty() { json!({ "ID": id }) } else { json!({ "ID": id, "Warnings": warnings }) };
@@ -97,7 +97,7 @@ pub(crate) async fn create(
 /// Records in a new or updated service `spec` the exact image to run, if that image was built on a node rather than
 /// pulled from a registry. Returns all warnings about the spec for the API response. `present` is the service being
 /// updated, if any.
-async fn pin_image_and_collect_warnings(
+async fn resolve_image_and_collect_warnings(
     backend: &ApiBackend,
     control: &ControlApi,
     spec: &mut ModelSpec,
@@ -110,15 +110,15 @@ async fn pin_image_and_collect_warnings(
     let same = present.filter(|present| {
         normalise_image_name(&present.spec.task.container.image) == normalise_image_name(&container.image)
     });
-    let pinned = resolve_image_to_pin(backend, control, spec, same, should_resolve).await;
+    let pinned = resolve_service_image_id(backend, control, spec, same, should_resolve).await;
     let mut all = ineffective_setting_warnings(spec, &control.networks());
     all.extend(pinned.warning_for_user(&container.image));
     all.extend(image_mount_warnings(backend, control, spec, before).await);
     all.extend(control.volume_warnings(spec));
-    all.extend(before.and_then(|before| removed_settings_warning(spec, before)));
+    all.extend(before.and_then(|before| removed_skep_labels_warning(spec, before)));
     all.extend(control.cronjob_warnings(spec, present));
     spec.task.container.image_pin =
-        pinned.into_image_pin(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
+        pinned.into_exact_image_for_spec(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
     all.extend(Box::pin(collect_data_loss_warnings(backend, control, spec, before)).await);
     Ok(all)
 }
@@ -126,23 +126,23 @@ async fn pin_image_and_collect_warnings(
 /// Looks among the images built on nodes for the one that a service should run. `same` is the existing service, if its
 /// image name is unchanged. In that case the lookup happens only for a forced update or a redeploy (`should_resolve`),
 /// so that scaling and other edits never roll out a different image.
-async fn resolve_image_to_pin(
+async fn resolve_service_image_id(
     backend: &ApiBackend,
     control: &ControlApi,
     spec: &ModelSpec,
     same: Option<&Model>,
     should_resolve: bool,
-) -> ImagePinOutcome {
+) -> NodeBuiltImageLookupResult {
     let unforced = same.map(|same| &same.spec).filter(|same| same.task.force_update == spec.task.force_update);
     if unforced.is_some() && !should_resolve {
-        return ImagePinOutcome::Nowhere;
+        return NodeBuiltImageLookupResult::Nowhere;
     }
-    match resolve_node_built_image(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
+    match resolve_node_built_image(&backend.engine, control, spec, same, ImageLookupReason::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
-        ImagePinOutcome::To { worker: None, .. }
+        NodeBuiltImageLookupResult::To { worker: None, .. }
             if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) =>
         {
-            ImagePinOutcome::Nowhere
+            NodeBuiltImageLookupResult::Nowhere
         }
         pinned => pinned,
     }
@@ -166,7 +166,7 @@ async fn image_mount_warnings(
         let image = &mount.source;
         mounted.task.container.image.clone_from(image);
         let pinned =
-            resolve_node_built_image(&backend.engine, control, &mounted, None, ImageLookupTrigger::Request).await;
+            resolve_node_built_image(&backend.engine, control, &mounted, None, ImageLookupReason::Request).await;
         let of_worker = |worker| {
             format!(
                 "image {image} was built on worker {worker}, and other nodes cannot mount it: build it on a manager, or push it."
@@ -224,13 +224,13 @@ pub(crate) async fn update(
     let before = control.service(&name).ok();
     let mut warnings = match &before {
         Some(present) if !rollback => {
-            pin_image_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
+            resolve_image_and_collect_warnings(&backend, &control, &mut spec, Some(present), should_resolve).await?
         }
         // A rollback takes the previous spec with its pin, and the update itself reports a missing service.
         _ => Vec::new(),
     };
     // The client's object version also guards against changes since the reads above.
-    control.update_service(&name, query.object_version()?, spec, rollback).await?;
+    control.update_service(&name, query.swarm_object_version()?, spec, rollback).await?;
     warnings.extend(
         service_backups::backup_destination_warning(&backend, &name, before.as_ref().map(|before| &before.spec)).await,
     );

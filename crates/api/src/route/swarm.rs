@@ -45,7 +45,7 @@ pub(crate) async fn update(
     JsonBody(body): JsonBody<SwarmSpec>,
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
-    let version = query.object_version()?;
+    let version = query.swarm_object_version()?;
     let spec = body.merge_into_cluster_spec(&control.redacted_cluster()?.spec)?;
     let rotate = CredentialsToRotate {
         worker_token: query.get_bool("rotateWorkerToken"),
@@ -88,7 +88,7 @@ pub(crate) async fn update_node(
     JsonBody(body): JsonBody<NodeSpec>,
 ) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
-    control.update_node(&name, query.object_version()?, body.into_model()?).await?;
+    control.update_node(&name, query.swarm_object_version()?, body.into_model()?).await?;
     Ok(StatusCode::OK.into_response())
 }
 

@@ -2,7 +2,7 @@
 //! which is called a copy. The endpoints list the copies, move a volume to another node, and choose which copy services
 //! use.
 
-use super::cross_node::node_hostname;
+use super::swarm_wide_endpoints::node_hostname;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, no_content_response, ok_json};
 use crate::extractors::{NameParam, QueryParams};
@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Router<ApiBackend> {
         .route("/skep/volumes/{name}/move", post(move_volume))
         .route("/skep/volumes/{name}/use", post(set_current_volume_copy))
         .route("/skep/volumes/{name}/abandon", post(abandon_volume))
-        .route("/skep/volumes/{name}/backed-up", post(record_backup))
+        .route("/skep/volumes/{name}/backed-up", post(record_volume_backup_time))
 }
 
 /// Lists the named volumes on all nodes, including nodes that are down. With `?all`, also lists volumes that services
@@ -31,10 +31,10 @@ async fn list(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerR
     copies.retain(|copy| {
         query.get_bool("all") || !matches!(copy.status, VolumeCopyStatus::Missing | VolumeCopyStatus::New)
     });
-    ok_json(&copies.iter().map(|copy| volume_copy_json(&control, copy)).collect::<Vec<_>>())
+    ok_json(&copies.iter().map(|copy| volume_on_node_json(&control, copy)).collect::<Vec<_>>())
 }
 
-fn volume_copy_json(control: &ControlApi, copy: &VolumeListEntry) -> Value {
+fn volume_on_node_json(control: &ControlApi, copy: &VolumeListEntry) -> Value {
     let moving = copy.moving.as_ref().map(|moving| {
         json!({"ID": moving.id, "To": node_hostname(control, &moving.to), "Phase": moving.phase, "Error": moving.error})
     });
@@ -92,7 +92,7 @@ async fn abandon_volume(
 
 /// Records that the swarm volume with the ID in `?id=` has just been backed up. The client that downloaded the backup
 /// calls this, because only it knows whether the backup was saved successfully.
-async fn record_backup(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+async fn record_volume_backup_time(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
     backend.swarm.manager_handle()?.record_backup_time(&[query.get("id").into()], skep_os::now()).await?;
     no_content_response()
 }

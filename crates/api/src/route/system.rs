@@ -5,7 +5,7 @@ use crate::error::{HandlerResult, ok_json};
 use crate::extractors::JsonBody;
 use crate::json::swarm::ClusterInfo;
 use crate::json::system::{
-    AuthBody, HostInfo, Info, InfoResponseInputs, ObjectCounts, SwarmInfoInputs, Version, ping_swarm_header,
+    AuthBody, HostInfo, Info, InfoResponseInputs, ObjectCounts, SwarmInfoInputs, Version, swarm_header_for_ping,
 };
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -16,7 +16,7 @@ use skep_model::container::ContainerStatus;
 use skep_model::service::PullCredentials;
 
 pub(crate) async fn ping(State(backend): State<ApiBackend>) -> Response {
-    let swarm = ping_swarm_header(&backend.swarm.status());
+    let swarm = swarm_header_for_ping(&backend.swarm.status());
     let headers = [
         ("Builder-Version", "1"),
         ("Swarm", swarm),

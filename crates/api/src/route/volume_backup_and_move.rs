@@ -14,7 +14,7 @@ use axum::routing::{get, post};
 use http::{StatusCode, header};
 use serde_json::json;
 use skep_engine::container::RemoveOptions;
-use skep_engine::volume::VolumeMovePass;
+use skep_engine::volume::VolumeMoveCopyPass;
 use skep_model::Error;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -80,8 +80,8 @@ async fn get_available_space(
     ok_json(&json!({"FreeBytes": space.free_bytes, "ReserveBytes": space.reserve_bytes}))
 }
 
-fn parse_move_pass(query: &QueryParams) -> VolumeMovePass {
-    VolumeMovePass {
+fn parse_volume_move_params(query: &QueryParams) -> VolumeMoveCopyPass {
+    VolumeMoveCopyPass {
         move_id: query.get("move").to_owned(),
         is_last: query.get_bool("last"),
         has_no_sparse_limit: query.get_bool("sparse"),
@@ -103,7 +103,7 @@ async fn send_volume(
         ))
         .into());
     }
-    streaming_response(backend.engine.send_volume_move_pass(&name, parse_move_pass(&query)).await?)
+    streaming_response(backend.engine.send_moving_volume_data(&name, parse_volume_move_params(&query)).await?)
 }
 
 async fn receive_volume(
@@ -112,7 +112,7 @@ async fn receive_volume(
     query: QueryParams,
     body: Body,
 ) -> HandlerResult {
-    backend.engine.receive_volume_move_pass(&name, parse_move_pass(&query), body_reader(body)).await?;
+    backend.engine.receive_moving_volume_data(&name, parse_volume_move_params(&query), body_reader(body)).await?;
     no_content_response()
 }
 

@@ -7,7 +7,7 @@ use crate::{Client, CommandResult, format, output, terminal};
 use anyhow::{anyhow, ensure};
 use futures_util::FutureExt;
 use skep_console::users::{self, User, UserRole};
-use skep_console::{AccessMode, CliRunner, DaemonConnector, DaemonStream};
+use skep_console::{CliRunner, DaemonConnector, DaemonStream, LoginMode};
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -41,11 +41,11 @@ pub(super) async fn dispatch(client: &Client, program: CliRunner, flags: Console
         return Ok(run_user_command(verb)?);
     }
     let access = match flags.listen.zip(flags.cert) {
-        Some((address, certificate)) => AccessMode::Users { address, certificate, users: flags.file.users },
-        None => client.get("/version").await.map(|_| AccessMode::Link { port: flags.port })?,
+        Some((address, certificate)) => LoginMode::Users { address, certificate, users: flags.file.users },
+        None => client.get("/version").await.map(|_| LoginMode::Link { port: flags.port })?,
     };
     let client = client.clone();
-    let is_link = matches!(access, AccessMode::Link { .. });
+    let is_link = matches!(access, LoginMode::Link { .. });
     let dial: DaemonConnector = Box::new(move || {
         let client = client.clone();
         async move { Ok(Box::new(client.connect().await?) as Box<dyn DaemonStream>) }.boxed()

@@ -3,14 +3,14 @@
 use super::run_for_each_name;
 use crate::CommandResult;
 use crate::flags::manifest::{AnnotateFlags, ManifestCommand, ManifestCreateFlags, ManifestInspectFlags, PushFlags};
-use crate::format::indent_json_with;
+use crate::format::format_json_with_indent;
 use crate::manifest::{
     ManifestClient, ManifestListStore, PlatformAnnotations, format_full_reference, is_manifest_list, parse_reference,
     serialize_manifest_list,
 };
 use anyhow::{Result, anyhow, bail};
 use sha2::{Digest, Sha256};
-use skep_registry::RepositoryAccess;
+use skep_registry::RequestedRepositoryScope;
 
 /// The JSON indentation with which Docker prints image manifests.
 const IMAGE_INDENT: &[u8] = b"\t";
@@ -44,8 +44,10 @@ async fn create(flags: &ManifestCreateFlags) -> Result<()> {
     // Fetch all entries before storing the list.
     for name in &flags.images {
         let image = parse_reference(name)?;
-        let entry =
-            ManifestClient::open(&image, RepositoryAccess::Pull, flags.insecure).await?.fetch_list_entry().await?;
+        let entry = ManifestClient::open(&image, RequestedRepositoryScope::Pull, flags.insecure)
+            .await?
+            .fetch_list_entry()
+            .await?;
         found.push((image, entry));
     }
     found.iter().try_for_each(|(image, entry)| store.save_entry(&target, image, entry))?;
@@ -82,23 +84,26 @@ async fn inspect(flags: &ManifestInspectFlags) -> Result<()> {
         let entries = store.entries(&parse_reference(in_list)?)?;
         if let Some(entry) = entries.iter().find(|entry| entry.reference() == format_full_reference(&image)) {
             let text = if flags.verbose { entry.0.to_string().into_bytes() } else { entry.manifest_bytes()? };
-            println!("{}", indent_json_with(&text, IMAGE_INDENT)?);
+            println!("{}", format_json_with_indent(&text, IMAGE_INDENT)?);
             return Ok(());
         }
     }
     let own = store.entries(&image)?;
     if !own.is_empty() {
-        println!("{}", indent_json_with(serialize_manifest_list(&own)?.as_bytes(), LIST_INDENT)?);
+        println!("{}", format_json_with_indent(serialize_manifest_list(&own)?.as_bytes(), LIST_INDENT)?);
         return Ok(());
     }
-    let registry = ManifestClient::open(&image, RepositoryAccess::Pull, flags.insecure).await?;
+    let registry = ManifestClient::open(&image, RequestedRepositoryScope::Pull, flags.insecure).await?;
     let found = registry.fetch_manifest().await?;
     if is_manifest_list(&found) {
-        println!("{}", indent_json_with(&found.body, LIST_INDENT)?);
+        println!("{}", format_json_with_indent(&found.body, LIST_INDENT)?);
     } else if flags.verbose {
-        println!("{}", indent_json_with(registry.fetch_list_entry().await?.0.to_string().as_bytes(), IMAGE_INDENT)?);
+        println!(
+            "{}",
+            format_json_with_indent(registry.fetch_list_entry().await?.0.to_string().as_bytes(), IMAGE_INDENT)?
+        );
     } else {
-        println!("{}", indent_json_with(&found.body, IMAGE_INDENT)?);
+        println!("{}", format_json_with_indent(&found.body, IMAGE_INDENT)?);
     }
     Ok(())
 }
@@ -112,7 +117,7 @@ async fn push(flags: &PushFlags) -> Result<()> {
     }
     let text = serialize_manifest_list(&entries)?;
     let push_failed = |error: anyhow::Error| error.context(format!("cannot push {}", flags.list));
-    let registry = ManifestClient::open(&target, RepositoryAccess::Push, flags.insecure).await?;
+    let registry = ManifestClient::open(&target, RequestedRepositoryScope::Push, flags.insecure).await?;
     for entry in &entries {
         let from = parse_reference(entry.reference())?;
         if from.registry != target.registry {

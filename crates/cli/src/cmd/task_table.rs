@@ -67,7 +67,7 @@ pub(crate) async fn print_tasks(
     flags: &ListFlags,
     resolve: bool,
 ) -> CommandResult {
-    let names = if resolve { NameLookup::fetch(client).await? } else { NameLookup::default() };
+    let names = if resolve { ServiceAndNodeNames::fetch(client).await? } else { ServiceAndNodeNames::default() };
     tasks.sort_by(|a, b| {
         natural_cmp(&names.task_name(a), &names.task_name(b)).then_with(|| b.meta.created_at.cmp(&a.meta.created_at))
     });
@@ -85,7 +85,7 @@ pub(crate) async fn print_tasks(
     PrintableList { columns: &COLUMNS, rows, id: "ID", formats: raw_format::TASKS }.print(&flags.format, flags.quiet)
 }
 
-fn task_row(task: &Task, names: &NameLookup, no_trunc: bool, indent: bool) -> Value {
+fn task_row(task: &Task, names: &ServiceAndNodeNames, no_trunc: bool, indent: bool) -> Value {
     let status = &task.status;
     let mut image = task.spec.image();
     if !no_trunc && let Some((name, _)) = image.split_once('@') {
@@ -122,12 +122,12 @@ pub(crate) fn capitalize(word: &str) -> String {
 
 /// Names of services and nodes by id.
 #[derive(Default)]
-struct NameLookup {
+struct ServiceAndNodeNames {
     services: BTreeMap<String, String>,
     nodes: BTreeMap<String, String>,
 }
 
-impl NameLookup {
+impl ServiceAndNodeNames {
     async fn fetch(client: &Client) -> CommandResult<Self> {
         let services: Vec<Service> = client.get_decoded("/services").await?;
         let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
@@ -191,7 +191,7 @@ mod tests {
     fn a_row_names_the_error_in_quotes() {
         let task = json!({"ID": "0123456789abcdef", "Slot": 1, "ServiceID": "s", "DesiredState": "shutdown",
             "Status": {"State": "rejected", "Err": "No such image: busybox:nosuchtagatall"}, "Spec": {"ContainerSpec": {"Image": "a@sha256:1"}}});
-        let row = task_row(&decode_test_json(task), &NameLookup::default(), false, true);
+        let row = task_row(&decode_test_json(task), &ServiceAndNodeNames::default(), false, true);
         assert_eq!(row["Error"], "\"No such image: busybox:nosuch…\"");
         assert_eq!(
             (&row["Name"], &row["Image"], &row["DesiredState"]),

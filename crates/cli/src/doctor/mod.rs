@@ -1,6 +1,7 @@
 //! `system doctor`: checks the host and its swarm for problems, and explains their consequences.
 //!
-//! [`host_facts`] collects the data, [`host_checks`] and [`swarm_checks`] evaluate it without I/O, and this module prints the results.
+//! [`host_facts`] collects the data, [`host_checks`] and [`swarm_checks`] evaluate it without I/O, and this module
+//! prints the results.
 
 mod finding;
 mod host_checks;

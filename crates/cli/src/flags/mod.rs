@@ -103,7 +103,7 @@ impl SkepCli {
             matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
         };
         let matches =
-            value_syntax::adapt_for_parsing(Self::command()).try_get_matches_from(&words).map_err(|error| {
+            value_syntax::enable_docker_flag_syntax(Self::command()).try_get_matches_from(&words).map_err(|error| {
                 let shown =
                     if is_help(&error) { Self::command_for_help().try_get_matches_from(&words).err() } else { None };
                 let error_with_hint = || flag_hints::error_with_hint(&error, subcommand_name(&words).as_deref());
@@ -114,14 +114,16 @@ impl SkepCli {
 
     /// Returns the command definition as shown in help, completion scripts and man pages.
     pub(crate) fn command_for_help() -> clap::Command {
-        help::extend_help(value_syntax::adapt_for_help(Self::command()))
+        help::extend_help(value_syntax::hide_bool_values_in_help(Self::command()))
     }
 }
 
 /// Extracts the subcommand name from a command line that may be invalid.
 fn subcommand_name(words: &[OsString]) -> Option<String> {
-    let matches =
-        value_syntax::adapt_for_parsing(SkepCli::command()).ignore_errors(true).try_get_matches_from(words).ok()?;
+    let matches = value_syntax::enable_docker_flag_syntax(SkepCli::command())
+        .ignore_errors(true)
+        .try_get_matches_from(words)
+        .ok()?;
     matches.subcommand_name().map(str::to_owned)
 }
 

@@ -22,13 +22,13 @@ pub(crate) enum NetworkCommand {
     #[command(visible_alias = "remove")]
     Rm(RemoveFlags),
     /// Show the path of a service's packets, with counters
-    Trace(TraceFlags),
+    Trace(PacketTraceFlags),
     /// Compare the kernel's network state with the desired state
-    Verify(VerifyFlags),
+    Verify(NetworkVerifyFlags),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct TraceFlags {
+pub(crate) struct PacketTraceFlags {
     /// Service by name or id
     pub(crate) service: String,
     /// Query every node of the swarm (run on a manager)
@@ -40,7 +40,7 @@ pub(crate) struct TraceFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct VerifyFlags {
+pub(crate) struct NetworkVerifyFlags {
     /// Query every node of the swarm (run on a manager)
     #[arg(long)]
     pub(crate) all_nodes: bool,

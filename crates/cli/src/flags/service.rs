@@ -1,7 +1,7 @@
 //! Flags of the `service` subcommands.
 
 use super::choice_parser::one_of;
-use super::service_settings::{CommonServiceFlags, ConvergenceFlags};
+use super::service_settings::{CommonServiceFlags, WaitForTasksFlags};
 use super::service_update::ServiceUpdateFlags;
 use super::swarm::PrettyInspectFlags;
 use super::{ListFlags, ObjectNamesFlags};
@@ -44,7 +44,7 @@ pub(crate) enum ServiceCommand {
     /// Change a service
     Update(Box<ServiceUpdateFlags>),
     /// Explain what a service or task is waiting for
-    Why(WhyFlags),
+    Why(ExplainServiceFlags),
 }
 
 #[derive(Args, Debug)]
@@ -67,7 +67,7 @@ pub(crate) struct BackupFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct WhyFlags {
+pub(crate) struct ExplainServiceFlags {
     /// Output format: "json" instead of text
     #[arg(long, default_value = "", value_parser = ["", "json"])]
     pub(crate) format: String,
@@ -78,7 +78,7 @@ pub(crate) struct WhyFlags {
 #[derive(Args, Debug)]
 pub(crate) struct ServiceCreateFlags {
     #[command(flatten)]
-    pub(crate) convergence: ConvergenceFlags,
+    pub(crate) convergence: WaitForTasksFlags,
     /// Name of the service
     #[arg(long, default_value = "")]
     pub(crate) name: String,
@@ -215,7 +215,7 @@ pub(crate) struct PsFlags {
 #[derive(Args, Debug)]
 pub(crate) struct RollbackOrRunFlags {
     #[command(flatten)]
-    pub(crate) convergence: ConvergenceFlags,
+    pub(crate) convergence: WaitForTasksFlags,
     /// Service by name or id
     pub(crate) service: String,
 }
@@ -246,7 +246,7 @@ pub(crate) struct ScaleFlags {
 #[derive(Args, Debug)]
 pub(crate) struct ServiceNamesFlags {
     #[command(flatten)]
-    pub(crate) convergence: ConvergenceFlags,
+    pub(crate) convergence: WaitForTasksFlags,
     /// Services by name or id
     #[arg(required = true, value_name = "SERVICE")]
     pub(crate) services: Vec<String>,

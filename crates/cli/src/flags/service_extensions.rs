@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct ExtensionFlags {
+pub(crate) struct SkepServiceFlags {
     /// Run a job at these times (cron's five fields, @daily, @every 2h)
     #[arg(long)]
     schedule: Option<String>,
@@ -73,7 +73,7 @@ pub(crate) struct ExtensionFlags {
     security_opt: Vec<String>,
 }
 
-impl ExtensionFlags {
+impl SkepServiceFlags {
     /// Converts the flags that were given to service labels, as `(skep.FLAG, value)` pairs.
     pub(crate) fn to_labels(&self) -> impl Iterator<Item = (String, String)> {
         let list = |given: &[String]| (!given.is_empty()).then(|| given.join(","));

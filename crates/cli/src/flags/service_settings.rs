@@ -6,7 +6,7 @@ use clap::Args;
 
 /// Flags that control whether a command waits for tasks to converge.
 #[derive(Args, Debug, Default)]
-pub(crate) struct ConvergenceFlags {
+pub(crate) struct WaitForTasksFlags {
     /// Do not wait for the service to converge
     #[arg(short, long)]
     pub(crate) detach: bool,
@@ -126,5 +126,5 @@ pub(crate) struct CommonServiceFlags {
     #[command(flatten)]
     pub(crate) health: HealthFlags,
     #[command(flatten)]
-    pub(crate) own: super::service_extensions::ExtensionFlags,
+    pub(crate) own: super::service_extensions::SkepServiceFlags,
 }

@@ -1,12 +1,12 @@
 //! Flags of `service update`: the single-value flags of `service create`, plus flags that add and remove list entries.
 
-use super::service_settings::{CommonServiceFlags, ConvergenceFlags};
+use super::service_settings::{CommonServiceFlags, WaitForTasksFlags};
 use clap::Args;
 
 #[derive(Args, Debug)]
 pub(crate) struct ServiceUpdateFlags {
     #[command(flatten)]
-    pub(crate) convergence: ConvergenceFlags,
+    pub(crate) convergence: WaitForTasksFlags,
     /// New image for the service
     #[arg(long)]
     pub(crate) image: Option<String>,

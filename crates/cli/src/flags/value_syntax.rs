@@ -6,7 +6,7 @@ use std::any::TypeId;
 
 /// Configures a clap command to parse flags as Docker does. For example, if a single-value flag is repeated, the last
 /// value wins.
-pub(super) fn adapt_for_parsing(command: Command) -> Command {
+pub(super) fn enable_docker_flag_syntax(command: Command) -> Command {
     map_args_recursively(command.args_override_self(true), |arg| match arg {
         arg if is_boolean_flag(&arg) => allow_explicit_bool_value(arg),
         // The next argument is the flag's value, even if it starts with a hyphen.
@@ -30,7 +30,7 @@ fn allow_explicit_bool_value(arg: Arg) -> Arg {
 
 /// Configures a clap command for help and completion output, so that boolean flags appear as `--flag` without the
 /// rarely used `=true` or `=false`.
-pub(super) fn adapt_for_help(command: Command) -> Command {
+pub(super) fn hide_bool_values_in_help(command: Command) -> Command {
     let plain = |arg: Arg| arg.action(ArgAction::SetTrue).num_args(0).require_equals(false);
     map_args_recursively(command, |arg| if is_boolean_flag(&arg) { plain(arg) } else { arg })
 }
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn every_boolean_takes_all_three_forms_and_never_the_next_word() {
-        let mut grammar = adapt_for_parsing(SkepCli::command());
+        let mut grammar = enable_docker_flag_syntax(SkepCli::command());
         grammar.build();
         let found = check("", &grammar);
         assert!(found > 150, "only {found} booleans were found");

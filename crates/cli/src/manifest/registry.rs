@@ -10,7 +10,7 @@ use skep_model::image::ImageReference;
 use skep_registry::media_type::DOCKER_LIST;
 use skep_registry::{
     Digest, FetchedManifest, RegistryAuth, RegistryClient, RegistryError, RegistrySettings, RegistryTlsPolicy,
-    RepositoryAccess, tag_or_digest,
+    RequestedRepositoryScope, tag_or_digest,
 };
 use std::path::Path;
 
@@ -29,9 +29,13 @@ impl ManifestClient {
     ///
     /// # Errors
     /// TLS cannot be set up.
-    pub(crate) async fn open(image: &ImageReference, access: RepositoryAccess, is_insecure: bool) -> Result<Self> {
+    pub(crate) async fn open(
+        image: &ImageReference,
+        access: RequestedRepositoryScope,
+        is_insecure: bool,
+    ) -> Result<Self> {
         let login = DockerConfig::read_or_warn().credentials(&image.registry);
-        let auth = login.as_ref().map(login_to_registry_auth);
+        let auth = login.as_ref().map(credentials_to_registry_auth);
         let trust = if is_insecure { RegistryTlsPolicy::Any } else { RegistryTlsPolicy::Known };
         let endpoint = RegistrySettings::default().endpoint_with_tls_policy(image, trust);
         let tls = tls_config(&image.registry, is_insecure)?;
@@ -109,7 +113,7 @@ pub(crate) fn is_manifest_list(manifest: &FetchedManifest) -> bool {
 
 /// Converts a login from Docker's config to the registry client's credentials. A login has either a username and a
 /// password, or an identity token.
-fn login_to_registry_auth(login: &Value) -> RegistryAuth {
+fn credentials_to_registry_auth(login: &Value) -> RegistryAuth {
     let field = |name: &str| login[name].as_str().unwrap_or_default().to_owned();
     RegistryAuth { username: field("username"), password: field("password"), identity_token: field("identitytoken") }
 }
@@ -145,9 +149,9 @@ mod tests {
 
     #[test]
     fn both_passwords_and_identity_tokens_are_logins() {
-        let password = login_to_registry_auth(&json!({"username": "u", "password": "p"}));
+        let password = credentials_to_registry_auth(&json!({"username": "u", "password": "p"}));
         assert_eq!([password.username, password.password, password.identity_token], ["u", "p", ""]);
-        let token = login_to_registry_auth(&json!({"identitytoken": "t"}));
+        let token = credentials_to_registry_auth(&json!({"identitytoken": "t"}));
         assert_eq!([token.username, token.password, token.identity_token], ["", "", "t"]);
     }
 }

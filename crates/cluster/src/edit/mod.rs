@@ -1,8 +1,8 @@
 //! Turns requests from users and nodes into writes, or into errors with Docker's wording. Pure: the caller proposes the
 //! writes.
 
+mod background_job_writes;
 mod cluster_settings;
-mod maintenance_writes;
 mod network;
 mod network_attachments;
 mod node;
@@ -16,8 +16,8 @@ mod service_schedules;
 mod service_validation;
 mod volumes;
 
+pub use background_job_writes::{put_internal_secret, update_registry_credentials, update_service_status};
 pub use cluster_settings::{SwarmInitParams, bootstrap_swarm, update_cluster, validate_cluster_spec};
-pub use maintenance_writes::{put_internal_secret, update_registry_credentials, update_service_status};
 pub use network::{create_network, remove_network};
 pub use network_attachments::replace_node_attachments;
 pub use node::{admit_manager_to_raft, demote_other_managers, has_quorum, remove_node, update_node};
@@ -58,8 +58,8 @@ fn require_current_version(present: u64, given: u64) -> Result<()> {
     if present == given { Ok(()) } else { out_of_sequence_error() }
 }
 
-/// Checks that no user has changed a node or service since version `given`. Unlike [`require_current_version`], it ignores the
-/// status updates that managers write to these objects.
+/// Checks that no user has changed a node or service since version `given`. Unlike [`require_current_version`], it
+/// ignores the status updates that managers write to these objects.
 fn require_current_spec_version(store: &Store, id: &str, present: u64, given: u64) -> Result<()> {
     let missed_nothing = given < present && store.is_spec_unchanged_since(id, given);
     if missed_nothing { Ok(()) } else { require_current_version(present, given) }

@@ -9,7 +9,7 @@ use crate::plan::{
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use skep_model::id::{NetworkId, NodeId};
-use skep_model::node::{AttachmentRequest, ContainerAttachment, GrantedAttachments, Node};
+use skep_model::node::{AttachmentRequest, ContainerNetworkAttachment, GrantedAttachments, Node};
 use skep_model::service::ClusterNetwork;
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
@@ -67,28 +67,28 @@ struct AttachmentAllocator {
 impl AttachmentAllocator {
     fn grant_attachment(
         &self,
-        present: Option<&ContainerAttachment>,
+        present: Option<&ContainerNetworkAttachment>,
         request: &AttachmentRequest,
-    ) -> Result<ContainerAttachment> {
+    ) -> Result<ContainerNetworkAttachment> {
         let named = self.store.network(&request.network).or_else(|| self.store.network_by_name(&request.network));
         let Some(network) = named.filter(|network| !network.pending_delete) else {
             return Err(super::not_found_error("network", &request.network));
         };
-        let fits = |present: &&ContainerAttachment| {
+        let fits = |present: &&ContainerNetworkAttachment| {
             let held: Vec<_> = present.addresses.iter().map(ipnet::IpNet::addr).collect();
             present.network == network.id && request.addresses.iter().all(|address| held.contains(address))
         };
         let addresses = match present.filter(fits) {
             Some(present) => present.addresses.clone(),
             None => {
-                self.validate_attachable(network)?;
+                self.validate_network_attachable(network)?;
                 network_ip_families(network)
                     .iter()
                     .map(|family| self.allocate_address(network, *family, request))
                     .collect::<Result<_>>()?
             }
         };
-        Ok(ContainerAttachment {
+        Ok(ContainerNetworkAttachment {
             network: network.id.clone(),
             addresses,
             names: request.names.clone(),
@@ -97,7 +97,7 @@ impl AttachmentAllocator {
     }
 
     /// Checks that a container on this node may attach to the network.
-    fn validate_attachable(&self, network: &ClusterNetwork) -> Result<()> {
+    fn validate_network_attachable(&self, network: &ClusterNetwork) -> Result<()> {
         let name = &network.spec.name;
         if !network.spec.attachable || !is_overlay(network) {
             let text = format!("rpc error: code = PermissionDenied desc = network {name} not manually attachable");
@@ -130,7 +130,7 @@ impl AttachmentAllocator {
         }
     }
 
-    fn insert_attachment(&mut self, id: skep_model::id::AttachmentId, attachment: ContainerAttachment) {
+    fn insert_attachment(&mut self, id: skep_model::id::AttachmentId, attachment: ContainerNetworkAttachment) {
         let before = self.node.container_attachments.get(&id);
         if before.is_none_or(|before| before.addresses != attachment.addresses)
             && let Some(mut network) =

@@ -26,7 +26,7 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
         return Err(precondition_error(LOSS_OF_QUORUM));
     }
     let promoted = present.spec.role == Role::Worker && spec.role == Role::Manager;
-    if promoted && let Some(reason) = crate::feature_levels::node_incompatibility_reason(store, present) {
+    if promoted && let Some(reason) = crate::version_compatibility::node_incompatibility_reason(store, present) {
         return Err(precondition_error(format!("node {id} cannot be promoted: {reason}")));
     }
     let mut node = (**present).clone();

@@ -37,7 +37,8 @@ pub fn mark_node_ready(
         node.description = description;
         node.data_path_address = data_path_address.to_owned();
         node.status.state = NodeState::Ready;
-        node.status.message = crate::feature_levels::node_incompatibility_reason(store, node).unwrap_or_default();
+        node.status.message =
+            crate::version_compatibility::node_incompatibility_reason(store, node).unwrap_or_default();
         node.status.address = address.to_owned();
     })
 }

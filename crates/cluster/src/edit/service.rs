@@ -7,7 +7,7 @@ use crate::id_source::IdSource;
 use crate::secret_config_history::spec_for_rollback;
 use crate::store::Store;
 use crate::store_command::{Object, Write};
-use crate::{backup_plan, feature_levels, job_runs, service_label_parsing, volumes};
+use crate::{job_runs, service_label_parsing, version_compatibility, volume_backup_plan, volumes};
 use skep_model::cluster::ObjectMeta;
 use skep_model::id::{NetworkId, ServiceId};
 use skep_model::job_schedule::RunOverlapPolicy;
@@ -32,7 +32,7 @@ pub fn create_service(
 ) -> Result<(ServiceId, Vec<Write>)> {
     let spec = service_labels::fill_spec_from_labels(store, spec, None)?;
     validate_service_spec(store, &spec)?;
-    backup_plan::validate_new_backup_plan(&spec, None)?;
+    volume_backup_plan::validate_new_backup_plan(&spec, None)?;
     let spec = resolve_network_names(store, spec)?;
     reject_ingress_on_host_network(store, &spec)?;
     reject_port_conflicts(store, &spec.endpoint, None)?;
@@ -48,7 +48,7 @@ pub fn create_service(
     let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
     service.has_single_writer = volumes::has_single_writer(store, &service.spec, None);
     apply_service_labels(store, &mut service, None, now)?;
-    Ok((id, write_service_and_feature_level(store, service)?))
+    Ok((id, version_checked_service_writes(store, service)?))
 }
 
 /// Updates a service to `spec`. With `rollback`, restores the previous spec and ignores `spec`.
@@ -64,7 +64,7 @@ pub fn update_service(
     now: Timestamp,
 ) -> Result<Vec<Write>> {
     let present = find_service(store, id)?;
-    if let Some(reason) = feature_levels::service_too_new_reason(present) {
+    if let Some(reason) = version_compatibility::service_too_new_reason(present) {
         return Err(precondition_error(reason));
     }
     require_current_spec_version(store, id.as_str(), present.meta.version, version)?;
@@ -86,7 +86,7 @@ pub fn update_service(
         let spec = service_labels::fill_spec_from_labels(store, spec, Some(present))?;
         validate_service_spec(store, &spec)?;
         reject_immutable_changes(&before, &spec)?;
-        backup_plan::validate_new_backup_plan(&spec, Some(&before))?;
+        volume_backup_plan::validate_new_backup_plan(&spec, Some(&before))?;
         service.spec = resolve_network_names(store, spec)?;
         // A service that already has such a port can still be updated.
         if reject_ingress_on_host_network(store, &before).is_ok() {
@@ -115,7 +115,7 @@ pub fn update_service(
         job.last_execution = now;
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { spec_for_rollback(store, present, before) }));
-    write_service_and_feature_level(store, service)
+    version_checked_service_writes(store, service)
 }
 
 /// Runs a job now, independently of its schedule.
@@ -125,7 +125,7 @@ pub fn update_service(
 pub fn run_job_now(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<Write>> {
     let mut service = (**find_service(store, id)?).clone();
     let name = service.spec.name.clone();
-    if let Some(reason) = feature_levels::service_too_new_reason(&service) {
+    if let Some(reason) = version_compatibility::service_too_new_reason(&service) {
         return Err(precondition_error(reason));
     }
     match (&service.schedule, &mut service.job_status) {
@@ -142,7 +142,7 @@ pub fn run_job_now(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<
         (Some(schedule), Some(_)) => {
             let has_room = schedule.overlap == RunOverlapPolicy::Replace
                 || (schedule.overlap == RunOverlapPolicy::Queue && !schedule.queued.is_set());
-            if let Some(run) = schedule.run_in_progress().filter(|_| !has_room) {
+            if let Some(run) = schedule.current_run().filter(|_| !has_room) {
                 return Err(precondition_error(format!(
                     "run {} of service {name} is in progress: wait until it finishes",
                     run.number
@@ -161,12 +161,13 @@ fn apply_service_labels(
     now: Timestamp,
 ) -> Result<()> {
     service_labels::validate_secrets_and_routes(store, service)?;
-    backup_plan::sync_backup_status(service, before, now);
+    volume_backup_plan::sync_backup_status(service, before, now);
     service_labels::set_schedule_from_labels(service, now)
 }
 
-fn write_service_and_feature_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
-    let first_use = feature_levels::set_required_feature_level(store, &mut service).map_err(precondition_error)?;
+fn version_checked_service_writes(store: &Store, mut service: Service) -> Result<Vec<Write>> {
+    let first_use =
+        version_compatibility::set_required_feature_level(store, &mut service).map_err(precondition_error)?;
     Ok([Write::put(Object::Service(Arc::new(service)))].into_iter().chain(first_use).collect())
 }
 

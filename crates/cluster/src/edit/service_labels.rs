@@ -1,11 +1,11 @@
 //! Validates a service's `skep.*` labels against the swarm, and derives spec fields from them.
 
 use super::invalid_argument_error;
-use super::service_schedules::{should_run_as_cronjob, validate_cron_patterns};
+use super::service_schedules::{should_honour_cronjob_labels, validate_cron_patterns};
 use crate::cron_schedule::CronSchedule;
 use crate::store::Store;
 use crate::{https_routing_table, service_label_parsing};
-use skep_model::host_access::GPU_RESOURCE;
+use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::https_routing::{HTTP_PORT, HTTPS_PORT, HttpsRoute, SECRET_LABEL};
 use skep_model::job_schedule::{JobSchedule, SENT_AS_SERVICE};
 use skep_model::network::Protocol;
@@ -20,7 +20,7 @@ pub(super) fn fill_spec_from_labels(
     present: Option<&Service>,
 ) -> Result<ServiceSpec> {
     service_label_parsing::validate_labels(&spec.labels).map_err(invalid_argument_error)?;
-    let access = service_label_parsing::parse_host_access(&spec.labels).map_err(invalid_argument_error)?;
+    let access = service_label_parsing::parse_host_privileges(&spec.labels).map_err(invalid_argument_error)?;
     let reserved = &mut spec.task.resources.reserve_generic;
     reserved.remove(GPU_RESOURCE);
     reserved.extend((access.gpus > 0).then(|| (GPU_RESOURCE.to_owned(), access.gpus)));
@@ -31,7 +31,7 @@ pub(super) fn fill_spec_from_labels(
     validate_cron_patterns(&spec, before).map_err(invalid_argument_error)?;
 
     let is_scheduled = service_label_parsing::non_empty_label(&spec.labels, service_label_parsing::SCHEDULE).is_some();
-    if should_run_as_cronjob(store, &spec, present) {
+    if should_honour_cronjob_labels(store, &spec, present) {
         if let ServiceMode::Replicated { .. } = spec.mode {
             let replicas = service_label_parsing::parse_cronjob_labels(&spec.labels).1;
             spec.mode = ServiceMode::ReplicatedJob { max_concurrent: replicas, total_completions: replicas };
@@ -102,7 +102,7 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
     {
         return Err(invalid_argument_error(format!("HTTPS route {host}{path} is given more than once")));
     }
-    if routes.is_empty() && port_conflicting_with_proxy(service).is_none() {
+    if routes.is_empty() && port_conflicting_with_https_proxy(service).is_none() {
         return Ok(());
     }
     let others =
@@ -123,8 +123,10 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
     } else {
         Some(service)
     };
-    match (routed, others().chain([service]).find_map(|service| Some((service, port_conflicting_with_proxy(service)?))))
-    {
+    match (
+        routed,
+        others().chain([service]).find_map(|service| Some((service, port_conflicting_with_https_proxy(service)?))),
+    ) {
         (Some(routed), Some((publishing, port))) => Err(invalid_argument_error(format!(
             "service '{}' publishes port {port}, which every node needs for the HTTPS routes of service '{}': \
              publish another port, or route both by host name",
@@ -134,7 +136,7 @@ pub(super) fn validate_secrets_and_routes(store: &Store, service: &Service) -> R
     }
 }
 
-fn port_conflicting_with_proxy(service: &Service) -> Option<u16> {
+fn port_conflicting_with_https_proxy(service: &Service) -> Option<u16> {
     let tcp = service.spec.endpoint.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
     tcp.map(|port| port.published_port).find(|port| [HTTP_PORT, HTTPS_PORT].contains(port))
 }

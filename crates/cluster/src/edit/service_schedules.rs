@@ -1,9 +1,9 @@
 //! Validates the schedules in a service's labels, and decides whether swarm-cronjob's labels apply.
 
 use crate::cron_schedule::CronSchedule;
-use crate::feature_levels;
 use crate::service_label_parsing::{self, BACKUP, CRONJOB, SCHEDULE, ZONE};
 use crate::store::Store;
+use crate::version_compatibility;
 use skep_model::job_schedule::SENT_AS_SERVICE;
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
 
@@ -42,7 +42,7 @@ fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
 ///
 /// The answer never changes after the service is created, because that tool may still be running too. The tool goes on
 /// triggering the services that skep does not schedule. If it updates a service that skep schedules, no run starts.
-pub(super) fn should_run_as_cronjob(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
+pub(super) fn should_honour_cronjob_labels(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),
         None => has_cronjob_labels(spec) && cronjob_unsupported_reason(store, spec).is_none(),
@@ -56,7 +56,7 @@ fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<Strin
     if let Err(reason) = CronSchedule::parse(&schedule.pattern, &schedule.zone) {
         return Some(format!("they cannot be read: {reason}"));
     }
-    let needed = CronSchedule::required_feature_level(&schedule.pattern);
+    let needed = CronSchedule::min_version_for_pattern(&schedule.pattern);
     match spec.mode {
         ServiceMode::Global => {
             Some(format!("it is global: create it with the mode global-job and the label {SCHEDULE}"))
@@ -67,7 +67,7 @@ fn cronjob_unsupported_reason(store: &Store, spec: &ServiceSpec) -> Option<Strin
         ServiceMode::Replicated { replicas: 1.. } => {
             Some("it has replicas: remove it and create it with 0 replicas".into())
         }
-        ServiceMode::Replicated { .. } => (feature_levels::swarm_feature_level(store) < needed)
+        ServiceMode::Replicated { .. } => (version_compatibility::swarm_feature_level(store) < needed)
             .then(|| format!("its schedule needs skep {needed} on every node: upgrade them and create it again")),
     }
 }
@@ -92,7 +92,7 @@ pub fn cronjob_warnings(store: &Store, spec: &ServiceSpec, present: Option<&Serv
     }
     if !has_cronjob_labels(spec) {
         warnings.push(format!("service {name} will not run on a schedule: add the label {CRONJOB}schedule."));
-    } else if !should_run_as_cronjob(store, spec, present) {
+    } else if !should_honour_cronjob_labels(store, spec, present) {
         let too_late = || "they count only when a service is created: remove it and create it again".to_owned();
         let reason = cronjob_unsupported_reason(store, spec).unwrap_or_else(too_late);
         warnings.push(format!("skep will not run service {name} by its swarm-cronjob labels, because {reason}."));

@@ -38,7 +38,7 @@ pub(super) fn validate_service_spec(store: &Store, spec: &ServiceSpec) -> Result
     validate_update_config(spec.update.as_ref())?;
     validate_update_config(spec.rollback.as_ref())?;
     validate_endpoint_spec(&spec.endpoint)?;
-    validate_client_affinity(spec)?;
+    validate_session_affinity(spec)?;
     validate_secret_and_config_refs(store, &spec.task.container)
 }
 
@@ -163,7 +163,7 @@ fn validate_endpoint_spec(endpoint: &EndpointSpec) -> Result<()> {
     Ok(())
 }
 
-fn validate_client_affinity(spec: &ServiceSpec) -> Result<()> {
+fn validate_session_affinity(spec: &ServiceSpec) -> Result<()> {
     match spec.labels.get(AFFINITY_LABEL) {
         Some(value) if value != AFFINITY_BY_ADDRESS => Err(invalid_argument_error(format!(
             "label {AFFINITY_LABEL}: \"{value}\" is not known, only {AFFINITY_BY_ADDRESS} is"

@@ -2,13 +2,13 @@
 //! which node's copy of a volume services use.
 
 use super::{invalid_argument_error, not_found_error, precondition_error};
-use crate::feature_levels;
 use crate::id_source::IdSource;
 use crate::plan::move_refusal;
 use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
+use crate::version_compatibility;
 use crate::volumes::{
-    VolumeAvailability, apply_node_report, find_volume_move, find_volume_record_on_node, has_incoming_move,
+    VolumeAvailability, apply_node_report, find_volume_move, find_volume_record_on_node, has_incoming_volume_move,
     has_pinned_user, has_volume_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume,
     set_current_copy, slots_mounting_volume, task_volumes_on_node, volume_availability, volumes_used_together,
 };
@@ -139,8 +139,8 @@ fn no_volume_copy_error(node: &Node, volume: &str) -> Error {
 }
 
 /// Advances a volume move to the phase `next`, or deletes the move if `next` is `None`. `seen` is the move as the
-/// caller last read it. Entering [`VolumeMovePhase::Removing`] also switches services to the copies on the target node, in
-/// the same command.
+/// caller last read it. Entering [`VolumeMovePhase::Removing`] also switches services to the copies on the target node,
+/// in the same command.
 ///
 /// # Errors
 /// The move is gone or in another phase by now.
@@ -215,7 +215,7 @@ pub fn set_current_volume_copy(
     if !node_has_volume(&node, volume) {
         return Err(no_volume_copy_error(&node, volume));
     }
-    if has_incoming_move(store, &node, &BTreeSet::from([volume.to_owned()])) {
+    if has_incoming_volume_move(store, &node, &BTreeSet::from([volume.to_owned()])) {
         return Err(precondition_error(format!(
             "volume {volume} is being moved to node {host}: wait for the end of the move"
         )));
@@ -253,7 +253,7 @@ pub fn set_current_volume_copy(
             require_volume_unused(store, record)?;
             Volume::clone(record)
         }
-        None if feature_levels::swarm_feature_level(store) < FeatureLevel::INVENTORIES => {
+        None if version_compatibility::swarm_feature_level(store) < FeatureLevel::INVENTORIES => {
             return Err(no_volume_copy_error(&node, volume));
         }
         None => {

@@ -139,7 +139,7 @@ impl<'a> DraftPlan<'a> {
     /// Applies the closure `change` to a task in place, and assumes without comparing that the task is different
     /// afterwards. Does nothing if the task is gone.
     pub(crate) fn change_task(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
-        self.change_task_without_marking_node(id, change);
+        self.change_task_without_dirtying_node(id, change);
         let Some(task) = self.store.task(id) else { return };
         if !task.node_id.is_empty() && !self.touched_nodes.contains(task.node_id.as_str()) {
             self.touched_nodes.insert(task.node_id.0.clone());
@@ -148,7 +148,7 @@ impl<'a> DraftPlan<'a> {
 
     /// Like [`Self::change_task`], but does not record that the tasks of the task's node have changed. The caller must
     /// do that with [`Self::mark_node_tasks_changed`], so that the node's load balancer addresses are updated.
-    pub(crate) fn change_task_without_marking_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
+    pub(crate) fn change_task_without_dirtying_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
         let Some(task) = self.store.change_task_unchecked(id, change) else { return };
         if task.created_index == 0 {
             // A task created in this plan is already marked as touched.

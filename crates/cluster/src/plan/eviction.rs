@@ -75,7 +75,7 @@ fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: Evictio
         // cause downtime.
         EvictionReason::Drained => {
             !volumes::volumes_pinning_task_to_node(&draft.store, task).is_empty()
-                || try_keep_until_replaced(draft, task)
+                || try_keep_task_until_replaced(draft, task)
         }
         EvictionReason::Constraints => {
             let service = draft.store.service(task.service_id.as_str()).cloned();
@@ -94,7 +94,7 @@ fn eviction_reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<
     if volumes::are_volumes_leaving_node(task, node) {
         return Some(EvictionReason::VolumesMove);
     }
-    if !task.spec.container.host_access.required_grants().is_subset(&node.description.grants) {
+    if !task.spec.container.host_access.required_node_permissions().is_subset(&node.description.grants) {
         return Some(EvictionReason::Grants);
     }
     if node.spec.availability == Availability::Drain {
@@ -192,7 +192,7 @@ impl<'a> RemainingResources<'a> {
 ///
 /// For a service with the `start-first` update order, also makes sure that each task on a drained node has a
 /// replacement task, in case an earlier replacement is gone.
-pub(super) fn evict_service_tasks(draft: &mut DraftPlan<'_>, service: &Service) {
+pub(super) fn evict_or_replace_service_tasks(draft: &mut DraftPlan<'_>, service: &Service) {
     if volumes::has_volume_affinity(service) {
         let is_misplaced =
             |task: &&Arc<Task>| task.is_active() && volume_affinity::uses_superseded_volume_copy(&draft.store, task);
@@ -212,7 +212,7 @@ pub(super) fn evict_service_tasks(draft: &mut DraftPlan<'_>, service: &Service) 
     };
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(drained).cloned().collect();
     for task in tasks {
-        try_keep_until_replaced(draft, &task);
+        try_keep_task_until_replaced(draft, &task);
     }
 }
 
@@ -223,7 +223,7 @@ fn is_start_first(service: &Service) -> bool {
 
 /// Keeps a running task on its drained node until a replacement task runs elsewhere. This applies if the service's
 /// update order is `start-first`, or if the replica is already being moved. Returns whether the task stays.
-fn try_keep_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool {
+fn try_keep_task_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool {
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
     let running = task.status.state == TaskState::Running;
     let key = slot_key_of_task(task);

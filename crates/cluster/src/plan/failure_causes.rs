@@ -1,7 +1,7 @@
 //! Explains why a service is not running: how its most recent tasks ended, which image the nodes cannot get, and which
 //! requirements the nodes do not meet.
 
-use super::node_fit::{FAILURES_WINDOW, explain_unschedulable, format_node_names, node_display_name};
+use super::node_suitability::{FAILURES_WINDOW, explain_unschedulable, format_node_names, node_display_name};
 use super::placement_constraint;
 use super::task_slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_new_tasks, tasks_by_slot};
 use crate::store::Store;

@@ -33,7 +33,7 @@ pub(super) struct JobProgress {
 }
 
 pub(super) fn reconcile_job(draft: &mut DraftPlan<'_>, service: &Arc<Service>) -> JobProgress {
-    retire_previous_job_runs(draft, service);
+    clean_up_previous_job_runs(draft, service);
     match service.spec.mode {
         ServiceMode::ReplicatedJob { max_concurrent, total_completions } => {
             plan_replicated_job(draft, service, max_concurrent, total_completions)
@@ -45,7 +45,7 @@ pub(super) fn reconcile_job(draft: &mut DraftPlan<'_>, service: &Arc<Service>) -
 
 /// Cleans up the tasks of a job's earlier runs. Terminated tasks are kept as task history, and all others are marked
 /// for removal.
-fn retire_previous_job_runs(draft: &mut DraftPlan<'_>, service: &Service) {
+fn clean_up_previous_job_runs(draft: &mut DraftPlan<'_>, service: &Service) {
     let earlier = |task: &&Arc<Task>| task.job_iteration != current_job_iteration(service);
     let tasks: Vec<Arc<Task>> = draft.store.tasks_of_service(service.id.as_str()).filter(earlier).cloned().collect();
     for task in tasks {

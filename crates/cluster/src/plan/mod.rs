@@ -8,8 +8,8 @@ mod eviction;
 mod failure_causes;
 mod global_services;
 mod job;
-mod node_fit;
 mod node_roles;
+mod node_suitability;
 mod overlay_key_rotation;
 mod placement_constraint;
 mod plan_scope;
@@ -135,7 +135,7 @@ fn run_planning_round(draft: &mut DraftPlan<'_>, scope: &mut PlanScope) {
 }
 
 fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service: &Arc<Service>) {
-    if let Some(reason) = crate::feature_levels::service_too_new_reason(service) {
+    if let Some(reason) = crate::version_compatibility::service_too_new_reason(service) {
         draft.record_wait_reason(|| reason);
         scope.calm.insert(service.id.0.clone());
         return;
@@ -145,8 +145,8 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
         return;
     }
     volume_affinity::record_service_volumes(draft, service);
-    eviction::evict_service_tasks(draft, service);
-    if is_service_converged(draft, service) {
+    eviction::evict_or_replace_service_tasks(draft, service);
+    if has_exactly_desired_tasks(draft, service) {
         scope.calm.insert(service.id.0.clone());
         return;
     }
@@ -182,10 +182,10 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
 
 /// Whether a replicated service already has exactly the tasks that it should have, as far as one quick pass over its
 /// tasks can tell.
-fn is_service_converged(draft: &DraftPlan<'_>, service: &Service) -> bool {
+fn has_exactly_desired_tasks(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
     !rolling_update::is_update_in_progress(service)
-        && task_slots::are_replicas_converged(&draft.store, service, replicas)
+        && task_slots::are_all_replicas_up_to_date(&draft.store, service, replicas)
 }
 
 #[cfg(test)]

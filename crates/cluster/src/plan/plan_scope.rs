@@ -122,7 +122,7 @@ impl PlanScope {
 fn can_skip_eviction_check(store: &Store, task: &Task) -> bool {
     let reserves = has_reservations(&task.spec.resources);
     let Some(node) = store.node(task.node_id.as_str()) else { return false };
-    let is_granted = task.spec.container.host_access.required_grants().is_subset(&node.description.grants);
+    let is_granted = task.spec.container.host_access.required_node_permissions().is_subset(&node.description.grants);
     !reserves
         && is_granted
         && node.moves.is_empty()

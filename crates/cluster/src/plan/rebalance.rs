@@ -2,7 +2,7 @@
 //! starts each on its new node before stopping the old one.
 
 use super::draft_plan::DraftPlan;
-use super::node_fit::{NodeLoad, NodeLoads, SchedulerFilters};
+use super::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters};
 use super::rolling_update;
 use super::task_slots::{SlotKey, new_task};
 use crate::id_source::IdSource;
@@ -174,11 +174,11 @@ impl TaskDistribution {
             }
             families
                 .into_values()
-                .find_map(|siblings| self.find_unbalanced_branches(loads, siblings.into_values().collect()))
+                .find_map(|siblings| self.find_unbalanced_node_groups(loads, siblings.into_values().collect()))
         })
     }
 
-    fn find_unbalanced_branches(&self, loads: &NodeLoads, siblings: Vec<Vec<usize>>) -> Option<(usize, usize)> {
+    fn find_unbalanced_node_groups(&self, loads: &NodeLoads, siblings: Vec<Vec<usize>>) -> Option<(usize, usize)> {
         let total = |nodes: &[usize]| nodes.iter().map(|at| self.counts[*at]).sum::<u32>();
         let source = |nodes: &[usize]| {
             let movable = nodes.iter().filter(|at| self.suits[**at] && self.movable.contains_key(*at));

@@ -205,7 +205,7 @@ fn advance_update(
     config: &UpdateConfig,
     progress: &UpdateProgress<'_>,
 ) {
-    if let Some(failed) = failure_exceeding_max_ratio(config, progress)
+    if let Some(failed) = latest_failure_if_ratio_exceeded(config, progress)
         && apply_failure_action(draft, service, config, failed)
     {
         return;
@@ -270,7 +270,7 @@ fn set_update_blocked_reason(draft: &mut DraftPlan<'_>, service: &Service, obsta
     });
 }
 
-fn failure_exceeding_max_ratio<'a>(config: &UpdateConfig, progress: &UpdateProgress<'a>) -> Option<&'a Task> {
+fn latest_failure_if_ratio_exceeded<'a>(config: &UpdateConfig, progress: &UpdateProgress<'a>) -> Option<&'a Task> {
     let total = (progress.done + progress.unsettled + progress.outdated.len()).max(1);
     let ratio = progress.failed.len() as f32 / total as f32;
     progress

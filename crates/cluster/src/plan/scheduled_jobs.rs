@@ -20,7 +20,7 @@ const AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Plans the tasks of a scheduled job's current run, if a run is in progress.
 pub(super) fn reconcile_scheduled_job(draft: &mut DraftPlan<'_>, service: &Arc<Service>, schedule: &JobSchedule) {
-    if schedule.run_in_progress().is_some() {
+    if schedule.current_run().is_some() {
         let progress = job::reconcile_job(draft, service);
         if !progress.is_active {
             finish_job_run(draft, service, progress.is_complete);
@@ -38,7 +38,7 @@ pub(super) fn start_due_run(draft: &mut DraftPlan<'_>, service: &Service, schedu
     let timetable = || CronSchedule::parse(&schedule.pattern, &schedule.zone).ok();
     let after =
         |at: Timestamp| timetable().and_then(|timetable| timetable.next_run_after(at)).unwrap_or(Timestamp::NEVER);
-    if schedule.queued.is_set() && schedule.run_in_progress().is_none() {
+    if schedule.queued.is_set() && schedule.current_run().is_none() {
         draft.edit_service(id, |service| {
             service.schedule.iter_mut().for_each(|schedule| schedule.queued = Timestamp::NEVER);
             trigger_job_run(service, schedule.queued, now);

@@ -3,7 +3,7 @@
 use crate::edit;
 use crate::store_command::{Object, Write};
 use crate::testing::{TestCluster, replicated_spec};
-use skep_model::host_access::GPU_RESOURCE;
+use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::id::ServiceId;
 use skep_model::job_schedule::ScheduledRunResult::{self, Complete, Failed, Missed, Replaced, Running, Skipped};
 use skep_model::service::{PortConfig, PullCredentials, ServiceMode, ServiceSpec};

@@ -65,7 +65,7 @@ pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> Ser
             || tasks.iter().any(|task| line.contains(task.id.as_str()))
     };
     let mut waiting: Vec<String> = report.iter().filter(about).cloned().collect();
-    waiting.extend(describe_abandoned_slots(store, service, now));
+    waiting.extend(describe_slots_not_restarted(store, service, now));
     waiting.dedup();
     let mut reasons: Vec<TaskDiagnosis> =
         tasks.iter().filter_map(|task| diagnose_task(store, service, task, now)).collect();
@@ -112,19 +112,19 @@ fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String 
 }
 
 /// Returns one line for every slot that is not being restarted.
-fn describe_abandoned_slots(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
+fn describe_slots_not_restarted(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, slot) in tasks_by_slot(store, service.id.as_str()) {
         let result = slot.iter().any(|task| super::task_slots::completed_in_current_iteration(service, task));
         if active_tasks(&slot).next().is_some() || result {
             continue;
         }
-        lines.extend(describe_abandoned_slot(service, &key, &slot, now));
+        lines.extend(describe_slot_not_restarted(service, &key, &slot, now));
     }
     lines
 }
 
-fn describe_abandoned_slot(service: &Service, key: &SlotKey, slot: &SlotTasks, now: Timestamp) -> Option<String> {
+fn describe_slot_not_restarted(service: &Service, key: &SlotKey, slot: &SlotTasks, now: Timestamp) -> Option<String> {
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove)?;
     let SlotRestartDecision::Finished { until } = decide_slot_restart(service, key, slot, now) else { return None };
     let policy = &service.spec.task.restart;

@@ -2,7 +2,7 @@
 
 use super::draft_plan::DraftPlan;
 use super::placement_constraint;
-use crate::secret_config_history::task_has_rollback_content;
+use crate::secret_config_history::task_already_matches_rollback;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::{Availability, Node, NodeState};
@@ -46,7 +46,7 @@ pub(crate) fn tasks_by_slot(store: &Store, service: &str) -> BTreeMap<SlotKey, S
 
 /// Whether a replicated service needs no work: each of its `replicas` slots has exactly one up-to-date task, and no
 /// task has to be restarted, added, removed, updated or allowed to start.
-pub(crate) fn are_replicas_converged(store: &Store, service: &Service, replicas: u64) -> bool {
+pub(crate) fn are_all_replicas_up_to_date(store: &Store, service: &Service, replicas: u64) -> bool {
     let mut numbers: Vec<u64> = Vec::new();
     for task in store.tasks_of_service(service.id.as_str()) {
         let plain = task.replaces.is_none() && task.beside.is_none() && task.desired_state == TaskState::Running;
@@ -303,7 +303,7 @@ pub(crate) fn can_node_keep_tasks(node: &Node) -> bool {
 pub(crate) fn is_eligible_for_global_task(service: &Service, node: &Node) -> bool {
     let placement = &service.spec.task.placement;
     can_node_keep_tasks(node)
-        && service.spec.task.container.host_access.required_grants().is_subset(&node.description.grants)
+        && service.spec.task.container.host_access.required_node_permissions().is_subset(&node.description.grants)
         && placement_constraint::node_satisfies_placement(placement, node)
         && placement_constraint::platform_matches(&placement.platforms, node)
 }
@@ -328,7 +328,7 @@ pub fn is_task_up_to_date(store: &Store, service: &Service, task: &Task) -> bool
     let mut moved = TaskSpec::clone(&task.spec);
     moved.placement = wanted.clone();
     let container = &service.spec.task.container;
-    if moved.container != *container && task_has_rollback_content(store, container, task) {
+    if moved.container != *container && task_already_matches_rollback(store, container, task) {
         moved.container = container.clone();
     }
     moved == service.spec.task

@@ -3,7 +3,7 @@
 use crate::store_command::{Object, Write};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::{cluster_with_database, spec_with_label, spec_with_volumes};
-use crate::volumes::{concurrent_write_risk, concurrent_writer_warnings};
+use crate::volumes::{concurrent_write_risk_warning, concurrent_writer_warnings};
 use skep_model::id::ServiceId;
 use skep_model::node::NodeState;
 use skep_model::service::{Service, ServiceMode, ServiceSpec, UpdateConfig, UpdateOrder};
@@ -116,7 +116,7 @@ fn an_older_service_keeps_its_order_with_a_warning_until_the_label_is_set() {
         world.update_service(&id, |spec| *spec = spec_with_label(spec.clone(), "skep.volumes", label));
         assert_eq!(writers_in_an_update(&mut world, &id), writers, "{label}");
         let service = world.store.service(id.as_str()).unwrap();
-        assert_eq!(concurrent_write_risk(service).is_some(), label.is_empty());
+        assert_eq!(concurrent_write_risk_warning(service).is_some(), label.is_empty());
         assert_eq!(
             concurrent_writer_warnings(&world.store, &service.spec, Some(service)).len(),
             usize::from(label.is_empty())

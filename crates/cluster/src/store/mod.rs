@@ -4,17 +4,18 @@
 mod cow_table;
 mod inline_id;
 mod invariants;
+mod last_user_edits;
 mod name_index;
 mod object_tables;
 mod recent_commands;
 mod secondary_indices;
 mod snapshot;
-mod user_change_versions;
-mod working_copy;
+mod unchecked_mutations;
 
 pub use secondary_indices::AddressOwner;
 
 use crate::store_command::{Command, Object, ObjectKey, Write};
+use last_user_edits::LastUserEditVersions;
 use object_tables::ObjectTables;
 use recent_commands::RecentCommands;
 use secondary_indices::SecondaryIndices;
@@ -30,7 +31,6 @@ use skep_model::volume::Volume;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use user_change_versions::UserChangeVersions;
 
 /// Why a command was rejected. Add no variants, because this is stored in snapshots that older versions read; use
 /// `Invariant` for new reasons.
@@ -64,7 +64,7 @@ pub struct Store {
     tables: ObjectTables,
     recent: RecentCommands,
     indices: SecondaryIndices,
-    user_changes: UserChangeVersions,
+    user_changes: LastUserEditVersions,
 }
 
 impl Store {

@@ -94,7 +94,8 @@ fn an_address_has_one_holder_until_it_is_down() {
     let (mut world, _) = running_world();
     let mesh = world.store.ingress_network().unwrap().id.clone();
     let taken = world.store.node("n1").unwrap().attachments[&mesh];
-    let attachment = skep_model::task::TaskAttachment { network: mesh, addresses: vec![taken], ..Default::default() };
+    let attachment =
+        skep_model::task::TaskNetworkAttachment { network: mesh, addresses: vec![taken], ..Default::default() };
     refused(put_task(&mut world, |task| task.attachments.push(attachment)), "is held by node n1");
 }
 

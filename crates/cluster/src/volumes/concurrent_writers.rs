@@ -1,7 +1,7 @@
 //! Keeps a task from starting on a volume while the task that it replaces still writes to it.
 
 use crate::store::Store;
-use crate::{feature_levels, service_label_parsing};
+use crate::{service_label_parsing, version_compatibility};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::service::{Service, ServiceMode, ServiceSpec, UpdateOrder};
 use skep_model::task::{Task, TaskState};
@@ -57,7 +57,7 @@ pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Optio
         // A manager of version 0.1 would drop the field.
         _ => {
             find_writable_volume(spec).is_some()
-                && feature_levels::swarm_feature_level(store) >= FeatureLevel::INVENTORIES
+                && version_compatibility::swarm_feature_level(store) >= FeatureLevel::INVENTORIES
         }
     }
 }
@@ -125,7 +125,7 @@ fn update_order_warnings(store: &Store, spec: &ServiceSpec, before: Option<&Serv
 
 /// Returns a warning if the service was created before version 0.4 and its updates let two tasks write to one volume at
 /// once.
-pub fn concurrent_write_risk(service: &Service) -> Option<String> {
+pub fn concurrent_write_risk_warning(service: &Service) -> Option<String> {
     let volume = volume_shared_during_update(&service.spec).filter(|_| !service.has_single_writer)?;
     describe_concurrent_write_risk(&service.spec, &volume)
 }

@@ -12,16 +12,16 @@ mod volume_records;
 pub(crate) use concurrent_writers::{
     allows_concurrent_writers, find_stopping_writer, has_single_writer, must_update_stop_first,
 };
-pub use concurrent_writers::{concurrent_write_risk, concurrent_writer_warnings};
+pub use concurrent_writers::{concurrent_write_risk_warning, concurrent_writer_warnings};
 pub(crate) use volume_listing::has_pinned_user;
 pub use volume_listing::{
-    BackupVolumeGroup, VolumeCopyStatus, VolumeListEntry, VolumeStalenessUpdate, backup_groups_of_service,
+    BackupVolumeGroup, MarkVolumeStaleRequest, VolumeCopyStatus, VolumeListEntry, backup_groups_of_service,
     list_volume_copies, pending_staleness_updates,
 };
 pub(crate) use volume_records::{
-    VolumeAvailability, apply_node_report, find_volume_record_on_node, is_partial_replacement, is_volume_copy_stale,
-    is_volume_used_by_slot, node_has_current_copy, set_current_copy, slots_mounting_volume, volume_availability,
-    volumes_used_together,
+    VolumeAvailability, apply_node_report, find_volume_record_on_node, is_volume_copy_stale, is_volume_used_by_slot,
+    node_has_current_copy, set_current_copy, slots_mounting_volume, volume_availability, volumes_used_together,
+    was_only_one_volume_replaced,
 };
 
 use crate::service_label_parsing;
@@ -86,7 +86,7 @@ pub fn are_volumes_leaving_node(task: &Task, node: &Node) -> bool {
 }
 
 /// Whether a move in progress is bringing one of `volumes` to `node`. Its copy there may not be complete yet.
-pub(crate) fn has_incoming_move(store: &Store, node: &Node, volumes: &BTreeSet<String>) -> bool {
+pub(crate) fn has_incoming_volume_move(store: &Store, node: &Node, volumes: &BTreeSet<String>) -> bool {
     let mut moves = store.nodes().flat_map(|source| &source.moves);
     moves.any(|moving| {
         moving.to == node.id

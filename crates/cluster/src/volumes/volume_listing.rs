@@ -1,7 +1,7 @@
 //! Volume listings for the API and for the leader's maintenance jobs.
 
 use super::{
-    VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_move, has_volume_affinity,
+    VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
     is_volume_copy_stale, node_has_current_copy, node_has_volume, slots_mounting_volume, volume_availability,
 };
 use crate::store::Store;
@@ -112,7 +112,7 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
     };
     let status = match record {
         Some(_) => VolumeCopyStatus::Current,
-        None if has_incoming_move(store, node, &names) => VolumeCopyStatus::Arriving,
+        None if has_incoming_volume_move(store, node, &names) => VolumeCopyStatus::Arriving,
         None if is_volume_copy_stale(store, node, name) || is_superseded => VolumeCopyStatus::Stale,
         // It may be the volume itself, moved after the backup from which the swarm was restored.
         None if binding().any(is_lost) => VolumeCopyStatus::Unknown,
@@ -212,7 +212,7 @@ fn backup_group_of_slot(
 /// A request that a node mark one of its volumes as stale, because services now use another copy, or that it remove
 /// this mark.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct VolumeStalenessUpdate {
+pub struct MarkVolumeStaleRequest {
     pub node: NodeId,
     pub volume: String,
     /// The volume's creation time, which distinguishes it from other volumes of the same name.
@@ -223,7 +223,7 @@ pub struct VolumeStalenessUpdate {
 
 /// Lists the volumes that reachable nodes must mark or unmark as stale (replaced by another copy) to agree with the
 /// swarm's volume records.
-pub fn pending_staleness_updates(store: &Store) -> Vec<VolumeStalenessUpdate> {
+pub fn pending_staleness_updates(store: &Store) -> Vec<MarkVolumeStaleRequest> {
     let mut marks = Vec::new();
     for node in store.nodes().filter(|node| node.status.state == NodeState::Ready) {
         for (name, copy) in node.copies.iter().filter(|(name, _)| node_has_volume(node, name)) {
@@ -240,7 +240,7 @@ pub fn pending_staleness_updates(store: &Store) -> Vec<VolumeStalenessUpdate> {
                     replacement.map(|record| record.chosen_at)
                 }
             };
-            marks.extend(wanted.map(|stale_since| VolumeStalenessUpdate {
+            marks.extend(wanted.map(|stale_since| MarkVolumeStaleRequest {
                 node: node.id.clone(),
                 volume: name.clone(),
                 created: copy.created,

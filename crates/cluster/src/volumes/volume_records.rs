@@ -107,7 +107,7 @@ pub(crate) fn volumes_used_together(store: &Store, node: &Node, mut volumes: BTr
 
 /// Whether a slot used two volumes together, and a user has since replaced only `replaced`, by a copy on another node.
 /// The two then hold data from different times, such as restored tables and a newer write-ahead log.
-pub(crate) fn is_partial_replacement(replaced: &Volume, kept: &Volume) -> bool {
+pub(crate) fn was_only_one_volume_replaced(replaced: &Volume, kept: &Volume) -> bool {
     let also_used_kept = |(service, slots): (&String, &BTreeSet<u64>)| {
         slots.iter().any(|slot| *slot > 0 && is_volume_used_by_slot(kept, service, *slot))
     };

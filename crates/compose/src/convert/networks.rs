@@ -46,7 +46,7 @@ pub(super) fn convert_stack_networks(
 ///
 /// # Errors
 /// A network is undefined.
-pub(super) fn convert_attachments(
+pub(super) fn convert_network_attachments(
     project: &Project,
     key: &str,
     service: &Node,

@@ -124,7 +124,7 @@ pub(super) fn inline_content(project: &Project, section: &str, key: &str, node: 
 ///
 /// # Errors
 /// A reference is undefined, or two have the same target.
-pub(super) fn convert_service_references(
+pub(super) fn convert_secret_or_config_refs(
     project: &Project,
     kind: SecretOrConfigKind,
     service: &Node,

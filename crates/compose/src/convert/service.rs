@@ -31,7 +31,7 @@ pub(super) fn convert_service(project: &Project, key: &str, namespace: &StackNam
         "ContainerSpec": build_container_spec(project, node, namespace, health)?,
         "Resources": deploy::convert_resources(node)?,
         "Placement": deploy::convert_placement(node)?,
-        "Networks": networks::convert_attachments(project, key, node, namespace)?,
+        "Networks": networks::convert_network_attachments(project, key, node, namespace)?,
     });
     set_if_some(&mut task, "RestartPolicy", deploy::convert_restart_policy(node)?);
     set_if_some(
@@ -87,8 +87,8 @@ fn build_container_spec(
         "ReadOnly": node.get_bool_or_false("read_only")?,
         "Mounts": mounts::convert_service_mounts(project, node, namespace)?,
         "Hosts": convert_extra_hosts(node),
-        "Secrets": secrets_and_configs::convert_service_references(project, secrets_and_configs::SecretOrConfigKind::Secret, node, namespace)?,
-        "Configs": secrets_and_configs::convert_service_references(project, secrets_and_configs::SecretOrConfigKind::Config, node, namespace)?,
+        "Secrets": secrets_and_configs::convert_secret_or_config_refs(project, secrets_and_configs::SecretOrConfigKind::Secret, node, namespace)?,
+        "Configs": secrets_and_configs::convert_secret_or_config_refs(project, secrets_and_configs::SecretOrConfigKind::Config, node, namespace)?,
         "Isolation": node.get_string_or_empty("isolation"),
         "Sysctls": mapping_to_string_map(node.get("sysctls")),
         "Ulimits": convert_ulimits(node)?,

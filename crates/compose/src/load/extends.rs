@@ -31,7 +31,7 @@ pub(crate) fn resolve_extends<'l>(
     let services = services.clone();
     let mut resolved = Map::new();
     for (name, entry) in &services {
-        let node = resolve_service(&services, name, &entry.key_at, file, loader, open, &mut Vec::new())?;
+        let node = resolve_service_extends(&services, name, &entry.key_at, file, loader, open, &mut Vec::new())?;
         resolved.insert(name.clone(), MappingEntry { key_at: entry.key_at.clone(), node });
     }
     if let Some(entry) = root.as_map_mut().and_then(|map| map.get_mut("services")) {
@@ -40,7 +40,7 @@ pub(crate) fn resolve_extends<'l>(
     Ok(())
 }
 
-fn resolve_service<'l>(
+fn resolve_service_extends<'l>(
     services: &Map,
     name: &str,
     asked_at: &SourcePosition,
@@ -71,16 +71,16 @@ fn resolve_service<'l>(
     let target = extends.node.get_string_or_empty("service");
     let other = extends.node.get_string_or_empty("file");
     let base = if other.is_empty() {
-        resolve_service(services, &target, &extends.key_at, file, loader, open, chain)?
+        resolve_service_extends(services, &target, &extends.key_at, file, loader, open, chain)?
     } else {
         let path = PathBuf::from(other);
         let document = open(loader, &path)?;
         let empty = Map::new();
         let services = document.get("services").and_then(Node::as_map).unwrap_or(&empty);
-        resolve_service(services, &target, &extends.key_at, &path, loader, open, chain)?
+        resolve_service_extends(services, &target, &extends.key_at, &path, loader, open, chain)?
     };
     chain.pop();
-    loader.copied += count_nodes(&base);
+    loader.copied += count_yaml_nodes(&base);
     if loader.copied > COPIED_VALUES_MAX {
         let message = format!("extends copies more than {COPIED_VALUES_MAX} values");
         return Err(Error::at_position(&extends.key_at, message));
@@ -88,7 +88,7 @@ fn resolve_service<'l>(
     merge_service(base, node)
 }
 
-fn count_nodes(node: &Node) -> usize {
-    1 + node.list_items().iter().map(count_nodes).sum::<usize>()
-        + node.entries().map(|(_, child)| count_nodes(child)).sum::<usize>()
+fn count_yaml_nodes(node: &Node) -> usize {
+    1 + node.list_items().iter().map(count_yaml_nodes).sum::<usize>()
+        + node.entries().map(|(_, child)| count_yaml_nodes(child)).sum::<usize>()
 }

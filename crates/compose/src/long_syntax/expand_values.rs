@@ -1,10 +1,10 @@
 //! Converts compose values that have several notations, such as a list or a mapping, to a single notation.
 
-use super::child_mut;
+use super::mapping_value_mut;
 use crate::command_splitting;
 use crate::error::Result;
 use crate::schema_types::DeploymentKind;
-use crate::short_syntax::mapping_node;
+use crate::short_syntax::build_yaml_mapping;
 use crate::yaml_tree::{Map, MappingEntry, MergeMode, Node, Value};
 
 /// Converts `[A=b, C]` or `{A: b, C: null}` to a mapping of strings. A bare name maps to null.
@@ -98,15 +98,15 @@ pub(super) fn expand_dependencies(node: &Node) -> Value {
 
 /// Converts references to secrets or configs to the long syntax.
 pub(super) fn expand_secret_or_config_refs(value: &Node) -> Result<Value> {
-    expand_short_syntax(value, |item| Ok(vec![mapping_node(&item.at, vec![("source", item.value.clone())])]))
+    expand_short_syntax(value, |item| Ok(vec![build_yaml_mapping(&item.at, vec![("source", item.value.clone())])]))
 }
 
 pub(super) fn expand_ulimits(node: &mut Node) {
-    let limits = child_mut(node, "ulimits").and_then(Node::as_map_mut);
+    let limits = mapping_value_mut(node, "ulimits").and_then(Node::as_map_mut);
     for entry in limits.into_iter().flatten().map(|(_, entry)| entry) {
         if entry.node.is_scalar() && !entry.node.is_null() {
             let value = entry.node.value.clone();
-            entry.node.value = mapping_node(&entry.node.at, vec![("soft", value.clone()), ("hard", value)]).value;
+            entry.node.value = build_yaml_mapping(&entry.node.at, vec![("soft", value.clone()), ("hard", value)]).value;
         }
     }
 }

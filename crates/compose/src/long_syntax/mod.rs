@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::merge::{deduplicate, first_duplicate};
 use crate::schema_types::DeploymentKind;
 use crate::short_syntax::{
-    expand_device, expand_mount, expand_port_spec, expand_published_range, mapping_node, normalize_extra_hosts,
+    build_yaml_mapping, expand_device, expand_mount, expand_port_spec, expand_published_range, normalize_extra_hosts,
 };
 use crate::yaml_tree::{Map, MappingEntry, Node, Value};
 use expand_values::{
@@ -22,7 +22,7 @@ const PORTS_MAX: usize = 100_000;
 
 /// The settings for rewriting one compose file to the long syntax, including the directories against which relative
 /// paths and `~` are resolved.
-pub(crate) struct RewriteContext<'a> {
+pub(crate) struct LongSyntaxRewriter<'a> {
     pub(crate) directory: &'a Path,
     pub(crate) home: Option<&'a str>,
     /// The number of ports seen so far, counting each port of a range.
@@ -37,7 +37,7 @@ pub(crate) struct RewriteContext<'a> {
     pub(crate) keep_paths: bool,
 }
 
-impl<'a> RewriteContext<'a> {
+impl<'a> LongSyntaxRewriter<'a> {
     pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: DeploymentKind) -> Self {
         let lenient = purpose == DeploymentKind::Local;
         Self { directory, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
@@ -70,11 +70,11 @@ impl<'a> RewriteContext<'a> {
 /// # Errors
 /// Reports the first invalid value.
 pub(crate) fn validate_service_values(node: &Node, interpolated: bool) -> Result<()> {
-    let base = RewriteContext {
+    let base = LongSyntaxRewriter {
         interpolated,
         lenient: false,
         keep_paths: true,
-        ..RewriteContext::new(Path::new("/"), None, DeploymentKind::Local)
+        ..LongSyntaxRewriter::new(Path::new("/"), None, DeploymentKind::Local)
     };
     rewrite_service(&mut node.clone(), &base)
 }
@@ -83,7 +83,7 @@ pub(crate) fn validate_service_values(node: &Node, interpolated: bool) -> Result
 ///
 /// # Errors
 /// A short form is malformed, or `external` conflicts with other keys.
-pub(crate) fn rewrite_to_long_syntax(root: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
+pub(crate) fn rewrite_to_long_syntax(root: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     for_each_in_section(root, "services", |_, node| rewrite_service(node, base))?;
     for_each_in_section(root, "networks", |name, node| rewrite_top_level_object(node, "network", name, base))?;
     for_each_in_section(root, "volumes", |name, node| rewrite_top_level_object(node, "volume", name, base))?;
@@ -106,7 +106,7 @@ fn for_each_in_section(
     Ok(())
 }
 
-fn rewrite_service(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
+fn rewrite_service(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     rewrite_value_at_key(node, "environment", |value| Ok(to_string_map(value)))?;
     for key in ["labels", "sysctls", "annotations"] {
         rewrite_value_at_key(node, key, |value| Ok(to_label_map(value)))?;
@@ -148,11 +148,11 @@ fn rewrite_service(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
     for key in ["ports", "volumes", "secrets", "configs", "devices", "expose"] {
         rewrite_value_at_key(node, key, |value| deduplicate_or_reject(key, value, base))?;
     }
-    if let Some(health) = child_mut(node, "healthcheck") {
+    if let Some(health) = mapping_value_mut(node, "healthcheck") {
         rewrite_value_at_key(health, "test", |value| Ok(expand_health_test(value)))?;
     }
     expand_ulimits(node);
-    if let Some(deploy) = child_mut(node, "deploy") {
+    if let Some(deploy) = mapping_value_mut(node, "deploy") {
         rewrite_value_at_key(deploy, "labels", |value| Ok(to_label_map(value)))?;
     }
     Ok(())
@@ -160,7 +160,7 @@ fn rewrite_service(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
 
 /// Handles duplicate entries in the service's list `key`. For `skep compose`, the later entry wins. For a stack,
 /// duplicate ports and volumes are an error, because the swarm would reject them midway through the deployment.
-fn deduplicate_or_reject(key: &str, value: &Node, base: &RewriteContext<'_>) -> Result<Value> {
+fn deduplicate_or_reject(key: &str, value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     match first_duplicate(key, value.list_items()) {
         Some(double) if base.purpose == DeploymentKind::Stack && matches!(key, "ports" | "volumes") => {
             Err(double.error_at_node(&format!("{key}: the entry is a duplicate: remove one of the two")))
@@ -173,20 +173,22 @@ fn deduplicate_or_reject(key: &str, value: &Node, base: &RewriteContext<'_>) -> 
 }
 
 /// Rewrites the service keys that only single-host projects support to the long syntax.
-fn rewrite_single_host_keys(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
+fn rewrite_single_host_keys(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     rewrite_value_at_key(node, "devices", |value| {
         expand_short_syntax(value, |item| {
             Ok(vec![if base.has_unexpanded_variables(item) { item.clone() } else { expand_device(item) }])
         })
     })?;
-    for watched in child_mut(node, "develop").map(|develop| list_items_mut(develop, "watch")).into_iter().flatten() {
+    for watched in
+        mapping_value_mut(node, "develop").map(|develop| list_items_mut(develop, "watch")).into_iter().flatten()
+    {
         rewrite_value_at_key(watched, "path", |path| {
             Ok(Value::Text(base.resolve_path_if_enabled(&path.as_text().unwrap_or_default())))
         })?;
         for key in ["ignore", "include"] {
             rewrite_value_at_key(watched, key, |value| Ok(scalar_to_list(value)))?;
         }
-        child_mut(watched, "exec").map_or(Ok(()), |exec| rewrite_hook(exec, base))?;
+        mapping_value_mut(watched, "exec").map_or(Ok(()), |exec| rewrite_hook(exec, base))?;
     }
     for key in ["post_start", "pre_stop"] {
         list_items_mut(node, key).iter_mut().try_for_each(|one| rewrite_hook(one, base))?;
@@ -194,7 +196,7 @@ fn rewrite_single_host_keys(node: &mut Node, base: &RewriteContext<'_>) -> Resul
     Ok(())
 }
 
-fn rewrite_command(value: &Node, base: &RewriteContext<'_>) -> Result<Value> {
+fn rewrite_command(value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     let written = || value.value.clone();
     if base.has_unexpanded_variables(value) {
         Ok(written())
@@ -203,21 +205,21 @@ fn rewrite_command(value: &Node, base: &RewriteContext<'_>) -> Result<Value> {
     }
 }
 
-fn rewrite_hook(node: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
+fn rewrite_hook(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     rewrite_value_at_key(node, "command", |value| rewrite_command(value, base))?;
     rewrite_value_at_key(node, "environment", |value| Ok(to_string_map(value)))
 }
 
 /// Rewrites the definition of a network, volume, secret or config to the long syntax. Labels become a mapping, and
 /// `external: {name: x}` becomes `external: true` and `name: x`.
-fn rewrite_top_level_object(node: &mut Node, kind: &str, name: &str, base: &RewriteContext<'_>) -> Result<()> {
+fn rewrite_top_level_object(node: &mut Node, kind: &str, name: &str, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     rewrite_value_at_key(node, "labels", |value| Ok(to_label_map(value)))?;
     if let Some(file) = node.get("file").and_then(Node::as_text) {
         let path = base.resolve_path_if_enabled(&file);
         set_mapping_value(node, "file", Value::Text(path));
     }
     if kind == "volume" && base.purpose == DeploymentKind::Local && node.get_string_or_empty("driver") == "local" {
-        let options = child_mut(node, "driver_opts");
+        let options = mapping_value_mut(node, "driver_opts");
         options.map_or(Ok(()), |options| resolve_volume_device(options, base))?;
     }
     let Some(external) = node.get("external").cloned() else { return Ok(()) };
@@ -250,7 +252,7 @@ fn rewrite_top_level_object(node: &mut Node, kind: &str, name: &str, base: &Rewr
 
 /// Makes the `device` driver option of a bind-mounted volume an absolute path. Other volumes are left unchanged,
 /// because their device, such as the NFS export `:/exported`, is not a local path.
-fn resolve_volume_device(options: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
+fn resolve_volume_device(options: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     if !options.get_string_or_empty("o").split(',').any(|option| matches!(option, "bind" | "rbind")) {
         return Ok(());
     }
@@ -262,7 +264,7 @@ fn resolve_volume_device(options: &mut Node, base: &RewriteContext<'_>) -> Resul
 /// Sets the context of each build that has none to the file's directory.
 pub(crate) fn set_default_build_contexts(root: &mut Node, directory: &Path) -> Result<()> {
     for_each_in_section(root, "services", |_, service| {
-        if let Some(build) = child_mut(service, "build").filter(|build| build.get("context").is_none()) {
+        if let Some(build) = mapping_value_mut(service, "build").filter(|build| build.get("context").is_none()) {
             set_mapping_value(build, "context", Value::Text(directory.to_string_lossy().into_owned()));
         }
         Ok(())
@@ -285,20 +287,20 @@ fn set_mapping_value(node: &mut Node, key: &str, value: Value) {
     }
 }
 
-fn child_mut<'n>(node: &'n mut Node, key: &str) -> Option<&'n mut Node> {
+fn mapping_value_mut<'n>(node: &'n mut Node, key: &str) -> Option<&'n mut Node> {
     node.as_map_mut().and_then(|map| map.get_mut(key)).map(|entry| &mut entry.node)
 }
 
 fn list_items_mut<'n>(node: &'n mut Node, key: &str) -> &'n mut [Node] {
-    match child_mut(node, key).map(|child| &mut child.value) {
+    match mapping_value_mut(node, key).map(|child| &mut child.value) {
         Some(Value::List(items)) => items,
         _ => &mut [],
     }
 }
 
-fn rewrite_extends(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
+fn rewrite_extends(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     if node.is_scalar() {
-        return Ok(mapping_node(&node.at, vec![("service", node.value.clone())]).value);
+        return Ok(build_yaml_mapping(&node.at, vec![("service", node.value.clone())]).value);
     }
     if node.get("service").is_none() {
         return Err(node.error_at_node("extends needs the name of a service"));
@@ -311,9 +313,12 @@ fn rewrite_extends(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
 }
 
 /// Canonicalizes `build`, which is either a context path or a mapping.
-fn rewrite_build(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
-    let mut long =
-        if node.is_scalar() { mapping_node(&node.at, vec![("context", node.value.clone())]) } else { node.clone() };
+fn rewrite_build(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
+    let mut long = if node.is_scalar() {
+        build_yaml_mapping(&node.at, vec![("context", node.value.clone())])
+    } else {
+        node.clone()
+    };
     for key in ["args", "additional_contexts"] {
         rewrite_value_at_key(&mut long, key, |value| Ok(to_string_map(value)))?;
     }
@@ -329,7 +334,7 @@ fn rewrite_build(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
     if let Some(context) = long.get("context").and_then(Node::as_text).filter(|context| !is_remote_context(context)) {
         set_mapping_value(&mut long, "context", Value::Text(base.resolve_path_if_enabled(&context)));
     }
-    let named = child_mut(&mut long, "additional_contexts").and_then(Node::as_map_mut);
+    let named = mapping_value_mut(&mut long, "additional_contexts").and_then(Node::as_map_mut);
     for (_, entry) in named.into_iter().flatten() {
         let is_directory =
             |text: &String| !text.contains("://") && !text.starts_with("service:") && !is_remote_context(text);
@@ -345,19 +350,19 @@ pub(crate) fn is_remote_context(context: &str) -> bool {
     ["http://", "https://", "git://", "ssh://", "github.com/", "git@"].iter().any(|start| context.starts_with(start))
 }
 
-fn resolve_paths(node: &Node, base: &RewriteContext<'_>) -> Value {
+fn resolve_paths(node: &Node, base: &LongSyntaxRewriter<'_>) -> Value {
     let one = |item: &Node| Node::new_string(&item.at, resolve_path(base, &item.as_text().unwrap_or_default()));
     Value::List(node.list_items().iter().map(one).collect())
 }
 
-fn rewrite_env_files(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
+fn rewrite_env_files(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     let one = std::slice::from_ref(node);
     let items = if node.is_scalar() { one } else { node.list_items() };
     let long = |item: &Node| base.keep_original_if_lenient(|| item.clone(), rewrite_env_file(item, base));
     Ok(Value::List(items.iter().map(long).collect::<Result<_>>()?))
 }
 
-fn rewrite_env_file(item: &Node, base: &RewriteContext<'_>) -> Result<Node> {
+fn rewrite_env_file(item: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Node> {
     let (path, required, format) = if item.is_scalar() {
         (item.as_text().unwrap_or_default(), true, String::new())
     } else {
@@ -374,11 +379,11 @@ fn rewrite_env_file(item: &Node, base: &RewriteContext<'_>) -> Result<Node> {
     if !format.is_empty() {
         fields.push(("format", Value::Text(format)));
     }
-    Ok(mapping_node(&item.at, fields))
+    Ok(build_yaml_mapping(&item.at, fields))
 }
 
 /// Expands port ranges, in short or long syntax, into single ports.
-fn expand_ports(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
+fn expand_ports(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     let mut items = Vec::new();
     for item in node.list_items() {
         let added = match base.purpose {
@@ -398,7 +403,7 @@ fn expand_ports(node: &Node, base: &RewriteContext<'_>) -> Result<Value> {
     Ok(Value::List(items))
 }
 
-fn resolve_mount_paths(mount: &mut Node, base: &RewriteContext<'_>) -> Result<()> {
+fn resolve_mount_paths(mount: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     if mount.get_string_or_empty("type") == "bind" {
         let source = mount.get_string_or_empty("source");
         if source.is_empty() {
@@ -406,14 +411,14 @@ fn resolve_mount_paths(mount: &mut Node, base: &RewriteContext<'_>) -> Result<()
         }
         set_mapping_value(mount, "source", Value::Text(base.resolve_path_if_enabled(&source)));
     }
-    match child_mut(mount, "volume") {
+    match mapping_value_mut(mount, "volume") {
         Some(volume) => rewrite_value_at_key(volume, "labels", |value| Ok(to_string_map(value))),
         None => Ok(()),
     }
 }
 
 /// Resolves a path against the file's directory, expanding `~` and removing `.` and `..` where possible.
-pub(crate) fn resolve_path(base: &RewriteContext<'_>, path: &str) -> String {
+pub(crate) fn resolve_path(base: &LongSyntaxRewriter<'_>, path: &str) -> String {
     let expanded = match (path.strip_prefix('~'), base.home) {
         (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => format!("{home}{rest}"),
         _ => path.to_owned(),

@@ -2,13 +2,13 @@
 //! ACME certificates.
 
 use anyhow::{Context, Result, ensure};
-use skep_model::host_access::GRANT_KEYWORDS;
+use skep_model::host_privileges::GRANT_KEYWORDS;
 use skep_upkeep::AcmeSettings;
 use std::collections::BTreeSet;
 
 const ACME_DIRECTORY: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
-pub(super) fn parse_allowed_host_access(given: &[String]) -> Result<BTreeSet<String>> {
+pub(super) fn parse_allowed_host_privileges(given: &[String]) -> Result<BTreeSet<String>> {
     let words: BTreeSet<String> =
         given.iter().flat_map(|text| text.split(',')).map(|word| word.trim().to_owned()).collect();
     for word in &words {

@@ -2,7 +2,7 @@
 //! notices are repeated, since a worker that was off when the address changed may return days later.
 
 use crate::advertise_address::DEFAULT_PORT;
-use crate::manager_supervisor::ManagerState;
+use crate::manager_supervisor::LocalManagerStatus;
 use crate::swarm_settings::SwarmSettings;
 use futures_util::{StreamExt, stream};
 use skep_identity::{Identity, address_announcement};
@@ -26,7 +26,7 @@ const CONCURRENT_CALLS_MAX: usize = 128;
 pub(super) async fn notify_disconnected_workers(
     settings: SwarmSettings,
     identity: Identity,
-    manager: watch::Receiver<ManagerState>,
+    manager: watch::Receiver<LocalManagerStatus>,
 ) {
     let (Some(previous), Ok(present)) = (settings.moved_from, settings.advertise_addr.parse()) else { return };
     // A clone of a manager's disk also looks like a moved manager, and must not take over the original's workers.

@@ -69,11 +69,11 @@ struct CacheUsageRecord {
 #[derive(Debug)]
 pub(crate) struct CacheMounts {
     root: PathBuf,
-    state: Mutex<CacheMountsState>,
+    state: Mutex<CacheUseCountsAndLocks>,
 }
 
 #[derive(Debug, Default)]
-struct CacheMountsState {
+struct CacheUseCountsAndLocks {
     /// Number of steps using each cache, by directory name.
     users: HashMap<String, usize>,
     locks: HashMap<String, Arc<tokio::sync::Mutex<()>>>,
@@ -250,7 +250,7 @@ impl CacheMounts {
         state.made
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, CacheMountsState> {
+    fn lock_state(&self) -> MutexGuard<'_, CacheUseCountsAndLocks> {
         // Poisoning is harmless: each count changes in a single step.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,6 +1,6 @@
 //! Receives a build's context: a tar from the client, or the content at a URL.
 
-use super::context;
+use super::context_tar;
 use super::copy::{SourceTree, is_archive};
 use super::error::{BuildError, BuildResult};
 use super::git::{self, GitSource};
@@ -16,7 +16,7 @@ use tokio::io::AsyncRead;
 const GITHUB_PREFIX: &str = "github.com/";
 
 /// The source of a build context, the files that `COPY` reads.
-pub enum ContextSource {
+pub enum BuildContextSource {
     /// A tar stream, optionally compressed.
     Tar(Box<dyn AsyncRead + Send + Unpin>),
     /// The URL of a git repository, an archive, or a Dockerfile that needs no files.
@@ -25,32 +25,35 @@ pub enum ContextSource {
 
 /// An additional build context (`--build-context NAME=...`). In `FROM` and `--from`, it takes precedence over a stage
 /// or image with the same name.
-pub enum NamedContext {
+pub enum NamedBuildContext {
     Image(String),
     /// The path of a subdirectory of the main build context, which is moved out of there and used as the named context.
     Folder(String),
-    Files(ContextSource),
+    Files(BuildContextSource),
 }
 
-/// A [`NamedContext`] whose files have been received.
+/// A [`NamedBuildContext`] whose files have been received.
 #[derive(Debug, Clone)]
 pub(crate) enum ResolvedNamedContext {
     Image(String),
     Files(SourceTree),
 }
 
-/// A [`ContextSource`] that has been unpacked on disk.
-pub(crate) struct ReceivedContext {
+/// A [`BuildContextSource`] that has been unpacked on disk.
+pub(crate) struct UnpackedBuildContext {
     pub(crate) tree: SourceTree,
     /// The Dockerfile's text, if the context URL pointed to a Dockerfile.
     pub(crate) dockerfile: Option<String>,
 }
 
 /// Creates `directory` and unpacks, clones or downloads the context into it.
-pub(crate) async fn receive_context(context: ContextSource, directory: &Path) -> BuildResult<ReceivedContext> {
+pub(crate) async fn fetch_build_context(
+    context: BuildContextSource,
+    directory: &Path,
+) -> BuildResult<UnpackedBuildContext> {
     let address = match context {
-        ContextSource::Tar(stream) => return unpack_context(stream, directory).await,
-        ContextSource::Address(address) => address,
+        BuildContextSource::Tar(stream) => return unpack_context(stream, directory).await,
+        BuildContextSource::Address(address) => address,
     };
     let failed = |error: BuildError| match error {
         BuildError::Instruction(text) => {
@@ -62,7 +65,7 @@ pub(crate) async fn receive_context(context: ContextSource, directory: &Path) ->
     if let Some(repository) = parse_git_url(&address) {
         let tree = git::clone_repository(&repository, directory, false, None).await.map_err(failed)?;
         // Open the clone as a context, so that its files count as owned by root.
-        return Ok(ReceivedContext { tree: SourceTree::open(tree.path(), true)?, dockerfile: None });
+        return Ok(UnpackedBuildContext { tree: SourceTree::open(tree.path(), true)?, dockerfile: None });
     }
     if !url_download::is_url(&address) {
         return Err(BuildError::Context(format!("unable to prepare context: {address} is not a valid context URL")));
@@ -79,26 +82,26 @@ pub(crate) async fn receive_context(context: ContextSource, directory: &Path) ->
     let read = std::fs::File::open(&file).and_then(|file| file.take(DOCKERFILE_BYTES_MAX).read_to_end(&mut text));
     read.map_err(BuildError::wrap_io_error(format!("read {address} as a Dockerfile")))?;
     let text = String::from_utf8_lossy(&text).into_owned();
-    Ok(ReceivedContext { tree: SourceTree::open(directory, true)?, dockerfile: Some(text) })
+    Ok(UnpackedBuildContext { tree: SourceTree::open(directory, true)?, dockerfile: Some(text) })
 }
 
 /// Receives all named contexts, each into its own subdirectory of `directory`.
 pub(crate) async fn receive_named_contexts(
-    contexts: BTreeMap<String, NamedContext>,
+    contexts: BTreeMap<String, NamedBuildContext>,
     context: &SourceTree,
     directory: &Path,
 ) -> BuildResult<BTreeMap<String, ResolvedNamedContext>> {
     let mut named = BTreeMap::new();
     for (number, (name, wanted)) in contexts.into_iter().enumerate() {
         let found = match wanted {
-            NamedContext::Image(image) => ResolvedNamedContext::Image(image),
-            NamedContext::Folder(path) => ResolvedNamedContext::Files(move_dir_out_of_context(
+            NamedBuildContext::Image(image) => ResolvedNamedContext::Image(image),
+            NamedBuildContext::Folder(path) => ResolvedNamedContext::Files(move_dir_out_of_context(
                 context,
                 &path,
                 &directory.join(format!("named-{number}")),
             )?),
-            NamedContext::Files(files) => ResolvedNamedContext::Files(
-                receive_context(files, &directory.join(format!("named-{number}"))).await?.tree,
+            NamedBuildContext::Files(files) => ResolvedNamedContext::Files(
+                fetch_build_context(files, &directory.join(format!("named-{number}"))).await?.tree,
             ),
         };
         named.insert(normalize_context_name(&name), found);
@@ -130,9 +133,12 @@ fn parse_git_url(address: &str) -> Option<GitSource> {
     GitSource::parse(&format!("https://{GITHUB_PREFIX}{path}.git#{fragment}"))
 }
 
-async fn unpack_context(stream: Box<dyn AsyncRead + Send + Unpin>, directory: &Path) -> BuildResult<ReceivedContext> {
+async fn unpack_context(
+    stream: Box<dyn AsyncRead + Send + Unpin>,
+    directory: &Path,
+) -> BuildResult<UnpackedBuildContext> {
     create_context_dir(directory)?;
-    Ok(ReceivedContext { tree: context::receive_context_tar(stream, directory).await?, dockerfile: None })
+    Ok(UnpackedBuildContext { tree: context_tar::receive_context_tar(stream, directory).await?, dockerfile: None })
 }
 
 fn create_context_dir(directory: &Path) -> BuildResult<()> {

@@ -81,13 +81,18 @@ pub(crate) async fn clone_repository(
     let directory = directory.to_owned();
     let wanted = wanted.clone();
     let remote = remote.clone();
-    let finish = move || finish_checkout(&directory, &wanted, keep_git_dir, &remote);
+    let finish = move || checkout_to_source_tree(&directory, &wanted, keep_git_dir, &remote);
     tokio::task::spawn_blocking(finish)
         .await
         .map_err(|error| BuildError::wrap_io_error("keep a repository")(std::io::Error::other(error)))?
 }
 
-fn finish_checkout(directory: &Path, wanted: &str, keep_git_dir: bool, remote: &str) -> BuildResult<SourceTree> {
+fn checkout_to_source_tree(
+    directory: &Path,
+    wanted: &str,
+    keep_git_dir: bool,
+    remote: &str,
+) -> BuildResult<SourceTree> {
     if !keep_git_dir {
         for found in walkdir::WalkDir::new(directory).into_iter().flatten().filter(|entry| entry.file_name() == ".git")
         {

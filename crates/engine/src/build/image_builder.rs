@@ -3,9 +3,9 @@
 use super::cache_mounts::{CacheMountInfo, CacheMounts};
 use super::step_cache;
 use crate::build::BuildStepContainers;
+use crate::common_dependencies::CommonDependencies;
 use crate::image::ImageStore;
-use crate::image_usage::{ImageManager, treat_images_as_in_use};
-use crate::shared_state::SharedEngineState;
+use crate::tag_and_remove_images::{ImageManager, treat_images_as_in_use};
 use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::{Error, Result, Timestamp};
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ pub struct PruneReport {
 impl ImageBuilder {
     /// Opens the builder's state on disk. Blocks briefly.
     pub(crate) fn open(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         images: Arc<ImageManager>,
         containers: Arc<BuildStepContainers>,
     ) -> Self {
@@ -85,7 +85,7 @@ impl ImageBuilder {
     /// The task that measures their sizes panics or is cancelled.
     pub async fn list_cache_mounts(&self) -> Result<Vec<CacheMountInfo>> {
         let caches = Arc::clone(&self.caches);
-        tokio::task::spawn_blocking(move || caches.list()).await.map_err(convert_join_error)
+        tokio::task::spawn_blocking(move || caches.list()).await.map_err(join_error_to_engine_error)
     }
 }
 
@@ -106,7 +106,7 @@ pub(crate) async fn prune_build_cache(
         Ok(pruned)
     })
     .await
-    .map_err(convert_join_error)?
+    .map_err(join_error_to_engine_error)?
 }
 
 fn prune_cache_mounts(caches: &CacheMounts, options: &PruneOptions) -> Result<PruneReport> {
@@ -172,7 +172,7 @@ fn prune_step_cache(builds: &ImageBuilder, needed: &BTreeSet<String>) -> Result<
     Ok(pruned)
 }
 
-fn convert_join_error(error: tokio::task::JoinError) -> Error {
+fn join_error_to_engine_error(error: tokio::task::JoinError) -> Error {
     Error::internal(format!("cannot inspect the build cache: {error}"))
 }
 

@@ -96,7 +96,7 @@ pub fn lint_dockerfile(
         .and_then(|lines| Ok((lines, parse::parse_dockerfile(text, "Dockerfile")?)))
     {
         Ok(((lines, _), dockerfile)) => {
-            found.check_raw_lines(&lines);
+            found.check_unparsed_lines(&lines);
             found.check_base_images(&dockerfile);
             found.check_stages(&dockerfile, variables);
             None
@@ -104,10 +104,15 @@ pub fn lint_dockerfile(
         Err(error) => Some((error.to_string(), error.line())),
     };
     let mut warnings = found.0;
-    warnings
-        .retain(|warning| !check_directive_values(settings, "skip").any(|rule| rule == "all" || rule == warning.rule));
+    warnings.retain(|warning| {
+        !parse_check_directive_values(settings, "skip").any(|rule| rule == "all" || rule == warning.rule)
+    });
     warnings.sort_by_key(|warning| warning.line);
-    LintResult { warnings, error, is_strict: check_directive_values(settings, "error").any(|value| value == "true") }
+    LintResult {
+        warnings,
+        error,
+        is_strict: parse_check_directive_values(settings, "error").any(|value| value == "true"),
+    }
 }
 
 /// Returns the value of a leading `# check=...` directive, such as `skip=A,B;error=true`.
@@ -116,7 +121,7 @@ fn find_check_directive(text: &str) -> Option<&str> {
     top.find_map(|line| line.strip_prefix("check="))
 }
 
-fn check_directive_values<'a>(settings: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn parse_check_directive_values<'a>(settings: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = settings.split(';').filter_map(|setting| setting.trim().split_once('='));
     pairs.filter(move |(key, _)| *key == name).flat_map(|(_, values)| values.split(',')).map(str::trim)
 }
@@ -130,7 +135,7 @@ impl LintWarnings {
     }
 
     /// Runs the lint rules that need only the Dockerfile's text, not its parsed instructions.
-    fn check_raw_lines(&mut self, lines: &[LogicalLine]) {
+    fn check_unparsed_lines(&mut self, lines: &[LogicalLine]) {
         let keyword = |line: &LogicalLine| line.text.split_whitespace().next().unwrap_or_default().to_owned();
         let is_lower = |word: &str| word.chars().all(char::is_lowercase);
         let lower = lines.iter().filter(|line| is_lower(&keyword(line))).count();
@@ -241,18 +246,18 @@ impl LintWarnings {
     }
 
     fn check_stages(&mut self, dockerfile: &Dockerfile, variables: &dyn Fn(&str) -> Option<Vec<String>>) {
-        let mut ends: Vec<StageLintState> = Vec::new();
+        let mut ends: Vec<InheritedStageSettings> = Vec::new();
         for (index, stage) in dockerfile.stages.iter().enumerate() {
             let parent = super::stage_dependencies::find_stage_by_name(&dockerfile.stages, index, &stage.image);
             let mut known = match parent {
                 Some(parent) => ends[parent].clone(),
                 None if stage.image == SCRATCH => {
-                    StageLintState { names: Some(BTreeSet::new()), ..StageLintState::default() }
+                    InheritedStageSettings { names: Some(BTreeSet::new()), ..InheritedStageSettings::default() }
                 }
                 None => {
                     let names = variables(&stage.image);
                     let names = names.map(|names| names.iter().map(|entry| env_entry_name(entry)).collect());
-                    StageLintState { names, ..StageLintState::default() }
+                    InheritedStageSettings { names, ..InheritedStageSettings::default() }
                 }
             };
             self.check_stage(stage, dockerfile.escape, &mut known);
@@ -260,7 +265,7 @@ impl LintWarnings {
         }
     }
 
-    fn check_stage(&mut self, stage: &Stage, escape: char, known: &mut StageLintState) {
+    fn check_stage(&mut self, stage: &Stage, escape: char, known: &mut InheritedStageSettings) {
         let mut last: [Option<usize>; 3] = [None; 3];
         let mut arguments: BTreeSet<String> = BTreeSet::new();
         for step in &stage.steps {
@@ -374,7 +379,7 @@ impl LintWarnings {
 /// What the linter knows about a stage that also holds for the stages based on it: its environment variables, and
 /// whether it set `WORKDIR` and `SHELL`.
 #[derive(Debug, Clone, Default)]
-struct StageLintState {
+struct InheritedStageSettings {
     /// Names of the defined environment variables; `None` if the base image is not available locally.
     names: Option<BTreeSet<String>>,
     has_workdir: bool,

@@ -1,7 +1,7 @@
 //! Builds an image from a Dockerfile and a build context.
 //!
 //! [`execute`] runs the stages, and [`step_cache`] and [`cache_mounts`] hold the caches. [`context_sources`],
-//! [`context`], [`url_download`], [`git`], [`copy`], [`layer_path_lookup`] and [`mount_namespace`] work on files,
+//! [`context_tar`], [`url_download`], [`git`], [`copy`], [`layer_path_lookup`] and [`mount_namespace`] work on files,
 //! whereas [`parse`], [`variable_expansion`], [`build_args`] and [`stage_dependencies`] do no I/O.
 //!
 //! A build keeps its temporary files in one directory of the image store, and removes it at the end. Each `RUN` step
@@ -10,19 +10,19 @@
 mod build_args;
 mod cache_mounts;
 mod client;
-mod context;
 mod context_sources;
+mod context_tar;
 mod copy;
 mod error;
 mod execute;
 mod git;
 mod image_builder;
 mod layer_path_lookup;
-mod limited_reader;
 mod lint;
 mod mount_namespace;
 mod output;
 mod parse;
+mod size_limited_reader;
 mod ssh_agent;
 mod stage_dependencies;
 mod step_cache;
@@ -30,12 +30,12 @@ mod step_containers;
 mod url_download;
 mod variable_expansion;
 
-use crate::image::{ImageStore, Platform, TemporaryPath, normalize_non_host_platform};
+use crate::image::{ImageStore, Platform, TemporaryPath, normalize_platform_unless_host};
 pub use crate::progress::BuildEvent;
 use crate::progress::ProgressSender;
 pub use cache_mounts::CacheMountInfo;
 pub use client::{BuildClient, PreloadedBuildClient, SECRET_BYTES_MAX, SshAgentStream};
-pub use context_sources::{ContextSource, NamedContext};
+pub use context_sources::{BuildContextSource, NamedBuildContext};
 use error::{BuildError, BuildResult};
 use execute::BuildContexts;
 pub use execute::config_instructions::apply_config_changes;
@@ -58,12 +58,12 @@ use tokio::io::AsyncRead;
 
 /// The inputs of a build: its contexts, its Dockerfile, and the client that supplies secrets and credentials.
 pub struct BuildInput {
-    pub context: ContextSource,
+    pub context: BuildContextSource,
     /// The Dockerfile's text, if the client sent it separately from the context. Such a client has already applied
     /// `.dockerignore` to the context.
     pub dockerfile: Option<String>,
     /// Named contexts (`--build-context`).
-    pub named: BTreeMap<String, NamedContext>,
+    pub named: BTreeMap<String, NamedBuildContext>,
     pub client: Arc<dyn BuildClient>,
 }
 
@@ -71,13 +71,13 @@ impl BuildInput {
     /// Creates the input from a tar stream that contains the Dockerfile.
     #[must_use]
     pub fn from_tar(tar: Box<dyn AsyncRead + Send + Unpin>, client: Arc<dyn BuildClient>) -> Self {
-        Self { context: ContextSource::Tar(tar), dockerfile: None, named: BTreeMap::new(), client }
+        Self { context: BuildContextSource::Tar(tar), dockerfile: None, named: BTreeMap::new(), client }
     }
 }
 
 /// Selects which of Docker's two builders to imitate where they interpret a Dockerfile differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum BuilderSemantics {
+pub enum BuilderCompatMode {
     #[default]
     Classic,
     /// Behaves like BuildKit: `RUN` treats a `VOLUME` as a plain directory, `WORKDIR` creates directories owned by the
@@ -88,7 +88,7 @@ pub enum BuilderSemantics {
 /// The options of a build.
 #[derive(Debug, Clone, Default)]
 pub struct BuildOptions {
-    pub rules: BuilderSemantics,
+    pub rules: BuilderCompatMode,
     /// Path of the Dockerfile inside the context; empty means `Dockerfile`.
     pub dockerfile: String,
     pub tags: Vec<String>,
@@ -150,7 +150,7 @@ pub fn build_image(
             let mut printer = ProgressPrinter::new(progress, options.style);
             let result = build_in_temp_dir(builds, input, options, &mut printer).await;
             if result.is_err() {
-                printer.flush_quiet_output().await;
+                printer.print_suppressed_output().await;
             }
             result
         });
@@ -209,7 +209,7 @@ async fn receive_context_and_build(
             printer.set_platform_label(platform);
             printer.print(format!("Building for {platform}\n")).await?;
         }
-        if normalize_non_host_platform(platform)?.is_empty() {
+        if normalize_platform_unless_host(platform)?.is_empty() {
             runs_here = number;
         }
         let directory = &directory.join(format!("platform-{number}"));
@@ -255,10 +255,13 @@ async fn receive_build_input(
 ) -> BuildResult<(Dockerfile, BuildContexts)> {
     let name = if options.dockerfile.is_empty() { DEFAULT_DOCKERFILE.to_owned() } else { options.dockerfile.clone() };
     // Parse first, so that an invalid Dockerfile fails before the context is transferred.
-    let strict =
-        LintingParser { images: builds.images().clone(), arguments: options.build_args.clone(), rules: options.rules };
+    let strict = LintingDockerfileParser {
+        images: builds.images().clone(),
+        arguments: options.build_args.clone(),
+        rules: options.rules,
+    };
     let dockerfile = input.dockerfile.map(|text| strict.parse(&text, &name)).transpose()?;
-    let received = context_sources::receive_context(input.context, &directory.join("context")).await?;
+    let received = context_sources::fetch_build_context(input.context, &directory.join("context")).await?;
     let named = context_sources::receive_named_contexts(input.named, &received.tree, directory).await?;
     let context = received.tree;
     if let Some(dockerfile) = dockerfile {
@@ -267,10 +270,10 @@ async fn receive_build_input(
     let read = move || {
         let text = match received.dockerfile {
             Some(text) => text,
-            None => context::read_dockerfile(&context, &name)?,
+            None => context_tar::read_dockerfile(&context, &name)?,
         };
         let dockerfile = strict.parse(&text, &name)?;
-        context::apply_dockerignore(&context, &name)?;
+        context_tar::apply_dockerignore(&context, &name)?;
         BuildResult::Ok((dockerfile, BuildContexts { context, named }))
     };
     tokio::task::spawn_blocking(read)
@@ -279,16 +282,16 @@ async fn receive_build_input(
 }
 
 /// A Dockerfile parser that also fails on lint warnings if the Dockerfile has the directive `# check=error=true`.
-struct LintingParser {
+struct LintingDockerfileParser {
     images: ImageStore,
     arguments: BTreeMap<String, Option<String>>,
-    rules: BuilderSemantics,
+    rules: BuilderCompatMode,
 }
 
-impl LintingParser {
+impl LintingDockerfileParser {
     fn parse(&self, text: &str, name: &str) -> BuildResult<Dockerfile> {
         let dockerfile = parse::parse_dockerfile(text, name)?;
-        if self.rules == BuilderSemantics::Classic {
+        if self.rules == BuilderCompatMode::Classic {
             return Ok(dockerfile);
         }
         let variables = |image: &str| self.images.resolve(image).ok().map(|image| image.config.env);

@@ -37,7 +37,7 @@ pub(crate) async fn run_in_mount_namespace<T: Send + 'static>(
         .spawn(move || {
             let mut space = MountNamespace::default();
             let result = work(&mut space);
-            space.leave_and_unmount();
+            space.leave_chroot_and_unmount();
             // Fails only if the build was cancelled and no longer waits.
             let _ = done.send(result);
         })
@@ -80,7 +80,7 @@ impl MountNamespace {
 
     /// Changes this thread's root directory to `tree`.
     pub(crate) fn enter_chroot(&mut self, tree: &Path) -> BuildResult<()> {
-        self.make_private()?;
+        self.unshare_if_needed()?;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let outside = rustix::fs::open("/", flags, Mode::empty())
             .map_err(BuildError::wrap_io_error("open the root directory"))?;
@@ -103,7 +103,7 @@ impl MountNamespace {
         at: &Path,
         flags: MountFlags,
     ) -> BuildResult<()> {
-        self.make_private()?;
+        self.unshare_if_needed()?;
         let stack = OverlayOptions::new(layers, upper)?;
         let doing = format!("mount the layers of an image at {}", at.display());
         rustix::mount::mount("overlay", at, "overlay", flags, stack.options.as_c_str())
@@ -112,7 +112,7 @@ impl MountNamespace {
         Ok(())
     }
 
-    fn make_private(&mut self) -> BuildResult<()> {
+    fn unshare_if_needed(&mut self) -> BuildResult<()> {
         if self.is_private {
             return Ok(());
         }
@@ -127,7 +127,7 @@ impl MountNamespace {
 
     /// Leaves the chroot and removes this namespace's mounts. A failure is harmless, because the namespace disappears
     /// when the thread exits.
-    fn leave_and_unmount(&mut self) {
+    fn leave_chroot_and_unmount(&mut self) {
         if let Err(error) = self.leave_chroot() {
             tracing::debug!(%error, "could not leave an image's tree");
         }

@@ -90,7 +90,7 @@ impl StageOutputBuffer {
 
 /// The handle through which one stage reports its progress.
 #[derive(Debug, Clone)]
-pub(crate) struct StageOutput {
+pub(crate) struct StageProgressReporter {
     sender: ProgressSender,
     style: OutputStyle,
     stopped: CancellationToken,
@@ -116,8 +116,8 @@ impl ProgressPrinter {
         &self,
         count: usize,
         stopped: &CancellationToken,
-    ) -> (Vec<StageOutput>, Vec<mpsc::Receiver<Progress>>) {
-        let output = |sender| StageOutput {
+    ) -> (Vec<StageProgressReporter>, Vec<mpsc::Receiver<Progress>>) {
+        let output = |sender| StageProgressReporter {
             sender,
             style: self.style,
             stopped: stopped.clone(),
@@ -194,7 +194,7 @@ impl ProgressPrinter {
     }
 
     /// Prints the output that `--quiet` has held back, so that the user can see why the build failed.
-    pub(crate) async fn flush_quiet_output(&mut self) {
+    pub(crate) async fn print_suppressed_output(&mut self) {
         let held = std::mem::take(&mut self.held);
         if !held.is_empty() {
             // The build has already failed, so a disconnected client does not matter.
@@ -222,7 +222,7 @@ impl ProgressPrinter {
     }
 }
 
-impl StageOutput {
+impl StageProgressReporter {
     /// Prints text in the format of Docker's classic builder. If the client asked for structured events instead, only
     /// checks whether the build was cancelled.
     pub(crate) async fn print(&self, text: impl Into<String>) -> BuildResult<()> {
@@ -388,7 +388,7 @@ mod tests {
         let mut printer = ProgressPrinter::new(sender, OutputStyle::Quiet);
         printer.print("step\n").await.unwrap();
         assert!(receiver.try_recv().is_err());
-        printer.flush_quiet_output().await;
+        printer.print_suppressed_output().await;
         assert_eq!(receiver.recv().await, Some(stream("step\n")));
     }
 

@@ -1,9 +1,9 @@
 //! The containers in which `RUN` steps execute.
 
+use crate::common_dependencies::CommonDependencies;
 use crate::container::{
     AttachOptions, AttachedStreams, ContainerIndex, ContainerLifecycle, ContainerStdio, RemoveOptions,
 };
-use crate::shared_state::SharedEngineState;
 use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::Result;
 use skep_model::container::ContainerSpec;
@@ -21,7 +21,7 @@ pub(crate) struct BuildStepContainers {
 
 impl BuildStepContainers {
     pub(crate) fn new(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         registry: Arc<ContainerIndex>,
         containers: Arc<ContainerLifecycle>,
         stdio: Arc<ContainerStdio>,

@@ -1,6 +1,7 @@
 //! Attaches clients to a process's standard streams.
 
-use crate::container::attach_channels::{PendingAttach, create_attach_channels};
+use crate::common_dependencies::CommonDependencies;
+use crate::container::attach_channels::{PendingStdioClient, create_attach_channels};
 use crate::container::index::Container;
 use crate::container::{
     AttachOptions, AttachedStreams, ContainerIndex, ContainerLogReader, LogLine, LogOptions, OutputChunk,
@@ -9,7 +10,6 @@ use crate::container::{
 use crate::events::EventBus;
 use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use bytes::{Bytes, BytesMut};
 use skep_model::container::ContainerStatus;
 use skep_model::shim_protocol::{ShimReply, ShimRequest};
@@ -36,7 +36,7 @@ pub(crate) struct ContainerStdio {
 
 impl ContainerStdio {
     pub(crate) fn new(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         registry: Arc<ContainerIndex>,
         logs: Arc<ContainerLogReader>,
     ) -> Self {
@@ -86,7 +86,7 @@ impl ContainerStdio {
             };
             // Replay the log first, then forward the live output once the process runs.
             let (behind, waiting) = create_attach_channels(info.config.tty, options);
-            queue.push(PendingAttach { input: pending.input, ..waiting });
+            queue.push(PendingStdioClient { input: pending.input, ..waiting });
             drop(queue);
             tokio::spawn(async move {
                 if replay_log_lines(replay, &pending.output).await {
@@ -132,11 +132,11 @@ impl ContainerStdio {
 /// Connects the clients that attached to a container before its start to the container's shim. This happens before the
 /// process runs, so that they miss no output.
 pub(crate) async fn attach_waiting_clients(container: &Arc<Container>, run_dir: &Path) -> Result<()> {
-    for pending in container.take_pending_attaches() {
+    for pending in container.take_pending_stdio_clients() {
         if pending.output.is_closed() {
             continue;
         }
-        let PendingAttach { options, .. } = pending;
+        let PendingStdioClient { options, .. } = pending;
         let stream = shim_client::attach(run_dir, options.stdin, options.stdout, options.stderr).await?;
         let container = Arc::clone(container);
         tokio::spawn(async move { relay_stdio_until_exit(&container, stream, pending).await });
@@ -176,9 +176,9 @@ async fn forward_output(mut output: mpsc::Receiver<OutputChunk>, to: &mpsc::Send
     }
 }
 
-/// Relays data between an attached client and a container's main process with [`relay_stdio`]. The client's stream stays
-/// open until the engine has recorded the exit, because clients ask for the exit code as soon as it closes.
-async fn relay_stdio_until_exit(container: &Container, stream: BufReader<UnixStream>, client: PendingAttach) {
+/// Relays data between an attached client and a container's main process with [`relay_stdio`]. The client's stream
+/// stays open until the engine has recorded the exit, because clients ask for the exit code as soon as it closes.
+async fn relay_stdio_until_exit(container: &Container, stream: BufReader<UnixStream>, client: PendingStdioClient) {
     let mut snapshots = container.subscribe();
     let exits = snapshots.borrow().exits;
     let hold = client.keep_output_open();
@@ -190,10 +190,10 @@ async fn relay_stdio_until_exit(container: &Container, stream: BufReader<UnixStr
 }
 
 /// Copies data between a shim and a client until the process's output ends or the client disconnects.
-pub(crate) async fn relay_stdio(stream: BufReader<UnixStream>, client: PendingAttach) {
+pub(crate) async fn relay_stdio(stream: BufReader<UnixStream>, client: PendingStdioClient) {
     let buffered = stream.buffer().to_vec();
     let (read, write) = stream.into_inner().into_split();
-    let PendingAttach { output, input, .. } = client;
+    let PendingStdioClient { output, input, .. } = client;
     let gone = output.clone();
     let forward_input = async move {
         if let Some(mut input) = input {

@@ -10,13 +10,13 @@ const CHUNKS_MAX: usize = 16;
 /// The engine's end of an attached client's input and output channels, waiting to be connected to a process that may
 /// not have started yet.
 #[derive(Debug)]
-pub(crate) struct PendingAttach {
+pub(crate) struct PendingStdioClient {
     pub(super) options: AttachOptions,
     pub(super) output: mpsc::Sender<OutputChunk>,
     pub(super) input: Option<mpsc::Receiver<Bytes>>,
 }
 
-impl PendingAttach {
+impl PendingStdioClient {
     /// Returns a sender that keeps the client's output stream open until it is dropped.
     pub(crate) fn keep_output_open(&self) -> mpsc::Sender<OutputChunk> {
         self.output.clone()
@@ -24,7 +24,7 @@ impl PendingAttach {
 }
 
 /// Creates the channels between an attached client and a process. Returns the client's end and the process's end.
-pub(crate) fn create_attach_channels(tty: bool, options: AttachOptions) -> (AttachedStreams, PendingAttach) {
+pub(crate) fn create_attach_channels(tty: bool, options: AttachOptions) -> (AttachedStreams, PendingStdioClient) {
     let (output_sender, output) = mpsc::channel(CHUNKS_MAX);
     let (input, input_receiver) = match options.stdin {
         true => {
@@ -33,6 +33,6 @@ pub(crate) fn create_attach_channels(tty: bool, options: AttachOptions) -> (Atta
         }
         false => (None, None),
     };
-    let pending = PendingAttach { options, output: output_sender, input: input_receiver };
+    let pending = PendingStdioClient { options, output: output_sender, input: input_receiver };
     (AttachedStreams { tty, output, input }, pending)
 }

@@ -1,6 +1,6 @@
 //! The in-memory index of this host's containers, by ID and by name.
 
-use crate::container::attach_channels::PendingAttach;
+use crate::container::attach_channels::PendingStdioClient;
 use crate::mutex::lock_ignoring_poison;
 use crate::volume::VolumeUsageLookup;
 use skep_model::container::{ContainerInfo, InjectedFile, MountKind};
@@ -30,7 +30,7 @@ pub(crate) struct Container {
     snapshot: watch::Sender<ContainerStateSnapshot>,
     operations: Arc<tokio::sync::Mutex<LockedContainerState>>,
     /// Clients that attached before the process started.
-    pub(crate) pending: Mutex<Vec<PendingAttach>>,
+    pub(crate) pending: Mutex<Vec<PendingStdioClient>>,
     files: Mutex<InjectedFiles>,
     /// The token that aborts a scheduled automatic restart. After it is cancelled, a fresh token takes its place.
     restart: Mutex<CancellationToken>,
@@ -124,8 +124,8 @@ impl Container {
         self.info()
     }
 
-    /// Applies `edit` to the container's state like [`Container::update_info`], and also increments the number of times that
-    /// its process has exited.
+    /// Applies `edit` to the container's state like [`Container::update_info`], and also increments the number of times
+    /// that its process has exited.
     pub(crate) fn update_info_on_exit(&self, edit: impl FnOnce(&mut ContainerInfo)) -> Arc<ContainerInfo> {
         let mut edit = Some(edit);
         self.snapshot.send_modify(|snapshot| {
@@ -169,7 +169,7 @@ impl Container {
     }
 
     /// Removes and returns the clients that attached to this container's stdio before its process started.
-    pub(crate) fn take_pending_attaches(&self) -> Vec<PendingAttach> {
+    pub(crate) fn take_pending_stdio_clients(&self) -> Vec<PendingStdioClient> {
         std::mem::take(&mut *lock_ignoring_poison(&self.pending))
     }
 }
@@ -209,8 +209,8 @@ impl ContainerIndex {
     /// The container does not exist, or its record cannot be read.
     pub(crate) fn find(&self, name: &str) -> Result<Arc<Container>> {
         let container = self.find_including_unreadable(name)?;
-        match unreadable_record_error(&container.info()) {
-            Some(unreadable_record_error) => Err(unreadable_record_error),
+        match unreadable_state_file_error(&container.info()) {
+            Some(unreadable_state_file_error) => Err(unreadable_state_file_error),
             None => Ok(container),
         }
     }
@@ -319,7 +319,7 @@ impl VolumeUsageLookup for ContainerIndex {
 
 /// Returns the error with which operations on this container must fail if its state file cannot be read, or `None` if
 /// the file was readable.
-pub(crate) fn unreadable_record_error(info: &ContainerInfo) -> Option<Error> {
+pub(crate) fn unreadable_state_file_error(info: &ContainerInfo) -> Option<Error> {
     let unreadable = info.unreadable.as_ref()?;
     Some(Error::conflict(format!(
         "container {}: {}. It is kept as it is, with its data. Restore the record and start the daemon again, or remove the container with `rm --force`",

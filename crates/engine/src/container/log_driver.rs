@@ -120,7 +120,7 @@ fn supported_driver_options(driver: &str) -> &'static [&'static str] {
 ///
 /// # Errors
 /// The service is unreachable. The message matches Docker's.
-pub(crate) async fn shim_log_forwarding(info: &ContainerInfo) -> Result<Option<LogForwardTarget>> {
+pub(crate) async fn shim_log_forward_target(info: &ContainerInfo) -> Result<Option<LogForwardTarget>> {
     let config = &info.host.log_config;
     let failed = |why: String| {
         Error::internal(format!("failed to create task for container: failed to initialize logging driver: {why}"))

@@ -187,7 +187,8 @@ fn find_tail_start_in_file(
         while line_end > first {
             let before = &block[first..line_end - 1];
             let line_start = before.iter().rposition(|&b| b == b'\n').map_or(first, |i| first + i + 1);
-            if parse_log_line(&block[line_start..line_end]).is_some_and(|line| matches_options(&line, options)) {
+            if parse_log_line(&block[line_start..line_end]).is_some_and(|line| line_matches_log_options(&line, options))
+            {
                 found += 1;
                 if found == count {
                     return Ok((start + line_start as u64, found));
@@ -216,8 +217,8 @@ fn send_lines_from_offset(
     for (index, path) in files.iter().enumerate().skip(first) {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
-        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut LineSender::unlimited(sender))?
-            == SendOutcome::Enough
+        if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut LogLineSender::unlimited(sender))?
+            == SendStopReason::Enough
         {
             return Ok(None);
         }
@@ -226,20 +227,20 @@ fn send_lines_from_offset(
     let begin = file.seek(SeekFrom::Start(if first == files.len() { offset } else { 0 }))?;
     let mut rest = Vec::new();
     let mut reader = BufReader::new(file.take(end.saturating_sub(begin)));
-    if send_lines(&mut reader, &mut rest, options, &mut LineSender::unlimited(sender))? == SendOutcome::Enough {
+    if send_lines(&mut reader, &mut rest, options, &mut LogLineSender::unlimited(sender))? == SendStopReason::Enough {
         return Ok(None);
     }
     Ok(Some(LogPosition { file: reader.into_inner().into_inner(), rest }))
 }
 
 /// Sends log lines to a client, optionally up to a limit.
-struct LineSender<'a> {
+struct LogLineSender<'a> {
     sender: &'a mpsc::Sender<LogLine>,
     /// How many more lines can be sent without blocking; `None` allows blocking.
     room: Option<usize>,
 }
 
-impl<'a> LineSender<'a> {
+impl<'a> LogLineSender<'a> {
     fn unlimited(sender: &'a mpsc::Sender<LogLine>) -> Self {
         Self { sender, room: None }
     }
@@ -247,7 +248,7 @@ impl<'a> LineSender<'a> {
 
 /// Why sending log lines to a client stopped.
 #[derive(PartialEq, Eq)]
-enum SendOutcome {
+enum SendStopReason {
     /// All available lines were sent.
     All,
     /// The client's channel is full.
@@ -262,22 +263,22 @@ fn send_lines(
     reader: &mut impl BufRead,
     rest: &mut Vec<u8>,
     options: LogOptions,
-    lines: &mut LineSender<'_>,
-) -> std::io::Result<SendOutcome> {
+    lines: &mut LogLineSender<'_>,
+) -> std::io::Result<SendStopReason> {
     loop {
         if lines.room == Some(0) {
-            return Ok(SendOutcome::Full);
+            return Ok(SendStopReason::Full);
         }
         if reader.read_until(b'\n', rest)? == 0 || !rest.ends_with(b"\n") {
-            return Ok(SendOutcome::All);
+            return Ok(SendStopReason::All);
         }
         if let Some(line) = parse_log_line(rest) {
             if options.until.is_some_and(|until| line.at > until) {
-                return Ok(SendOutcome::Enough);
+                return Ok(SendStopReason::Enough);
             }
-            if matches_options(&line, options) {
+            if line_matches_log_options(&line, options) {
                 if lines.sender.blocking_send(line).is_err() {
-                    return Ok(SendOutcome::Enough);
+                    return Ok(SendStopReason::Enough);
                 }
                 lines.room = lines.room.map(|room| room - 1);
             }
@@ -292,7 +293,7 @@ fn parse_log_line(bytes: &[u8]) -> Option<LogLine> {
     Some(LogLine { stream, at: Timestamp::parse_rfc3339(&entry.time)?, data: Bytes::from(entry.log) })
 }
 
-fn matches_options(line: &LogLine, options: LogOptions) -> bool {
+fn line_matches_log_options(line: &LogLine, options: LogOptions) -> bool {
     let stream = match line.stream {
         OutputStreamKind::Stdout => options.stdout,
         OutputStreamKind::Stderr => options.stderr,
@@ -327,7 +328,7 @@ pub(super) async fn follow_log(
         let sender_now = sender.clone();
         let step = tokio::task::spawn_blocking(move || {
             let room = Some(sender_now.capacity());
-            send_new_lines(&moved, position, options_now, &mut LineSender { sender: &sender_now, room })
+            send_new_lines(&moved, position, options_now, &mut LogLineSender { sender: &sender_now, room })
         });
         let Some((reached, is_all)) = step.await.map_err(std::io::Error::other)?? else { return Ok(()) };
         position = reached;
@@ -355,7 +356,7 @@ fn send_new_lines(
     path: &Path,
     mut position: LogPosition,
     options: LogOptions,
-    lines: &mut LineSender<'_>,
+    lines: &mut LogLineSender<'_>,
 ) -> std::io::Result<Option<(LogPosition, bool)>> {
     if position.file.metadata()?.len() < position.file.stream_position()? {
         // The file was truncated, which is how a single-file log rotates.
@@ -374,7 +375,7 @@ fn send_new_lines(
 fn send_lines_from_position(
     position: LogPosition,
     options: LogOptions,
-    lines: &mut LineSender<'_>,
+    lines: &mut LogLineSender<'_>,
 ) -> std::io::Result<Option<(LogPosition, bool)>> {
     let LogPosition { file, mut rest } = position;
     let mut reader = BufReader::new(file);
@@ -383,7 +384,7 @@ fn send_lines_from_position(
     let at = reader.stream_position()?;
     let mut file = reader.into_inner();
     file.seek(SeekFrom::Start(at))?;
-    Ok((sent != SendOutcome::Enough).then_some((LogPosition { file, rest }, sent == SendOutcome::All)))
+    Ok((sent != SendStopReason::Enough).then_some((LogPosition { file, rest }, sent == SendStopReason::All)))
 }
 
 #[cfg(test)]

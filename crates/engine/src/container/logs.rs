@@ -1,10 +1,10 @@
 //! `logs`: streams a container's log to a client.
 
+use crate::common_dependencies::CommonDependencies;
 use crate::container::index::ContainerStateSnapshot;
 use crate::container::log_file::{LINES_MAX, follow_log, send_existing_lines};
 use crate::container::{ContainerIndex, LogLine, LogOptions};
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::{Error, Result};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(crate) struct ContainerLogReader {
 }
 
 impl ContainerLogReader {
-    pub(crate) fn new(shared: &SharedEngineState, registry: Arc<ContainerIndex>) -> Self {
+    pub(crate) fn new(shared: &CommonDependencies, registry: Arc<ContainerIndex>) -> Self {
         Self { registry, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
     }
 

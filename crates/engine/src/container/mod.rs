@@ -1,7 +1,7 @@
 //! Containers, from creation to exit.
 //!
 //! `ContainerIndex` holds them in memory, and only `ContainerLifecycle` starts, stops or removes them. `ExecRunner`,
-//! `ContainerFileAccess`, `ContainerLogReader` and `ContainerStdio` serve exec, cp, logs and attach requests.
+//! `ContainerFileOperations`, `ContainerLogReader` and `ContainerStdio` serve exec, cp, logs and attach requests.
 
 mod apparmor;
 mod archive;
@@ -40,15 +40,15 @@ mod wait;
 pub use crate::image::archive_stream::ArchiveStream;
 pub(crate) use apparmor::AppArmorProfiles;
 pub use apparmor::AppArmorStatus;
-pub(crate) use archive::ContainerFileAccess;
+pub(crate) use archive::ContainerFileOperations;
 pub use archive::{ExtractOptions, FileChange, FileChangeKind, PathStat};
 pub(crate) use attach::ContainerStdio;
 #[cfg(fuzzing)]
-pub(crate) use cdi::fuzz as fuzz_devices;
+pub(crate) use cdi::fuzz_cdi_spec;
 pub use cdi::{cdi_spec_directories as cdi_directories, list_cdi_devices as cdi_devices};
 pub(crate) use exec::ExecRunner;
 pub(crate) use index::ContainerIndex;
-pub(crate) use lifecycle::{BackupPause, ContainerLifecycle, ProcessComponents};
+pub(crate) use lifecycle::{BackupPauseHandle, ContainerLifecycle, LifecycleDependencies};
 pub use log_driver::{LOG_DRIVERS, log_line_attributes};
 pub(crate) use log_shipping::LogShipper;
 pub(crate) use logs::ContainerLogReader;
@@ -56,7 +56,7 @@ pub(crate) use overlay_rootfs::ContainerFilesystems;
 pub(crate) use shim_launcher::ShimLauncher;
 pub use spec::{MASKED_PATHS, READONLY_PATHS};
 pub(crate) use stats::read_container_stats;
-pub use stats::{BlockIoCounters, ContainerUsage, CpuCounters, InterfaceCounters, MemoryCounters};
+pub use stats::{BlockIoCounters, ContainerResourceUsage, CpuCounters, InterfaceCounters, MemoryCounters};
 pub(crate) use top::list_container_processes;
 pub(crate) use wait::wait_for_container;
 

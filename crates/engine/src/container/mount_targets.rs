@@ -37,7 +37,7 @@ pub(super) fn validate_proc_and_sys_targets(info: &ContainerInfo) -> Result<()> 
         let is_below_another = mounts.iter().any(|(_, other)| place != other && place.starts_with(other));
         let why = match is_below_another {
             true => None,
-            false => rejection_reason(source, place),
+            false => forbidden_target_reason(source, place),
         };
         if let Some(why) = why {
             let place = place.display();
@@ -47,7 +47,7 @@ pub(super) fn validate_proc_and_sys_targets(info: &ContainerInfo) -> Result<()> 
     Ok(())
 }
 
-fn rejection_reason(source: &str, place: &Path) -> Option<String> {
+fn forbidden_target_reason(source: &str, place: &Path) -> Option<String> {
     let is_proc = || rustix::fs::statfs(source).is_ok_and(|found| found.f_type == rustix::fs::PROC_SUPER_MAGIC);
     if place == Path::new("/proc") {
         // Programs cannot start without a real procfs.

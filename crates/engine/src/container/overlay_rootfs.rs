@@ -1,11 +1,11 @@
 //! A container's root file system: an overlay of its writable layer on the image's layers.
 
+use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::container::user::{self, ProcessUser};
 use crate::container::{image_mounts, shim_client, spec};
 use crate::image::ImageStore;
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use crate::sys::detached_mounts::RootfsHandle;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
@@ -23,7 +23,7 @@ pub(crate) struct ContainerFilesystems {
 }
 
 impl ContainerFilesystems {
-    pub(crate) fn new(shared: &SharedEngineState, images: ImageStore) -> Self {
+    pub(crate) fn new(shared: &CommonDependencies, images: ImageStore) -> Self {
         Self { images, config: shared.config.clone(), paths: shared.paths.clone() }
     }
 
@@ -64,8 +64,8 @@ impl ContainerFilesystems {
         let mut layers = vec![overlay.upper];
         layers.extend(overlay.lower);
         let tree = RootfsHandle::mount_layers(&layers)?;
-        let passwd = tree.read_account_file(&info.id.0, "etc/passwd");
-        let group = tree.read_account_file(&info.id.0, "etc/group");
+        let passwd = tree.read_passwd_or_group_file(&info.id.0, "etc/passwd");
+        let group = tree.read_passwd_or_group_file(&info.id.0, "etc/group");
         user::resolve_user(&info.config.user, &info.host.group_add, &passwd, &group)
     }
 

@@ -27,7 +27,7 @@ const LINE_LENGTH_MAX: u64 = 256 * 1024;
 const EXIT_CODE_LOST: i32 = 137;
 
 /// A shim that is ready but has not been told to start its process. Dropping this makes the shim exit.
-pub(crate) struct ReadyShim {
+pub(crate) struct ShimAwaitingStart {
     pub(crate) pid: u32,
     channel: BufReader<UnixStream>,
 }
@@ -45,7 +45,7 @@ pub(crate) fn warm_up_cgroup_lock() {
 }
 
 /// Writes the configuration and spawns a shim in `run_dir`; returns when it is ready.
-pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &ShimConfig) -> Result<ReadyShim> {
+pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &ShimConfig) -> Result<ShimAwaitingStart> {
     write_json_atomically(&run_dir.join("shim.json"), config)?;
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
     ours.set_nonblocking(true)?;
@@ -53,7 +53,7 @@ pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &Sh
     let mut command = std::process::Command::new(program.executable_path());
     // Without a `pre_exec` hook, the child is spawned without copying our page tables.
     command.arg0("skep").arg("shim").arg(run_dir).stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)));
-    command.stdout(program.monitor_binary_as_stdio()?).stderr(stderr_file);
+    command.stdout(program.monitor_memfd_for_shim_stdout()?).stderr(stderr_file);
     let mut child = Command::from(command).spawn().map_err(|e| Error::internal(format!("start shim: {e}")))?;
     // The shim is our child until the engine exits, so it must be reaped.
     tokio::spawn(async move {
@@ -61,12 +61,12 @@ pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &Sh
     });
     let mut channel = BufReader::new(UnixStream::from_std(ours)?);
     match read_start_report(&mut channel).await? {
-        Some(ShimStartReport::Ready { pid }) => Ok(ReadyShim { pid, channel }),
+        Some(ShimStartReport::Ready { pid }) => Ok(ShimAwaitingStart { pid, channel }),
         _ => Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir)))),
     }
 }
 
-impl ReadyShim {
+impl ShimAwaitingStart {
     /// Tells the shim to start the process and waits for the outcome.
     pub(crate) async fn start_process(mut self, run_dir: &Path) -> Result<StartOutcome> {
         let mut line = serde_json::to_vec(&ShimStartCommand::Go).map_err(|e| Error::internal(e.to_string()))?;
@@ -157,7 +157,7 @@ pub(crate) async fn wait_for_exit(run_dir: &Path, started: &ProcessStartRecord) 
     wait_for_pid_exit(started.shim_pid, started.shim_start_ticks).await;
     let record = read_exit_record(run_dir);
     if record.is_none() {
-        process::kill_if_same_process(started.pid, started.pid_start_ticks);
+        process::kill_unless_pid_reused(started.pid, started.pid_start_ticks);
     }
     record
 }

@@ -1,5 +1,6 @@
 //! Prepares the run directory of a shim (OCI bundle, configuration, network files) and spawns it.
 
+use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::container::index::Container;
 use crate::container::spec::{self, ContainerNamespaces, HostPathBind, NamespaceSource, confinement};
@@ -12,7 +13,6 @@ use crate::data_dir_permissions;
 use crate::network::endpoints::ContainerNetworkSetup;
 use crate::network::env_for_all_links;
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::sys::process::ShimBinary;
 use skep_model::container::ContainerInfo;
@@ -44,7 +44,7 @@ pub(crate) struct ShimLauncher {
 
 impl ShimLauncher {
     pub(crate) fn new(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         registry: Arc<ContainerIndex>,
         overlays: Arc<ContainerFilesystems>,
     ) -> Self {
@@ -71,7 +71,7 @@ impl ShimLauncher {
         prepared.map_err(|error| Error::internal(error.to_string()))?
     }
 
-    pub(super) async fn spawn(&self, run_dir: &Path, config: &ShimConfig) -> Result<shim_client::ReadyShim> {
+    pub(super) async fn spawn(&self, run_dir: &Path, config: &ShimConfig) -> Result<shim_client::ShimAwaitingStart> {
         shim_client::spawn_shim(&self.program, run_dir, config).await
     }
 
@@ -85,7 +85,7 @@ impl ShimLauncher {
         subpaths: &VolumeSubpathMounts,
     ) -> Result<ShimConfig> {
         // Read these before their PIDs go into the spec, so that the shim notices an exit in between.
-        let joined = self.joined_namespace_owners(info)?;
+        let joined = self.namespace_owner_processes(info)?;
         let run_dir = self.paths.container_run_dir(&info.id);
         self.prepare_run_dir(container, info, plan, subpaths, &run_dir)?;
         Ok(ShimConfig { subpaths: subpaths.prepare_for_shim(&run_dir)?, joined, ..self.shim_config(info, plan).await? })
@@ -93,9 +93,9 @@ impl ShimLauncher {
 
     /// Returns the main processes of the other containers whose namespaces this container joins, as with `--pid
     /// container:NAME`.
-    fn joined_namespace_owners(&self, info: &ContainerInfo) -> Result<Vec<ProcessStartRecord>> {
+    fn namespace_owner_processes(&self, info: &ContainerInfo) -> Result<Vec<ProcessStartRecord>> {
         let mut joined = Vec::new();
-        for name in namespace_owner_ids(info) {
+        for name in namespace_owner_container_ids(info) {
             let other = self.registry.find_info(name)?;
             // `resolve_namespaces` rejects a stopped container, with Docker's message.
             if other.state.pid != 0 {
@@ -150,7 +150,7 @@ impl ShimLauncher {
             None
         } else {
             let (max_size_bytes, max_files) = log_driver::rotation_limits(&info.host.log_config)?;
-            let forward = log_driver::shim_log_forwarding(info).await?;
+            let forward = log_driver::shim_log_forward_target(info).await?;
             let details = log_driver::log_line_attributes(info);
             Some(ShimLogConfig { path: self.paths.log_path(info), max_size_bytes, max_files, details, forward })
         };
@@ -188,13 +188,14 @@ impl ShimLauncher {
 
     /// Returns the user namespace that the shim sets up under `userns-remap`.
     pub(super) fn userns_config(&self, info: &ContainerInfo) -> Result<Option<UserNamespaceConfig>> {
-        let Some(range) = self.config.defaults.userns_range(&info.host).filter(|_| info.plugin.is_empty()) else {
+        let Some(range) = self.config.defaults.userns_remap_id_range(&info.host).filter(|_| info.plugin.is_empty())
+        else {
             return Ok(None);
         };
         let place = self.config.exec_root.join(USERS_DIR);
         data_dir_permissions::create_private_dir(&place)?;
         // Joining another container's namespaces requires being in the user namespace that owns them.
-        let other = namespace_owner_ids(info).next();
+        let other = namespace_owner_container_ids(info).next();
         let other = other.map(|other| self.registry.find(other).map(|other| other.info().state.pid)).transpose()?;
         let namespace = other.filter(|pid| *pid != 0).map(|pid| format!("/proc/{pid}/ns/user").into());
         Ok(Some(UserNamespaceConfig { range, namespace, place, own_files: self.config.data_root.clone() }))
@@ -270,7 +271,7 @@ impl ShimLauncher {
 }
 
 /// Returns the ids of the containers whose namespaces a container joins.
-pub(crate) fn namespace_owner_ids(info: &ContainerInfo) -> impl Iterator<Item = &str> {
+pub(crate) fn namespace_owner_container_ids(info: &ContainerInfo) -> impl Iterator<Item = &str> {
     let modes = [&info.host.network_mode, &info.host.pid_mode, &info.host.ipc_mode];
     modes.into_iter().filter_map(|mode| mode.strip_prefix("container:"))
 }
@@ -285,7 +286,7 @@ pub(crate) fn remove_run_dir(run_dir: &Path) {
     }
 }
 
-pub(crate) fn read_network_plan(run_dir: &Path) -> Result<ContainerNetworkSetup> {
+pub(crate) fn read_saved_network_setup(run_dir: &Path) -> Result<ContainerNetworkSetup> {
     let bytes = std::fs::read(run_dir.join(PLAN))?;
     serde_json::from_slice(&bytes).map_err(|error| Error::internal(format!("{PLAN}: {error}")))
 }

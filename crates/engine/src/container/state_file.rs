@@ -22,13 +22,13 @@ pub(crate) fn save_container_record(dir: &Path, info: &ContainerInfo, durable: b
         return state_file::write_state_file(&path, &bytes, Durability::Volatile);
     }
     state_file::write_state_file(&path, &bytes, Durability::Whole)?;
-    let kept = hard_link_backup_copy(dir).and_then(|()| File::open(dir)?.sync_all());
+    let kept = hard_link_state_file_backup(dir).and_then(|()| File::open(dir)?.sync_all());
     kept.map_err(|error| Error::from(error).context(path.display()))
 }
 
 /// Hard-links a container's state file to a backup name, so that this version survives later saves that are not synced
 /// to disk.
-fn hard_link_backup_copy(dir: &Path) -> std::io::Result<()> {
+fn hard_link_state_file_backup(dir: &Path) -> std::io::Result<()> {
     let temporary = dir.join(format!("{ACKNOWLEDGED}.tmp"));
     // The file is normally missing. After any other error, the link below fails.
     let _ = fs::remove_file(&temporary);

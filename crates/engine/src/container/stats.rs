@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// A snapshot of a container's resource usage. Counters are cumulative since its start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ContainerUsage {
+pub struct ContainerResourceUsage {
     pub at: Timestamp,
     pub cpu: CpuCounters,
     pub memory: MemoryCounters,
@@ -72,8 +72,8 @@ pub(crate) fn read_container_stats(
     info: &ContainerInfo,
     kernel: &KernelFeatures,
     paths: &EnginePaths,
-) -> ContainerUsage {
-    let mut stats = ContainerUsage { at: now(), ..ContainerUsage::default() };
+) -> ContainerResourceUsage {
+    let mut stats = ContainerResourceUsage { at: now(), ..ContainerResourceUsage::default() };
     if !info.state.status.is_running() || info.state.pid == 0 {
         return stats;
     }
@@ -122,7 +122,7 @@ fn counter_value(table: &BTreeMap<String, u64>, name: &str) -> u64 {
     table.get(name).copied().unwrap_or(0)
 }
 
-fn read_cgroup_v1_stats(dir: &dyn Fn(&str) -> std::path::PathBuf, stats: &mut ContainerUsage) {
+fn read_cgroup_v1_stats(dir: &dyn Fn(&str) -> std::path::PathBuf, stats: &mut ContainerResourceUsage) {
     let accounting = dir("cpuacct");
     stats.cpu.total_ns = read_number_file(&accounting.join("cpuacct.usage"));
     let split = read_counters(&accounting.join("cpuacct.stat"));
@@ -153,7 +153,7 @@ fn read_cgroup_v1_stats(dir: &dyn Fn(&str) -> std::path::PathBuf, stats: &mut Co
     }
 }
 
-fn read_cgroup_v2_stats(dir: &Path, stats: &mut ContainerUsage) {
+fn read_cgroup_v2_stats(dir: &Path, stats: &mut ContainerResourceUsage) {
     let cpu = read_counters(&dir.join("cpu.stat"));
     stats.cpu.total_ns = counter_value(&cpu, "usage_usec") * 1000;
     stats.cpu.user_ns = counter_value(&cpu, "user_usec") * 1000;

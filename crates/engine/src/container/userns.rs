@@ -9,7 +9,7 @@ use skep_model::{Error, Result};
 /// # Errors
 /// An option needs privileges on the host. The message matches Docker's.
 pub(crate) fn validate_userns_options(defaults: &EngineDefaults, host: &HostConfig) -> Result<()> {
-    if defaults.userns_range(host).is_none() {
+    if defaults.userns_remap_id_range(host).is_none() {
         return Ok(());
     }
     let shares = |what: &str| format!("cannot share the host's {what} namespace when user namespaces are enabled");

@@ -13,7 +13,7 @@ impl Engine {
 
     /// Streams a file or directory as a tar archive whose top entry is the path's last component.
     pub async fn copy_from_container(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
-        self.archives.archive_path(name, path).await
+        self.archives.stream_path_as_tar(name, path).await
     }
 
     /// Unpacks an (uncompressed) tar archive into an existing directory.

@@ -1,10 +1,11 @@
 //! The engine's container operations. `name` is an ID, a unique ID prefix, or a name with or without a slash.
 
 use super::Engine;
+use crate::common_dependencies::CommonDependencies;
 use crate::container::{
-    self, AttachOptions, AttachedStreams, ContainerUsage, LogLine, LogOptions, RemoveOptions, WaitCondition, WaitResult,
+    self, AttachOptions, AttachedStreams, ContainerResourceUsage, LogLine, LogOptions, RemoveOptions, WaitCondition,
+    WaitResult,
 };
-use crate::shared_state::SharedEngineState;
 use futures_util::future::BoxFuture;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerSpec, Resources, RestartPolicy};
@@ -152,12 +153,12 @@ impl Engine {
 
     /// Lists a container's processes as `ps` column titles and rows.
     pub async fn list_container_processes(&self, name: &str, ps_args: &str) -> Result<(Vec<String>, Vec<Vec<String>>)> {
-        let SharedEngineState { kernel, paths, events, .. } = &*self.shared;
+        let CommonDependencies { kernel, paths, events, .. } = &*self.shared;
         container::list_container_processes(&*self.registry.find_info(name)?, ps_args, kernel, paths, events)
     }
 
     /// Reads a container's resource counters; zeros if it does not run.
-    pub async fn container_stats(&self, name: &str) -> Result<ContainerUsage> {
+    pub async fn container_stats(&self, name: &str) -> Result<ContainerResourceUsage> {
         Ok(container::read_container_stats(&*self.registry.find_info(name)?, &self.shared.kernel, &self.shared.paths))
     }
 }

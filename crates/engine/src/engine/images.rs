@@ -3,9 +3,9 @@
 use super::Engine;
 use crate::build::{self, PruneOptions, PruneReport};
 use crate::dedicated_thread;
-use crate::image::{ContainersUsingImageFn, ImageStore, NewImage, UntaggedOrDeleted};
-use crate::image_usage::treat_images_as_in_use;
+use crate::image::{ContainersUsingImageFn, ImageRemovalItem, ImageStore, NewImage};
 use crate::mutex::lock_ignoring_poison;
+use crate::tag_and_remove_images::treat_images_as_in_use;
 use async_trait::async_trait;
 use skep_model::Result;
 use skep_model::image::ImageInfo;
@@ -14,7 +14,7 @@ use std::sync::Weak;
 
 /// Keeps a prune from removing images that the swarm still needs, even though no container on this host uses them.
 #[async_trait]
-pub trait ImagePruneGuard: Send + Sync {
+pub trait ImageRetentionPolicy: Send + Sync {
     /// Returns the IDs of the `images` that a prune must keep.
     async fn images_to_keep(&self, images: &[ImageInfo]) -> BTreeSet<String>;
 
@@ -24,19 +24,19 @@ pub trait ImagePruneGuard: Send + Sync {
 }
 
 impl Engine {
-    pub async fn image_remove(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeleted>> {
+    pub async fn image_remove(&self, name: &str, force: bool) -> Result<Vec<ImageRemovalItem>> {
         let name = name.to_owned();
         self.run_image_removal(move |images, in_use| images.remove(&name, force, in_use)).await
     }
 
     /// Removes an image like [`Engine::image_remove`], but keeps its untagged parents.
-    pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeleted>> {
+    pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<ImageRemovalItem>> {
         let name = name.to_owned();
         self.run_image_removal(move |images, in_use| images.remove_keep_parents(&name, force, in_use)).await
     }
 
     /// Removes the named images in one transaction, skipping those that a container uses or the swarm still needs.
-    pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<UntaggedOrDeleted>> {
+    pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<ImageRemovalItem>> {
         let needed = self.images_to_keep_in_prune(&self.images_with_untagged_parents(&names)).await;
         names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
         self.run_image_removal(move |images, in_use| images.prune(&names, &treat_images_as_in_use(&needed, in_use)))
@@ -54,8 +54,8 @@ impl Engine {
             .await
     }
 
-    /// Asks the registered [`ImagePruneGuard`] which of `images` a prune must keep, and returns their IDs. The policy
-    /// assumes that the caller goes on to remove the remaining images.
+    /// Asks the registered [`ImageRetentionPolicy`] which of `images` a prune must keep, and returns their IDs. The
+    /// policy assumes that the caller goes on to remove the remaining images.
     async fn images_to_keep_in_prune(&self, images: &[ImageInfo]) -> BTreeSet<String> {
         let guard = lock_ignoring_poison(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
@@ -64,7 +64,8 @@ impl Engine {
         }
     }
 
-    /// Whether another node keeps this image (see [`ImagePruneGuard::is_kept_on_another_node`]). Always `false` outside a swarm.
+    /// Whether another node keeps this image (see [`ImageRetentionPolicy::is_kept_on_another_node`]). Always `false`
+    /// outside a swarm.
     pub async fn is_image_kept_on_another_node(&self, id: &str) -> bool {
         let guard = lock_ignoring_poison(&self.guard).as_ref().and_then(Weak::upgrade);
         match guard {
@@ -75,7 +76,7 @@ impl Engine {
 
     /// Registers the policy (`guard`) that every image prune asks which images to keep. Only a weak reference is held,
     /// so the registration ends when the policy is dropped.
-    pub fn set_image_prune_guard(&self, guard: Weak<dyn ImagePruneGuard>) {
+    pub fn set_image_retention_policy(&self, guard: Weak<dyn ImageRetentionPolicy>) {
         *lock_ignoring_poison(&self.guard) = Some(guard);
     }
 
@@ -90,8 +91,8 @@ impl Engine {
 
     async fn run_image_removal(
         &self,
-        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeleted>> + Send + 'static,
-    ) -> Result<Vec<UntaggedOrDeleted>> {
+        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<ImageRemovalItem>> + Send + 'static,
+    ) -> Result<Vec<ImageRemovalItem>> {
         let images = self.images.clone();
         // Layers may have millions of files.
         dedicated_thread::spawn_and_wait("image", move || images.remove_and_emit_events(remove)).await

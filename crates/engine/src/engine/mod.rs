@@ -13,23 +13,23 @@ mod volume_restore_and_move;
 mod volumes;
 
 use crate::build::ImageBuilder;
+use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::container::{
-    AppArmorProfiles, AppArmorStatus, ContainerFileAccess, ContainerIndex, ContainerLifecycle, ContainerLogReader,
+    AppArmorProfiles, AppArmorStatus, ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader,
     ContainerStdio, ExecRunner, LogShipper,
 };
 use crate::events::EventBus;
 use crate::image::ImageStore;
-use crate::image_usage::ImageManager;
 use crate::netd::Netd;
 use crate::network::NetworkManager;
 use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
-use crate::shared_state::SharedEngineState;
 use crate::sys::kernel_features::KernelFeatures;
+use crate::tag_and_remove_images::ImageManager;
 use crate::volume::VolumeManager;
 use futures_util::future::BoxFuture;
-pub use images::ImagePruneGuard;
+pub use images::ImageRetentionPolicy;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use std::sync::{Arc, Mutex, Weak};
@@ -39,7 +39,7 @@ pub use volumes::VolumeWatcher;
 /// The container engine of this host. Cheap to clone; all clones share one state.
 #[derive(Clone)]
 pub struct Engine {
-    shared: Arc<SharedEngineState>,
+    shared: Arc<CommonDependencies>,
     registry: Arc<ContainerIndex>,
     images: Arc<ImageManager>,
     networks: Arc<NetworkManager>,
@@ -47,14 +47,14 @@ pub struct Engine {
     volumes: Arc<VolumeManager>,
     containers: Arc<ContainerLifecycle>,
     execs: Arc<ExecRunner>,
-    archives: Arc<ContainerFileAccess>,
+    archives: Arc<ContainerFileOperations>,
     logs: Arc<ContainerLogReader>,
     stdio: Arc<ContainerStdio>,
     shipper: Arc<LogShipper>,
     plugins: Arc<PluginManager>,
     builds: Arc<ImageBuilder>,
     apparmor: Arc<AppArmorProfiles>,
-    guard: Arc<Mutex<Option<Weak<dyn ImagePruneGuard>>>>,
+    guard: Arc<Mutex<Option<Weak<dyn ImageRetentionPolicy>>>>,
     volume_watcher: Arc<Mutex<Option<Weak<dyn VolumeWatcher>>>>,
 }
 

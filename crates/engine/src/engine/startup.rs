@@ -2,19 +2,19 @@
 
 use super::Engine;
 use crate::build::{self, BuildStepContainers, ImageBuilder};
+use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::container::{
-    ContainerFileAccess, ContainerFilesystems, ContainerIndex, ContainerLifecycle, ContainerLogReader, ContainerStdio,
-    ExecRunner, LogShipper, ProcessComponents, ShimLauncher,
+    ContainerFileOperations, ContainerFilesystems, ContainerIndex, ContainerLifecycle, ContainerLogReader,
+    ContainerStdio, ExecRunner, LifecycleDependencies, LogShipper, ShimLauncher,
 };
 use crate::data_dir_permissions;
 use crate::image::ImageStore;
-use crate::image_usage::ImageManager;
 use crate::netd::Netd;
 use crate::network::{self, NetworkManager};
 use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
-use crate::shared_state::SharedEngineState;
+use crate::tag_and_remove_images::ImageManager;
 use crate::volume::VolumeManager;
 use skep_model::Result;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Engine {
         data_dir_permissions::create_data_and_exec_roots(&config.data_root, &config.exec_root)?;
         network::repair_networks_file(&config.data_root)?;
         let store = ImageStore::open(&config).await?;
-        let shared = Arc::new(SharedEngineState::new(config));
+        let shared = Arc::new(CommonDependencies::new(config));
         let networks = Arc::new(NetworkManager::open(&shared, netd)?);
         let installed = Arc::new(InstalledPlugins::open(&shared)?);
         let volumes = Arc::new(VolumeManager::open(&shared, installed.clone())?);
@@ -37,11 +37,11 @@ impl Engine {
         let launcher = Arc::new(ShimLauncher::new(&shared, registry.clone(), overlays.clone()));
         let apparmor = launcher.apparmor().clone();
         let execs = Arc::new(ExecRunner::new(&shared, registry.clone(), launcher.clone()));
-        let archives = Arc::new(ContainerFileAccess::new(&shared, registry.clone(), overlays, volumes.clone()));
+        let archives = Arc::new(ContainerFileOperations::new(&shared, registry.clone(), overlays, volumes.clone()));
         let logs = Arc::new(ContainerLogReader::new(&shared, registry.clone()));
         let stdio = Arc::new(ContainerStdio::new(&shared, registry.clone(), logs.clone()));
         let shipper = Arc::new(LogShipper::new(&shared, registry.clone(), logs.clone()));
-        let processes = ProcessComponents { launcher, execs: execs.clone(), shipper: shipper.clone() };
+        let processes = LifecycleDependencies { launcher, execs: execs.clone(), shipper: shipper.clone() };
         let containers = Arc::new(ContainerLifecycle::new(
             &shared,
             registry.clone(),
@@ -96,9 +96,9 @@ impl Engine {
                 tracing::error!(%error, "cannot list all containers: skipping the cleanup of unused data");
             }
         }
-        self.clean_up_interrupted_copies().await;
+        self.clean_up_interrupted_transfers().await;
         self.shipper.ship_stopped_container_logs();
-        self.networks.sync_to_netd(&self.registry.list_infos()).await?;
+        self.networks.send_desired_state_to_netd(&self.registry.list_infos()).await?;
         let plugins_ready = CancellationToken::new();
         self.plugins.start_enabled_plugins(plugins_ready.clone());
         self.containers.apply_restart_and_autoremove(plugins_ready).await;

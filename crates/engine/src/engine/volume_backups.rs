@@ -1,14 +1,14 @@
 //! The engine's volume backup operations. All volumes of one backup are captured at the same point in time.
 
 use super::Engine;
-use crate::container::BackupPause;
+use crate::container::BackupPauseHandle;
 use crate::dedicated_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::image::{ImageError, ImageResult};
 use crate::sys::disk_space::{DiskSpace, FreeSpaceGuard};
 use crate::timeout_stream::IDLE_TIMEOUT;
 use crate::volume::archive;
-use crate::volume::backup_frames::FrameWriter;
+use crate::volume::backup_stream_framing::FrameWriter;
 use crate::volume::locks::{LockPurpose, VolumeLock};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::volume::VolumeInfo;
@@ -79,8 +79,8 @@ impl Engine {
         dedicated_thread::spawn_and_wait("volume", move || backup.write_archives_to_files(&files)).await
     }
 
-    /// Backs up several volumes into one stream of frames, which [`crate::volume::backup_frames::read_frame`] decodes.
-    /// Also returns the volumes' size on disk.
+    /// Backs up several volumes into one stream of frames, which [`crate::volume::backup_stream_framing::read_frame`]
+    /// decodes. Also returns the volumes' size on disk.
     pub async fn stream_volume_backups(&self, request: BackupRequest) -> Result<(u64, ArchiveStream)> {
         // Measure before pausing to keep the pause short, and again after a command to include its dump.
         let names = request.volumes.clone();
@@ -118,7 +118,7 @@ impl Engine {
 
     async fn prepare_backup(&self, request: &BackupRequest) -> Result<RunningBackup> {
         let names: BTreeSet<String> = request.volumes.iter().cloned().collect();
-        let (lock, is_dumped) = match self.run_dump_command(request, &names).await? {
+        let (lock, is_dumped) = match self.lock_and_run_pre_backup_command(request, &names).await? {
             Some(lock) => (lock, true),
             None => (self.volumes.locks.acquire(LockPurpose::Snapshot, names.clone()).await, false),
         };
@@ -128,25 +128,32 @@ impl Engine {
         let mut backup =
             RunningBackup { sources: self.resolve_volumes_to_back_up(&request.volumes).await?, progress, hazards };
         let mut pauses = Vec::new();
-        let paused =
-            if is_dumped { Ok(()) } else { self.pause_containers_using(&names, &mut backup, &mut pauses).await };
+        let paused = if is_dumped {
+            Ok(())
+        } else {
+            self.pause_containers_using_volumes(&names, &mut backup, &mut pauses).await
+        };
         tokio::spawn(self.clone().supervise_backup(lock, pauses, written, stalled));
         paused.map(|()| backup)
     }
 
     /// Runs the request's pre-backup command, such as a database dump, and returns the lock that it took on the volumes
     /// `names`. Returns `None` if there is no command, or no container can run it.
-    async fn run_dump_command(&self, request: &BackupRequest, names: &BTreeSet<String>) -> Result<Option<VolumeLock>> {
+    async fn lock_and_run_pre_backup_command(
+        &self,
+        request: &BackupRequest,
+        names: &BTreeSet<String>,
+    ) -> Result<Option<VolumeLock>> {
         if request.command.is_empty() {
             return Ok(None);
         }
         let lock = self.volumes.locks.acquire(LockPurpose::Dump, names.clone()).await;
-        for user in self.running_containers_using(names) {
+        for user in self.running_containers_with_volumes(names) {
             if !user.name.trim_start_matches('/').starts_with(&request.container_prefix) {
                 continue;
             }
             if self.wait_for_backup_pause_to_end(&user).await {
-                self.run_backup_command(&user, &request.command).await?;
+                self.exec_pre_backup_command(&user, &request.command).await?;
                 return Ok(Some(lock));
             }
         }
@@ -172,7 +179,7 @@ impl Engine {
         }
     }
 
-    async fn run_backup_command(&self, user: &ContainerInfo, command: &str) -> Result<()> {
+    async fn exec_pre_backup_command(&self, user: &ContainerInfo, command: &str) -> Result<()> {
         let container = self.registry.find(user.id.as_str())?;
         let name = user.name.trim_start_matches('/');
         let output = Mutex::default();
@@ -208,13 +215,13 @@ impl Engine {
 
     /// Pauses the containers that use the volumes `names`. Each pause is appended to `pauses`, so that the caller can
     /// resume the containers even if this fails partway.
-    async fn pause_containers_using(
+    async fn pause_containers_using_volumes(
         &self,
         names: &BTreeSet<String>,
         backup: &mut RunningBackup,
-        pauses: &mut Vec<BackupPause>,
+        pauses: &mut Vec<BackupPauseHandle>,
     ) -> Result<()> {
-        for user in self.running_containers_using(names) {
+        for user in self.running_containers_with_volumes(names) {
             let name = user.name.trim_start_matches('/');
             // A container that was removed meanwhile cannot write.
             let Ok(container) = self.registry.find(user.id.as_str()) else { continue };
@@ -235,7 +242,7 @@ impl Engine {
     async fn supervise_backup(
         self,
         lock: VolumeLock,
-        pauses: Vec<BackupPause>,
+        pauses: Vec<BackupPauseHandle>,
         mut written: watch::Receiver<()>,
         stalled: CancellationToken,
     ) {
@@ -266,7 +273,7 @@ impl Engine {
     }
 
     /// Lists the containers that mount one of the volumes and are not stopped.
-    pub(super) fn running_containers_using(&self, volumes: &BTreeSet<String>) -> Vec<Arc<ContainerInfo>> {
+    pub(super) fn running_containers_with_volumes(&self, volumes: &BTreeSet<String>) -> Vec<Arc<ContainerInfo>> {
         let uses = |info: &Arc<ContainerInfo>| {
             info.state.status.is_running() && info.mounts.iter().any(|mount| volumes.contains(&mount.name))
         };

@@ -6,7 +6,7 @@ use crate::dedicated_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::sys::disk_space::DiskSpace;
 use crate::timeout_stream::BlockingTimeoutStream;
-use crate::volume::archive::{VolumeMoveHeader, VolumeMovePass};
+use crate::volume::archive::{VolumeMoveCopyPass, VolumeMoveHeader};
 use crate::volume::disk_usage::size_on_disk;
 use crate::volume::driver::check_volume_name;
 use crate::volume::locks::LockPurpose;
@@ -27,7 +27,7 @@ const REPLACED_LABEL: &str = "skep.replaced";
 
 /// Decides whether a restore, or a move from another node, may overwrite an existing volume of the same name.
 #[derive(Clone, Copy)]
-enum ReplacePolicy<'a> {
+enum VolumeOverwritePolicy<'a> {
     EmptyVolume,
     Anything,
     /// Only a volume that an earlier attempt of the same move created may be replaced. Holds the move's ID.
@@ -36,8 +36,8 @@ enum ReplacePolicy<'a> {
 
 impl Engine {
     /// Cleans up after backups, restores and moves that the previous daemon left unfinished.
-    pub(super) async fn clean_up_interrupted_copies(&self) {
-        self.containers.end_abandoned_backup_pauses().await;
+    pub(super) async fn clean_up_interrupted_transfers(&self) {
+        self.containers.unpause_after_crashed_backups().await;
         self.volumes.copies.discard_staged_content("");
     }
 
@@ -53,7 +53,7 @@ impl Engine {
         let engine = self.clone();
         let name = name.to_owned();
         let tar = BlockingTimeoutStream::new(tar);
-        let replaces = if force { ReplacePolicy::Anything } else { ReplacePolicy::EmptyVolume };
+        let replaces = if force { VolumeOverwritePolicy::Anything } else { VolumeOverwritePolicy::EmptyVolume };
         dedicated_thread::spawn_and_wait("volume", move || {
             engine.volumes.copies.run_exclusive_transfer(&name, || engine.restore_volume_from_tar(&name, replaces, tar))
         })
@@ -63,7 +63,7 @@ impl Engine {
     fn restore_volume_from_tar(
         &self,
         name: &str,
-        replaces: ReplacePolicy<'_>,
+        replaces: VolumeOverwritePolicy<'_>,
         tar: impl Read,
     ) -> Result<Option<String>> {
         let copies = &self.volumes.copies;
@@ -79,7 +79,7 @@ impl Engine {
             // Record this before the swap: a spurious timestamp only keeps some backups longer.
             let created = block_on(self.require_local_volume(name))?.created;
             let volume = self.volumes.update_record(name, created, |volume| volume.restored_at = skep_os::now())?;
-            let kept = self.swap_in_and_keep_old_data(name, &data)?;
+            let kept = self.swap_in_restored_volume_data(name, &data)?;
             block_on(self.notify_volume_watcher(&volume));
             Ok(kept)
         });
@@ -88,13 +88,13 @@ impl Engine {
 
     /// Replaces the volume's directory `data` with the content unpacked for a restore. If the volume was not empty, its
     /// old content is kept in a new volume, whose name is returned.
-    fn swap_in_and_keep_old_data(&self, name: &str, data: &Path) -> Result<Option<String>> {
+    fn swap_in_restored_volume_data(&self, name: &str, data: &Path) -> Result<Option<String>> {
         let copies = &self.volumes.copies;
         if is_dir_empty(data) {
             copies.swap_in_staged_content(name, data)?;
             return Ok(None);
         }
-        let kept = self.volume_name_for_old_data(name);
+        let kept = self.name_for_replaced_data_volume(name);
         let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [kept.clone()].into()));
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
         let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
@@ -109,7 +109,7 @@ impl Engine {
         Ok(Some(kept))
     }
 
-    fn volume_name_for_old_data(&self, name: &str) -> String {
+    fn name_for_replaced_data_volume(&self, name: &str) -> String {
         let taken: BTreeSet<String> = self.volume_list().into_iter().map(|volume| volume.name).collect();
         let first = format!("{name}-replaced-{}", skep_os::now().to_chrono().format("%Y%m%dT%H%M%SZ"));
         let mut candidate = first.clone();
@@ -138,23 +138,28 @@ impl Engine {
     /// Streams the content of a volume that is moving to another node. A move has two passes: the first sends
     /// everything, and the last sends what has changed since. The last pass fails if a running container uses the
     /// volume.
-    pub async fn send_volume_move_pass(&self, name: &str, pass: VolumeMovePass) -> Result<ArchiveStream> {
+    pub async fn send_moving_volume_data(&self, name: &str, pass: VolumeMoveCopyPass) -> Result<ArchiveStream> {
         let VolumeInfo { name, mountpoint, labels, .. } = self.require_local_volume(name).await?;
         if pass.is_last {
             self.check_volume_not_in_use(&name)?;
         }
         let volumes = self.volumes.clone();
         archive_stream::stream_archive_from_thread(move |out| {
-            volumes.copies.send_move_pass((&name, Path::new(&mountpoint)), &VolumeMoveHeader { labels }, &pass, out)
+            volumes.copies.send_volume_copy_pass(
+                (&name, Path::new(&mountpoint)),
+                &VolumeMoveHeader { labels },
+                &pass,
+                out,
+            )
         })
     }
 
-    /// Receives the stream from [`Engine::send_volume_move_pass`] for a volume that is moving to this node. A move copies the
-    /// data in two passes, and the volume is created after the last one.
-    pub async fn receive_volume_move_pass(
+    /// Receives the stream from [`Engine::send_moving_volume_data`] for a volume that is moving to this node. A move
+    /// copies the data in two passes, and the volume is created after the last one.
+    pub async fn receive_moving_volume_data(
         &self,
         name: &str,
-        pass: VolumeMovePass,
+        pass: VolumeMoveCopyPass,
         stream: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<()> {
         check_volume_name(name)?;
@@ -162,16 +167,19 @@ impl Engine {
         let name = name.to_owned();
         let stream = BlockingTimeoutStream::new(stream);
         dedicated_thread::spawn_and_wait("volume", move || {
-            engine.volumes.copies.run_exclusive_transfer(&name, || engine.unpack_volume_move_pass(&name, &pass, stream))
+            engine
+                .volumes
+                .copies
+                .run_exclusive_transfer(&name, || engine.unpack_moving_volume_data(&name, &pass, stream))
         })
         .await
     }
 
-    fn unpack_volume_move_pass(&self, name: &str, pass: &VolumeMovePass, stream: impl Read) -> Result<()> {
+    fn unpack_moving_volume_data(&self, name: &str, pass: &VolumeMoveCopyPass, stream: impl Read) -> Result<()> {
         let copies = &self.volumes.copies;
-        let replaces = ReplacePolicy::SameMove(&pass.move_id);
+        let replaces = VolumeOverwritePolicy::SameMove(&pass.move_id);
         self.check_volume_replaceable(name, replaces)?;
-        let mut labels = copies.receive_move_pass(name, stream)?.labels;
+        let mut labels = copies.receive_volume_copy_pass(name, stream)?.labels;
         if !pass.is_last {
             return Ok(());
         }
@@ -209,7 +217,7 @@ impl Engine {
     fn ensure_destination_volume(
         &self,
         name: &str,
-        replaces: ReplacePolicy<'_>,
+        replaces: VolumeOverwritePolicy<'_>,
         labels: BTreeMap<String, String>,
     ) -> Result<PathBuf> {
         // The volume may have been created or filled while the content was unpacked.
@@ -217,16 +225,16 @@ impl Engine {
         Ok(block_on(self.volume_create(name, "local", BTreeMap::new(), labels))?.mountpoint.into())
     }
 
-    fn check_volume_replaceable(&self, name: &str, replaces: ReplacePolicy<'_>) -> Result<()> {
+    fn check_volume_replaceable(&self, name: &str, replaces: VolumeOverwritePolicy<'_>) -> Result<()> {
         let volume = match block_on(self.require_local_volume(name)) {
             Err(error) if error.kind == ErrorKind::NotFound => return Ok(()),
             other => other?,
         };
         match replaces {
-            ReplacePolicy::EmptyVolume if !is_dir_empty(Path::new(&volume.mountpoint)) => {
+            VolumeOverwritePolicy::EmptyVolume if !is_dir_empty(Path::new(&volume.mountpoint)) => {
                 Err(Error::conflict(format!("volume {name} is not empty: give --force to replace its content")))
             }
-            ReplacePolicy::SameMove(id) if volume.labels.get(MOVE_LABEL).is_none_or(|by| by != id) => {
+            VolumeOverwritePolicy::SameMove(id) if volume.labels.get(MOVE_LABEL).is_none_or(|by| by != id) => {
                 Err(Error::conflict(format!("volume {name} is on this node already: remove it first")))
             }
             _ => self.check_volume_not_in_use(name),
@@ -234,7 +242,7 @@ impl Engine {
     }
 
     fn check_volume_not_in_use(&self, volume: &str) -> Result<()> {
-        match self.running_containers_using(&[volume.to_owned()].into()).first() {
+        match self.running_containers_with_volumes(&[volume.to_owned()].into()).first() {
             None => Ok(()),
             Some(user) => {
                 let name = user.name.trim_start_matches('/');

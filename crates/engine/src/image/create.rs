@@ -66,8 +66,10 @@ pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> Imag
     let parent = change.parent.as_deref().map(|id| index.find(id)).transpose()?;
     let mut image = parent_or_empty_config(parent, &change.platform)?;
     apply_config_and_history(&mut image, change);
-    let held =
-        change.layer.as_ref().map(|layer| add_pinned_layer(&mut image, parent.and_then(|p| p.chain.last()), layer));
+    let held = change
+        .layer
+        .as_ref()
+        .map(|layer| append_layer_to_config(&mut image, parent.and_then(|p| p.chain.last()), layer));
     let held = held.transpose()?;
     let parent_id = parent.map(|parent| parent.id.clone());
     let id = store.add_image(&image.to_json_blob()?, parent_id, Vec::new(), change.created)?;
@@ -79,7 +81,7 @@ pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> Imag
 
 /// Finds the stored layer with `diff_id` on top of the image `parent`, and protects it from garbage collection until
 /// [`commit_image`] uses it.
-pub(crate) fn pin_existing_layer(
+pub(crate) fn find_and_protect_layer(
     store: &Arc<ContentStore>,
     parent: Option<&str>,
     diff_id: &str,
@@ -91,7 +93,7 @@ pub(crate) fn pin_existing_layer(
     let diff = Digest::parse(diff_id)?;
     let chain_id = Digest::chain_id(below.as_ref(), &diff);
     // Pin first, so that the layer cannot be removed between the lookup and its use.
-    store.pin_without_guard(&chain_id);
+    store.add_gc_protection(&chain_id);
     match store.index().layer(&chain_id) {
         Some(layer) => Ok(NewLayer { diff_id: diff_id.to_owned(), size: layer.size }),
         None => {
@@ -153,7 +155,7 @@ fn apply_config_and_history(image: &mut ImageConfig, change: &NewImage) {
 
 /// Appends `layer` to an image's config and returns its chain ID. `below` is the chain ID of the layer underneath. The
 /// layer must already be in the store, still protected from garbage collection.
-fn add_pinned_layer(image: &mut ImageConfig, below: Option<&Digest>, layer: &NewLayer) -> ImageResult<Digest> {
+fn append_layer_to_config(image: &mut ImageConfig, below: Option<&Digest>, layer: &NewLayer) -> ImageResult<Digest> {
     let diff_id = Digest::parse(&layer.diff_id)?;
     let chain_id = Digest::chain_id(below, &diff_id);
     image.rootfs.diff_ids.push(diff_id);

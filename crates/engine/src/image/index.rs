@@ -126,7 +126,7 @@ pub(crate) struct ImageIndex {
 
 impl ImageIndex {
     /// Adds the references from an index file. References to images that are not in the index are dropped.
-    pub(crate) fn add_references(&mut self, file: &IndexFile) {
+    pub(crate) fn load_references_from_file(&mut self, file: &IndexFile) {
         for (name, id) in &file.references {
             match ImageReference::from_canonical(name) {
                 Some(reference) if self.images.contains_key(id) => {
@@ -273,8 +273,8 @@ impl ImageIndex {
         self.images.values().any(|image| image.record.parent.as_ref() == Some(id))
     }
 
-    /// Finds a usable image like [`ImageIndex::find_including_damaged`]. A damaged image is reported as missing, so that clients pull it
-    /// again.
+    /// Finds a usable image like [`ImageIndex::find_including_damaged`]. A damaged image is reported as missing, so
+    /// that clients pull it again.
     pub(crate) fn find(&self, name: &str) -> Result<&Arc<StoredImage>> {
         let image = self.find_including_damaged(name)?;
         if self.is_image_complete(image) { Ok(image) } else { Err(Error::not_found(format!("No such image: {name}"))) }
@@ -484,7 +484,7 @@ mod tests {
         for (id, record) in file.images() {
             again.add_image(id, Arc::default(), record.clone());
         }
-        again.add_references(&file);
+        again.load_references_from_file(&file);
         assert_eq!(again.find("two").unwrap().id, ids[1]);
         assert!(IndexFile::parse(br#"{"version":2,"images":{},"references":{}}"#).is_err());
     }

@@ -4,8 +4,8 @@ use super::decompress::{self, Compression};
 use super::error::{ImageError, ImageResult};
 use super::gzip::{GzipBlobWriter, create_gzip_blob};
 use super::index::{BlobRecord, LayerRecord};
-use super::store::{self, ContentStore, GcPin, TemporaryPath};
-use super::tar_split::{self, TarRecorder, WHOLE_FILE_NAME};
+use super::store::{self, ContentStore, GcProtectionGuard, TemporaryPath};
+use super::tar_split::{self, OriginalTarRecorder, WHOLE_FILE_NAME};
 use super::{tar_packer, unpack};
 use skep_registry::{Digest, HashingStream};
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use std::thread::ScopedJoinHandle;
 const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 
 /// How a layer's original tar is preserved alongside its unpacked content.
-pub(crate) enum TarPreservationMode {
+pub(crate) enum OriginalTarStorageMode {
     /// Store nothing extra: repacking the directory gives the same tar.
     Directory,
     /// The compressed tar is already in the blob store.
@@ -37,11 +37,11 @@ pub(crate) struct UnpackedLayer {
     pub(crate) diff_id: Digest,
     pub(crate) tar_size: u64,
     size: u64,
-    kept: PreservedLayerTar,
+    kept: StoredOriginalTar,
 }
 
 /// The data from which an unpacked layer's tar is rebuilt.
-enum PreservedLayerTar {
+enum StoredOriginalTar {
     Directory,
     Split,
     /// A blob in the store.
@@ -58,46 +58,47 @@ impl ContentStore {
         tar: impl Read,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
-        keep: TarPreservationMode,
-    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+        keep: OriginalTarStorageMode,
+    ) -> ImageResult<(Arc<LayerRecord>, GcProtectionGuard)> {
         self.add_unpacked_layer(self.unpack_tar(tar, keep)?, parent, expected)
     }
 
-    /// Unpacks an uncompressed layer tar into a temporary directory. Pass the result to [`ContentStore::add_unpacked_layer`]
-    /// to store it. Blocking.
-    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: TarPreservationMode) -> ImageResult<UnpackedLayer> {
+    /// Unpacks an uncompressed layer tar into a temporary directory. Pass the result to
+    /// [`ContentStore::add_unpacked_layer`] to store it. Blocking.
+    pub(crate) fn unpack_tar(&self, tar: impl Read, keep: OriginalTarStorageMode) -> ImageResult<UnpackedLayer> {
         let directory = self.new_temp_path();
         let diff = directory.path().join("diff");
         std::fs::create_dir_all(&diff).map_err(ImageError::wrap_file_error("making", &diff))?;
         store::make_world_readable(&diff)?;
         let recorder = match keep {
-            TarPreservationMode::Directory | TarPreservationMode::Blob(_) => None,
-            TarPreservationMode::Compress => Some(TarRecorder::new_compressed_copy(directory.path())?),
-            TarPreservationMode::Split => Some(TarRecorder::new_tar_split(directory.path())?),
+            OriginalTarStorageMode::Directory | OriginalTarStorageMode::Blob(_) => None,
+            OriginalTarStorageMode::Compress => Some(OriginalTarRecorder::new_compressed_copy(directory.path())?),
+            OriginalTarStorageMode::Split => Some(OriginalTarRecorder::new_tar_split(directory.path())?),
         };
         let mut reader = HashingStream::new(tar);
         let unpacked = unpack::unpack_and_record_tar(&mut reader, &diff, recorder.as_ref())?;
         let (_, diff_id, tar_size) = reader.finish();
         let kept = match (keep, recorder) {
-            (TarPreservationMode::Blob(blob), _) => PreservedLayerTar::Blob(blob),
-            (_, None) => PreservedLayerTar::Directory,
+            (OriginalTarStorageMode::Blob(blob), _) => StoredOriginalTar::Blob(blob),
+            (_, None) => StoredOriginalTar::Directory,
             (_, Some(recorder)) => match recorder.finish().map_err(ImageError::wrap_io_error("keeping the tar"))? {
-                None => PreservedLayerTar::Split,
+                None => StoredOriginalTar::Split,
                 Some(whole) => {
-                    PreservedLayerTar::Whole(finish_gzip_blob(whole, &directory.path().join(WHOLE_FILE_NAME))?)
+                    StoredOriginalTar::Whole(finish_gzip_blob(whole, &directory.path().join(WHOLE_FILE_NAME))?)
                 }
             },
         };
         Ok(UnpackedLayer { directory, diff_id, tar_size, size: unpacked.size, kept })
     }
 
-    /// Adds an unpacked tar to the store as the layer on top of `parent`; see [`ContentStore::add_layer_from_tar`]. Blocking.
+    /// Adds an unpacked tar to the store as the layer on top of `parent`; see [`ContentStore::add_layer_from_tar`].
+    /// Blocking.
     pub(crate) fn add_unpacked_layer(
         self: &Arc<Self>,
         unpacked: UnpackedLayer,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcProtectionGuard)> {
         let UnpackedLayer { directory, diff_id, tar_size, size, kept } = unpacked;
         if let Some(expected) = expected.filter(|expected| **expected != diff_id) {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: diff_id.to_string() });
@@ -105,16 +106,16 @@ impl ContentStore {
         let chain_id = Digest::chain_id(parent, &diff_id);
         let mut blob_pin = None;
         let (blob, tar_split) = match kept {
-            PreservedLayerTar::Directory => (None, false),
-            PreservedLayerTar::Split => (None, true),
-            PreservedLayerTar::Blob(blob) => (Some(blob), false),
-            PreservedLayerTar::Whole(blob) => {
-                blob_pin = Some(self.pin_against_gc(&blob.digest));
+            StoredOriginalTar::Directory => (None, false),
+            StoredOriginalTar::Split => (None, true),
+            StoredOriginalTar::Blob(blob) => (Some(blob), false),
+            StoredOriginalTar::Whole(blob) => {
+                blob_pin = Some(self.protect_from_gc(&blob.digest));
                 self.move_blob_into_store(&directory.path().join(WHOLE_FILE_NAME), &blob.digest)?;
                 (Some(blob), false)
             }
         };
-        let pin = self.pin_against_gc(&chain_id);
+        let pin = self.protect_from_gc(&chain_id);
         let layer = LayerRecord { chain_id: chain_id.clone(), diff_id, size, tar_size, blob, tar_split };
         self.move_layer_into_store(directory.path(), layer)?;
         drop(blob_pin);
@@ -128,13 +129,13 @@ impl ContentStore {
         stream: impl Read,
         parent: Option<&Digest>,
         expected: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcProtectionGuard)> {
         let (compression, stream) = decompress::detect_compression(stream)?;
         self.add_layer_from_tar(
             decompress::decompressing_reader(compression, stream)?,
             parent,
             expected,
-            TarPreservationMode::Compress,
+            OriginalTarStorageMode::Compress,
         )
     }
 
@@ -146,12 +147,12 @@ impl ContentStore {
         size: u64,
         parent: Option<&Digest>,
         expected: &Digest,
-    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcProtectionGuard)> {
         let (compression, stream) = decompress::detect_compression(content)?;
         let keep = match compression {
-            Compression::Plain | Compression::Xz | Compression::Bzip2 => TarPreservationMode::Compress,
-            Compression::Gzip => TarPreservationMode::Blob(BlobRecord { digest: blob.clone(), size, zstd: false }),
-            Compression::Zstd => TarPreservationMode::Blob(BlobRecord { digest: blob.clone(), size, zstd: true }),
+            Compression::Plain | Compression::Xz | Compression::Bzip2 => OriginalTarStorageMode::Compress,
+            Compression::Gzip => OriginalTarStorageMode::Blob(BlobRecord { digest: blob.clone(), size, zstd: false }),
+            Compression::Zstd => OriginalTarStorageMode::Blob(BlobRecord { digest: blob.clone(), size, zstd: true }),
         };
         self.add_layer_from_tar(decompress::decompressing_reader(compression, stream)?, parent, Some(expected), keep)
     }
@@ -162,21 +163,24 @@ impl ContentStore {
         upper: &Path,
         without: BTreeSet<PathBuf>,
         parent: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcProtectionGuard)> {
         pipe_between_threads(
             |out| tar_packer::pack_layer_excluding(upper, without, out).map(drop),
-            |tar| self.add_layer_from_tar(tar, parent, None, TarPreservationMode::Directory),
+            |tar| self.add_layer_from_tar(tar, parent, None, OriginalTarStorageMode::Directory),
         )
     }
 
     /// Finds a layer with this diff ID, whatever its parent layer. Also returns guards that protect the layer and its
     /// blob from garbage collection.
-    pub(crate) fn find_layer_by_diff_id(self: &Arc<Self>, diff_id: &Digest) -> Option<(Arc<LayerRecord>, Vec<GcPin>)> {
+    pub(crate) fn find_layer_by_diff_id(
+        self: &Arc<Self>,
+        diff_id: &Digest,
+    ) -> Option<(Arc<LayerRecord>, Vec<GcProtectionGuard>)> {
         self.index().layers_with_diff_id(diff_id).find_map(|layer| {
-            let mut pins = vec![self.pin_against_gc(&layer.chain_id)];
+            let mut pins = vec![self.protect_from_gc(&layer.chain_id)];
             // The layer may have been removed before it was pinned.
             let layer = self.index().layer(&layer.chain_id).cloned()?;
-            pins.extend(layer.blob.as_ref().map(|blob| self.pin_against_gc(&blob.digest)));
+            pins.extend(layer.blob.as_ref().map(|blob| self.protect_from_gc(&blob.digest)));
             Some((layer, pins))
         })
     }
@@ -186,11 +190,11 @@ impl ContentStore {
         self: &Arc<Self>,
         layer: &LayerRecord,
         parent: Option<&Digest>,
-    ) -> ImageResult<(Arc<LayerRecord>, GcPin)> {
+    ) -> ImageResult<(Arc<LayerRecord>, GcProtectionGuard)> {
         let keep = match &layer.blob {
-            _ if layer.tar_split => TarPreservationMode::Split,
-            Some(blob) => TarPreservationMode::Blob(blob.clone()),
-            None => TarPreservationMode::Directory,
+            _ if layer.tar_split => OriginalTarStorageMode::Split,
+            Some(blob) => OriginalTarStorageMode::Blob(blob.clone()),
+            None => OriginalTarStorageMode::Directory,
         };
         pipe_between_threads(
             |out| self.write_layer_tar(layer, out),
@@ -199,15 +203,18 @@ impl ContentStore {
     }
 
     /// Returns a layer's compressed blob, creating and storing it if needed. Blocking.
-    pub(crate) fn ensure_compressed_blob(self: &Arc<Self>, layer: &LayerRecord) -> ImageResult<(BlobRecord, GcPin)> {
+    pub(crate) fn ensure_compressed_blob(
+        self: &Arc<Self>,
+        layer: &LayerRecord,
+    ) -> ImageResult<(BlobRecord, GcProtectionGuard)> {
         if let Some(blob) = &layer.blob {
-            return Ok((blob.clone(), self.pin_against_gc(&blob.digest)));
+            return Ok((blob.clone(), self.protect_from_gc(&blob.digest)));
         }
         let temporary = self.new_temp_path();
         let mut encoder = create_gzip_blob(temporary.path())?;
         self.write_layer_tar(layer, &mut encoder)?;
         let blob = finish_gzip_blob(encoder, temporary.path())?;
-        let pin = self.pin_against_gc(&blob.digest);
+        let pin = self.protect_from_gc(&blob.digest);
         self.move_blob_into_store(temporary.path(), &blob.digest)?;
         self.update_layer(LayerRecord { blob: Some(blob.clone()), ..layer.clone() })?;
         Ok((blob, pin))

@@ -8,13 +8,13 @@ use super::config::ImageConfig;
 use super::decompress::{self, Compression};
 use super::error::{ImageError, ImageResult};
 use super::index::{self, LayerRecord};
-use super::layer::{TarPreservationMode, UnpackedLayer};
+use super::layer::{OriginalTarStorageMode, UnpackedLayer};
 use super::manifest::{
     self, Descriptor, DockerArchiveManifestEntry, Manifest, ManifestList, ManifestOrList, NAME_ANNOTATION, Platform,
     REF_NAME_ANNOTATION,
 };
-use super::store::{self, ContentStore, GcPin, TemporaryPath};
-use super::tar_metadata_limit::MetadataLimitedReader;
+use super::store::{self, ContentStore, GcProtectionGuard, TemporaryPath};
+use super::tar_metadata_limit::TarHeaderLimitedReader;
 use crate::progress::{Progress, ProgressSender};
 use skep_model::Timestamp;
 use skep_model::image::ImageReference;
@@ -41,7 +41,7 @@ const TAR_MAGIC: &[u8] = b"ustar";
 const TAR_MAGIC_AT: usize = 257;
 
 /// A stored layer and the guard that protects it from garbage collection.
-type PinnedLayer = (Arc<LayerRecord>, GcPin);
+type GcProtectedLayer = (Arc<LayerRecord>, GcProtectionGuard);
 
 /// Loads all images of an archive. Returns their names, or the IDs of unnamed ones. Blocking.
 pub(crate) fn load_image_archive(
@@ -93,7 +93,7 @@ enum ArchiveEntryContent {
     /// different parent.
     Known {
         diff_id: Digest,
-        _pins: Vec<GcPin>,
+        _pins: Vec<GcProtectionGuard>,
     },
 }
 
@@ -110,7 +110,7 @@ impl ExtractedArchive {
         let directory = store.new_temp_path();
         std::fs::create_dir(directory.path()).map_err(ImageError::wrap_file_error("making", directory.path()))?;
         let (compression, stream) = decompress::detect_compression(stream)?;
-        let (stream, meter) = MetadataLimitedReader::new(decompress::decompressing_reader(compression, stream)?);
+        let (stream, meter) = TarHeaderLimitedReader::new(decompress::decompressing_reader(compression, stream)?);
         let mut tar = tar::Archive::new(stream);
         let mut files = HashMap::new();
         meter.begin_entry_metadata();
@@ -279,7 +279,7 @@ fn extract_archive_entry(
     let is_tar = start.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(TAR_MAGIC));
     let stream = Cursor::new(start).chain(entry);
     let (content, count) = if is_tar {
-        let unpacked = store.unpack_tar(stream, TarPreservationMode::Split)?;
+        let unpacked = store.unpack_tar(stream, OriginalTarStorageMode::Split)?;
         let diff_id = unpacked.diff_id.clone();
         let count = unpacked.tar_size;
         (ArchiveEntryContent::Layer { diff_id, unpacked: Cell::new(Some(unpacked)) }, count)
@@ -307,7 +307,7 @@ struct ImageLoader<'a> {
     archive: &'a ExtractedArchive,
     progress: &'a ProgressSender,
     now: Timestamp,
-    pins: Vec<GcPin>,
+    pins: Vec<GcProtectionGuard>,
 }
 
 impl ImageLoader<'_> {
@@ -348,7 +348,7 @@ impl ImageLoader<'_> {
         let chain_id = Digest::chain_id(parent, diff_id);
         let work_lock = self.store.lock_for_digest(&chain_id);
         let _turn = work_lock.blocking_lock();
-        self.pins.push(self.store.pin_against_gc(&chain_id));
+        self.pins.push(self.store.protect_from_gc(&chain_id));
         if self.store.index().layer(&chain_id).is_some() {
             return Ok(());
         }
@@ -372,16 +372,16 @@ impl ImageLoader<'_> {
         digest: &Digest,
         diff_id: &Digest,
         parent: Option<&Digest>,
-    ) -> ImageResult<PinnedLayer> {
+    ) -> ImageResult<GcProtectedLayer> {
         let open = || File::open(path).map_err(ImageError::wrap_file_error("opening", path));
         let file = open()?;
         let total = file.metadata().map_err(ImageError::wrap_file_error("reading", path))?.len();
         self.try_report_progress(diff_id, 0, total)?;
         let (compression, stream) = decompress::detect_compression(file)?;
         if compression == Compression::Plain {
-            return self.store.add_layer_from_tar(stream, parent, Some(diff_id), TarPreservationMode::Split);
+            return self.store.add_layer_from_tar(stream, parent, Some(diff_id), OriginalTarStorageMode::Split);
         }
-        self.pins.push(self.store.pin_against_gc(digest));
+        self.pins.push(self.store.protect_from_gc(digest));
         self.link_into_blob_store(path, digest)?;
         self.store.add_layer_from_blob(open()?, digest, total, parent, diff_id)
     }
@@ -392,7 +392,7 @@ impl ImageLoader<'_> {
         actual: &Digest,
         expected: &Digest,
         parent: Option<&Digest>,
-    ) -> ImageResult<PinnedLayer> {
+    ) -> ImageResult<GcProtectedLayer> {
         if actual != expected {
             return Err(ImageError::DigestMismatch { expected: expected.to_string(), actual: actual.to_string() });
         }

@@ -46,9 +46,9 @@ use crate::dedicated_thread;
 use crate::progress::ProgressSender;
 pub(crate) use error::{ImageError, ImageResult};
 pub use manifest::matches_platform;
-pub(crate) use manifest::{Platform, normalize_non_host_platform};
+pub(crate) use manifest::{Platform, normalize_platform_unless_host};
 pub use merged_filesystem::MountedImages;
-pub use peer_transfer::{AllowedImageContent, ImageMetadata, LayerSource, OfferedImage, PeerConnection};
+pub use peer_transfer::{ContentPeerMayFetch, ImageMetadata, ImageOfferedByPeer, PeerConnection, PeerLayerSource};
 pub(crate) use registry::plugin::PulledPlugin;
 pub use remove::ContainersUsingImageFn;
 use skep_model::container::ContainerConfig;
@@ -71,7 +71,7 @@ pub(crate) const PLUGIN_COMMENT: &str = "root filesystem of a managed plugin";
 
 /// One result of removing an image: an untagged name or a deleted ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum UntaggedOrDeleted {
+pub enum ImageRemovalItem {
     Untagged(String),
     Deleted(String),
 }
@@ -210,10 +210,10 @@ impl ImageStore {
 
     /// Pulls an image, first fetching what layers it can from `nearer`, a source such as another node. Only the rest
     /// are downloaded from the registry.
-    pub async fn pull_missing_layers(
+    pub async fn pull_preferring_peer_layers(
         &self,
         reference: &str,
-        nearer: Option<&dyn LayerSource>,
+        nearer: Option<&dyn PeerLayerSource>,
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
@@ -228,7 +228,7 @@ impl ImageStore {
         reference: &str,
         platform: Option<&str>,
         is_named: bool,
-        nearer: Option<&dyn LayerSource>,
+        nearer: Option<&dyn PeerLayerSource>,
         auth: Option<RegistryAuth>,
         progress: ProgressSender,
     ) -> Result<ImageInfo> {
@@ -389,7 +389,7 @@ impl ImageStore {
         name: &str,
         force: bool,
         in_use: &dyn Fn(&str) -> Vec<(String, bool)>,
-    ) -> Result<Vec<UntaggedOrDeleted>> {
+    ) -> Result<Vec<ImageRemovalItem>> {
         remove::remove_image_or_tag(&self.store, name, force, in_use)
     }
 
@@ -399,12 +399,12 @@ impl ImageStore {
         name: &str,
         force: bool,
         in_use: ContainersUsingImageFn<'_>,
-    ) -> Result<Vec<UntaggedOrDeleted>> {
+    ) -> Result<Vec<ImageRemovalItem>> {
         remove::remove_keep_parents(&self.store, name, force, in_use)
     }
 
     /// Removes the named images, skipping those that cannot be removed.
-    pub(crate) fn prune(&self, names: &[String], in_use: ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeleted>> {
+    pub(crate) fn prune(&self, names: &[String], in_use: ContainersUsingImageFn<'_>) -> Result<Vec<ImageRemovalItem>> {
         remove::prune_images(&self.store, names, in_use)
     }
 
@@ -413,8 +413,8 @@ impl ImageStore {
         self.commit_upper_dir_excluding(parent_image, upper, BTreeSet::new()).await
     }
 
-    /// Stores a directory as a layer like [`ImageStore::commit_upper_dir`], excluding the paths in `without` (relative to
-    /// `upper`).
+    /// Stores a directory as a layer like [`ImageStore::commit_upper_dir`], excluding the paths in `without` (relative
+    /// to `upper`).
     pub(crate) async fn commit_upper_dir_excluding(
         &self,
         parent_image: Option<&str>,
@@ -430,7 +430,7 @@ impl ImageStore {
         run_on_blocking_pool(move || {
             let (layer, _pin) = store.add_layer_from_upper_dir(&upper, without, parent.as_ref())?;
             // Pin the layer until `commit_image` releases it or the daemon restarts.
-            store.pin_without_guard(&layer.chain_id);
+            store.add_gc_protection(&layer.chain_id);
             Ok(NewLayer { diff_id: layer.diff_id.to_string(), size: layer.size })
         })
         .await
@@ -438,8 +438,8 @@ impl ImageStore {
 
     /// Finds the stored layer with this `diff_id` that lies directly on top of the layers of `parent_image`. The result
     /// can be passed to [`ImageStore::commit_image`].
-    pub(crate) fn reuse_layer(&self, parent_image: Option<&str>, diff_id: &str) -> Result<NewLayer> {
-        create::pin_existing_layer(&self.store, parent_image, diff_id)
+    pub(crate) fn find_layer_to_reuse(&self, parent_image: Option<&str>, diff_id: &str) -> Result<NewLayer> {
+        create::find_and_protect_layer(&self.store, parent_image, diff_id)
     }
 
     /// Creates an image by adding a config and an optional layer on top of a parent image. Returns its ID
@@ -501,7 +501,7 @@ pub(crate) fn fuzz_json_documents(bytes: &[u8]) {
 
 #[cfg(fuzzing)]
 #[expect(clippy::expect_used, reason = "a fuzzer ends at what it does not expect")]
-pub(crate) fn fuzz_layer(bytes: &[u8]) {
+pub(crate) fn fuzz_layer_tar(bytes: &[u8]) {
     let place = tempfile::tempdir_in("/dev/shm").expect("a folder of memory");
     let root = place.path().join("root");
     std::fs::create_dir(&root).expect("an empty folder");

@@ -104,7 +104,7 @@ impl ContentStore {
                 }
             }
         }
-        index.add_references(file);
+        index.load_references_from_file(file);
     }
 
     /// Rebuilds a damaged image index from the stored configs and renames the damaged file aside.
@@ -232,7 +232,7 @@ impl ContentStore {
         let used: BTreeSet<PathBuf> = index.used_blobs().iter().map(|digest| self.blob_path(digest)).collect();
         for path in list_directory(&self.root_dir().join("blobs/sha256")).0.iter().filter(|path| !used.contains(*path))
         {
-            if let Err(error) = partial_downloads::keep_for_resume(self.root_dir(), path) {
+            if let Err(error) = partial_downloads::keep_blob_for_pull_retry(self.root_dir(), path) {
                 tracing::warn!(%error, "cannot remove an unused blob");
             }
         }
@@ -241,14 +241,14 @@ impl ContentStore {
     /// Exempts from garbage collection all layers and blobs that no known image uses. This is done when the image store
     /// is damaged, because an image that could not be loaded may still need them.
     fn protect_unused_from_gc(&self, index: &ImageIndex) {
-        index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.pin_without_guard(&layer.chain_id));
+        index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.add_gc_protection(&layer.chain_id));
         let used = index.used_blobs();
         let blobs = list_directory(&self.root_dir().join("blobs/sha256")).0;
         blobs
             .iter()
             .filter_map(|path| digest_from_file_name(path))
             .filter(|blob| !used.contains(blob))
-            .for_each(|b| self.pin_without_guard(&b));
+            .for_each(|b| self.add_gc_protection(&b));
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn partial_download_path(root: &Path, digest: &Digest) -> PathBuf {
 
 /// Moves a fully downloaded blob that no image uses into the directory of partial downloads, so that retrying the
 /// interrupted pull does not download it again.
-pub(crate) fn keep_for_resume(root: &Path, blob: &Path) -> ImageResult<()> {
+pub(crate) fn keep_blob_for_pull_retry(root: &Path, blob: &Path) -> ImageResult<()> {
     let directory = root.join(DIRECTORY);
     std::fs::create_dir_all(&directory).map_err(ImageError::wrap_file_error("making", &directory))?;
     let Some(name) = blob.file_name() else { return Ok(()) };
@@ -61,7 +61,7 @@ pub(crate) fn open_for_resume(path: &Path, size: u64) -> ImageResult<DownloadWri
         if count == 0 {
             return Ok(writer);
         }
-        writer.hash_earlier_bytes(&buffer[..count]);
+        writer.hash_already_transferred_bytes(&buffer[..count]);
     }
 }
 

@@ -11,7 +11,7 @@
 use super::config::ImageConfig;
 use super::error::{ImageError, ImageResult};
 use super::index::{ImageIndex, LayerRecord, StoredImage, normalize_reference};
-use super::layer::TarPreservationMode;
+use super::layer::OriginalTarStorageMode;
 use super::manifest::{self, ManifestOrList, Platform};
 use super::store::ContentStore;
 use super::{ImageStore, PLUGIN_COMMENT, decompress, length_prefixed_frames, run_on_dedicated_thread, save};
@@ -45,7 +45,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerConnection for T {}
 
 /// An image that another node offers.
 #[derive(Debug, Clone)]
-pub struct OfferedImage {
+pub struct ImageOfferedByPeer {
     pub id: String,
     /// The image reference that this node asked for. If it contains a digest, the manifests from the sending node must
     /// prove that the digest refers to the received image, unless `is_trusted` is set.
@@ -55,7 +55,7 @@ pub struct OfferedImage {
 
 /// The content that another node is allowed to fetch from this store.
 #[derive(Debug, Clone, Copy)]
-pub enum AllowedImageContent<'a> {
+pub enum ContentPeerMayFetch<'a> {
     /// A whole image, given by its ID.
     Image(&'a str),
     /// The layers of the image with this registry digest.
@@ -72,7 +72,7 @@ pub struct ImageMetadata {
 
 /// A source of layers that is closer than the registry, such as another node.
 #[async_trait]
-pub trait LayerSource: Send + Sync {
+pub trait PeerLayerSource: Send + Sync {
     /// Fetches as many of the image's layers as this source can provide, and stores them with
     /// [`ImageStore::receive_layers`]. The caller downloads the rest from the registry.
     async fn fetch_layers(&self, image: &ImageMetadata);
@@ -80,8 +80,8 @@ pub trait LayerSource: Send + Sync {
 
 impl ImageStore {
     /// Lists the abbreviated chain IDs of all stored layers, including those of pulls in progress.
-    pub fn layer_keys(&self) -> Vec<ChainIdPrefix> {
-        self.store.index().chain_ids().map(chain_id_to_layer_key).collect()
+    pub fn layer_chain_id_prefixes(&self) -> Vec<ChainIdPrefix> {
+        self.store.index().chain_ids().map(abbreviate_chain_id).collect()
     }
 
     /// Lists the layers of an image that are not in the store, bottom first.
@@ -90,7 +90,7 @@ impl ImageStore {
         chain_ids(&image.diff_ids)
             .iter()
             .filter(|chain_id| index.layer(chain_id).is_none())
-            .map(chain_id_to_layer_key)
+            .map(abbreviate_chain_id)
             .collect()
     }
 
@@ -106,8 +106,8 @@ impl ImageStore {
         self.store.index().find_including_damaged(id).map_or(Timestamp::NEVER, |image| image.record.added_at)
     }
 
-    /// Describes the image `name` in the form reported to the swarm's leader, like [`Self::image_inventory`]. The result is
-    /// empty if there is no such image.
+    /// Describes the image `name` in the form reported to the swarm's leader, like [`Self::image_inventory`]. The
+    /// result is empty if there is no such image.
     pub fn inventory_entry_for_image(&self, name: &str) -> Vec<InventoryImage> {
         let index = self.store.index();
         inventory_entries(&index, index.find_by_reference(name).into_iter())
@@ -115,11 +115,11 @@ impl ImageStore {
 
     /// Serves another node's requests on `stream` until that node closes it. Only the image or layers that `granted`
     /// names are served.
-    pub async fn send_to_peer(&self, granted: AllowedImageContent<'_>, stream: Box<dyn PeerConnection>) -> Result<()> {
-        let (AllowedImageContent::Image(digest) | AllowedImageContent::LayersOf(digest)) = granted;
+    pub async fn send_to_peer(&self, granted: ContentPeerMayFetch<'_>, stream: Box<dyn PeerConnection>) -> Result<()> {
+        let (ContentPeerMayFetch::Image(digest) | ContentPeerMayFetch::LayersOf(digest)) = granted;
         let store = Arc::clone(&self.store);
         let digest = Digest::parse(digest)?;
-        let is_whole = matches!(granted, AllowedImageContent::Image(_));
+        let is_whole = matches!(granted, ContentPeerMayFetch::Image(_));
         let pinned = is_whole.then(|| save::resolve_images_to_save(&store, &[digest.to_string()])).transpose()?;
         let mut stream = BlockingTimeoutStream::new(stream);
         let _cancel = stream.cancel.clone().drop_guard();
@@ -130,9 +130,10 @@ impl ImageStore {
         .await
     }
 
-    /// Receives an image from another node, which runs [`ImageStore::send_to_peer`]. If the transfer fails, the complete layers
-    /// are kept until [`ImageStore::remove_unused_layers`] runs, so that a retry from a different node can skip them.
-    pub async fn receive_from_peer(&self, offered: OfferedImage, stream: Box<dyn PeerConnection>) -> Result<()> {
+    /// Receives an image from another node, which runs [`ImageStore::send_to_peer`]. If the transfer fails, the
+    /// complete layers are kept until [`ImageStore::remove_unused_layers`] runs, so that a retry from a different node
+    /// can skip them.
+    pub async fn receive_from_peer(&self, offered: ImageOfferedByPeer, stream: Box<dyn PeerConnection>) -> Result<()> {
         let store = Arc::clone(&self.store);
         let mut stream = BlockingTimeoutStream::new(stream);
         stream.idle_timeout = SENDER_IDLE_TIMEOUT;
@@ -188,7 +189,7 @@ fn transfer_error(error: io::Error) -> ImageError {
     ImageError::Io { what: "the transfer was interrupted", source: error }
 }
 
-fn chain_id_to_layer_key(chain_id: &Digest) -> ChainIdPrefix {
+fn abbreviate_chain_id(chain_id: &Digest) -> ChainIdPrefix {
     ChainIdPrefix::from_str_radix(&chain_id.hex()[..16], 16).expect("a digest is hexadecimal")
 }
 
@@ -241,7 +242,7 @@ fn send_layers_of_image(
     let (config, manifests) = read_config_and_manifests(stream)?;
     verify_manifest_digest(digest, &config, &manifests)?;
     let chain = chain_ids(&ImageConfig::parse(&config)?.rootfs.diff_ids);
-    let _pins: Vec<_> = chain.iter().map(|chain_id| store.pin_against_gc(chain_id)).collect();
+    let _pins: Vec<_> = chain.iter().map(|chain_id| store.protect_from_gc(chain_id)).collect();
     serve_layers(store, &chain, stream)
 }
 
@@ -275,7 +276,11 @@ fn write_layer(store: &ContentStore, layer: &LayerRecord, out: &mut impl Write) 
     encoder.finish().map(drop).map_err(transfer_error)
 }
 
-fn receive_image(store: &Arc<ContentStore>, offered: &OfferedImage, mut stream: impl Read + Write) -> ImageResult<()> {
+fn receive_image(
+    store: &Arc<ContentStore>,
+    offered: &ImageOfferedByPeer,
+    mut stream: impl Read + Write,
+) -> ImageResult<()> {
     let id = Digest::parse(&offered.id)?;
     let name = ImageReference::parse(&offered.name)?.with_default_tag();
     let (config, manifests) = read_config_and_manifests(&mut stream)?;
@@ -289,7 +294,7 @@ fn receive_image(store: &Arc<ContentStore>, offered: &OfferedImage, mut stream: 
         verify_manifest_digest(&Digest::parse(digest)?, &config, &manifests)?;
     }
     let diff_ids = ImageConfig::parse(&config)?.rootfs.diff_ids;
-    let _pins: Vec<_> = chain_ids(&diff_ids).iter().map(|chain_id| store.pin_against_gc(chain_id)).collect();
+    let _pins: Vec<_> = chain_ids(&diff_ids).iter().map(|chain_id| store.protect_from_gc(chain_id)).collect();
     fetch_missing_layers(store, &diff_ids, &mut stream)?;
     store.add_image(&config, None, Vec::new(), Timestamp::NEVER)?;
     store.store_manifests(&id, &manifests, |index| tag_copied_image(index, &id, name))
@@ -304,7 +309,7 @@ fn receive_layers(
     mut stream: impl Read + Write,
 ) -> ImageResult<()> {
     write_config_and_manifests(&mut stream, &image.config, &image.manifests)?;
-    let end = chain_ids(&image.diff_ids).iter().position(|chain_id| chain_id_to_layer_key(chain_id) == top);
+    let end = chain_ids(&image.diff_ids).iter().position(|chain_id| abbreviate_chain_id(chain_id) == top);
     let end = end.ok_or_else(|| ImageError::Config("the sender's layer does not belong to this image".into()))?;
     fetch_missing_layers(store, &image.diff_ids[..=end], &mut stream)
 }
@@ -329,7 +334,7 @@ fn fetch_missing_layers(
             decompress::decompressing_reader(compression, compressed)?,
             below,
             Some(diff_id),
-            TarPreservationMode::Split,
+            OriginalTarStorageMode::Split,
         )?;
         io::copy(&mut layer, &mut io::sink()).map_err(transfer_error)?;
     }

@@ -65,8 +65,8 @@ fn sent() -> (Digest, Digest, Vec<u8>) {
     (id, Digest::compute(&manifest), stream.said)
 }
 
-fn offered(id: &Digest, name: &str) -> OfferedImage {
-    OfferedImage { id: id.to_string(), name: name.into(), is_trusted: false }
+fn offered(id: &Digest, name: &str) -> ImageOfferedByPeer {
+    ImageOfferedByPeer { id: id.to_string(), name: name.into(), is_trusted: false }
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_digest_is_believed_with_its_manifest_or_from_a_manager() {
     let refusal = receive_image(&store, &offered(&id, &other), hearing(&said)).unwrap_err();
     assert!(refusal.to_string().contains("no manifest that leads") && store.index().images().count() == 0);
     receive_image(&store, &offered(&id, &format!("web@{digest}")), hearing(&said)).unwrap();
-    receive_image(&store, &OfferedImage { is_trusted: true, ..offered(&id, &other) }, hearing(&said)).unwrap();
+    receive_image(&store, &ImageOfferedByPeer { is_trusted: true, ..offered(&id, &other) }, hearing(&said)).unwrap();
     assert_eq!(store.index().find(&other).unwrap().record.manifests, [digest].into());
 }
 
@@ -128,7 +128,7 @@ fn layers_go_only_to_a_node_that_proves_them_to_be_of_its_image() {
     let manifest = serde_json::to_vec(&manifest).unwrap();
     let diff_ids = ImageConfig::parse(&config).unwrap().rootfs.diff_ids;
     let digest = Digest::compute(&manifest);
-    let top = chain_id_to_layer_key(&diff_ids[0]);
+    let top = abbreviate_chain_id(&diff_ids[0]);
     let image = ImageMetadata { config, manifests: vec![manifest], diff_ids };
     let mut asking = hearing(&[]);
     assert!(receive_layers(&puller, &image, top, &mut asking).is_err());

@@ -2,7 +2,7 @@
 //!
 //! The order of checks and the messages match Docker's, because clients and users rely on them.
 
-use super::UntaggedOrDeleted;
+use super::ImageRemovalItem;
 use super::error::ImageResult;
 use super::index::{ImageIndex, StoredImage, normalize_reference};
 use super::store::ContentStore;
@@ -19,7 +19,7 @@ pub type ContainersUsingImageFn<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 struct ImageRemoval<'a> {
     index: &'a mut ImageIndex,
     in_use: ContainersUsingImageFn<'a>,
-    done: Vec<UntaggedOrDeleted>,
+    done: Vec<ImageRemovalItem>,
     /// The removed images, whose layers may now be unused.
     gone: Vec<Arc<StoredImage>>,
     /// Whether to also remove untagged parent images.
@@ -28,7 +28,7 @@ struct ImageRemoval<'a> {
 
 /// Selects which conditions prevent an image's removal: that it still has names, or that stopped containers use it.
 #[derive(Clone, Copy)]
-struct ConflictChecks {
+struct RemovalConflictChecks {
     names: bool,
     stopped: bool,
 }
@@ -46,7 +46,7 @@ pub(crate) fn remove_image_or_tag(
     name: &str,
     force: bool,
     in_use: ContainersUsingImageFn<'_>,
-) -> Result<Vec<UntaggedOrDeleted>> {
+) -> Result<Vec<ImageRemovalItem>> {
     run_removal_transaction(store, true, in_use, |removal| removal.remove_by_name_or_id(name, force))
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn remove_keep_parents(
     name: &str,
     force: bool,
     in_use: ContainersUsingImageFn<'_>,
-) -> Result<Vec<UntaggedOrDeleted>> {
+) -> Result<Vec<ImageRemovalItem>> {
     run_removal_transaction(store, false, in_use, |removal| removal.remove_by_name_or_id(name, force))
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn prune_images(
     store: &ContentStore,
     names: &[String],
     in_use: ContainersUsingImageFn<'_>,
-) -> Result<Vec<UntaggedOrDeleted>> {
+) -> Result<Vec<ImageRemovalItem>> {
     run_removal_transaction(store, true, in_use, |removal| {
         for name in names {
             // An image that others depend on stays; that is not an error.
@@ -80,7 +80,7 @@ fn run_removal_transaction(
     with_parents: bool,
     in_use: ContainersUsingImageFn<'_>,
     work: impl Fn(&mut ImageRemoval<'_>) -> Result<()>,
-) -> Result<Vec<UntaggedOrDeleted>> {
+) -> Result<Vec<ImageRemovalItem>> {
     let (mut done, gone) = store.update_index(|index| {
         let mut removal = ImageRemoval { index, in_use, done: Vec::new(), gone: Vec::new(), with_parents };
         work(&mut removal)?;
@@ -91,20 +91,21 @@ fn run_removal_transaction(
 }
 
 /// Garbage-collects the content of removed images. Returns the deleted layers, topmost first.
-fn collect_garbage(store: &ContentStore, gone: &[Arc<StoredImage>]) -> ImageResult<Vec<UntaggedOrDeleted>> {
+fn collect_garbage(store: &ContentStore, gone: &[Arc<StoredImage>]) -> ImageResult<Vec<ImageRemovalItem>> {
     let removed: HashSet<Digest> = store.collect_garbage()?.into_iter().collect();
     let mut reported = HashSet::new();
     let layers = gone.iter().flat_map(|image| image.chain.iter().rev());
     let layers = layers.filter(|chain_id| removed.contains(chain_id) && reported.insert((*chain_id).clone()));
-    Ok(layers.map(|chain_id| UntaggedOrDeleted::Deleted(chain_id.to_string())).collect())
+    Ok(layers.map(|chain_id| ImageRemovalItem::Deleted(chain_id.to_string())).collect())
 }
 
 impl ImageRemoval<'_> {
     fn remove_by_name_or_id(&mut self, name: &str, force: bool) -> Result<()> {
         let image = Arc::clone(self.index.find_including_damaged(name)?);
         if ImageIndex::is_id_prefix(&image, name) {
-            if is_single_tag_with_digests(&image.names) {
-                self.check_conflicts(&image, ConflictChecks { names: false, stopped: !force }).map_err(Error::from)?;
+            if has_one_repo_and_at_most_one_tag(&image.names) {
+                self.check_conflicts(&image, RemovalConflictChecks { names: false, stopped: !force })
+                    .map_err(Error::from)?;
                 for reference in &image.names {
                     self.untag(reference);
                 }
@@ -117,7 +118,7 @@ impl ImageRemoval<'_> {
     /// Removes one name, and the image too if that was its last name.
     fn remove_reference(&mut self, image: &Arc<StoredImage>, name: &str, force: bool) -> Result<()> {
         if !force
-            && is_single_tag_with_digests(&image.names)
+            && has_one_repo_and_at_most_one_tag(&image.names)
             && let Some((container, _)) = (self.in_use)(&image.id.to_string()).first()
         {
             return Err(Error::conflict(format!(
@@ -147,14 +148,15 @@ impl ImageRemoval<'_> {
 
     fn untag(&mut self, reference: &ImageReference) {
         self.index.remove_reference(reference);
-        self.done.push(UntaggedOrDeleted::Untagged(reference.to_familiar_string()));
+        self.done.push(ImageRemovalItem::Untagged(reference.to_familiar_string()));
     }
 
     /// Deletes an image and its unused parents. If `quiet` is set, an image that is still in use is kept without an
     /// error. Callers set it after removing one of the image's names, because the request has then succeeded already.
     fn delete_image_and_parents(&mut self, image: &Arc<StoredImage>, force: bool, quiet: bool) -> Result<()> {
         let Some(current) = self.index.image(&image.id).cloned() else { return Ok(()) };
-        if let Err(conflict) = self.check_conflicts(&current, ConflictChecks { names: !force, stopped: !force }) {
+        if let Err(conflict) = self.check_conflicts(&current, RemovalConflictChecks { names: !force, stopped: !force })
+        {
             let is_dangling = current.names.is_empty() && !self.index.has_children(&current.id);
             return if quiet && (!is_dangling || conflict.used) { Ok(()) } else { Err(conflict.into()) };
         }
@@ -162,7 +164,7 @@ impl ImageRemoval<'_> {
         // A build's intermediate images are removed with the last image based on them.
         let mut parent = current.record.parent.clone().filter(|_| self.with_parents);
         while let Some(image) = parent.and_then(|id| self.index.image(&id).cloned()) {
-            if self.check_conflicts(&image, ConflictChecks { names: true, stopped: true }).is_err() {
+            if self.check_conflicts(&image, RemovalConflictChecks { names: true, stopped: true }).is_err() {
                 break;
             }
             self.remove_from_index(&image);
@@ -176,11 +178,15 @@ impl ImageRemoval<'_> {
             self.untag(reference);
         }
         self.index.remove_image(&image.id);
-        self.done.push(UntaggedOrDeleted::Deleted(image.id.to_string()));
+        self.done.push(ImageRemovalItem::Deleted(image.id.to_string()));
         self.gone.push(Arc::clone(image));
     }
 
-    fn check_conflicts(&self, image: &StoredImage, checks: ConflictChecks) -> std::result::Result<(), RemovalConflict> {
+    fn check_conflicts(
+        &self,
+        image: &StoredImage,
+        checks: RemovalConflictChecks,
+    ) -> std::result::Result<(), RemovalConflict> {
         let conflict = |must: &str, why: &str, used: bool| {
             let message = format!("conflict: unable to delete {} ({must}) - {why}", image.id.short_hex());
             Err(RemovalConflict { message, used })
@@ -213,7 +219,7 @@ impl From<RemovalConflict> for Error {
 }
 
 /// Whether all `names` belong to the same repository, and at most one of them is a tag rather than a digest.
-fn is_single_tag_with_digests(names: &[ImageReference]) -> bool {
+fn has_one_repo_and_at_most_one_tag(names: &[ImageReference]) -> bool {
     let tags = names.iter().filter(|name| name.digest.is_none()).count();
     let repositories: BTreeSet<_> = names.iter().map(|name| (&name.registry, &name.repository)).collect();
     names.len() <= 1 || (tags <= 1 && repositories.len() == 1)

@@ -73,8 +73,8 @@ impl Scratch {
         Ok(removed
             .into_iter()
             .map(|line| match line {
-                UntaggedOrDeleted::Untagged(name) => format!("Untagged: {name}"),
-                UntaggedOrDeleted::Deleted(id) => format!("Deleted: {id}"),
+                ImageRemovalItem::Untagged(name) => format!("Untagged: {name}"),
+                ImageRemovalItem::Deleted(id) => format!("Deleted: {id}"),
             })
             .collect())
     }

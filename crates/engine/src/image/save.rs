@@ -8,7 +8,7 @@ use super::manifest::{
     Descriptor, DockerArchiveManifestEntry, Manifest, ManifestList, NAME_ANNOTATION, OCI_CONFIG, OCI_INDEX, OCI_LAYER,
     OCI_MANIFEST, Platform, REF_NAME_ANNOTATION, new_descriptor,
 };
-use super::store::{ContentStore, GcPin};
+use super::store::{ContentStore, GcProtectionGuard};
 use crate::dedicated_thread;
 use bytes::Bytes;
 use serde::Serialize;
@@ -34,7 +34,7 @@ pub(crate) struct ImagesToSave {
     layers: BTreeMap<Digest, Arc<LayerRecord>>,
     /// If set, the images are saved as one multi-platform image with these names.
     list: Option<BTreeSet<ImageReference>>,
-    _pins: Vec<GcPin>,
+    _pins: Vec<GcProtectionGuard>,
 }
 
 /// Resolves the names to save. A repository without a tag means all of its tags.
@@ -53,12 +53,12 @@ pub(crate) fn resolve_images_to_save(store: &Arc<ContentStore>, names: &[String]
     let mut pins = Vec::new();
     let mut layers = BTreeMap::new();
     for (image, _) in &images {
-        pins.push(store.pin_against_gc(&image.id));
+        pins.push(store.protect_from_gc(&image.id));
         for chain_id in image.chain.iter() {
-            pins.push(store.pin_against_gc(chain_id));
+            pins.push(store.protect_from_gc(chain_id));
             let layer = store.index().layer(chain_id).cloned();
             let layer = layer.ok_or_else(|| Error::not_found(format!("No such image: {}", image.id)))?;
-            pins.extend(layer.blob.as_ref().map(|blob| store.pin_against_gc(&blob.digest)));
+            pins.extend(layer.blob.as_ref().map(|blob| store.protect_from_gc(&blob.digest)));
             layers.insert(layer.diff_id.clone(), layer);
         }
     }

@@ -1,8 +1,8 @@
 //! The on-disk image store and its crash-consistency rules.
 //!
 //! `repositories.json` alone defines which images exist. It is replaced atomically, after everything it refers to is on
-//! disk. Unreferenced blobs and layers are removed at startup or with the last image that used them. A [`GcPin`] protects
-//! content that work in progress needs.
+//! disk. Unreferenced blobs and layers are removed at startup or with the last image that used them. A
+//! [`GcProtectionGuard`] protects content that work in progress needs.
 
 use super::config::ImageConfig;
 use super::dir_walk;
@@ -46,12 +46,12 @@ pub(crate) struct ContentStore {
 
 /// Protects a layer or blob from garbage collection until dropped.
 #[derive(Debug)]
-pub(crate) struct GcPin {
+pub(crate) struct GcProtectionGuard {
     store: Arc<ContentStore>,
     digest: Digest,
 }
 
-impl Drop for GcPin {
+impl Drop for GcProtectionGuard {
     fn drop(&mut self) {
         self.store.unpin(&self.digest);
     }
@@ -173,7 +173,7 @@ impl ContentStore {
     ) -> ImageResult<Digest> {
         let config = Arc::new(ImageConfig::parse(blob)?);
         let id = Digest::compute(blob);
-        let _pin = self.pin_against_gc(&id);
+        let _pin = self.protect_from_gc(&id);
         self.put_blob(blob)?;
         self.sync_to_disk()?;
         self.update_index(|index| {
@@ -196,7 +196,7 @@ impl ContentStore {
         let configs =
             blobs.iter().map(|blob| ImageConfig::parse(blob).map(Arc::new)).collect::<ImageResult<Vec<_>>>()?;
         let ids: Vec<Digest> = blobs.iter().map(|blob| Digest::compute(blob)).collect();
-        let _pins: Vec<GcPin> = ids.iter().map(|id| self.pin_against_gc(id)).collect();
+        let _pins: Vec<GcProtectionGuard> = ids.iter().map(|id| self.protect_from_gc(id)).collect();
         for (blob, id) in blobs.iter().zip(&ids) {
             self.put_blob_without_dir_sync(blob, id)?;
         }
@@ -225,7 +225,7 @@ impl ContentStore {
         name: impl FnOnce(&mut ImageIndex),
     ) -> ImageResult<()> {
         let digests: Vec<Digest> = manifests.iter().map(|body| Digest::compute(body)).collect();
-        let _pins: Vec<GcPin> = digests.iter().map(|digest| self.pin_against_gc(digest)).collect();
+        let _pins: Vec<GcProtectionGuard> = digests.iter().map(|digest| self.protect_from_gc(digest)).collect();
         // Their directory entries need not be durable: losing them only makes the image harder to share.
         manifests.iter().zip(&digests).try_for_each(|(body, digest)| self.put_blob_without_dir_sync(body, digest))?;
         self.update_index(|index| {
@@ -312,13 +312,14 @@ impl ContentStore {
 
     // --- pins and collection ---
 
-    pub(crate) fn pin_against_gc(self: &Arc<Self>, digest: &Digest) -> GcPin {
-        self.pin_without_guard(digest);
-        GcPin { store: Arc::clone(self), digest: digest.clone() }
+    pub(crate) fn protect_from_gc(self: &Arc<Self>, digest: &Digest) -> GcProtectionGuard {
+        self.add_gc_protection(digest);
+        GcProtectionGuard { store: Arc::clone(self), digest: digest.clone() }
     }
 
-    /// Protects a layer or blob from garbage collection until [`ContentStore::unpin`] is called, without returning a guard.
-    pub(crate) fn pin_without_guard(&self, digest: &Digest) {
+    /// Protects a layer or blob from garbage collection until [`ContentStore::unpin`] is called, without returning a
+    /// guard.
+    pub(crate) fn add_gc_protection(&self, digest: &Digest) {
         *lock_ignoring_poison(&self.pins).entry(digest.clone()).or_default() += 1;
     }
 
@@ -345,8 +346,8 @@ impl ContentStore {
         fresh
     }
 
-    /// Removes the layers and blobs that no image uses and no [`GcPin`] protects. Returns the chain IDs of the removed
-    /// layers. Blocking.
+    /// Removes the layers and blobs that no image uses and no [`GcProtectionGuard`] protects. Returns the chain IDs of
+    /// the removed layers. Blocking.
     pub(crate) fn collect_garbage(&self) -> ImageResult<Vec<Digest>> {
         let mut removed = Vec::new();
         let mut waste = Vec::new();

@@ -13,10 +13,10 @@ use tar::{EntryType, Header};
 const ENTRY_METADATA_BYTES_MAX: usize = 1024 * 1024;
 const BLOCK: usize = 512;
 
-/// The handle that tells a [`MetadataLimitedReader`] whether tar headers or file content come next. It also holds the
+/// The handle that tells a [`TarHeaderLimitedReader`] whether tar headers or file content come next. It also holds the
 /// header bytes that the reader has captured.
 #[derive(Default)]
-pub(crate) struct MetadataLimiter {
+pub(crate) struct TarHeaderLimitHandle {
     /// Bytes read so far.
     position: Cell<u64>,
     /// The offset in the tar stream at which the recorded metadata starts.
@@ -25,7 +25,7 @@ pub(crate) struct MetadataLimiter {
     metadata: RefCell<Option<Vec<u8>>>,
 }
 
-impl MetadataLimiter {
+impl TarHeaderLimitHandle {
     /// Signals that a tar entry's headers come next, so that the reader captures the following bytes and limits their
     /// size.
     pub(crate) fn begin_entry_metadata(&self) {
@@ -43,20 +43,20 @@ impl MetadataLimiter {
 }
 
 /// A tar input stream that captures each entry's headers and limits their size. It is controlled through a
-/// [`MetadataLimiter`].
-pub(crate) struct MetadataLimitedReader<R> {
+/// [`TarHeaderLimitHandle`].
+pub(crate) struct TarHeaderLimitedReader<R> {
     inner: R,
-    meter: Rc<MetadataLimiter>,
+    meter: Rc<TarHeaderLimitHandle>,
 }
 
-impl<R> MetadataLimitedReader<R> {
-    pub(crate) fn new(inner: R) -> (Self, Rc<MetadataLimiter>) {
+impl<R> TarHeaderLimitedReader<R> {
+    pub(crate) fn new(inner: R) -> (Self, Rc<TarHeaderLimitHandle>) {
         let meter = Rc::default();
         (Self { inner, meter: Rc::clone(&meter) }, meter)
     }
 }
 
-impl<R: Read> Read for MetadataLimitedReader<R> {
+impl<R: Read> Read for TarHeaderLimitedReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut metadata = self.meter.metadata.borrow_mut();
         let left = metadata.as_ref().map_or(usize::MAX, |bytes| ENTRY_METADATA_BYTES_MAX - bytes.len());

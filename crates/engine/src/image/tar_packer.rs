@@ -288,7 +288,7 @@ impl<W: Write> TarPacker<W> {
 
     fn pack_symlink(&mut self, node: &WalkEntry<'_>) -> ImageResult<()> {
         let target = match rustix::fs::readlinkat(node.parent, node.name, Vec::new()) {
-            Err(Errno::NOENT | Errno::INVAL) if self.can_source_change() => return Ok(()),
+            Err(Errno::NOENT | Errno::INVAL) if self.may_files_change_while_packing() => return Ok(()),
             other => other.map_err(|e| pack_error(node, e))?,
         };
         let header = header_from_stat(&node.stat, EntryType::Symlink);
@@ -323,7 +323,7 @@ impl<W: Write> TarPacker<W> {
         let Some(fd) = self.open_entry(node, OFlags::PATH)? else { return Ok(()) };
         let stat = rustix::fs::fstat(&fd).map_err(|e| pack_error(node, e))?;
         if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
-            return if self.can_source_change() {
+            return if self.may_files_change_while_packing() {
                 Ok(())
             } else {
                 Err(pack_error(node, "it changed while being read"))
@@ -350,7 +350,7 @@ impl<W: Write> TarPacker<W> {
         }
         let mut header = header_from_stat(&stat, EntryType::Regular);
         header.set_size(size);
-        let mut content = ExactSizeReader { file, left: size, may_shrink: self.can_source_change() };
+        let mut content = ExactSizeReader { file, left: size, may_shrink: self.may_files_change_while_packing() };
         self.write_entry(&name, header, None, &xattrs, &mut content)
     }
 
@@ -370,7 +370,7 @@ impl<W: Write> TarPacker<W> {
     }
 
     /// Whether the directory may be modified while it is packed.
-    fn can_source_change(&self) -> bool {
+    fn may_files_change_while_packing(&self) -> bool {
         !matches!(self.content, PackSourceKind::Layer { .. })
     }
 
@@ -421,13 +421,14 @@ impl<W: Write> TarPacker<W> {
         names.sort_unstable();
         let mut xattrs = self.pax_mtime_records(node);
         for name in names {
-            if !self.can_source_change() && is_redirect_or_metacopy(&name) {
+            if !self.may_files_change_while_packing() && is_redirect_or_metacopy(&name) {
                 return Err(pack_error(
                     node,
                     "overlayfs keeps a part of it in the layers below (redirect_dir or metacopy)",
                 ));
             }
-            if !(whiteout::is_portable_xattr(&name) || (self.can_source_change() && whiteout::is_overlay_xattr(&name)))
+            if !(whiteout::is_portable_xattr(&name)
+                || (self.may_files_change_while_packing() && whiteout::is_overlay_xattr(&name)))
             {
                 continue;
             }

@@ -29,7 +29,7 @@ const NAME_BYTES_MAX: u32 = 1024 * 1024;
 ///
 /// If an entry overwrites an earlier one, the earlier content would be lost, so a compressed copy of the whole tar is
 /// saved instead.
-pub(crate) struct TarRecorder {
+pub(crate) struct OriginalTarRecorder {
     directory: PathBuf,
     split: RefCell<Option<TarSplitWriter>>,
     whole: RefCell<Option<GzipBlobWriter>>,
@@ -44,7 +44,7 @@ struct TarSplitWriter {
     content_left: u64,
 }
 
-impl TarRecorder {
+impl OriginalTarRecorder {
     /// Creates a recorder that stores the tar's headers and padding, but not the contents that the unpacked files
     /// already hold.
     pub(crate) fn new_tar_split(directory: &Path) -> ImageResult<Self> {
@@ -122,13 +122,13 @@ impl TarSplitWriter {
     }
 }
 
-/// A reader that passes its data to an optional [`TarRecorder`].
-pub(crate) struct RecordingReader<'a, R> {
+/// A reader that passes its data to an optional [`OriginalTarRecorder`].
+pub(crate) struct TarRecordingReader<'a, R> {
     pub(crate) inner: R,
-    pub(crate) recorder: Option<&'a TarRecorder>,
+    pub(crate) recorder: Option<&'a OriginalTarRecorder>,
 }
 
-impl<R: Read> Read for RecordingReader<'_, R> {
+impl<R: Read> Read for TarRecordingReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.recorder.map_or(Ok(()), |recorder| recorder.record_bytes(&buffer[..count]))?;

@@ -1,4 +1,4 @@
-use super::super::layer::TarPreservationMode;
+use super::super::layer::OriginalTarStorageMode;
 use super::super::store::ContentStore;
 use skep_registry::Digest;
 use std::io::Read;
@@ -23,7 +23,7 @@ fn entry(tar: &mut Builder<Vec<u8>>, kind: EntryType, name: &str, link: &str, da
 fn check(tar: &[u8], split: bool) {
     let dir = tempfile::tempdir().unwrap();
     let store = Arc::new(ContentStore::open(dir.path().join("image")).unwrap());
-    let (layer, _pin) = store.add_layer_from_tar(tar, None, None, TarPreservationMode::Split).unwrap();
+    let (layer, _pin) = store.add_layer_from_tar(tar, None, None, OriginalTarStorageMode::Split).unwrap();
     assert_eq!((layer.tar_split, layer.blob.is_none()), (split, split));
     let mut again = Vec::new();
     store.write_layer_tar(&layer, &mut again).unwrap();
@@ -87,7 +87,7 @@ fn a_changed_file_is_noticed() {
     let mut tar = Builder::new(Vec::new());
     entry(&mut tar, EntryType::Regular, "file", "", b"content");
     let (layer, _pin) =
-        store.add_layer_from_tar(&tar.into_inner().unwrap()[..], None, None, TarPreservationMode::Split).unwrap();
+        store.add_layer_from_tar(&tar.into_inner().unwrap()[..], None, None, OriginalTarStorageMode::Split).unwrap();
     for content in ["changed", "short", "much longer"] {
         std::fs::write(store.layer_diff_dir(&layer.chain_id).join("file"), content).unwrap();
         assert!(store.write_layer_tar(&layer, std::io::sink()).is_err(), "{content}");
@@ -120,7 +120,7 @@ mod random {
             let tar = tar.into_inner().unwrap();
             let dir = tempfile::tempdir().unwrap();
             let store = Arc::new(ContentStore::open(dir.path().join("image")).unwrap());
-            if let Ok((layer, _pin)) = store.add_layer_from_tar(&tar[..], None, None, TarPreservationMode::Split) {
+            if let Ok((layer, _pin)) = store.add_layer_from_tar(&tar[..], None, None, OriginalTarStorageMode::Split) {
                 let mut again = Vec::new();
                 store.write_layer_tar(&layer, &mut again).unwrap();
                 prop_assert!(again == tar);

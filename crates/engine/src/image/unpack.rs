@@ -11,8 +11,8 @@ use super::tar_attributes::{
     DEFAULT_ACL_XATTR, TarEntryAttributes, apply_attributes, mtime_to_timestamps, parse_attributes, set_file_times,
     set_xattr,
 };
-use super::tar_metadata_limit::MetadataLimitedReader;
-use super::tar_split::{RecordingReader, TarRecorder};
+use super::tar_metadata_limit::TarHeaderLimitedReader;
+use super::tar_split::{OriginalTarRecorder, TarRecordingReader};
 use super::unpack_volume::{self, DISK_BLOCK_BYTES, SparseFileWriter, TRAILER_BYTES_MAX, WRITEBACK_BYTES};
 use super::whiteout::{self, WhiteoutKind};
 use crate::sys::disk_space::FreeSpaceGuard;
@@ -57,7 +57,7 @@ pub(crate) fn unpack_layer(stream: impl Read, root: &Path) -> ImageResult<Unpack
 pub(crate) fn unpack_and_record_tar(
     stream: impl Read,
     root: &Path,
-    recorder: Option<&TarRecorder>,
+    recorder: Option<&OriginalTarRecorder>,
 ) -> ImageResult<UnpackSummary> {
     unpack_all_entries(TarUnpacker::new(root, recorder)?, stream)
 }
@@ -70,7 +70,7 @@ pub(crate) fn unpack_volume(stream: impl Read, root: &Path) -> ImageResult<Unpac
 
 fn unpack_all_entries(mut unpacker: TarUnpacker<'_>, stream: impl Read) -> ImageResult<UnpackSummary> {
     let recorder = unpacker.recorder;
-    let (stream, meter) = MetadataLimitedReader::new(RecordingReader { inner: stream, recorder });
+    let (stream, meter) = TarHeaderLimitedReader::new(TarRecordingReader { inner: stream, recorder });
     let mut archive = tar::Archive::new(stream);
     meter.begin_entry_metadata();
     for entry in archive.entries().map_err(ImageError::Tar)? {
@@ -100,7 +100,7 @@ fn discard_rest_of_stream(reader: &mut impl Read, limit: u64) -> io::Result<()> 
 
 struct TarUnpacker<'a> {
     root: OwnedFd,
-    recorder: Option<&'a TarRecorder>,
+    recorder: Option<&'a OriginalTarRecorder>,
     /// The previous entry's open parent directory, cached because most entries share it.
     parent: Option<(PathBuf, OwnedFd)>,
     /// The modification time and default ACL of each directory. They are applied after everything is unpacked, because
@@ -115,7 +115,7 @@ struct TarUnpacker<'a> {
 }
 
 impl<'a> TarUnpacker<'a> {
-    fn new(root: &Path, recorder: Option<&'a TarRecorder>) -> ImageResult<Self> {
+    fn new(root: &Path, recorder: Option<&'a OriginalTarRecorder>) -> ImageResult<Self> {
         Ok(Self {
             root: dir_walk::open_root_dir(root)?,
             recorder,
@@ -287,17 +287,17 @@ impl<'a> TarUnpacker<'a> {
 
     /// Removes any existing entry named `base` from the directory being unpacked into. A subdirectory is kept if
     /// `keep_directory` is set.
-    fn remove_existing_entry(&self, base: &OsStr, keep_directory: bool) -> io::Result<PreviousPathState> {
+    fn remove_existing_entry(&self, base: &OsStr, keep_directory: bool) -> io::Result<ExistingEntryKind> {
         let parent = self.parent_dir_fd()?;
-        let Some(stat) = stat_if_exists(parent, base)? else { return Ok(PreviousPathState::Free) };
+        let Some(stat) = stat_if_exists(parent, base)? else { return Ok(ExistingEntryKind::Free) };
         let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         if is_directory && keep_directory {
-            return Ok(PreviousPathState::Directory);
+            return Ok(ExistingEntryKind::Directory);
         }
-        self.recorder.map_or(Ok(()), TarRecorder::switch_to_compressed_copy)?;
+        self.recorder.map_or(Ok(()), OriginalTarRecorder::switch_to_compressed_copy)?;
         dir_walk::remove_tree(parent, base)?;
         let hidden = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0;
-        Ok(if hidden { PreviousPathState::Whiteout } else { PreviousPathState::Free })
+        Ok(if hidden { ExistingEntryKind::Whiteout } else { ExistingEntryKind::Free })
     }
 
     fn create_directory(
@@ -305,15 +305,15 @@ impl<'a> TarUnpacker<'a> {
         path: &Path,
         base: &OsStr,
         attributes: &TarEntryAttributes,
-        room: PreviousPathState,
+        room: ExistingEntryKind,
     ) -> io::Result<()> {
         let parent = self.parent_dir_fd()?;
-        if room != PreviousPathState::Directory {
+        if room != ExistingEntryKind::Directory {
             rustix::fs::mkdirat(parent, base, IMPLIED_DIRECTORY_MODE)?;
         }
         let fd = open_nofollow(parent, base)?;
         apply_attributes(fd.as_fd(), attributes)?;
-        if room == PreviousPathState::Whiteout && !self.is_volume {
+        if room == ExistingEntryKind::Whiteout && !self.is_volume {
             set_opaque_xattr(fd.as_fd())?;
         }
         self.directories.push((path.to_owned(), attributes.modified, attributes.default_acl.clone()));
@@ -416,7 +416,7 @@ impl<'a> TarUnpacker<'a> {
 
 /// What is at a path before a tar entry is unpacked there: nothing, a directory or a whiteout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum PreviousPathState {
+enum ExistingEntryKind {
     Free,
     Directory,
     Whiteout,

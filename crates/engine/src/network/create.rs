@@ -39,7 +39,7 @@ impl NetworkManager {
         if let Some(network) = desired_network(&info)
             && let Err(error) = self.netd.upsert_network(network).await
         {
-            self.remove_network_record(&id)?;
+            self.remove_stored_network(&id)?;
             return Err(error);
         }
         self.events.emit_object_event(
@@ -68,7 +68,7 @@ impl NetworkManager {
         Ok(NetworkSpec { name, driver, attachable, config_from, labels, config_only: false, ..from })
     }
 
-    fn remove_network_record(&self, id: &NetworkId) -> Result<()> {
+    fn remove_stored_network(&self, id: &NetworkId) -> Result<()> {
         let mut state = self.lock_state();
         state.remove(id);
         self.save_local_networks(&state)

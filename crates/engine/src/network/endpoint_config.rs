@@ -95,7 +95,7 @@ pub(crate) fn validate_endpoint_config(network: &NetworkInfo, config: &EndpointC
 
 /// Clears the values assigned to an endpoint while its container ran, such as addresses, leaving only what the user
 /// configured.
-pub(crate) fn reset_endpoint(endpoint: &mut EndpointInfo) {
+pub(crate) fn clear_endpoint_runtime_fields(endpoint: &mut EndpointInfo) {
     *endpoint = EndpointInfo {
         network_id: endpoint.network_id.clone(),
         config: endpoint.config.clone(),
@@ -165,12 +165,12 @@ impl NetworkTable {
             requested.config.mac_address.clone()
         };
         endpoint.dns_names = if has_embedded_dns(&network) { dns_names(info, &endpoint.config) } else { Vec::new() };
-        self.record_endpoint(info, &endpoint);
+        self.add_endpoint_to_network(info, &endpoint);
         Ok(endpoint)
     }
 
     /// Records an endpoint in its network's list of containers.
-    pub(super) fn record_endpoint(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
+    pub(super) fn add_endpoint_to_network(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
         let net = |address: Option<IpAddr>, prefix: u8| address.and_then(|address| IpNet::new(address, prefix).ok());
         let entry = NetworkContainer {
             name: info.name.clone(),
@@ -195,13 +195,13 @@ impl NetworkTable {
         }
     }
 
-    pub(super) fn restore_endpoint(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
+    pub(super) fn restore_endpoint_reservation(&mut self, info: &ContainerInfo, endpoint: &EndpointInfo) {
         for address in endpoint.ip_address.iter().chain(&endpoint.ipv6_address) {
             for pool in self.pools.get_mut(&endpoint.network_id).into_iter().flatten() {
                 pool.reserve_address(*address);
             }
         }
-        self.record_endpoint(info, endpoint);
+        self.add_endpoint_to_network(info, endpoint);
     }
 }
 

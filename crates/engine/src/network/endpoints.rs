@@ -1,10 +1,10 @@
 //! Manages a container's network endpoints. Their addresses are reserved before the container's shim starts, connected
 //! before its process runs, and released when it exits.
 
+use crate::network::default_route_endpoint::{can_publish_ports, endpoints_in_interface_order, primary_endpoint};
 use crate::network::endpoint_config::{network_mode_has_endpoints, requested_interface_name};
 use crate::network::etc_files::{self, DnsQueryNamespace, DnsSettings};
 use crate::network::host_port_allocator::PortBindings;
-use crate::network::primary_endpoint::{can_publish_ports, endpoints_in_interface_order, primary_endpoint};
 use crate::network::{
     FindContainerFn, NetworkManager, NetworkTable, OPTION_PUBLISH_ADDRESS, host_resolv_conf, legacy_links,
 };
@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_model::container::{ContainerInfo, EndpointInfo};
 use skep_model::network::{PortAndProtocol, PortBinding, Protocol, mac_from_ip};
-use skep_model::network_state::{ConnectEndpointsRequest, DesiredEndpoint, DesiredPortForward, ResolverConfig};
+use skep_model::network_state::{ConnectContainerRequest, DesiredEndpoint, DesiredPortForward, ResolverConfig};
 use skep_model::task::SERVICE_ID_LABEL;
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::BTreeMap;
@@ -115,7 +115,7 @@ impl NetworkManager {
     }
 
     /// Returns a container's `resolv.conf` in two variants: with the host's DNS servers and with the embedded resolver.
-    pub(crate) fn resolv_conf_variants(&self, info: &ContainerInfo) -> (String, String) {
+    pub(crate) fn host_and_embedded_resolv_confs(&self, info: &ContainerInfo) -> (String, String) {
         let settings = self.container_dns_settings(info);
         let host_file = host_resolv_conf();
         let from = dns_query_namespace(&info.host.network_mode, &info.endpoints);
@@ -174,7 +174,7 @@ impl NetworkManager {
         let mut with_plan = info.clone();
         with_plan.endpoints.clone_from(&plan.endpoints);
         with_plan.ports.clone_from(&plan.ports);
-        let request = self.build_connect_request(&with_plan, Path::new(&netns_path(shim_pid)));
+        let request = self.build_netd_connect_request(&with_plan, Path::new(&netns_path(shim_pid)));
         self.netd.connect_container(request).await.map_err(|error| match error.kind {
             ErrorKind::Conflict => port_publish_error(&self.lock_state(), info, &plan.endpoints, &error.message),
             _ => error,
@@ -197,7 +197,7 @@ impl NetworkManager {
 
     /// Builds the request that asks the network daemon to create a container's endpoints in the namespace `netns`. They
     /// are listed in the order of their interfaces, `eth0` first.
-    pub(crate) fn build_connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectEndpointsRequest {
+    pub(crate) fn build_netd_connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectContainerRequest {
         let order = endpoints_in_interface_order(info, &info.endpoints);
         let main = primary_endpoint(&self.lock_state(), info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
@@ -210,14 +210,14 @@ impl NetworkManager {
                 let is_main = main.as_deref() == Some(*name);
                 let interface =
                     requested_interface_name(&attachment.config).map_or_else(|| format!("eth{number}"), str::to_owned);
-                let mut endpoint = desired_endpoint(info, attachment, netns, interface, is_main);
+                let mut endpoint = build_desired_endpoint(info, attachment, netns, interface, is_main);
                 endpoint.ports.iter_mut().for_each(|port| port.relayed = self.config.defaults.relays_ports);
                 Some(endpoint)
             })
             .collect();
         let resolver = endpoints.iter().any(|attachment| !attachment.dns_names.is_empty()).then(|| ResolverConfig {
             upstream: self.container_dns_settings(info).servers,
-            is_foreign: self.config.defaults.userns_range(&info.host).is_some(),
+            is_foreign: self.config.defaults.userns_remap_id_range(&info.host).is_some(),
             links: info
                 .endpoints
                 .values()
@@ -227,7 +227,7 @@ impl NetworkManager {
                 .map(|(name, alias)| (alias.to_ascii_lowercase(), name.trim_start_matches('/').to_ascii_lowercase()))
                 .collect(),
         });
-        ConnectEndpointsRequest { endpoints, resolver }
+        ConnectContainerRequest { endpoints, resolver }
     }
 
     /// After a container has failed to start, disconnects the endpoints in `plan` and releases what was reserved for
@@ -238,11 +238,11 @@ impl NetworkManager {
         {
             tracing::warn!(id = %info.id, %error, "cannot detach after a failed start");
         }
-        self.release_reservations(info, &plan.endpoints);
+        self.release_addresses_and_ports(info, &plan.endpoints);
     }
 
     /// Disconnects a container's endpoints after it exits, and only then releases its addresses and ports.
-    pub(crate) async fn disconnect_and_release(&self, info: &ContainerInfo) {
+    pub(crate) async fn disconnect_and_free_addresses(&self, info: &ContainerInfo) {
         let connected: Vec<&EndpointInfo> =
             info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()).collect();
         if connected.is_empty() {
@@ -254,10 +254,10 @@ impl NetworkManager {
         for attachment in connected {
             self.emit_network_event("disconnect", info, attachment);
         }
-        self.release_reservations(info, &info.endpoints);
+        self.release_addresses_and_ports(info, &info.endpoints);
     }
 
-    fn release_reservations(&self, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) {
+    fn release_addresses_and_ports(&self, info: &ContainerInfo, endpoints: &BTreeMap<String, EndpointInfo>) {
         let mut state = self.lock_state();
         for attachment in endpoints.values() {
             state.release_endpoint(info, attachment);
@@ -269,7 +269,7 @@ impl NetworkManager {
     pub(crate) fn restore_reservations(&self, info: &ContainerInfo) {
         let mut state = self.lock_state();
         for attachment in info.endpoints.values().filter(|attachment| !attachment.endpoint_id.is_empty()) {
-            state.restore_endpoint(info, attachment);
+            state.restore_endpoint_reservation(info, attachment);
         }
         state.ports.restore_reservations(&info.id, &info.ports);
     }
@@ -328,7 +328,7 @@ pub(crate) fn netns_path(shim_pid: u32) -> String {
     format!("/proc/{shim_pid}/ns/net")
 }
 
-fn desired_endpoint(
+fn build_desired_endpoint(
     info: &ContainerInfo,
     attachment: &EndpointInfo,
     netns: &Path,

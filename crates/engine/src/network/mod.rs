@@ -3,15 +3,15 @@
 
 mod create;
 mod default_bridge;
+mod default_route_endpoint;
 pub(crate) mod endpoint_config;
 pub(crate) mod endpoints;
 mod etc_files;
 mod host_port_allocator;
 mod ipam;
 mod legacy_links;
-mod live_endpoints;
-mod primary_endpoint;
 mod repair;
+mod running_container_endpoints;
 
 pub use create::host_has_ipv6;
 pub use endpoint_config::dns_names;
@@ -20,12 +20,12 @@ pub(crate) use legacy_links::{check_linked_containers_exist, env_for_all_links};
 pub(crate) use repair::repair_networks_file;
 pub use skep_model::network_state::GATEWAY_NETWORK;
 
+use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::events::EventBus;
 use crate::id::generate_id;
 use crate::mutex::lock_ignoring_poison;
 use crate::netd::Netd;
-use crate::shared_state::SharedEngineState;
 use crate::state_file;
 use host_port_allocator::HostPortTable;
 use ipam::AddressAllocator;
@@ -92,7 +92,7 @@ pub(crate) struct NetworkTable {
 
 impl NetworkManager {
     /// Loads the network records and creates any missing predefined networks.
-    pub(crate) fn open(shared: &SharedEngineState, netd: Arc<dyn Netd>) -> Result<Self> {
+    pub(crate) fn open(shared: &CommonDependencies, netd: Arc<dyn Netd>) -> Result<Self> {
         let config = &shared.config;
         let path = config.data_root.join(RECORDS);
         let records: Vec<NetworkInfo> = match std::fs::read(&path) {
@@ -151,7 +151,7 @@ impl NetworkManager {
     }
 
     /// Sends the complete desired state of local networks and endpoints to netd.
-    pub(crate) async fn sync_to_netd(&self, containers: &[Arc<ContainerInfo>]) -> Result<()> {
+    pub(crate) async fn send_desired_state_to_netd(&self, containers: &[Arc<ContainerInfo>]) -> Result<()> {
         let mut state = LocalNetState {
             networks: self.list().iter().filter_map(desired_network).collect(),
             leaves_forwarding: self.config.defaults.leaves_forwarding,
@@ -164,7 +164,7 @@ impl NetworkManager {
             if !info.state.status.is_running() || info.sandbox_key.is_empty() {
                 continue;
             }
-            let request = self.build_connect_request(info, Path::new(&info.sandbox_key));
+            let request = self.build_netd_connect_request(info, Path::new(&info.sandbox_key));
             if let (Some(resolver), Some(endpoint)) = (request.resolver, request.endpoints.first()) {
                 state.resolvers.insert(endpoint.netns.clone(), resolver);
             }

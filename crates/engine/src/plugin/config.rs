@@ -202,7 +202,7 @@ impl PluginConfig {
 
     /// Returns the settings for a plugin that is upgraded to this config. They are this config's defaults, except that
     /// environment variables which are still settable keep their values from `other`, the previous settings.
-    pub(crate) fn migrate_settings(&self, other: &PluginSettings) -> PluginSettings {
+    pub(crate) fn settings_after_upgrade(&self, other: &PluginSettings) -> PluginSettings {
         let known = |settings: PluginSettings, line: &String| {
             self.apply_setting_changes(&settings, std::slice::from_ref(line)).unwrap_or(settings)
         };

@@ -4,10 +4,10 @@
 
 use super::client::{PluginAddress, PluginClient};
 use super::config::{self, PluginConfig, PluginSettings};
+use crate::common_dependencies::CommonDependencies;
 use crate::dir_cleanup::{has_removal_suffix, list_subdirectories, remove_dir_tree};
 use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use crate::state_file::{self, UnreadableFileError};
 use serde::{Deserialize, Serialize};
 use skep_model::id::ContainerId;
@@ -47,7 +47,7 @@ pub(crate) struct InstalledPlugins {
 }
 
 impl InstalledPlugins {
-    pub(crate) fn open(shared: &SharedEngineState) -> Result<Self> {
+    pub(crate) fn open(shared: &CommonDependencies) -> Result<Self> {
         let root = shared.config.data_root.join("plugins");
         let paths = shared.paths.clone();
         crate::data_dir_permissions::create_private_dir(&root)?;
@@ -74,7 +74,7 @@ impl InstalledPlugins {
                 }
                 other => {
                     let reason = other.err().map_or_else(|| "it is another plugin's".to_owned(), |error| error.why);
-                    log_unreadable_record(&directory, &reason);
+                    log_unreadable_state_file(&directory, &reason);
                     unreadable.insert(name);
                 }
             }
@@ -83,13 +83,13 @@ impl InstalledPlugins {
     }
 
     /// Whether this ID or ID prefix may belong to a plugin whose `plugin.json` cannot be read.
-    pub(crate) fn has_unreadable_record(&self, id: &str) -> bool {
+    pub(crate) fn has_unreadable_state_file(&self, id: &str) -> bool {
         lock_ignoring_poison(&self.unreadable).iter().any(|known| known.is_empty() || known.starts_with(id))
     }
 
     /// Returns the IDs of the plugins whose directory has no `plugin.json`, because the installation was interrupted or
     /// the file was lost.
-    pub(crate) fn ids_without_record(&self) -> Vec<String> {
+    pub(crate) fn ids_without_state_file(&self) -> Vec<String> {
         let unreadable = lock_ignoring_poison(&self.unreadable);
         unreadable.iter().filter(|id| !id.is_empty() && !self.plugin_dir(id).join(RECORD).exists()).cloned().collect()
     }
@@ -155,7 +155,7 @@ impl InstalledPlugins {
     }
 }
 
-pub(crate) fn log_unreadable_record(directory: &Path, reason: &str) {
+pub(crate) fn log_unreadable_state_file(directory: &Path, reason: &str) {
     tracing::error!(
         file = %directory.join(RECORD).display(), reason,
         "the record of a plugin cannot be read: the plugin is left as it is and cannot be used. \

@@ -9,8 +9,8 @@ pub(crate) mod volume_driver;
 
 pub(crate) use client::PluginClient;
 #[cfg(fuzzing)]
-pub(crate) use config::fuzz;
+pub(crate) use config::fuzz_plugin_config;
 pub use config::{PluginConfig, PluginSettings, Privilege};
 pub(crate) use discovery::PluginSearchPath;
 pub use installed::PluginInfo;
-pub(crate) use installed::{InstalledPlugins, log_unreadable_record};
+pub(crate) use installed::{InstalledPlugins, log_unreadable_state_file};

@@ -3,7 +3,7 @@
 
 use crate::container::{LogOptions, mounts};
 use crate::id::generate_id;
-use crate::plugin::{PluginInfo, config, log_unreadable_record, run_dir};
+use crate::plugin::{PluginInfo, config, log_unreadable_state_file, run_dir};
 use crate::plugin_manager::PluginManager;
 use futures_util::future::join_all;
 use skep_model::container::{
@@ -110,7 +110,7 @@ impl PluginManager {
             Err(error) => Err(error),
         };
         if let Err(error) = started {
-            let said = self.log_tail(&plugin).await;
+            let said = self.last_log_lines(&plugin).await;
             // Fails if the container is not running, which is the desired state.
             let _ = self.containers.stop(plugin.container.as_str(), Some(0), None).await;
             return Err(Error { message: format!("{}{said}", error.message), ..error });
@@ -144,7 +144,7 @@ impl PluginManager {
     }
 
     /// Returns the last lines of a plugin's output, to explain a failed start.
-    async fn log_tail(self: &Arc<Self>, plugin: &PluginInfo) -> String {
+    async fn last_log_lines(self: &Arc<Self>, plugin: &PluginInfo) -> String {
         let options = LogOptions { stdout: true, stderr: true, tail: Some(LINES_SHOWN), ..LogOptions::default() };
         let Ok(mut lines) = self.logs.read(plugin.container.as_str(), options).await else { return String::new() };
         let mut text = String::new();
@@ -181,25 +181,25 @@ impl PluginManager {
         let plugins = self.installed.list();
         let known: BTreeSet<&str> = plugins.iter().map(|plugin| plugin.container.as_str()).collect();
         let containers = self.registry.list_all();
-        for id in self.installed.ids_without_record() {
+        for id in self.installed.ids_without_state_file() {
             let mut own = containers.iter().map(|container| container.info()).filter(|info| info.plugin == id);
             // An interrupted install never started its container, so a started one means a lost record.
             if own.any(|info| info.state.started_at.is_set()) {
-                log_unreadable_record(&self.installed.plugin_dir(&id), "it is missing");
+                log_unreadable_state_file(&self.installed.plugin_dir(&id), "it is missing");
             } else if let Err(error) = self.installed.remove(&id) {
                 tracing::warn!(plugin = id, %error, "cannot remove the leftovers of an interrupted plugin installation");
             }
         }
         for info in containers.iter().map(|container| container.info()).filter(|info| !info.plugin.is_empty()) {
             // An interrupted upgrade leaves a second container.
-            if !known.contains(info.id.as_str()) && !self.installed.has_unreadable_record(&info.plugin) {
+            if !known.contains(info.id.as_str()) && !self.installed.has_unreadable_state_file(&info.plugin) {
                 self.remove_container_and_image(&info.id, &info.image_id).await;
             }
         }
         for entry in std::fs::read_dir(self.paths.plugin_run_dirs_parent()).into_iter().flatten().flatten() {
             let place = entry.file_name().to_string_lossy().into_owned();
             let has_plugin = plugins.iter().any(|plugin| plugin.id.starts_with(&place));
-            if !has_plugin && !self.installed.has_unreadable_record(&place) {
+            if !has_plugin && !self.installed.has_unreadable_state_file(&place) {
                 run_dir::clear_plugin_run_dir(&self.paths, &place);
             }
         }
@@ -225,7 +225,7 @@ impl PluginManager {
             return ready.cancel();
         }
         let this = self.clone();
-        self.tasks.spawn_awaited_at_shutdown(async move {
+        self.tasks.spawn_delaying_shutdown(async move {
             // Start concurrently, since each may be slow to respond.
             let starts = enabled.iter().map(async |plugin| {
                 if let Err(error) = this.restart_at_startup(plugin).await {

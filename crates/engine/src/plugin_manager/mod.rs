@@ -5,15 +5,15 @@
 
 mod lifecycle;
 
+use crate::common_dependencies::CommonDependencies;
 use crate::container::{ContainerIndex, ContainerLifecycle, ContainerLogReader, RemoveOptions};
 use crate::events::EventBus;
 use crate::id::generate_id;
 use crate::image::{NewImage, PLUGIN_COMMENT, RegistryAuth, decompress, unpack};
-use crate::image_usage::ImageManager;
 use crate::paths::EnginePaths;
 use crate::plugin::{InstalledPlugins, PluginConfig, PluginInfo, Privilege, config, run_dir};
 use crate::progress::ProgressSender;
-use crate::shared_state::SharedEngineState;
+use crate::tag_and_remove_images::ImageManager;
 use crate::task_spawner::AsyncTaskSpawner;
 use crate::volume::VolumeManager;
 use crate::{dedicated_thread, state_file};
@@ -57,7 +57,7 @@ pub(crate) struct PluginManager {
 
 impl PluginManager {
     pub(crate) fn new(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         installed: Arc<InstalledPlugins>,
         registry: Arc<ContainerIndex>,
         containers: Arc<ContainerLifecycle>,
@@ -149,7 +149,7 @@ impl PluginManager {
         let _turn = self.turn.lock().await;
         let before = self.require_disabled_plugin(name)?;
         let config: PluginConfig = config::parse_json_case_insensitive(&material.config)?;
-        let settings = config.migrate_settings(&before.settings);
+        let settings = config.settings_after_upgrade(&before.settings);
         let mut plugin = PluginInfo { reference, config, settings, ..before.clone() };
         let old_image = self.registry.find_info(before.container.as_str())?.image_id.clone();
         plugin.container = self.containers.create(self.plugin_container_spec(&plugin, &material.image)?).await?.0;

@@ -70,9 +70,9 @@ impl RootfsHandle {
         found.strip_prefix(name("/")?).map(Path::to_owned).map_err(std::io::Error::other)
     }
 
-    /// Reads the container's `etc/passwd` or `etc/group`. A missing or unreadable file counts as empty, since numeric IDs
-    /// work without it. An unreadable file is logged.
-    pub(crate) fn read_account_file(&self, container: &str, path: &str) -> String {
+    /// Reads the container's `etc/passwd` or `etc/group`. A missing or unreadable file counts as empty, since numeric
+    /// IDs work without it. An unreadable file is logged.
+    pub(crate) fn read_passwd_or_group_file(&self, container: &str, path: &str) -> String {
         self.read_text_file(path).unwrap_or_else(|error| {
             if error.kind() != std::io::ErrorKind::NotFound {
                 tracing::warn!(container, path, %error, "cannot read an account file; treating it as empty");
@@ -271,8 +271,8 @@ mod tests {
         let tree = RootfsHandle::from_directory(dir.path()).unwrap();
         assert_eq!(tree.read_text_file("passwd").unwrap_err().to_string(), "not a regular file");
         assert_eq!(tree.read_text_file("group").unwrap_err().to_string(), "more than 67108864 bytes");
-        assert_eq!(tree.read_account_file("c", "passwd"), "");
-        assert_eq!(tree.read_account_file("c", "whole"), "root:x:0\n");
+        assert_eq!(tree.read_passwd_or_group_file("c", "passwd"), "");
+        assert_eq!(tree.read_passwd_or_group_file("c", "whole"), "root:x:0\n");
         assert_eq!(tree.read_text_file("whole").unwrap(), "root:x:0\n");
     }
 

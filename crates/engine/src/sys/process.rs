@@ -36,7 +36,7 @@ impl ShimBinary {
 
     /// Returns a memfd with the monitor program, which is handed to a new shim as its stdout. If the memfd cannot be
     /// created, returns `/dev/null`, and the shim then supervises its container without switching to the monitor.
-    pub(crate) fn monitor_binary_as_stdio(&self) -> std::io::Result<Stdio> {
+    pub(crate) fn monitor_memfd_for_shim_stdout(&self) -> std::io::Result<Stdio> {
         let file = self.monitor.get_or_init(|| {
             skep_os::create_executable_memfd(c"skep-monitor", self.monitor_bytes)
                 .inspect_err(
@@ -118,7 +118,7 @@ pub(crate) fn kill_on_parent_death(command: &mut tokio::process::Command) {
 }
 
 /// Sends SIGKILL to the process with this PID and start time, never to one that reused the PID.
-pub(crate) fn kill_if_same_process(pid: u32, ticks: u64) {
+pub(crate) fn kill_unless_pid_reused(pid: u32, ticks: u64) {
     let Ok(process) = open_pidfd(pid) else { return };
     if is_alive(pid, ticks) {
         // Fails only with ESRCH, when the process has ended by itself.

@@ -43,7 +43,7 @@ type InodeAndCtimeByPath = BTreeMap<PathBuf, InodeAndCtime>;
 /// One of the two copy passes that move a volume to another node. The first copies everything, and the last copies what
 /// has changed since.
 #[derive(Debug, Clone)]
-pub struct VolumeMovePass {
+pub struct VolumeMoveCopyPass {
     pub move_id: String,
     pub is_last: bool,
     /// Whether the receiver is known to accept sparse files of any size.
@@ -89,11 +89,11 @@ impl VolumeTransfers {
     }
 
     /// Writes the stream for one copy pass of a volume that is moving to another node.
-    pub(crate) fn send_move_pass<W: Write>(
+    pub(crate) fn send_volume_copy_pass<W: Write>(
         &self,
         (volume, data): (&str, &Path),
         preamble: &VolumeMoveHeader,
-        pass: &VolumeMovePass,
+        pass: &VolumeMoveCopyPass,
         mut out: W,
     ) -> ImageResult<W> {
         let id = &pass.move_id;
@@ -147,7 +147,7 @@ impl VolumeTransfers {
 
     /// Receives one copy pass of a volume that is moving to this node. The data is unpacked into a staging directory,
     /// which keeps the unchanged files of the previous pass.
-    pub(crate) fn receive_move_pass(&self, volume: &str, stream: impl Read) -> ImageResult<VolumeMoveHeader> {
+    pub(crate) fn receive_volume_copy_pass(&self, volume: &str, stream: impl Read) -> ImageResult<VolumeMoveHeader> {
         let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
         let preamble = serde_json::from_slice(
             &length_prefixed_frames::read_frame(&mut stream, FRAME_BYTES_MAX).map_err(archive_error)?,

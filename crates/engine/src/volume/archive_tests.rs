@@ -30,24 +30,24 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
     }
     let copies = VolumeTransfers::new(directory.path().to_owned());
     let pass = |is_last| {
-        let pass = VolumeMovePass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
-        copies.send_move_pass(("v", &from), &VolumeMoveHeader::default(), &pass, Vec::new()).unwrap()
+        let pass = VolumeMoveCopyPass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
+        copies.send_volume_copy_pass(("v", &from), &VolumeMoveHeader::default(), &pass, Vec::new()).unwrap()
     };
-    copies.receive_move_pass("v", &pass(false)[..]).unwrap();
+    copies.receive_volume_copy_pass("v", &pass(false)[..]).unwrap();
     shell(
         &from,
         "touch -r same-size time; echo 2 >same-size; touch -r time same-size; rm -r gone; mv old new; echo f >gone",
     );
     let second = pass(true);
     assert!(second.len() < 10_000, "{}", second.len());
-    copies.receive_move_pass("v", &second[..]).unwrap();
+    copies.receive_volume_copy_pass("v", &second[..]).unwrap();
     copies.swap_in_staged_content("v", &to).unwrap();
     assert_eq!(listing(&to), listing(&from));
     assert_eq!(xattr::get(to.join("a"), "trusted.overlay.opaque").unwrap().unwrap(), b"y");
 
-    assert!(copies.receive_move_pass("v", &second[..]).unwrap_err().to_string().contains("first pass"));
+    assert!(copies.receive_volume_copy_pass("v", &second[..]).unwrap_err().to_string().contains("first pass"));
     let whole = pass(true);
-    assert!(copies.receive_move_pass("v", &whole[..whole.len() - 2]).is_err());
+    assert!(copies.receive_volume_copy_pass("v", &whole[..whole.len() - 2]).is_err());
     assert_eq!(fs::read_dir(&copies.incoming).unwrap().count(), 0);
 }
 

@@ -2,7 +2,7 @@
 //! unless the options name another file system.
 
 pub(crate) mod archive;
-pub mod backup_frames;
+pub mod backup_stream_framing;
 pub(crate) mod copy_dir_tree;
 pub(crate) mod disk_usage;
 pub(crate) mod driver;
@@ -14,11 +14,11 @@ mod records;
 mod secret_options;
 mod sshfs;
 
+use crate::common_dependencies::CommonDependencies;
 use crate::events::EventBus;
 use crate::plugin::{InstalledPlugins, PluginSearchPath};
-use crate::shared_state::SharedEngineState;
 use crate::task_spawner::AsyncTaskSpawner;
-pub use archive::VolumeMovePass;
+pub use archive::VolumeMoveCopyPass;
 use driver::VolumeRequest;
 use records::VolumeRecordStore;
 use skep_model::volume::VolumeInfo;
@@ -49,7 +49,7 @@ pub(crate) struct VolumeManager {
 }
 
 impl VolumeManager {
-    pub(crate) fn open(shared: &SharedEngineState, installed: Arc<InstalledPlugins>) -> Result<Self> {
+    pub(crate) fn open(shared: &CommonDependencies, installed: Arc<InstalledPlugins>) -> Result<Self> {
         let config = &shared.config;
         Ok(Self {
             records: VolumeRecordStore::open(&config.data_root.join(DIRECTORY), config.exec_root.join("volumes"))?,
@@ -112,7 +112,7 @@ impl VolumeManager {
 
     /// Translates a mount's `source` path after the data root has moved from `old_root`. Returns `None` if the path was
     /// not inside the volume `name`.
-    pub(crate) fn rebase_mount_source(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
+    pub(crate) fn mount_source_in_new_data_root(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
         let data = self.records.data_dir(name);
         // A subpath's source is stored with symlinks resolved, so it may not start with the configured root.
         if source.starts_with(&data) || data.canonicalize().is_ok_and(|real| source.starts_with(real)) {

@@ -58,7 +58,7 @@ impl VolumeManager {
     /// Records that a stopped container no longer uses its volumes, and unmounts those that no other container uses.
     pub(crate) async fn release_container_volumes(&self, info: &ContainerInfo) {
         for name in volume_names(info) {
-            self.release_for_container(name, &info.id.0).await;
+            self.release_container_mount(name, &info.id.0).await;
         }
     }
 
@@ -70,13 +70,13 @@ impl VolumeManager {
         let mounted = self.mount_volume(&volume).await;
         drop(turn);
         if mounted.is_err() {
-            self.release_for_container(name, &user.0).await;
+            self.release_container_mount(name, &user.0).await;
         }
         mounted.map_err(|error| error.context(format!("error while mounting volume '{name}'")))
     }
 
     /// Records that the container `user` no longer uses a volume, and unmounts the volume if no other container does.
-    pub(crate) async fn release_for_container(&self, name: &str, user: &str) {
+    pub(crate) async fn release_container_mount(&self, name: &str, user: &str) {
         if !self.records.find(name).is_none_or(|volume| VolumeRecordStore::needs_mount(&volume)) {
             return;
         }
@@ -118,7 +118,7 @@ impl VolumeManager {
         let Some(volume) = self.records.find(name) else { return };
         if let Ok(VolumeDriver::Plugin(plugin)) = self.driver_for_volume(&volume) {
             // Call the plugin in the background, so that only this volume's next user waits for it.
-            self.tasks.spawn_awaited_at_shutdown(async move {
+            self.tasks.spawn_delaying_shutdown(async move {
                 if let Err(error) =
                     volume_driver::unmount_volume(&plugin, &volume.name, &plugin_mount_id(&volume)).await
                 {
@@ -138,13 +138,13 @@ impl VolumeManager {
         }
         match self.driver_for_volume(volume)? {
             VolumeDriver::Local => {
-                let options = self.records.unmasked_options(&volume.name)?;
+                let options = self.records.options_including_passwords(&volume.name)?;
                 let Some(system) = super::local_driver_mount::parse_options(&options)? else { return Ok(()) };
                 let system = system.resolve_server_hostname().await?;
                 dedicated_thread::run_with_timeout(MOUNT_TIMEOUT, "mount", move || system.mount(&at)).await?
             }
             VolumeDriver::Sshfs => {
-                let options = self.records.unmasked_options(&volume.name)?;
+                let options = self.records.options_including_passwords(&volume.name)?;
                 super::sshfs::mount(&options, &at, &self.records.record_dir(&volume.name)).await
             }
             VolumeDriver::Plugin(plugin) => {

@@ -5,7 +5,7 @@ use skep_engine::container::{AttachOptions, RemoveOptions, WaitCondition};
 use skep_engine::{Engine, EngineConfig, Netd};
 use skep_model::container::{ContainerConfig, ContainerSpec, HostConfig};
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
-use skep_model::network_state::{ConnectEndpointsRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState};
+use skep_model::network_state::{ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState};
 use skep_model::{Result, Timestamp};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -20,7 +20,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct RecordingNetd {
     pub(crate) calls: Mutex<Vec<String>>,
     pub(crate) last_sync: Mutex<Option<LocalNetState>>,
-    pub(crate) last_connect: Mutex<Option<ConnectEndpointsRequest>>,
+    pub(crate) last_connect: Mutex<Option<ConnectContainerRequest>>,
     /// The error that the next connect fails with.
     pub(crate) refuse: Mutex<Option<skep_model::Error>>,
 }
@@ -49,7 +49,7 @@ impl Netd for RecordingNetd {
         Ok(())
     }
 
-    async fn connect_container(&self, request: ConnectEndpointsRequest) -> Result<()> {
+    async fn connect_container(&self, request: ConnectContainerRequest) -> Result<()> {
         self.note(format!("attach {}", request.endpoints.len()));
         for endpoint in &request.endpoints {
             assert!(endpoint.netns.exists(), "no namespace at {}", endpoint.netns.display());

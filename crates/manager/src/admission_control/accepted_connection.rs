@@ -4,7 +4,7 @@ use super::connection_quota::QuotaPermit;
 use super::node_connections::ConnectionRegistration;
 use crate::grpc_caller::GrpcCaller;
 use skep_identity::PeerIdentity;
-use skep_identity::tcp_types::TcpStream;
+use skep_identity::tokio_or_simulated_tcp::TcpStream;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;

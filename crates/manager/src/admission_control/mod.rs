@@ -10,13 +10,13 @@ mod rejection_log;
 pub(crate) use accepted_connection::AcceptedConnection;
 pub(crate) use rejection_log::RejectionLog;
 
-use crate::store_handle::{StoreChanges, StoreHandle};
+use crate::store_handle::{StoreChangeEvent, StoreHandle};
 use accepted_connection::ConnectionLimits;
 use connection_quota::{ConnectionQuota, QuotaPermit};
 use node_connections::NodeConnections;
 use skep_cluster::edit::is_node_blocklisted;
 use skep_cluster::store_command::ObjectKind;
-use skep_identity::tcp_types::{TcpListener, TcpStream};
+use skep_identity::tokio_or_simulated_tcp::{TcpListener, TcpStream};
 use skep_identity::{Identity, PeerIdentity};
 use skep_recurring::LogLimiter;
 use std::io;
@@ -154,8 +154,8 @@ impl ClusterPortAcceptor {
         let mut changes = self.store.subscribe_to_changes();
         loop {
             let concerns_us = match changes.recv().await {
-                Ok(StoreChanges::Keys(_, keys, _)) => keys.iter().any(|key| key.kind == ObjectKind::Cluster),
-                Ok(StoreChanges::All) | Err(RecvError::Lagged(_)) => true,
+                Ok(StoreChangeEvent::Keys(_, keys, _)) => keys.iter().any(|key| key.kind == ObjectKind::Cluster),
+                Ok(StoreChangeEvent::All) | Err(RecvError::Lagged(_)) => true,
                 Err(RecvError::Closed) => return std::future::pending().await,
             };
             if concerns_us && let Some(cluster) = self.store.snapshot().cluster() {

@@ -13,10 +13,10 @@ const ADDRESSES_MAX: usize = 1024;
 /// Rate limiter for logging rejected peers.
 #[derive(Default)]
 pub(crate) struct RejectionLog {
-    table: Mutex<BTreeMap<IpAddr, LoggedRejection>>,
+    table: Mutex<BTreeMap<IpAddr, LastLoggedRejection>>,
 }
 
-struct LoggedRejection {
+struct LastLoggedRejection {
     at: Instant,
     /// Number of rejections suppressed since the last log line.
     silent: u64,
@@ -44,14 +44,14 @@ impl RejectionLog {
                 return None;
             }
             let silent = logged.silent;
-            *logged = LoggedRejection { at: now, silent: 0 };
+            *logged = LastLoggedRejection { at: now, silent: 0 };
             return Some(silent);
         }
         if table.len() >= ADDRESSES_MAX {
             let oldest = table.iter().min_by_key(|(_, logged)| logged.at).map(|(peer, _)| *peer);
             oldest.map(|oldest| table.remove(&oldest));
         }
-        table.insert(peer, LoggedRejection { at: now, silent: 0 });
+        table.insert(peer, LastLoggedRejection { at: now, silent: 0 });
         Some(0)
     }
 }

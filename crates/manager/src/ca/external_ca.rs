@@ -102,7 +102,7 @@ impl ExternalCaClient {
 
     /// Checks that certificates can still be issued under `spec`. Newly added external CAs must sign a test request,
     /// and a root without a local key needs an external CA.
-    pub(crate) async fn verify_spec_allows_signing(
+    pub(crate) async fn verify_ca_config_can_sign(
         &self,
         cluster: &Cluster,
         spec: &ClusterSpec,

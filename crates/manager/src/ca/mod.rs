@@ -100,7 +100,7 @@ impl CaService {
         let availability = parse_availability(&request.availability)?;
         let [level, oldest] =
             [&request.level, &request.oldest_peer].map(|text| FeatureLevel::parse(text).unwrap_or_default());
-        if let Some(reason) = skep_cluster::feature_levels::level_incompatibility_reason(
+        if let Some(reason) = skep_cluster::version_compatibility::version_incompatibility_reason(
             &self.replicator.store().snapshot(),
             level,
             oldest,

@@ -5,7 +5,7 @@ use crate::ca::root_certificate::{
     RootCaCertificate, external_cas_for_root, key_without_certificate_error, new_join_token,
 };
 use crate::raft::{RaftNode, commit_with_conflict_retry};
-use crate::store_handle::StoreChanges;
+use crate::store_handle::StoreChangeEvent;
 use skep_cluster::Store;
 use skep_cluster::store_command::{Object, ObjectKind, Write};
 use skep_identity::{CertificateAuthority, CertificateIssuer, RootCaDigest};
@@ -122,10 +122,10 @@ pub(crate) async fn run_root_rotation_loop(replicator: RaftNode, stop: Cancellat
     }
 }
 
-async fn wait_for_cluster_change(changes: &mut tokio::sync::broadcast::Receiver<StoreChanges>) {
+async fn wait_for_cluster_change(changes: &mut tokio::sync::broadcast::Receiver<StoreChangeEvent>) {
     loop {
         match changes.recv().await {
-            Ok(StoreChanges::Keys(_, keys, _)) if keys.iter().all(|key| key.kind != ObjectKind::Cluster) => {}
+            Ok(StoreChangeEvent::Keys(_, keys, _)) if keys.iter().all(|key| key.kind != ObjectKind::Cluster) => {}
             Ok(_) | Err(RecvError::Lagged(_)) => return,
             Err(RecvError::Closed) => return std::future::pending().await,
         }
@@ -147,15 +147,15 @@ async fn advance_rotation(replicator: &RaftNode, troubles: &LogLimiter) -> bool 
 }
 
 #[derive(Debug, Default, PartialEq)]
-struct RotationStep {
+struct RootRotationStep {
     writes: Vec<Write>,
     /// Whether the root CA rotation is still waiting for nodes to renew their certificates.
     busy: bool,
 }
 
-fn plan_rotation_step(store: &Store) -> Result<RotationStep> {
+fn plan_rotation_step(store: &Store) -> Result<RootRotationStep> {
     let Some(cluster) = store.cluster().filter(|cluster| !cluster.root_ca.digest.is_empty()) else {
-        return Ok(RotationStep::default());
+        return Ok(RootRotationStep::default());
     };
     let root_ca = &cluster.root_ca;
     let issuer = CertificateIssuer::from_root_pem(root_ca.signing_cert_pem())?;
@@ -168,11 +168,11 @@ fn plan_rotation_step(store: &Store) -> Result<RotationStep> {
             Some(rotation) => vec![finish_rotation(cluster, rotation)?],
             None => Vec::new(),
         };
-        return Ok(RotationStep { writes, busy: false });
+        return Ok(RootRotationStep { writes, busy: false });
     }
     let writes = request_renewals(&behind, root_ca.signing_cert_digest());
     let busy = root_ca.rotation.is_some() || !writes.is_empty();
-    Ok(RotationStep { writes, busy })
+    Ok(RootRotationStep { writes, busy })
 }
 
 fn has_certificate_from_issuer(node: &Node, issuer: &CertificateIssuer) -> bool {

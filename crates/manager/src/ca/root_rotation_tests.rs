@@ -73,7 +73,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     let mut store = Store::default();
     put(&mut store, vec![Object::Cluster(cluster.clone().into())]);
     put_nodes(&mut store, (0..40).map(|n| node(&format!("n{n:02}"), &old_pem, &cluster.root_ca)));
-    assert_eq!(plan_rotation_step(&store).unwrap(), RotationStep::default(), "nothing to do before");
+    assert_eq!(plan_rotation_step(&store).unwrap(), RootRotationStep::default(), "nothing to do before");
 
     cluster.spec.ca_force_rotate = 1;
     start_rotation(&mut cluster, "", None, NOW).unwrap();
@@ -87,7 +87,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     assert_eq!(asked(&store), RENEWALS_AT_ONCE);
     assert_eq!(
         plan_rotation_step(&store).unwrap(),
-        RotationStep { writes: Vec::new(), busy: true },
+        RootRotationStep { writes: Vec::new(), busy: true },
         "the others wait for their turn"
     );
 
@@ -101,7 +101,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     apply(&mut store, writes);
     assert_eq!(asked(&store), 29);
     put_nodes(&mut store, (10..39).map(|n| node(&format!("n{n:02}"), &rotation.cert_pem, &cluster.root_ca)));
-    assert_eq!(plan_rotation_step(&store).unwrap(), RotationStep { writes: Vec::new(), busy: true });
+    assert_eq!(plan_rotation_step(&store).unwrap(), RootRotationStep { writes: Vec::new(), busy: true });
 
     // It comes back, and has a new certificate but does not trust the new root yet.
     let mut last = node("n39", &rotation.cert_pem, &cluster.root_ca);
@@ -119,7 +119,7 @@ fn a_rotation_goes_from_the_first_node_to_the_last() {
     let externals = &store.cluster().unwrap().spec.external_cas;
     assert_eq!(externals[0].ca_cert, old_pem, "it is not asked to sign for the new root");
     // No node is asked to renew again; the session still tells them to trust both roots.
-    assert_eq!(plan_rotation_step(&store).unwrap(), RotationStep::default());
+    assert_eq!(plan_rotation_step(&store).unwrap(), RootRotationStep::default());
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! `name` arguments take a full id, an exact name or a unique id prefix. Errors use Docker's wording (`service x not
 //! found`, `rpc error: code = ... desc = ...`).
 
-mod maintenance;
+mod images_and_jobs;
 mod name_resolution;
 mod object_changes;
 mod raft_status;
@@ -35,7 +35,7 @@ use tokio::sync::watch;
 pub use object_changes::{ChangedObjects, ObjectChangeReceiver};
 pub use service_operations::{RebalanceReport, ServiceDiagnosis, TaskDiagnosis, TaskMove};
 pub use skep_cluster::service_label_parsing::{
-    BackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,
+    VolumeBackupPlan, ineffective_label_warnings as labels_without_effect, parse_backup_plan as backup_plan,
     parse_tag_poll_interval,
 };
 pub use skep_cluster::store_command::ObjectKind;

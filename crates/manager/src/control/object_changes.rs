@@ -1,7 +1,7 @@
 //! Notifications of changes to swarm objects other than tasks.
 
 use super::ControlApi;
-use crate::store_handle::StoreChanges;
+use crate::store_handle::StoreChangeEvent;
 use skep_cluster::store_command::{ObjectKey, ObjectKind};
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -17,7 +17,7 @@ pub enum ChangedObjects {
 }
 
 /// A subscription returned by [`ControlApi::subscribe_to_changes`].
-pub struct ObjectChangeReceiver(broadcast::Receiver<StoreChanges>);
+pub struct ObjectChangeReceiver(broadcast::Receiver<StoreChangeEvent>);
 
 impl ControlApi {
     /// Lists the objects whose changes [`ControlApi::subscribe_to_changes`] reports.
@@ -46,14 +46,14 @@ impl ObjectChangeReceiver {
                 Ok(notification) => notification,
                 Err(TryRecvError::Empty) if found.is_empty() => match self.0.recv().await {
                     Ok(notification) => notification,
-                    Err(RecvError::Lagged(_)) => StoreChanges::All,
+                    Err(RecvError::Lagged(_)) => StoreChangeEvent::All,
                     Err(RecvError::Closed) => pending().await,
                 },
                 Err(TryRecvError::Closed) if found.is_empty() => pending().await,
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return ChangedObjects::These(found),
-                Err(TryRecvError::Lagged(_)) => StoreChanges::All,
+                Err(TryRecvError::Lagged(_)) => StoreChangeEvent::All,
             };
-            let StoreChanges::Keys(_, keys, _) = notification else {
+            let StoreChangeEvent::Keys(_, keys, _) = notification else {
                 self.0 = self.0.resubscribe();
                 return ChangedObjects::Anything;
             };

@@ -2,7 +2,7 @@
 //! leader that wrote it may be gone.
 
 use super::ControlApi;
-use crate::raft::{LeadershipState, NO_LEADER, RaftState};
+use crate::raft::{LeadershipState, NO_LEADER, RaftStatusSummary};
 use futures_util::future::BoxFuture;
 use sha2::{Digest, Sha256};
 use skep_model::id::NodeId;
@@ -58,7 +58,7 @@ impl ControlApi {
     }
 
     /// Returns this manager's Raft state.
-    pub fn raft_state(&self) -> RaftState {
+    pub fn raft_state(&self) -> RaftStatusSummary {
         self.replicator.raft_state()
     }
 

@@ -34,7 +34,7 @@ pub struct JoinTokens {
 impl ControlApi {
     /// Returns the swarm's feature level, which is the lowest `major.minor` version among its nodes.
     pub fn feature_level(&self) -> skep_model::feature_level::FeatureLevel {
-        skep_cluster::feature_levels::swarm_feature_level(&self.replicator.store().snapshot())
+        skep_cluster::version_compatibility::swarm_feature_level(&self.replicator.store().snapshot())
     }
 
     /// Returns the cluster object without its keys.
@@ -87,7 +87,7 @@ impl ControlApi {
         let signing_key = std::mem::take(&mut spec.signing_ca_key);
         let signing_key = Zeroizing::new(String::from_utf8(signing_key.0).map_err(|_| IdentityError::Key)?);
         let present = self.unredacted_cluster()?;
-        self.external.verify_spec_allows_signing(&present, &spec, !signing_key.is_empty()).await?;
+        self.external.verify_ca_config_can_sign(&present, &spec, !signing_key.is_empty()).await?;
         let vouched = self.external.cross_sign_next_root(&present, &spec, &signing_key, now()).await?;
         let lock_version = self
             .commit_user_request(|store, _, _| {

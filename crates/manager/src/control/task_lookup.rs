@@ -41,7 +41,7 @@ fn find_task_by_container(store: &Store, name: &str) -> Result<Arc<Task>> {
     if let Some(task) = store.task(name) {
         return Ok(Arc::clone(task));
     }
-    if let Some(task) = best_task_in_slot(store, name, rank_preferring_started) {
+    if let Some(task) = highest_ranked_task_in_slot(store, name, rank_preferring_started) {
         return Ok(Arc::clone(task));
     }
     let begun = |task: &&Arc<Task>| task.id.as_str().starts_with(name) || task_container_id(task).starts_with(name);
@@ -56,10 +56,10 @@ fn find_task_by_container(store: &Store, name: &str) -> Result<Arc<Task>> {
 /// Finds a task by id or id prefix, or the highest-ranked task of a slot by slot name.
 pub(super) fn find_task<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> TaskRank) -> Result<&'a Arc<Task>> {
     let by_id = || resolve_name_or_id("task", name, store.tasks(), |task| task.id.as_str(), |_, _| false);
-    best_task_in_slot(store, name, rank).map_or_else(by_id, Ok)
+    highest_ranked_task_in_slot(store, name, rank).map_or_else(by_id, Ok)
 }
 
-fn best_task_in_slot<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> TaskRank) -> Option<&'a Arc<Task>> {
+fn highest_ranked_task_in_slot<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> TaskRank) -> Option<&'a Arc<Task>> {
     store.tasks().filter(|task| task_has_name(store, task, name)).max_by_key(|task| rank(task))
 }
 

@@ -1,7 +1,7 @@
 //! Requests about the volumes of the swarm.
 
 use super::ControlApi;
-use skep_cluster::volumes::{self, BackupVolumeGroup, VolumeListEntry, VolumeStalenessUpdate};
+use skep_cluster::volumes::{self, BackupVolumeGroup, MarkVolumeStaleRequest, VolumeListEntry};
 use skep_cluster::{edit, plan};
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::service::{Service, ServiceSpec};
@@ -32,7 +32,7 @@ impl ControlApi {
         volumes::backup_groups_of_service(&self.store_snapshot(), service)
     }
 
-    pub fn pending_staleness_updates(&self) -> Vec<VolumeStalenessUpdate> {
+    pub fn pending_staleness_updates(&self) -> Vec<MarkVolumeStaleRequest> {
         volumes::pending_staleness_updates(&self.store_snapshot())
     }
 

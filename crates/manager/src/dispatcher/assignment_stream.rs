@@ -1,7 +1,7 @@
 //! One agent's assignments stream: the complete set first, then deltas. Changes are merged while the agent is slow, so
 //! at most one delta is pending.
 
-use super::DispatcherState;
+use super::DispatcherInner;
 use super::session_registry::AgentSession;
 use super::session_stream::wait_for_session_end;
 use skep_cluster::node_assignments::{Assignments, derive_assignments, networks_affecting_node};
@@ -28,7 +28,7 @@ const MESSAGE_CONTENT_BYTES_MAX: usize = 128 * 1024;
 /// Sends assignments to an agent until it disconnects or the session ends. If `names` is set, large secrets and configs
 /// are sent by id only, because the agent can fetch them separately.
 pub(crate) async fn serve_assignment_stream(
-    inner: &DispatcherState,
+    inner: &DispatcherInner,
     node: &NodeId,
     session: &AgentSession,
     names: bool,
@@ -40,7 +40,7 @@ pub(crate) async fn serve_assignment_stream(
 }
 
 async fn send_assignments(
-    inner: &DispatcherState,
+    inner: &DispatcherInner,
     node: &NodeId,
     session: &AgentSession,
     names: bool,
@@ -100,12 +100,12 @@ struct SentAssignments {
 }
 
 /// The remaining budget for secrets and configs sent inline in one message.
-struct InlineBytesBudget {
+struct InlineSecretBytesBudget {
     left: usize,
     whole_max: usize,
 }
 
-impl InlineBytesBudget {
+impl InlineSecretBytesBudget {
     fn new(names: bool) -> Self {
         let (left, whole_max) =
             if names { (MESSAGE_CONTENT_BYTES_MAX, INLINE_BYTES_MAX) } else { (usize::MAX, usize::MAX) };
@@ -137,7 +137,7 @@ impl SentAssignments {
             if complete { &nothing } else { &self.set },
             &wanted,
             network,
-            InlineBytesBudget::new(self.names),
+            InlineSecretBytesBudget::new(self.names),
         );
         if sends_network {
             self.network = index;
@@ -163,7 +163,7 @@ fn diff_assignments(
     before: &Assignments,
     after: &Assignments,
     network: Option<Item>,
-    mut room: InlineBytesBudget,
+    mut room: InlineSecretBytesBudget,
 ) -> Vec<AssignmentChange> {
     let mut changes = Vec::new();
     let secret_item = |secret: &Secret| match room.try_reserve(secret.spec.data.len()) {

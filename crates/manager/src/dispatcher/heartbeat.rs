@@ -54,8 +54,14 @@ pub(crate) async fn run_heartbeat_monitor(
             HeartbeatLoopEvent::Expired => {
                 let expired = sessions.remove_expired(configured_heartbeat_period(replicator), Instant::now());
                 if leads {
-                    mark_nodes_without_session(replicator, sessions, &expired, NodeState::Down, "heartbeat failure")
-                        .await;
+                    set_state_of_sessionless_nodes(
+                        replicator,
+                        sessions,
+                        &expired,
+                        NodeState::Down,
+                        "heartbeat failure",
+                    )
+                    .await;
                 }
             }
         }
@@ -71,14 +77,14 @@ async fn mark_nodes_unknown(replicator: &RaftNode, sessions: &SessionRegistry) {
         configured_heartbeat_period(replicator),
         Instant::now(),
     );
-    mark_nodes_without_session(replicator, sessions, &missing, NodeState::Unknown, "").await;
+    set_state_of_sessionless_nodes(replicator, sessions, &missing, NodeState::Unknown, "").await;
 }
 
 /// Sets those of `nodes` that have no session to `state`, such as DOWN.
 ///
 /// Checks for sessions again after the write. A node that reconnected during the write was still stored as READY then,
 /// so opening its session changed nothing, and it would otherwise stay in `state`.
-pub(super) async fn mark_nodes_without_session(
+pub(super) async fn set_state_of_sessionless_nodes(
     replicator: &RaftNode,
     sessions: &SessionRegistry,
     nodes: &[NodeId],

@@ -8,7 +8,7 @@ use skep_model::id::NodeId;
 use skep_model::image::ImageReference;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::node_inventory::{
-    ChainIdPrefix, ImagePin, ImageRequest, ImageSource, ImagesByNode, InventoryImage, find_most_recently_tagged,
+    ChainIdPrefix, ExactImageRef, ImageRequest, ImageSource, ImagesByNode, InventoryImage, find_most_recently_tagged,
     normalise_image_name,
 };
 use skep_model::service::TaskContainerSpec;
@@ -55,7 +55,7 @@ pub(super) enum ImageSourceDecision {
 }
 
 /// Lists the images of a task, each with the exact build that it is pinned to, if any.
-fn task_images(container: &TaskContainerSpec) -> impl Iterator<Item = (&str, Option<&ImagePin>)> {
+fn task_images(container: &TaskContainerSpec) -> impl Iterator<Item = (&str, Option<&ExactImageRef>)> {
     let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
     [(container.image.as_str(), container.image_pin.as_ref())]
         .into_iter()
@@ -68,7 +68,7 @@ pub(super) fn authorise_image_request(
     store: &Store,
     node: &NodeId,
     image_request: &ImageRequest,
-) -> Result<Option<ImagePin>> {
+) -> Result<Option<ExactImageRef>> {
     let task = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_active());
     let asked = ImageReference::parse(&image_request.image)?.with_default_tag();
     let is_it = |image: &str| {
@@ -94,7 +94,7 @@ fn is_manager(store: &Store, node: &NodeId) -> bool {
 }
 
 /// Whether the image is identified only by a tag, so that its receiver cannot verify it.
-fn is_identified_only_by_tag(image: &str, pin: Option<&ImagePin>) -> bool {
+fn is_identified_only_by_tag(image: &str, pin: Option<&ExactImageRef>) -> bool {
     pin.is_none() && !image.contains('@')
 }
 
@@ -120,7 +120,7 @@ impl ImageInventory {
         store: &'a Store,
         but: &NodeId,
         image: &str,
-        pin: Option<&ImagePin>,
+        pin: Option<&ExactImageRef>,
     ) -> Vec<(&'a Node, &'a InventoryImage)> {
         let name = normalise_image_name(image).unwrap_or_default();
         let matches_task_image = |held: &&InventoryImage| {
@@ -144,7 +144,7 @@ impl ImageInventory {
         &mut self,
         store: &Store,
         node: &NodeId,
-        (image_request, pin): (&ImageRequest, Option<&ImagePin>),
+        (image_request, pin): (&ImageRequest, Option<&ExactImageRef>),
         may_wait: bool,
     ) -> ImageSourceDecision {
         if !image_request.layers.is_empty() {
@@ -265,7 +265,7 @@ impl ImageInventory {
         let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).collect();
         let tasks = store.tasks_of_node(node.as_str()).filter(|task| task.is_active());
         let used: Vec<_> = tasks.flat_map(|task| task_images(&task.spec.container)).collect();
-        let is_last = |held: &InventoryImage, image: &str, pin: Option<&ImagePin>| {
+        let is_last = |held: &InventoryImage, image: &str, pin: Option<&ExactImageRef>| {
             let holders = self.nodes_with_image(store, node, image, pin);
             // Copies cannot replace the manager's image that defines a bare tag.
             let defines = |node: &NodeId, held: &InventoryImage| {
@@ -463,7 +463,7 @@ mod tests {
         let mut known = ImageInventory::default();
         let now = Instant::now();
         let image_request = ImageRequest { may_pull: false, ..image_request("web") };
-        let sent = |known: &mut ImageInventory, pin: Option<&ImagePin>| match known.begin_image_fetch(
+        let sent = |known: &mut ImageInventory, pin: Option<&ExactImageRef>| match known.begin_image_fetch(
             &store,
             &"n5".into(),
             (&image_request, pin),
@@ -474,7 +474,7 @@ mod tests {
         };
         known.record_node_images(&store, &"n2".into(), vec![built("workers", 9)], now);
         assert_eq!(sent(&mut known, None), None);
-        assert_eq!(sent(&mut known, Some(&built("workers", 9).to_image_pin())).as_deref(), Some("workers"));
+        assert_eq!(sent(&mut known, Some(&built("workers", 9).to_exact_image_ref())).as_deref(), Some("workers"));
         known.record_node_images(&store, &"n1".into(), vec![built("workers", 0)], now);
         assert_eq!(sent(&mut known, None), None, "a copy on a manager is still the worker's build");
         known.record_node_images(&store, &"n1".into(), vec![built("managers", 1)], now);

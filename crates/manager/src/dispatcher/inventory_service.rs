@@ -6,7 +6,7 @@ use super::node_tunnels::NodeTunnels;
 use crate::grpc_status::error_to_grpc_status;
 use crate::raft::{RaftNode, commit_with_conflict_retry};
 use skep_cluster::edit::record_node_volumes;
-use skep_cluster::feature_levels;
+use skep_cluster::version_compatibility;
 use skep_identity::Identity;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
@@ -109,7 +109,7 @@ impl InventoryService {
     }
 
     async fn images_by_node_on_leader(&self, image: &str) -> ImagesByNode {
-        self.await_first_reports().await;
+        self.wait_for_first_image_reports().await;
         let store = self.replicator.store().snapshot();
         let name = normalise_image_name(image);
         let counts =
@@ -125,7 +125,7 @@ impl InventoryService {
 
     /// Waits briefly until the newly connected nodes have reported their images. After a leader change, all nodes are
     /// newly connected.
-    async fn await_first_reports(&self) {
+    async fn wait_for_first_image_reports(&self) {
         let store = self.replicator.store().snapshot();
         let now = skep_os::now();
         let may_report = store.nodes().filter(|node| {
@@ -150,7 +150,7 @@ impl InventoryService {
         node: &'a NodeId,
         image_request: &'a ImageRequest,
     ) -> Result<ImageTransferGuard<'a>, Status> {
-        self.await_first_reports().await;
+        self.wait_for_first_image_reports().await;
         let mut changes = self.known.subscribe();
         let pull_deadline = Instant::now() + PULL_WAIT_MAX;
         loop {
@@ -230,7 +230,7 @@ impl inventories_server::Inventories for InventoryService {
             known.record_node_images(&store, &node, std::mem::take(&mut report.images), Instant::now());
         });
         // A manager of 0.1 would drop the fields, and its store differ from the others'.
-        let is_stored = feature_levels::swarm_feature_level(&store) >= FeatureLevel::INVENTORIES;
+        let is_stored = version_compatibility::swarm_feature_level(&store) >= FeatureLevel::INVENTORIES;
         let differs = record_node_volumes(&store, &node, &report).is_ok_and(|writes| !writes.is_empty());
         drop(store);
         if is_stored && differs {

@@ -1,8 +1,8 @@
 //! The dispatcher, which is the managers' side of the agent protocol. It handles sessions and heartbeats, sends
 //! assignments and receives task statuses. Only the leader serves it.
 
+mod agent_change_notifier;
 mod assignment_stream;
-mod change_router;
 mod heartbeat;
 mod image_inventory;
 mod inventory_service;
@@ -17,7 +17,7 @@ use crate::config::host_without_port;
 use crate::grpc_caller::GrpcCaller;
 use crate::grpc_status::error_to_grpc_status;
 use crate::raft::{RaftNode, commit_with_conflict_retry};
-use change_router::ChangeRouter;
+use agent_change_notifier::AgentChangeNotifier;
 use session_registry::{AgentSession, SessionRegistry};
 use skep_cluster::edit::{mark_node_ready, replace_node_attachments};
 use skep_model::id::NodeId;
@@ -59,14 +59,14 @@ const REPORTS_QUEUE_MAX: usize = 256;
 /// The `Dispatcher` gRPC service. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Dispatcher {
-    inner: Arc<DispatcherState>,
+    inner: Arc<DispatcherInner>,
 }
 
-struct DispatcherState {
+struct DispatcherInner {
     replicator: RaftNode,
     sessions: SessionRegistry,
     tunnels: NodeTunnels,
-    routes: ChangeRouter,
+    routes: AgentChangeNotifier,
     reports: mpsc::Sender<TaskStatusReport>,
     streams: TaskTracker,
     stop: CancellationToken,
@@ -77,7 +77,7 @@ struct DispatcherState {
 
 /// The dispatcher's loop that the manager must run.
 pub(crate) struct DispatcherLoop {
-    inner: Arc<DispatcherState>,
+    inner: Arc<DispatcherInner>,
     reports: mpsc::Receiver<TaskStatusReport>,
 }
 
@@ -90,11 +90,11 @@ pub(crate) fn new_dispatcher(
     stop: CancellationToken,
 ) -> (Dispatcher, DispatcherLoop) {
     let (sender, reports) = mpsc::channel(REPORTS_QUEUE_MAX);
-    let inner = Arc::new(DispatcherState {
+    let inner = Arc::new(DispatcherInner {
         replicator,
         sessions: SessionRegistry::default(),
         tunnels,
-        routes: ChangeRouter::default(),
+        routes: AgentChangeNotifier::default(),
         reports: sender,
         streams: TaskTracker::new(),
         stop,
@@ -114,7 +114,7 @@ impl DispatcherLoop {
                     .instrument(tracing::debug_span!("heartbeats")),
                 task_status_batching::run_status_commit_loop(&inner.replicator, self.reports, &inner.stop)
                     .instrument(tracing::debug_span!("task_statuses")),
-                change_router::run_change_router(inner.replicator.store(), &inner.routes),
+                agent_change_notifier::run_agent_change_notifier(inner.replicator.store(), &inner.routes),
             )
         };
         tokio::select! {
@@ -129,7 +129,7 @@ impl DispatcherLoop {
     }
 }
 
-impl DispatcherState {
+impl DispatcherInner {
     async fn mark_node_ready(
         &self,
         node: &NodeId,
@@ -161,15 +161,21 @@ impl DispatcherState {
         let was_present = self.sessions.mark_stream_closed(node, session);
         if was_present && !self.stop.is_cancelled() && self.replicator.is_leader() {
             let nodes = std::slice::from_ref(node);
-            heartbeat::mark_nodes_without_session(&self.replicator, &self.sessions, nodes, NodeState::Disconnected, "")
-                .await;
+            heartbeat::set_state_of_sessionless_nodes(
+                &self.replicator,
+                &self.sessions,
+                nodes,
+                NodeState::Disconnected,
+                "",
+            )
+            .await;
         }
     }
 
     /// Waits a limited time until every node that is not down has applied the network state as of `index`. Returns
     /// false on timeout.
     async fn wait_for_network_applied(&self, index: u64) -> bool {
-        let mut reports = self.routes.watch_progress();
+        let mut reports = self.routes.watch_node_sync_progress();
         let until = Instant::now() + NETWORK_WAIT_MAX;
         loop {
             reports.borrow_and_update();

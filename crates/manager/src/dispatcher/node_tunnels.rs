@@ -41,10 +41,10 @@ type TunnelRequestSender = mpsc::Sender<Result<TunnelRequest, Status>>;
 /// Handle for opening tunnels from this manager to nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct NodeTunnels {
-    shared: Arc<SharedTunnelState>,
+    shared: Arc<NodeTunnelsInner>,
 }
 
-struct SharedTunnelState {
+struct NodeTunnelsInner {
     replicator: RaftNode,
     identity: Identity,
     /// The tunnel request channel of each connected agent.
@@ -78,7 +78,7 @@ impl NodeTunnels {
         let listening = watch::Sender::default();
         let state = Mutex::default();
         let carriers = TaskTracker::new();
-        let shared = SharedTunnelState { replicator, identity, listening, state, carriers, stop };
+        let shared = NodeTunnelsInner { replicator, identity, listening, state, carriers, stop };
         Self { shared: Arc::new(shared) }
     }
 
@@ -262,7 +262,7 @@ impl NodeTunnels {
     }
 }
 
-impl SharedTunnelState {
+impl NodeTunnelsInner {
     fn lock_table(&self) -> MutexGuard<'_, TunnelTable> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -270,7 +270,7 @@ impl SharedTunnelState {
 
 /// A guard that removes a pending tunnel request from the table when dropped.
 struct PendingTunnelGuard<'a> {
-    shared: &'a SharedTunnelState,
+    shared: &'a NodeTunnelsInner,
     tunnel_id: &'a str,
 }
 

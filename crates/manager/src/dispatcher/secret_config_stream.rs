@@ -1,6 +1,6 @@
 //! Serves the secrets and configs that assignments only reference, in chunks, to agents that request them.
 
-use super::{DispatcherState, Status, authenticated_caller};
+use super::{DispatcherInner, Status, authenticated_caller};
 use crate::chunk_size::AdaptiveChunkSize;
 use crate::grpc_caller::GrpcCaller;
 use futures_util::Stream;
@@ -17,8 +17,8 @@ use tonic::{Request, Streaming};
 pub(crate) type ContentChunks = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
 
 /// The state of the stream over which one agent fetches secrets and configs.
-struct ContentStream {
-    inner: Arc<DispatcherState>,
+struct SecretConfigStream {
+    inner: Arc<DispatcherInner>,
     node: NodeId,
     caller: GrpcCaller,
     requests: Streaming<ContentRequest>,
@@ -28,13 +28,14 @@ struct ContentStream {
 }
 
 pub(super) fn stream_chunks(
-    inner: Arc<DispatcherState>,
+    inner: Arc<DispatcherInner>,
     request: Request<Streaming<ContentRequest>>,
 ) -> Result<ContentChunks, Status> {
     let (node, caller) = authenticated_caller(&request)?;
     let requests = request.into_inner();
     let size = AdaptiveChunkSize::default();
-    let sending = ContentStream { inner, node, caller, requests, size, whole: Vec::new(), sent_at: Instant::now() };
+    let sending =
+        SecretConfigStream { inner, node, caller, requests, size, whole: Vec::new(), sent_at: Instant::now() };
     Ok(Box::pin(futures_util::stream::try_unfold(sending, |mut sending| async move {
         let request = tokio::select! {
             request = sending.requests.message() => request?,
@@ -46,7 +47,7 @@ pub(super) fn stream_chunks(
     })))
 }
 
-impl ContentStream {
+impl SecretConfigStream {
     fn read_chunk(&mut self, request: &ContentRequest) -> Result<ContentPiece, Status> {
         self.inner.require_leadership()?;
         let session = self.inner.find_caller_session(&self.node, &self.caller, &request.session_id)?;
@@ -58,7 +59,7 @@ impl ContentStream {
             Instant::now(),
         )?;
         if request.offset == 0 {
-            let Some(whole) = self.find_assigned_content(request.wanted.as_ref()) else {
+            let Some(whole) = self.find_assigned_secret_or_config(request.wanted.as_ref()) else {
                 return Ok(ContentPiece { gone: true, ..ContentPiece::default() });
             };
             self.whole = whole;
@@ -74,7 +75,7 @@ impl ContentStream {
     }
 
     /// Returns an encoded secret or config, but only if it is assigned to the node.
-    fn find_assigned_content(&self, wanted: Option<&Wanted>) -> Option<Vec<u8>> {
+    fn find_assigned_secret_or_config(&self, wanted: Option<&Wanted>) -> Option<Vec<u8>> {
         let assigned = derive_assignments(&self.inner.replicator.store().snapshot(), &self.node);
         match wanted? {
             Wanted::Secret(content) => assigned.secrets.get(&content.id).map(encode),

@@ -53,12 +53,12 @@ pub(crate) struct AgentSession {
     /// Increases with each new session of a node.
     pub(crate) number: u64,
     pub(crate) ended: CancellationToken,
-    pub(crate) wakers: StreamWakers,
+    pub(crate) wakers: SessionStreamWakers,
 }
 
 /// Signals that wake an agent session's gRPC streams, so that they check the store for changes to send.
 #[derive(Clone, Default)]
-pub(crate) struct StreamWakers {
+pub(crate) struct SessionStreamWakers {
     pub(crate) session: Arc<Notify>,
     pub(crate) assignments: Arc<Notify>,
 }

@@ -1,6 +1,6 @@
 //! One agent's session stream, which sends its node object and the manager list whenever they change.
 
-use super::DispatcherState;
+use super::DispatcherInner;
 use super::session_registry::AgentSession;
 use skep_cluster::Store;
 use skep_model::id::NodeId;
@@ -18,7 +18,7 @@ const UNREACHABLE_WEIGHT: u32 = 1;
 
 /// Sends session messages to an agent until it disconnects or the session ends.
 pub(crate) async fn serve_session_stream(
-    inner: &DispatcherState,
+    inner: &DispatcherInner,
     node: &NodeId,
     session: &AgentSession,
     sender: mpsc::Sender<Result<SessionMessage, Status>>,
@@ -51,7 +51,7 @@ pub(crate) async fn serve_session_stream(
 }
 
 /// Waits until the session ends or the manager stops.
-pub(crate) async fn wait_for_session_end(inner: &DispatcherState, session: &AgentSession) {
+pub(crate) async fn wait_for_session_end(inner: &DispatcherInner, session: &AgentSession) {
     tokio::select! {
         () = session.ended.cancelled() => {}
         () = inner.stop.cancelled() => {}
@@ -60,7 +60,7 @@ pub(crate) async fn wait_for_session_end(inner: &DispatcherState, session: &Agen
 
 /// Builds the session message, or returns `None` if the node is no longer in the swarm.
 fn build_session_message(
-    inner: &DispatcherState,
+    inner: &DispatcherInner,
     store: &Store,
     node: &NodeId,
     session: &AgentSession,

@@ -66,7 +66,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
 
 /// Whether the node that makes a gRPC call has been removed or demoted, according to the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct MembershipStatus {
+pub(crate) struct CallerRevocationStatus {
     /// Whether the node was removed from the swarm.
     pub(crate) locked_out: bool,
     /// Whether the node is now a worker, regardless of its certificate. Only set on the leader.
@@ -78,7 +78,7 @@ pub(crate) fn authorise_method(
     method: &str,
     peer: Option<&PeerIdentity>,
     cluster: &ClusterId,
-    standing: MembershipStatus,
+    standing: CallerRevocationStatus,
 ) -> Result<(), Status> {
     let listed = METHODS.iter().find(|(name, _)| *name == method);
     let Some((_, allowed)) = listed else {
@@ -110,44 +110,44 @@ pub(crate) fn authorise_method(
 
 /// A tower layer that runs [`authorise_method`] before every service.
 #[derive(Clone)]
-pub(crate) struct AccessLayer {
-    guard: Arc<AccessChecker>,
+pub(crate) struct AuthorisationLayer {
+    guard: Arc<RpcAuthoriser>,
 }
 
-struct AccessChecker {
+struct RpcAuthoriser {
     cluster: ClusterId,
     replicator: RaftNode,
     refusals: Arc<RejectionLog>,
 }
 
-impl AccessLayer {
+impl AuthorisationLayer {
     pub(crate) fn new(cluster: ClusterId, replicator: RaftNode, refusals: Arc<RejectionLog>) -> Self {
-        Self { guard: Arc::new(AccessChecker { cluster, replicator, refusals }) }
+        Self { guard: Arc::new(RpcAuthoriser { cluster, replicator, refusals }) }
     }
 }
 
-impl<S> Layer<S> for AccessLayer {
-    type Service = AccessService<S>;
+impl<S> Layer<S> for AuthorisationLayer {
+    type Service = AuthorisationService<S>;
 
-    fn layer(&self, inner: S) -> AccessService<S> {
-        AccessService { inner, guard: self.guard.clone() }
+    fn layer(&self, inner: S) -> AuthorisationService<S> {
+        AuthorisationService { inner, guard: self.guard.clone() }
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct AccessService<S> {
+pub(crate) struct AuthorisationService<S> {
     inner: S,
-    guard: Arc<AccessChecker>,
+    guard: Arc<RpcAuthoriser>,
 }
 
-impl AccessChecker {
+impl RpcAuthoriser {
     fn authorise_call(&self, method: &str, caller: Option<&GrpcCaller>) -> Result<(), Status> {
         let peer = caller.and_then(|caller| caller.peer.as_ref());
         let checked = authorise_method(
             method,
             peer,
             &self.cluster,
-            peer.map(|peer| self.membership_status(peer)).unwrap_or_default(),
+            peer.map(|peer| self.caller_revocation_status(peer)).unwrap_or_default(),
         );
         if let (Err(status), Some(caller)) = (&checked, caller) {
             self.refusals.log_rejection(caller.address.ip(), format_args!("{method}: {}", status.message()));
@@ -155,17 +155,17 @@ impl AccessChecker {
         checked
     }
 
-    fn membership_status(&self, peer: &PeerIdentity) -> MembershipStatus {
+    fn caller_revocation_status(&self, peer: &PeerIdentity) -> CallerRevocationStatus {
         let store = self.replicator.store().snapshot();
         let is_worker = store.node(peer.node_id.as_str()).is_some_and(|node| node.role == Role::Worker);
-        MembershipStatus {
+        CallerRevocationStatus {
             locked_out: is_node_blocklisted(&store, &peer.node_id),
             demoted: is_worker && self.replicator.is_leader(),
         }
     }
 }
 
-impl<S, B, A> Service<Request<B>> for AccessService<S>
+impl<S, B, A> Service<Request<B>> for AuthorisationService<S>
 where
     S: Service<Request<B>, Response = Response<A>>,
     A: Default,

@@ -21,7 +21,7 @@ fn peer(role: Role, cluster: &str) -> PeerIdentity {
     PeerIdentity { node_id: "n".into(), role, cluster_id: cluster.into() }
 }
 
-fn code(method: &str, peer: Option<&PeerIdentity>, standing: MembershipStatus) -> Code {
+fn code(method: &str, peer: Option<&PeerIdentity>, standing: CallerRevocationStatus) -> Code {
     authorise_method(method, peer, &"ours".into(), standing).err().map_or(Code::Ok, |status| status.code())
 }
 
@@ -37,15 +37,15 @@ fn every_method_admits_only_its_roles() {
                 [Code::Unauthenticated, Code::PermissionDenied, Code::Ok]
             }
         };
-        let good = MembershipStatus::default();
+        let good = CallerRevocationStatus::default();
         let got = [None, Some(&worker), Some(&manager)].map(|peer| code(method, peer, good));
         assert_eq!(got, expect, "{method}");
         let stranger = peer(Role::Manager, "theirs");
         let expect = if allowed == AllowedCallers::Anyone { Code::Ok } else { Code::PermissionDenied };
         assert_eq!(code(method, Some(&stranger), good), expect, "{method}");
-        let removed = MembershipStatus { locked_out: true, demoted: false };
+        let removed = CallerRevocationStatus { locked_out: true, demoted: false };
         assert_eq!(code(method, Some(&manager), removed), Code::PermissionDenied, "{method}");
-        let demoted = MembershipStatus { locked_out: false, demoted: true };
+        let demoted = CallerRevocationStatus { locked_out: false, demoted: true };
         let expect = if allowed == AllowedCallers::PresentManager { Code::PermissionDenied } else { Code::Ok };
         assert_eq!(code(method, Some(&manager), demoted), expect, "{method}");
     }
@@ -54,7 +54,10 @@ fn every_method_admits_only_its_roles() {
 #[test]
 fn an_unlisted_method_is_refused_even_to_a_manager() {
     let manager = peer(Role::Manager, "ours");
-    assert_eq!(code("/skep.raft.v1.Raft/Unknown", Some(&manager), MembershipStatus::default()), Code::Unimplemented);
+    assert_eq!(
+        code("/skep.raft.v1.Raft/Unknown", Some(&manager), CallerRevocationStatus::default()),
+        Code::Unimplemented
+    );
 }
 
 /// Covers all `.proto` files except netd's and those in subdirectories, which are served on unix sockets.
@@ -149,7 +152,7 @@ impl Swarm {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let listen_addr = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-        let vault = ManagerConfig::vault_for_state_dir(dir.path());
+        let vault = ManagerConfig::data_key_store_in(dir.path());
         let config =
             ManagerConfig { state_dir: dir.path().to_owned(), listen_addr, advertise_addr: String::new(), vault };
         let manager = Manager::bootstrap_swarm(config, SwarmInitOptions::default()).await.unwrap();

@@ -6,9 +6,9 @@ use crate::admission_control::{ClusterPortAcceptor, RejectionLog};
 use crate::ca::CaService;
 use crate::dispatcher::{Dispatcher, InventoryService};
 use crate::raft::{RAFT_MESSAGE_BYTES_MAX, RaftNode, RaftService};
-use access_control::AccessLayer;
+use access_control::AuthorisationLayer;
 use skep_identity::Identity;
-use skep_identity::tcp_types::TcpListener;
+use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_model::Error;
 use skep_proto::ca::ca_server::CaServer;
 use skep_proto::ca::node_ca_server::NodeCaServer;
@@ -57,7 +57,7 @@ pub(crate) async fn serve_grpc(
     let (sender, accepted) = mpsc::channel(ACCEPTED_QUEUE_MAX);
     let admission = ClusterPortAcceptor::new(identity.clone(), replicator.store().clone(), refusals.clone());
     let router = Server::builder()
-        .layer(AccessLayer::new(identity.cluster_id(), replicator, refusals))
+        .layer(AuthorisationLayer::new(identity.cluster_id(), replicator, refusals))
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))

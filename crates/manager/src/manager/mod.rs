@@ -13,14 +13,16 @@ use crate::dispatcher::{self, InventoryService, NodeTunnels};
 use crate::grpc_server::{self, GrpcServices};
 use crate::new_swarm::NewSwarmCredentials;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
-use crate::raft::{self, ANY_MEMBER, DumpSummary, RaftMember, RaftNode, commit_with_conflict_retry, member_retirement};
+use crate::raft::{
+    self, ANY_MEMBER, DumpSummary, RaftMember, RaftNode, commit_with_conflict_retry, unusable_state_recovery,
+};
 use crate::random_ids::RandomIds;
-use crate::{autolock, event_log, leader_loop, member_reconciler};
+use crate::{autolock, event_log, leader_loop, raft_member_reconciler};
 use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap_swarm, demote_other_managers};
 use skep_cluster::id_source::IdSource;
 use skep_identity::Identity;
-use skep_identity::tcp_types::TcpListener;
+use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_model::node::Role;
 use skep_model::{Error, Result};
 use skep_os::{AtomicFile, now};
@@ -101,7 +103,7 @@ impl Manager {
     /// There is no manager state, its files are corrupt, or the port cannot be used.
     pub fn open_existing(config: ManagerConfig, identity: Identity) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            if !Self::has_resumable_state(&config) {
+            if !Self::has_resumable_raft_state(&config) {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
             let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
@@ -113,8 +115,9 @@ impl Manager {
 
     /// Whether the state directory holds Raft state from which this manager can restart. If it does not, the node must
     /// join Raft as a new member.
-    pub fn has_resumable_state(config: &ManagerConfig) -> bool {
-        config.raft_dir().join(JOINED_FILE).exists() && !member_retirement::is_member_retired(&config.raft_dir())
+    pub fn has_resumable_raft_state(config: &ManagerConfig) -> bool {
+        config.raft_dir().join(JOINED_FILE).exists()
+            && !unusable_state_recovery::is_raft_state_unusable(&config.raft_dir())
     }
 
     /// Restarts the manager in `state_dir` as the swarm's only manager, after quorum was lost permanently. It keeps all
@@ -127,7 +130,7 @@ impl Manager {
             if !config.raft_dir().join(JOINED_FILE).exists() {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-            member_retirement::delete_retired_member_files(&config.raft_dir())
+            unusable_state_recovery::delete_archived_raft_files(&config.raft_dir())
                 .map_err(|e| Error::internal(format!("cannot continue from the previous state: {e}")))?;
             let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
             let own = RaftMember { node_id: identity.node_id(), address: advertise_addr.clone() };
@@ -182,7 +185,7 @@ impl Manager {
                 return Err(Error::forbidden("this node's certificate is not a manager's"));
             }
             let previous = tokio::select! {
-                previous = archive_retired_raft_state(&config, &identity, managers) => previous?,
+                previous = archive_unusable_raft_state(&config, &identity, managers) => previous?,
                 () = stop.cancelled() => return Err(Error::unavailable("joining was cancelled")),
             };
             let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
@@ -211,7 +214,7 @@ impl Manager {
                 () = stop.cancelled() => Err(Error::unavailable("joining was cancelled")),
             };
             let settled = || {
-                member_retirement::delete_retired_member_files(&config.raft_dir())
+                unusable_state_recovery::delete_archived_raft_files(&config.raft_dir())
                     .map_err(|e| Error::internal(format!("cannot remove the previous state: {e}")))?;
                 write_raft_joined_marker(&config)
             };
@@ -283,7 +286,7 @@ impl Manager {
         }));
         loops.spawn(run_until_stopped(
             stop.clone(),
-            member_reconciler::run_member_reconciler(replicator.clone(), own, stop.clone()),
+            raft_member_reconciler::run_member_reconciler(replicator.clone(), own, stop.clone()),
         ));
         let tended = replicator.clone();
         let tend_stop = stop.clone();
@@ -372,13 +375,13 @@ impl Manager {
 /// If this node's Raft state has been marked as unusable (lost or diverged), moves its files aside and returns the old
 /// Raft id. Fails and leaves the files in place if none of the other `managers` is reachable, because the files may be
 /// all that is left of the swarm.
-async fn archive_retired_raft_state(
+async fn archive_unusable_raft_state(
     config: &ManagerConfig,
     identity: &Identity,
     managers: &[String],
 ) -> Result<Option<u64>> {
     let dir = config.raft_dir();
-    if !member_retirement::is_member_retired(&dir) {
+    if !unusable_state_recovery::is_raft_state_unusable(&dir) {
         return Ok(None);
     }
     let mut failure = "no other manager is known".to_owned();
@@ -387,7 +390,7 @@ async fn archive_retired_raft_state(
             Ok(_) => {
                 let failed =
                     |e| Error::internal(format!("cannot set the previous state in {} aside: {e}", dir.display()));
-                return member_retirement::archive_retired_member_files(&dir).map_err(failed);
+                return unusable_state_recovery::archive_unusable_raft_files(&dir).map_err(failed);
             }
             Err(error) => failure = format!("{address}: {error}"),
         }
@@ -532,7 +535,7 @@ mod tests {
 
     fn config(dir: &Path) -> ManagerConfig {
         let listen_addr = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-        let vault = ManagerConfig::vault_for_state_dir(dir);
+        let vault = ManagerConfig::data_key_store_in(dir);
         ManagerConfig { state_dir: dir.to_owned(), listen_addr, advertise_addr: String::new(), vault }
     }
 

@@ -10,7 +10,7 @@ use crate::new_swarm::first_manager_node;
 use crate::raft::member_id::FIRST_RAFT_ID;
 use crate::raft::{RaftMember, RaftNode, commit_with_conflict_retry};
 use crate::random_ids::RandomIds;
-use crate::recovery::{backup_file, replace_managers};
+use crate::recovery::{backup_file, replace_managers_with_this_node};
 use futures_util::future::BoxFuture;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::plan::create_missing_volume_records;
@@ -67,7 +67,7 @@ impl Manager {
                 })
                 .await?;
                 commit_with_conflict_retry(&manager.replicator, |store, now, _| {
-                    Ok(((), replace_managers(store, &node, now)))
+                    Ok(((), replace_managers_with_this_node(store, &node, now)))
                 })
                 .await
             };

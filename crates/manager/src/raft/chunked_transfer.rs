@@ -30,7 +30,7 @@ const BYTES_A_SECOND_MIN: usize = 32 * 1024;
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Returns how much to extend a timeout for sending `bytes` bytes to a manager that does not acknowledge its progress.
-pub(super) fn transfer_time_allowance(bytes: usize) -> Duration {
+pub(super) fn extra_timeout_for_size(bytes: usize) -> Duration {
     Duration::from_secs((bytes / BYTES_A_SECOND_MIN) as u64)
 }
 
@@ -58,11 +58,8 @@ pub(super) async fn send_append_entries(
 ) -> Result<Response<RaftMessage>, Status> {
     match send_chunked(client.clone(), Purpose::AppendEntries, &message, &message.body, moved).await {
         Err(status) if status.code() == Code::Unimplemented => {
-            with_timeout(
-                UNCHUNKED_TIMEOUT + transfer_time_allowance(message.body.len()),
-                client.append_entries(message),
-            )
-            .await
+            with_timeout(UNCHUNKED_TIMEOUT + extra_timeout_for_size(message.body.len()), client.append_entries(message))
+                .await
         }
         carried => carried,
     }
@@ -77,7 +74,7 @@ pub(super) async fn forward_proposal(
     }
     match send_chunked(client.clone(), Purpose::Propose, &message, &message.body, || ()).await {
         Err(status) if status.code() == Code::Unimplemented => {
-            with_timeout(UNCHUNKED_TIMEOUT + transfer_time_allowance(message.body.len()), client.propose(message)).await
+            with_timeout(UNCHUNKED_TIMEOUT + extra_timeout_for_size(message.body.len()), client.propose(message)).await
         }
         carried => carried,
     }
@@ -92,7 +89,7 @@ pub(super) async fn send_install_snapshot(
 ) -> Result<Response<RaftMessage>, Status> {
     match send_chunked(client.clone(), Purpose::InstallSnapshot, &message, &data, moved).await {
         Err(status) if status.code() == Code::Unimplemented => {
-            let limit = UNCHUNKED_TIMEOUT + transfer_time_allowance(data.len());
+            let limit = UNCHUNKED_TIMEOUT + extra_timeout_for_size(data.len());
             with_timeout(limit, client.install_snapshot(legacy_snapshot_chunks(message.body, data))).await
         }
         carried => carried,

@@ -4,7 +4,7 @@
 use super::RaftNode;
 use super::type_config::TypeConfig;
 use crate::blocking_work::run_blocking;
-use crate::store_handle::StoreChanges;
+use crate::store_handle::StoreChangeEvent;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 use skep_cluster::store_command::ObjectKind;
@@ -82,10 +82,10 @@ impl RaftNode {
     }
 }
 
-async fn wait_for_settings_change(changes: &mut broadcast::Receiver<StoreChanges>) {
+async fn wait_for_settings_change(changes: &mut broadcast::Receiver<StoreChangeEvent>) {
     loop {
         match changes.recv().await {
-            Ok(StoreChanges::Keys(_, keys, _)) if !keys.iter().any(|key| key.kind == ObjectKind::Cluster) => {}
+            Ok(StoreChangeEvent::Keys(_, keys, _)) if !keys.iter().any(|key| key.kind == ObjectKind::Cluster) => {}
             Ok(_) | Err(RecvError::Lagged(_)) => return,
             Err(RecvError::Closed) => std::future::pending().await,
         }

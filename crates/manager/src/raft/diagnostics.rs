@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// A snapshot of one manager's Raft state. Indexes are 0 if unset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct RaftState {
+pub struct RaftStatusSummary {
     pub raft_id: u64,
     pub term: u64,
     /// Whether this manager is the Raft leader in the current term, even if it has lost its quorum.
@@ -30,11 +30,11 @@ impl RaftNode {
         metrics.replication.iter().flatten().map(|(member, matched)| (*member, behind(matched))).collect()
     }
 
-    pub(crate) fn raft_state(&self) -> RaftState {
+    pub(crate) fn raft_state(&self) -> RaftStatusSummary {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let index = |log_id: &Option<LogId>| log_id.as_ref().map_or(0, |id| id.index);
-        RaftState {
+        RaftStatusSummary {
             raft_id: self.raft_id(),
             term: metrics.current_term,
             leads: metrics.state == ServerState::Leader,

@@ -10,7 +10,7 @@ use openraft::RaftLogReader;
 use serde_json::{Value, json};
 use skep_cluster::Store;
 use skep_cluster::store_command::{Object, Write as Change};
-use skep_identity::DataKeyVault;
+use skep_identity::DataKeyStore;
 use skep_model::service::PullCredentials;
 use skep_model::{Error, Result};
 use std::io::Write;
@@ -32,7 +32,7 @@ pub struct DumpSummary {
 /// There is no manager state, it is in use or locked, or `out` cannot be written.
 pub(crate) async fn dump_raft_dir(
     dir: &Path,
-    vault: &DataKeyVault,
+    vault: &DataKeyStore,
     out: &mut (dyn Write + Send),
 ) -> Result<DumpSummary> {
     let failed = |e: std::io::Error| Error::internal(format!("cannot read the Raft files in {}: {e}", dir.display()));

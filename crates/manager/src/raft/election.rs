@@ -121,7 +121,7 @@ impl RaftNode {
 
     /// Marks a vote request as a leadership transfer if the leader's lease has expired by this manager's adaptive
     /// timeout. The mark makes openraft skip its own lease check, which uses a longer, fixed timeout.
-    pub(super) fn apply_adaptive_leader_lease(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
+    pub(super) fn allow_vote_if_lease_expired(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
         VoteRequest { leadership_transfer: candidate.leadership_transfer || !self.has_leader(), ..candidate }
     }
 

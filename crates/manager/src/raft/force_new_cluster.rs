@@ -4,11 +4,11 @@
 use super::cluster_epoch::ClusterEpoch;
 use super::init_from_store::first_index_of_new_epoch;
 use super::member_id::load_or_init_raft_id;
-use super::member_retirement;
 use super::record_encryption::RecordCipher;
 use super::snapshot::SnapshotFile;
 use super::state_machine::StateMachine;
 use super::type_config::{LogId, Membership, RaftMember, Vote};
+use super::unusable_state_recovery;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::{RaftLogReader, RaftSnapshotBuilder};
 use skep_os::now;
@@ -24,7 +24,7 @@ pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: 
     let raft_id = load_or_init_raft_id(dir, 0)?;
     // A new epoch, so that messages from the old swarm are rejected from now on.
     ClusterEpoch::open(dir)?.set(rand::random::<u64>().max(super::cluster_epoch::FIRST + 1))?;
-    let mut log = member_retirement::open_or_replace_corrupt_log(dir, seal.clone())?;
+    let mut log = unusable_state_recovery::open_or_replace_corrupt_log(dir, seal.clone())?;
     let mut closed = log.watch_for_close();
     let (mut machine, _) = StateMachine::open(SnapshotFile::new(dir, seal))?;
     let (applied, _) = machine.applied_state().await?;
@@ -41,7 +41,7 @@ pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: 
     let membership = openraft::Membership::new(voters, BTreeMap::from([(raft_id, own)])).map_err(io::Error::other)?;
     let first = LogId::new(last.leader_id, first_index_of_new_epoch(last.index, now()));
     let mut snapshot = machine.get_snapshot_builder().await;
-    snapshot.reset_for_new_cluster(first, Membership::new(Some(first), membership));
+    snapshot.reset_for_force_new_cluster(first, Membership::new(Some(first), membership));
     snapshot.build_snapshot().await?;
     log.purge(first).await?;
     if log.read_vote().await?.is_none() {

@@ -6,7 +6,7 @@ use super::type_config::{LogId, Membership, RaftMember, SnapshotMeta};
 use super::{RaftNode, RecordCipher, member_id};
 use openraft::impls::leader_id_adv::LeaderId;
 use skep_cluster::Store;
-use skep_identity::DataKeyVault;
+use skep_identity::DataKeyStore;
 use skep_model::{Error, Timestamp};
 use skep_os::now;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ impl RaftNode {
     /// Initialises the empty or missing directory `dir` as a single-member Raft cluster with `store` applied.
     pub(crate) fn init_dir_from_store(
         dir: &Path,
-        vault: &DataKeyVault,
+        vault: &DataKeyStore,
         raft_id: u64,
         own: RaftMember,
         mut store: Store,

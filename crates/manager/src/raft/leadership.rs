@@ -50,9 +50,9 @@ impl LastLeaderContact {
 
 /// When Raft first reported this manager as the leader.
 #[derive(Clone, Default)]
-pub(crate) struct LeaderSince(Arc<Mutex<Option<Instant>>>);
+pub(crate) struct LeadershipStartTime(Arc<Mutex<Option<Instant>>>);
 
-impl LeaderSince {
+impl LeadershipStartTime {
     /// Returns the time of the election, recording the current time if none is set.
     fn get_or_set_now(&self) -> Instant {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now)

@@ -58,10 +58,10 @@ const LAST: &[u8] = b"last";
 /// Handle to the log; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LogStore {
-    inner: Arc<LogStoreState>,
+    inner: Arc<LogStoreInner>,
 }
 
-struct LogStoreState {
+struct LogStoreInner {
     /// Chunks of the encrypted entries, keyed by big-endian index and chunk number.
     records: KeyValueStore,
     seal: RecordCipher,
@@ -84,11 +84,11 @@ impl LogStore {
             changes_per_flush: CHANGES_A_FLUSH,
             reopens_after_errors: false,
             #[cfg(skep_simulated)]
-            acknowledges_early: || crate::Sabotage::AnswerEarly.is_planted(),
+            acknowledges_early: || crate::InjectedBug::AnswerEarly.is_enabled(),
         };
         let records = KeyValueStore::open(path, settings)?;
         records.queue_recovery_write(remove_torn_entries);
-        Ok(Self { inner: Arc::new(LogStoreState { records, seal, recent: Mutex::default() }) })
+        Ok(Self { inner: Arc::new(LogStoreInner { records, seal, recent: Mutex::default() }) })
     }
 
     /// Calls `show` with the index of every unpurged entry on disk, and the entry or its read error. Stops at the first
@@ -194,7 +194,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         #[cfg(skep_simulated)]
-        if crate::Sabotage::ForgetVote.is_planted() {
+        if crate::InjectedBug::ForgetVote.is_enabled() {
             return Ok(());
         }
         let change = self.inner.build_metadata_write(VOTE, vote)?;
@@ -223,7 +223,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let seal = self.inner.seal.clone();
         // Encrypt inside the closure, off this task: a large entry takes long, and Raft must keep sending heartbeats.
         let plan = move |view: &DatabaseReader<'_>| {
-            let mut changes = build_append_changes(&seal, &entries)?;
+            let mut changes = build_append_writes(&seal, &entries)?;
             let old = remove_purged_chunks(view, &seal, 2 * changes.len() + PURGED_CHUNKS_A_WRITE)?;
             changes.extend(old);
             Ok(changes)
@@ -257,7 +257,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-impl LogStoreState {
+impl LogStoreInner {
     /// Reads a range of entries, limited to about `bytes_max` but including at least one if any exists.
     async fn read_entries(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         if let Some(entries) = self.entry_cache().get_range(start, end, bytes_max) {
@@ -312,7 +312,7 @@ fn decrypt_entry(seal: &RecordCipher, index: u64, record: &[u8]) -> io::Result<E
 }
 
 /// Builds the changes that store new entries as chunks and record the last entry's id.
-fn build_append_changes(seal: &RecordCipher, entries: &[Entry]) -> io::Result<Vec<KeyValueChange>> {
+fn build_append_writes(seal: &RecordCipher, entries: &[Entry]) -> io::Result<Vec<KeyValueChange>> {
     let mut changes = Vec::new();
     for entry in entries {
         let index = entry.log_id.index;

@@ -32,7 +32,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A request to join, leave or rejoin Raft: the body of the RPCs `Join`, `Leave` and `BeginAnew`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct MembershipRequest {
+pub(crate) struct JoinOrLeaveRequest {
     pub(crate) raft_id: u64,
     pub(crate) member: RaftMember,
     /// Whether a follower has forwarded the request, which happens at most once.
@@ -129,7 +129,7 @@ impl RaftNode {
         retired: Option<u64>,
     ) -> Result<(), Error> {
         let mut client = self.network.lazy_client_for_address(address)?;
-        let join = MembershipRequest { replaces: retired, ..self.own_membership_request(own) };
+        let join = JoinOrLeaveRequest { replaces: retired, ..self.build_join_or_leave_request(own) };
         let message = self.network.encode_message(target, &join);
         let response = with_progress_timeout(JOIN_TIMEOUT, || self.contact.get(), client.join(message)).await;
         let response = response.unwrap_or_else(|| Err(Status::deadline_exceeded("no response in time")));
@@ -153,19 +153,19 @@ impl RaftNode {
         let leader = self.wait_for_other_leader().await.ok_or_else(|| Error::unavailable(super::NO_LEADER))?;
         let mut client = self.network.lazy_client_for_address(&leader.address)?;
         let target = self.raft_id_of_member(&leader);
-        let message = self.network.encode_message(target, &self.own_membership_request(own));
+        let message = self.network.encode_message(target, &self.build_join_or_leave_request(own));
         let response = tokio::time::timeout(CHANGE_TIMEOUT, client.leave(message)).await;
         let response = response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")));
         response.and_then(|response| verify_response_sender(target, response)).map(drop).map_err(refused)
     }
 
-    pub(super) fn own_membership_request(&self, own: RaftMember) -> MembershipRequest {
-        MembershipRequest { raft_id: self.raft_id(), member: own, forwarded: false, replaces: None, leaves: false }
+    pub(super) fn build_join_or_leave_request(&self, own: RaftMember) -> JoinOrLeaveRequest {
+        JoinOrLeaveRequest { raft_id: self.raft_id(), member: own, forwarded: false, replaces: None, leaves: false }
     }
 
     /// Commits the leader's own new address to the membership.
     pub(crate) async fn set_own_address(&self, own: RaftMember) -> Result<(), Error> {
-        let join = MembershipRequest { forwarded: true, ..self.own_membership_request(own) };
+        let join = JoinOrLeaveRequest { forwarded: true, ..self.build_join_or_leave_request(own) };
         match self.admit_member(&join).await {
             Ok(()) | Err(MembershipError::NotLeader(_)) => Ok(()),
             Err(MembershipError::Refused(status)) => Err(Error::unavailable(status.message())),
@@ -217,7 +217,7 @@ impl RaftNode {
     /// Adds a node as a voter once it has caught up, or records its new address. Rejects nodes whose desired role in
     /// the store is not manager. Runs on the leader.
     #[tracing::instrument(name = "admit", level = "debug", skip_all, fields(node = %join.member.node_id, member = join.raft_id))]
-    pub(crate) async fn admit_member(&self, join: &MembershipRequest) -> Result<(), MembershipError> {
+    pub(crate) async fn admit_member(&self, join: &JoinOrLeaveRequest) -> Result<(), MembershipError> {
         self.require_leadership().await?;
         let membership = self.raft.server_metrics().borrow_watched().membership_config.membership().clone();
         let mut others = membership.nodes().filter(|(id, _)| **id != join.raft_id);
@@ -260,9 +260,9 @@ impl RaftNode {
         Ok(())
     }
 
-    async fn add_learner(&self, join: &MembershipRequest) -> Result<(), MembershipError> {
+    async fn add_learner(&self, join: &JoinOrLeaveRequest) -> Result<(), MembershipError> {
         let _changing = self.changing.lock().await;
-        let added = self.retry_while_leader(|| self.raft.add_learner(join.raft_id, join.member.clone(), false));
+        let added = self.retry_change_while_leader(|| self.raft.add_learner(join.raft_id, join.member.clone(), false));
         map_membership_result(
             tokio::time::timeout(CHANGE_TIMEOUT, added).await.map_err(|_| membership_timeout_error())?,
         )
@@ -287,7 +287,7 @@ impl RaftNode {
 
     /// Demotes a node at its own request and waits until it is removed from Raft. Runs on the leader.
     #[tracing::instrument(name = "dismiss", level = "debug", skip_all, fields(node = %leave.member.node_id, member = leave.raft_id))]
-    pub(crate) async fn handle_leave_request(&self, leave: &MembershipRequest) -> Result<(), MembershipError> {
+    pub(crate) async fn handle_leave_request(&self, leave: &JoinOrLeaveRequest) -> Result<(), MembershipError> {
         self.require_leadership().await?;
         super::manager_status::refresh_manager_status(self).await;
         let id = &leave.member.node_id;
@@ -348,14 +348,14 @@ impl RaftNode {
     ) -> Result<(), MembershipError> {
         let _changing = self.changing.lock().await;
         tracing::debug!(?change, "changing the membership");
-        let made = self.retry_while_leader(|| self.raft.change_membership(change.clone(), retain));
+        let made = self.retry_change_while_leader(|| self.raft.change_membership(change.clone(), retain));
         map_membership_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| membership_timeout_error())?)
     }
 
     /// Runs the membership `change`, and retries it while openraft answers that there is no leader although this
     /// manager is the leader. openraft answers so when the leader's lease expires before distant managers have
     /// responded to the next heartbeat.
-    async fn retry_while_leader<F: Future<Output = MembershipChangeResult>>(
+    async fn retry_change_while_leader<F: Future<Output = MembershipChangeResult>>(
         &self,
         change: impl Fn() -> F,
     ) -> MembershipChangeResult {

@@ -16,7 +16,6 @@ pub(crate) mod manager_status;
 mod member_addresses;
 mod member_connections;
 pub(crate) mod member_id;
-pub(crate) mod member_retirement;
 mod membership;
 mod optimistic_write;
 mod record_encryption;
@@ -28,12 +27,13 @@ mod store_divergence;
 #[cfg(test)]
 mod tests;
 mod type_config;
+pub(crate) mod unusable_state_recovery;
 
 use crate::random_ids::RandomIds;
 use crate::store_handle::StoreHandle;
 use cluster_epoch::ClusterEpoch;
 use futures_util::future::BoxFuture;
-use leadership::{LastLeaderContact, LeaderSince, leaderless_state};
+use leadership::{LastLeaderContact, LeadershipStartTime, leaderless_state};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::storage::RaftStateMachine;
@@ -44,7 +44,7 @@ use rpc_server::ProposalResponse;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::store::{ApplyOutcome, CommandRejection};
 use skep_cluster::store_command::{Command, Write};
-use skep_identity::{DataKeyVault, Identity};
+use skep_identity::{DataKeyStore, Identity};
 use skep_model::Error;
 use skep_model::id::NodeId;
 use skep_model::stored::UnknownFields;
@@ -58,9 +58,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tracing::Instrument;
-use type_config::{EntryOutcome, Proposal};
+use type_config::{LogEntryApplyResult, Proposal};
 
-pub use diagnostics::RaftState;
+pub use diagnostics::RaftStatusSummary;
 pub use dump::DumpSummary;
 pub(crate) use dump::dump_raft_dir;
 pub(crate) use leadership::LeadershipState;
@@ -136,7 +136,7 @@ pub(crate) struct RaftNode {
     store: StoreHandle,
     network: RaftTransport,
     contact: LastLeaderContact,
-    won: LeaderSince,
+    won: LeadershipStartTime,
     leadership: watch::Sender<LeadershipState>,
     /// Held during a membership change, since Raft allows only one at a time.
     changing: Arc<Mutex<()>>,
@@ -148,14 +148,14 @@ impl RaftNode {
     /// Opens or creates the Raft directory `dir` and starts Raft. A new directory gets the member id `new_raft_id`.
     pub(crate) async fn open(
         dir: &Path,
-        vault: &DataKeyVault,
+        vault: &DataKeyStore,
         new_raft_id: u64,
         identity: Identity,
     ) -> Result<Self, Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot open the Raft log in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         let seal = RecordCipher::from_vault(vault)?;
-        let mut log = member_retirement::open_or_replace_corrupt_log(dir, seal.clone()).map_err(failed)?;
+        let mut log = unusable_state_recovery::open_or_replace_corrupt_log(dir, seal.clone()).map_err(failed)?;
         // Fail early on a wrong data key, which would otherwise look like corruption.
         log.read_vote().await.map_err(failed)?;
         let log_closed = log.watch_for_close();
@@ -163,9 +163,9 @@ impl RaftNode {
         let snapshot_file = SnapshotFile::new(dir, seal);
         let machine = StateMachine::open(snapshot_file.clone());
         let (mut machine, store) =
-            machine.map_err(|error| member_retirement::unreadable_snapshot_error(dir, &error))?;
+            machine.map_err(|error| unusable_state_recovery::unreadable_snapshot_error(dir, &error))?;
         let (_, membership) = machine.applied_state().await.map_err(failed)?;
-        member_retirement::verify_log_intact(dir, &log, raft_id, &membership).await?;
+        unusable_state_recovery::verify_log_intact(dir, &log, raft_id, &membership).await?;
         let network = RaftTransport::new(identity, ClusterEpoch::open(dir).map_err(failed)?, raft_id);
         let config = Arc::new(openraft_config().validate().map_err(|e| Error::internal(e.to_string()))?);
         let raft = RaftHandle::new(raft_id, config, network.clone(), log, machine).await;
@@ -173,13 +173,13 @@ impl RaftNode {
         let leadership = watch::Sender::new(leaderless_state());
         let changing = Arc::new(Mutex::new(()));
         let contact = LastLeaderContact::default();
-        let won = LeaderSince::default();
+        let won = LeadershipStartTime::default();
         let dir = dir.to_owned();
         Ok(Self { raft, dir, store, network, contact, won, leadership, changing, snapshot_file, log_closed })
     }
 
     /// Makes the stopped manager in `dir` the only member of its swarm.
-    pub(crate) async fn reset_to_single_member(dir: &Path, vault: &DataKeyVault, own: RaftMember) -> Result<(), Error> {
+    pub(crate) async fn reset_to_single_member(dir: &Path, vault: &DataKeyStore, own: RaftMember) -> Result<(), Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot force a new cluster: {e}"));
         force_new_cluster::reset_to_single_member(dir, RecordCipher::from_vault(vault)?, own).await.map_err(failed)
     }
@@ -270,21 +270,21 @@ impl RaftNode {
                 return Err(ProposeError::TooLarge(bytes));
             }
             let command = Arc::new(command);
-            let timeout = PROPOSE_TIMEOUT + chunked_transfer::transfer_time_allowance(bytes);
+            let timeout = PROPOSE_TIMEOUT + chunked_transfer::extra_timeout_for_size(bytes);
             let span = tracing::debug_span!("proposal", command = %command.id, writes = command.writes.len(), bytes);
             let proposing = self.propose_with_retry(&command).instrument(span.clone());
             let proposed = tokio::time::timeout(timeout, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
             match proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))? {
-                EntryOutcome::Applied(applied) => Ok(applied),
-                EntryOutcome::Rejected(rejection) => Err(rejection.into()),
-                EntryOutcome::Nothing => Ok(ApplyOutcome::default()),
+                LogEntryApplyResult::Applied(applied) => Ok(applied),
+                LogEntryApplyResult::Rejected(rejection) => Err(rejection.into()),
+                LogEntryApplyResult::Nothing => Ok(ApplyOutcome::default()),
             }
         })
     }
 
     /// Proposes a command, and retries with whichever manager is the leader until one responds. Retrying is safe,
     /// because a command with the same id is applied only once.
-    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<EntryOutcome, ProposeError> {
+    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<LogEntryApplyResult, ProposeError> {
         let mut leadership = self.watch_leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());
         loop {
@@ -319,7 +319,7 @@ impl RaftNode {
     }
 
     /// Proposes a command to the local Raft. Returns `None` if Raft does not accept it at present.
-    async fn propose_locally(&self, command: &Arc<Command>) -> Result<Option<EntryOutcome>, ProposeError> {
+    async fn propose_locally(&self, command: &Arc<Command>) -> Result<Option<LogEntryApplyResult>, ProposeError> {
         match self.raft.client_write(Proposal(command.clone())).await {
             Ok(written) => {
                 tracing::debug!(index = written.log_id.index, outcome = %written.data, "committed");
@@ -334,10 +334,10 @@ impl RaftNode {
     }
 
     /// Forwards a command to the leader. Returns `None` if the leader rejects it or does not respond.
-    async fn forward_to_leader(&self, leader: &RaftMember, command: &Arc<Command>) -> Option<EntryOutcome> {
+    async fn forward_to_leader(&self, leader: &RaftMember, command: &Arc<Command>) -> Option<LogEntryApplyResult> {
         let client = raft_client(self.network.leader_channel(&leader.address).ok()?);
         #[cfg(skep_simulated)]
-        let command = &crate::Sabotage::rename(command);
+        let command = &crate::InjectedBug::maybe_replace_command_id(command);
         let target = self.raft_id_of_member(leader);
         let message = self.network.encode_message(target, command.as_ref());
         let response = chunked_transfer::forward_proposal(client, message).await;

@@ -3,7 +3,7 @@
 //! Each record is encrypted separately with a random 24-byte nonce. Its location is the associated data, so that
 //! records cannot be swapped.
 
-use skep_identity::{DataKeyVault, aead_decrypt, aead_encrypt};
+use skep_identity::{DataKeyStore, aead_decrypt, aead_encrypt};
 use std::io;
 use std::sync::Arc;
 use zeroize::Zeroizing;
@@ -17,7 +17,7 @@ pub(crate) struct RecordCipher {
 impl RecordCipher {
     /// Creates a cipher with this manager's data encryption key, generating the key if there is none. A corrupt key
     /// file is an error and is never replaced, because a new key could not decrypt the existing data.
-    pub(crate) fn from_vault(vault: &DataKeyVault) -> Result<Self, skep_identity::IdentityError> {
+    pub(crate) fn from_vault(vault: &DataKeyStore) -> Result<Self, skep_identity::IdentityError> {
         Ok(Self { key: Arc::new(vault.get_or_create_data_key()?) })
     }
 
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn only_the_same_key_and_place_open_a_record() {
         let dir = tempfile::tempdir().unwrap();
-        let vault = |name: &str| DataKeyVault::new(dir.path().join(name));
+        let vault = |name: &str| DataKeyStore::new(dir.path().join(name));
         let seal = RecordCipher::from_vault(&vault("a.key")).unwrap();
         let record = seal.encrypt(b"1", b"hello").unwrap();
         assert!(!record.windows(5).any(|window| window == b"hello"));

@@ -5,9 +5,9 @@ use crate::node_name::node_name_by_id;
 mod chunk_receiver;
 
 use super::chunked_transfer::{Purpose, UNCHUNKED_BYTES_MAX};
-use super::membership::{MembershipError, MembershipRequest};
+use super::membership::{JoinOrLeaveRequest, MembershipError};
 use super::rpc_client::{ANY_MEMBER, SnapshotHeader, verify_response_sender};
-use super::type_config::{EntryOutcome, Proposal, RaftMember, Snapshot, TypeConfig};
+use super::type_config::{LogEntryApplyResult, Proposal, RaftMember, Snapshot, TypeConfig};
 use super::{HEARTBEAT_INTERVAL, RaftNode};
 use crate::blocking_work::run_blocking;
 use chunk_receiver::ChunkResponses;
@@ -31,7 +31,7 @@ const SNAPSHOT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ProposalResponse {
     pub(crate) index: u64,
-    pub(crate) outcome: EntryOutcome,
+    pub(crate) outcome: LogEntryApplyResult,
 }
 
 /// Serves the Raft protocol to members.
@@ -95,7 +95,7 @@ impl RaftService {
     }
 
     /// Handles a join or leave request. A follower forwards it to the leader, at most once.
-    async fn handle_membership_request(&self, join: MembershipRequest) -> Result<(), Status> {
+    async fn handle_membership_request(&self, join: JoinOrLeaveRequest) -> Result<(), Status> {
         let is_voter = |known: &RaftMember| known.node_id == join.member.node_id;
         if !join.leaves && self.replicator.members().voters.get(&join.raft_id).is_some_and(is_voter) {
             self.replicator.network.record_announced_address(join.raft_id, &join.member.address);
@@ -114,7 +114,7 @@ impl RaftService {
             self.replicator.network.lazy_client_for_address(&leader.address).map_err(raft_stopped_status)?;
         let leaves = join.leaves;
         let target = self.replicator.raft_id_of_member(&leader);
-        let message = self.replicator.network.encode_message(target, &MembershipRequest { forwarded: true, ..join });
+        let message = self.replicator.network.encode_message(target, &JoinOrLeaveRequest { forwarded: true, ..join });
         let response = if leaves { client.leave(message).await } else { client.join(message).await };
         response.and_then(|response| verify_response_sender(target, response)).map(drop)
     }
@@ -147,7 +147,7 @@ impl Raft for RaftService {
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let candidate = self.replicator.apply_adaptive_leader_lease(self.validate_and_decode(request, false)?);
+        let candidate = self.replicator.allow_vote_if_lease_expired(self.validate_and_decode(request, false)?);
         let response = self.replicator.raft.vote(candidate).await;
         self.encode_response(response)
     }
@@ -273,7 +273,7 @@ impl RaftService {
         &self,
         request: Request<RaftMessage>,
         leaves: bool,
-    ) -> Result<MembershipRequest, Status> {
+    ) -> Result<JoinOrLeaveRequest, Status> {
         let caller = request.extensions().get::<GrpcCaller>().and_then(|caller| caller.peer.clone());
         let request = request.into_inner();
         self.verify_target_member(request.target)?;
@@ -281,7 +281,7 @@ impl RaftService {
         if request.epoch != super::cluster_epoch::NONE || leaves {
             self.replicator.network.cluster_epoch().verify_message_epoch(request.epoch, false)?;
         }
-        let join = MembershipRequest { leaves, ..decode(&request.body)? };
+        let join = JoinOrLeaveRequest { leaves, ..decode(&request.body)? };
         let is_own = caller.is_some_and(|peer| peer.node_id == join.member.node_id);
         if is_own || join.forwarded {
             return Ok(join);

@@ -1,7 +1,7 @@
 //! The Raft state machine: committed commands become changes of the store.
 
 use super::snapshot::SnapshotFile;
-use super::type_config::{EntryOutcome, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
+use super::type_config::{LogEntryApplyResult, LogId, Membership, Snapshot, SnapshotMeta, TypeConfig};
 use crate::blocking_work::run_blocking;
 use crate::store_handle::StoreHandle;
 use futures_util::{Stream, TryStreamExt};
@@ -51,23 +51,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             let index = entry.log_id.index;
             #[cfg(skep_simulated)]
-            if crate::Sabotage::SkipEntry.should_trigger() {
+            if crate::InjectedBug::SkipEntry.should_trigger() {
                 continue;
             }
             let outcome = match entry.payload {
                 EntryPayload::Normal(proposal) => match self.store.apply_command(index, &proposal.0) {
-                    Ok(applied) => EntryOutcome::Applied(applied),
-                    Err(rejection) => EntryOutcome::Rejected(rejection),
+                    Ok(applied) => LogEntryApplyResult::Applied(applied),
+                    Err(rejection) => LogEntryApplyResult::Rejected(rejection),
                 },
                 EntryPayload::Membership(membership) => {
                     tracing::debug!(index, voters = ?membership.get_joint_config(), "membership applied");
                     self.membership = Membership::new(Some(entry.log_id), membership);
                     self.store.advance_applied_index(index);
-                    EntryOutcome::Nothing
+                    LogEntryApplyResult::Nothing
                 }
                 EntryPayload::Blank => {
                     self.store.advance_applied_index(index);
-                    EntryOutcome::Nothing
+                    LogEntryApplyResult::Nothing
                 }
             };
             self.last_applied = Some(entry.log_id);
@@ -87,7 +87,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (store, snapshot) = run_blocking_io(move || Ok((decode_store(&snapshot)?, snapshot))).await?;
         #[cfg(skep_simulated)]
         let store =
-            if crate::Sabotage::IgnoreSnapshot.is_planted() { Store::clone(&self.store.snapshot()) } else { store };
+            if crate::InjectedBug::IgnoreSnapshot.is_enabled() { Store::clone(&self.store.snapshot()) } else { store };
         let file = self.file.clone();
         let kept = meta.clone();
         run_blocking_io(move || file.write(&kept, &snapshot)).await?;
@@ -115,7 +115,7 @@ pub(crate) struct SnapshotWriter {
 
 impl SnapshotWriter {
     /// Moves the snapshot to the later log id `at` and replaces its membership, for `--force-new-cluster`.
-    pub(super) fn reset_for_new_cluster(&mut self, at: LogId, membership: Membership) {
+    pub(super) fn reset_for_force_new_cluster(&mut self, at: LogId, membership: Membership) {
         self.meta = SnapshotMeta { last_log_id: Some(at), last_membership: membership };
         Arc::make_mut(&mut self.store).advance_applied_index(at.index);
     }

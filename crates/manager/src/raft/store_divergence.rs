@@ -4,7 +4,7 @@
 
 use super::membership::CHANGE_TIMEOUT;
 use super::rpc_client::StoreDigests;
-use super::{MembershipError, RaftMember, RaftNode, member_retirement};
+use super::{MembershipError, RaftMember, RaftNode, unusable_state_recovery};
 use crate::blocking_work::run_blocking;
 use crate::node_name::node_name_by_id;
 use openraft::async_runtime::WatchReceiver;
@@ -46,7 +46,7 @@ impl RaftNode {
     pub(crate) async fn run_store_comparison(&self, own: RaftMember, stop: &CancellationToken) -> Result<()> {
         let mut members = self.raft.server_metrics();
         let mut build = None;
-        let mut checkpoints = self.store.watch_checkpoints();
+        let mut checkpoints = self.store.watch_comparison_snapshots();
         let mut due = Instant::now() + COMPARE_INTERVAL;
         let troubles = LogLimiter::default();
         let mut release = MemberRemovalOutcome::Refused;
@@ -58,7 +58,7 @@ impl RaftNode {
                 changed = members.changed(), if !several => changed.map_err(|_| Error::internal("Raft has stopped"))?,
                 reached = checkpoints.changed() => {
                     reached.map_err(|_| Error::internal("the store is gone"))?;
-                    if let Some(store) = self.store.take_checkpoint().filter(|_| several) {
+                    if let Some(store) = self.store.take_comparison_snapshot().filter(|_| several) {
                         let build = match build {
                             Some(known) => known,
                             None => *build.insert(binary_build_id().await?),
@@ -76,7 +76,7 @@ impl RaftNode {
                         self.propose_store_comparison().await;
                     }
                     // An unanswered request may have succeeded, leaving this manager without a leader, so keep asking.
-                    let differs = self.store_differs_from_leader(&troubles) && !member_retirement::rejoined_recently(&self.dir);
+                    let differs = self.store_differs_from_leader(&troubles) && !unusable_state_recovery::rejoined_recently(&self.dir);
                     if differs || release == MemberRemovalOutcome::Unknown {
                         release = self.request_removal_for_rejoin(&own).await?;
                     }
@@ -124,17 +124,17 @@ impl RaftNode {
     /// first marked as unusable, so that it never restarts with its diverged store.
     async fn request_removal_for_rejoin(&self, own: &RaftMember) -> Result<MemberRemovalOutcome> {
         let failed = |e: io::Error| Error::internal(format!("cannot write in {}: {e}", self.dir.display()));
-        member_retirement::mark_member_retired(&self.dir).map_err(failed)?;
+        unusable_state_recovery::mark_raft_state_unusable(&self.dir).map_err(failed)?;
         for (id, other) in self.members().voters.into_iter().filter(|(id, _)| *id != self.raft_id()) {
             let Ok(mut client) = self.network.lazy_client_for_address(&other.address) else { continue };
-            let message = self.network.encode_message(id, &self.own_membership_request(own.clone()));
+            let message = self.network.encode_message(id, &self.build_join_or_leave_request(own.clone()));
             match tokio::time::timeout(CHANGE_TIMEOUT, client.begin_anew(message)).await {
                 Ok(Ok(_)) => {
-                    member_retirement::record_rejoin_time(&self.dir).map_err(failed)?;
+                    unusable_state_recovery::record_rejoin_time(&self.dir).map_err(failed)?;
                     return Ok(MemberRemovalOutcome::Done);
                 }
                 Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
-                    member_retirement::cancel_retirement(&self.dir).map_err(failed)?;
+                    unusable_state_recovery::clear_unusable_marker(&self.dir).map_err(failed)?;
                     tracing::info!(reason = status.message(), "this manager cannot rejoin with a fresh store yet");
                     return Ok(MemberRemovalOutcome::Refused);
                 }

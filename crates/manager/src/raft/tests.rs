@@ -24,7 +24,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 fn seal(dir: &Path) -> RecordCipher {
-    RecordCipher::from_vault(&skep_identity::DataKeyVault::new(dir.join("data.key"))).unwrap()
+    RecordCipher::from_vault(&skep_identity::DataKeyStore::new(dir.join("data.key"))).unwrap()
 }
 
 fn open(dir: &Path) -> (LogStore, StateMachine) {
@@ -98,7 +98,7 @@ async fn a_log_that_has_lost_something_knows_it() {
         let _ = closed.changed().await;
         let file = std::fs::OpenOptions::new().write(true).open(dir.path().join("log/db")).unwrap();
         file.set_len(file.metadata().unwrap().len() * tenths / 10).unwrap();
-        let log = super::member_retirement::open_or_replace_corrupt_log(dir.path(), seal(dir.path())).unwrap();
+        let log = super::unusable_state_recovery::open_or_replace_corrupt_log(dir.path(), seal(dir.path())).unwrap();
         let mut entries = Vec::new();
         log.for_each_entry_from(51, |entry| entries.push(entry.log_id)).await.unwrap();
         let is_there = entries.len() == 101 && entries.last() == Some(&log_id(200, 151));

@@ -11,7 +11,7 @@ use std::sync::Arc;
 openraft::declare_raft_types!(
     pub(crate) TypeConfig:
         D = Proposal,
-        R = EntryOutcome,
+        R = LogEntryApplyResult,
         NodeId = u64,
         Node = RaftMember,
         AsyncRuntime = super::async_runtime::LongTimeoutRuntime,
@@ -49,14 +49,14 @@ impl fmt::Display for Proposal {
 /// The result of applying an entry.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum EntryOutcome {
+pub(crate) enum LogEntryApplyResult {
     /// The entry contained no command.
     Nothing,
     Applied(ApplyOutcome),
     Rejected(CommandRejection),
 }
 
-impl fmt::Display for EntryOutcome {
+impl fmt::Display for LogEntryApplyResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing => f.write_str("no command"),

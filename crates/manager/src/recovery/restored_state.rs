@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Returns the writes that add this node as a manager, and remove and blocklist the managers in the backup. Those must
 /// not return, because their Raft logs differ from the restored one.
-pub(crate) fn replace_managers(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
+pub(crate) fn replace_managers_with_this_node(store: &Store, own: &Node, now: Timestamp) -> Vec<Write> {
     let is_manager = |node: &Node| node.role == Role::Manager || node.spec.role == Role::Manager;
     let previous_managers: Vec<&Node> = store.nodes().map(AsRef::as_ref).filter(|node| is_manager(node)).collect();
     let mut removed: Option<Cluster> = None;

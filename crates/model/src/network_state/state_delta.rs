@@ -251,7 +251,7 @@ impl ClusterNetDelta {
         Self {
             applies_to: before.generation,
             results_in: after.generation,
-            frame: (!before.eq_ignoring_diffed_lists(after)).then(|| after.clone_without_diffed_lists()),
+            frame: (!before.eq_non_incremental_fields(after)).then(|| after.clone_non_incremental_fields()),
             node_addresses: ListDelta::between(&before.node_addresses, &after.node_addresses),
             remotes: remotes.collect(),
             services: LoadBalancedDelta::between(&before.services, &after.services),
@@ -314,7 +314,7 @@ impl ClusterNetState {
 
     /// Returns a copy without the services, ingress ports, remote endpoints and node addresses, whose changes are sent
     /// as deltas.
-    fn clone_without_diffed_lists(&self) -> Self {
+    fn clone_non_incremental_fields(&self) -> Self {
         Self {
             generation: self.generation,
             data_path_address: self.data_path_address,
@@ -326,7 +326,7 @@ impl ClusterNetState {
         }
     }
 
-    fn eq_ignoring_diffed_lists(&self, other: &Self) -> bool {
+    fn eq_non_incremental_fields(&self, other: &Self) -> bool {
         self.data_path_address == other.data_path_address
             && self.networks == other.networks
             && self.load_balancer_addresses == other.load_balancer_addresses

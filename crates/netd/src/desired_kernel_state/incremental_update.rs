@@ -50,7 +50,9 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
         .map(|(id, change)| {
             (
                 id.clone(),
-                existing_items_in_delta(change, |member| all.remote_endpoints_on(id).binary_search(member).is_ok()),
+                changed_items_currently_present(change, |member| {
+                    all.remote_endpoints_on(id).binary_search(member).is_ok()
+                }),
             )
         })
         .collect();
@@ -86,7 +88,7 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
             remotes,
             load_balancer_addresses: all.load_balancer_addresses.clone(),
             load_balancer_addresses_ipv6: all.load_balancer_addresses_ipv6.clone(),
-            node_addresses: existing_items_in_delta(&change.node_addresses, |member| {
+            node_addresses: changed_items_currently_present(&change.node_addresses, |member| {
                 all.node_addresses.contains(member)
             })
             .into_iter()
@@ -110,7 +112,7 @@ fn affected_services_or_ports<T: LoadBalanced>(change: &LoadBalancedDelta<T, T::
     change.affected_items().filter_map(|head| find_by_identity(all, head)).cloned().collect()
 }
 
-fn existing_items_in_delta<T: Clone>(change: &ListDelta<T>, is_there: impl Fn(&T) -> bool) -> Vec<T> {
+fn changed_items_currently_present<T: Clone>(change: &ListDelta<T>, is_there: impl Fn(&T) -> bool) -> Vec<T> {
     change.gone.iter().chain(&change.new).filter(|member| is_there(member)).cloned().collect()
 }
 

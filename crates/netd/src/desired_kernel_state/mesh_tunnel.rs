@@ -57,7 +57,7 @@ pub(super) fn add_mesh_tunnel(
     ] {
         host.sysctls.insert(format!("net/ipv4/conf/{MESH_TUNNEL}/{key}"), value.into());
     }
-    families.iter().for_each(|family| add_bypass_for_unmarked_packets(host, *family));
+    families.iter().for_each(|family| add_rules_skipping_mesh_routing(host, *family));
     for peer in &mesh.peers {
         if local.is_some_and(|local| local.is_ipv4() != peer.node.is_ipv4()) {
             let reason = "is not reached from this one: their addresses are of different families";
@@ -72,7 +72,7 @@ pub(super) fn add_mesh_tunnel(
 
 /// Adds policy routing rules that let packets without a routing mesh firewall mark skip the mesh's rules, of which
 /// there is one per node.
-fn add_bypass_for_unmarked_packets(host: &mut DesiredNamespace, family: IpFamily) {
+fn add_rules_skipping_mesh_routing(host: &mut DesiredNamespace, family: IpFamily) {
     let rule = |priority, mark, mask, action| PolicyRoutingRule { family, priority, mark, mask, action };
     host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, PolicyRuleAction::OthersGoto(PRIORITY_END)));
     host.policy_rules.insert(rule(PRIORITY_END, 0, 0, PolicyRuleAction::Nothing));

@@ -58,7 +58,7 @@ pub(super) fn add_overlay_namespace(
     for vip in services.iter().flat_map(|service| service.vips()) {
         netns.addresses.insert((OVERLAY_BRIDGE.into(), IpNet::from(vip)));
     }
-    add_sysctls(network, &mut netns);
+    add_overlay_sysctls(network, &mut netns);
     let gateways = gateway_addresses(network).map(|address| address.addr());
     let sources: Vec<IpAddr> = own_addresses().map(|address| address.addr()).chain(gateways).collect();
     let per_family = [IpFamily::V4, IpFamily::V6]
@@ -117,7 +117,7 @@ fn add_remote_endpoint(
     }
 }
 
-fn add_sysctls(network: &DesiredNetwork, netns: &mut DesiredNamespace) {
+fn add_overlay_sysctls(network: &DesiredNetwork, netns: &mut DesiredNamespace) {
     super::add_link_hardening_sysctls(OVERLAY_BRIDGE, netns);
     if network.subnets.iter().any(|subnet| subnet.net.addr().is_ipv6()) {
         netns.sysctls.insert(FORWARDING_IPV6.into(), "1".into());

@@ -39,7 +39,8 @@ impl StateFiles {
     /// Reads the stored state.
     ///
     /// # Errors
-    /// An I/O error. A file that is corrupt or from a newer version is not an error; see [`StateFiles::unreadable_files`].
+    /// An I/O error. A file that is corrupt or from a newer version is not an error; see
+    /// [`StateFiles::unreadable_files`].
     pub fn open(path: &Path) -> io::Result<(Self, DesiredState)> {
         let cluster = path.with_extension("cluster");
         let changes = path.with_extension("changes");

@@ -85,7 +85,7 @@ impl DnsResolvers {
             bind_preferred_or_free_port(preferred)
         })?;
         let port = udp.local_addr()?.port();
-        let view = server::ResolverContext::new(self.desired.clone(), path.to_owned(), self.counters.clone());
+        let view = server::ContainerDnsResolver::new(self.desired.clone(), path.to_owned(), self.counters.clone());
         let task = self.runtime.spawn(server::serve_dns(view, udp, tcp));
         self.open.insert(path.to_owned(), ResolverTask(task));
         Ok(port)

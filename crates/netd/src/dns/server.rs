@@ -33,7 +33,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// The DNS resolver of one container's network namespace. It answers queries from netd's desired state, within a rate
 /// limit.
 #[derive(Clone)]
-pub(super) struct ResolverContext {
+pub(super) struct ContainerDnsResolver {
     desired: Arc<RwLock<DesiredState>>,
     namespace: PathBuf,
     counters: Arc<QueryCounters>,
@@ -41,7 +41,7 @@ pub(super) struct ResolverContext {
     is_slowed: Arc<AtomicBool>,
 }
 
-impl ResolverContext {
+impl ContainerDnsResolver {
     pub(super) fn new(desired: Arc<RwLock<DesiredState>>, namespace: PathBuf, counters: Arc<QueryCounters>) -> Self {
         let share = Arc::new(Mutex::new(TokenBucket::new_full(Instant::now())));
         Self { desired, namespace, counters, share, is_slowed: Arc::default() }
@@ -92,7 +92,7 @@ impl ResolverContext {
 }
 
 /// Serves DNS until aborted, which also aborts all its subtasks.
-pub(super) async fn serve_dns(view: ResolverContext, udp: std::net::UdpSocket, tcp: std::net::TcpListener) {
+pub(super) async fn serve_dns(view: ContainerDnsResolver, udp: std::net::UdpSocket, tcp: std::net::TcpListener) {
     let (udp, tcp) = match (UdpSocket::from_std(udp), TcpListener::from_std(tcp)) {
         (Ok(udp), Ok(tcp)) => (Arc::new(udp), tcp),
         (Err(error), _) | (_, Err(error)) => {
@@ -170,7 +170,7 @@ async fn pause_after_error(error: &io::Error) {
 
 /// Receives the next UDP datagram. The buffer is allocated only once data is ready, to save memory, since every
 /// container has its own resolver waiting here.
-async fn receive_datagram(udp: &UdpSocket, view: &ResolverContext) -> io::Result<(Vec<u8>, SocketAddr)> {
+async fn receive_datagram(udp: &UdpSocket, view: &ContainerDnsResolver) -> io::Result<(Vec<u8>, SocketAddr)> {
     loop {
         udp.readable().await?;
         view.wait_for_rate_limit().await;
@@ -184,7 +184,7 @@ async fn receive_datagram(udp: &UdpSocket, view: &ResolverContext) -> io::Result
 }
 
 fn answer_datagram(
-    view: &ResolverContext,
+    view: &ContainerDnsResolver,
     query: Vec<u8>,
     client: SocketAddr,
     udp: &Arc<UdpSocket>,
@@ -208,13 +208,13 @@ fn answer_datagram(
     }
 }
 
-async fn serve_tcp_client(view: ResolverContext, mut stream: TcpStream) {
+async fn serve_tcp_client(view: ContainerDnsResolver, mut stream: TcpStream) {
     // Errors and timeouts only mean that the client is gone.
     while let Ok(Ok(true)) = timeout(TCP_IDLE_TIMEOUT, serve_tcp_query(&view, &mut stream)).await {}
 }
 
 /// Serves one TCP query, and returns whether the connection should stay open.
-async fn serve_tcp_query(view: &ResolverContext, stream: &mut TcpStream) -> io::Result<bool> {
+async fn serve_tcp_query(view: &ContainerDnsResolver, stream: &mut TcpStream) -> io::Result<bool> {
     let mut query = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut query).await?;
     view.wait_for_rate_limit().await;
@@ -245,7 +245,7 @@ mod tests {
 
     #[tokio::test]
     async fn queries_over_the_rate_limit_are_delayed_but_answered() {
-        let view = ResolverContext::new(Arc::default(), "/one".into(), Arc::default());
+        let view = ContainerDnsResolver::new(Arc::default(), "/one".into(), Arc::default());
         for _ in 0..QUERIES_PER_SECOND_MAX + 500 {
             view.wait_for_rate_limit().await;
         }
@@ -255,7 +255,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_without_a_question_takes_a_share() {
-        let view = ResolverContext::new(Arc::default(), "/one".into(), Arc::default());
+        let view = ContainerDnsResolver::new(Arc::default(), "/one".into(), Arc::default());
         // The bucket does not refill for an hour.
         *view.share.lock().unwrap() = TokenBucket { left: 3, filled_up: Instant::now() + Duration::from_secs(3600) };
         let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -196,7 +196,7 @@ impl TableEvaluator<'_> {
             }
             "immediate" => registers.store(fields.get_u32(1)?, fields.get_data_value(2).map(<[u8]>::to_vec)),
             "meta" | "ct" | "payload" | "fib" => match fields.get_u32(1) {
-                Some(register) => registers.store(register, self.evaluate_load(name, fields)),
+                Some(register) => registers.store(register, self.evaluate_load_expression(name, fields)),
                 // Without a register to load into, the expression writes.
                 None => self.is_mark_known &= name != "meta",
             },
@@ -217,7 +217,7 @@ impl TableEvaluator<'_> {
         Some(true)
     }
 
-    fn evaluate_load(&self, name: &str, fields: &ExpressionAttrs<'_>) -> Option<Vec<u8>> {
+    fn evaluate_load_expression(&self, name: &str, fields: &ExpressionAttrs<'_>) -> Option<Vec<u8>> {
         let key = fields.get_u32(2)?;
         match name {
             "meta" if key == META_MARK => self.is_mark_known.then(|| vec![0; 4]),

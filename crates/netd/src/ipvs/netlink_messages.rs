@@ -59,8 +59,8 @@ pub fn encode_change(change: &IpvsChange) -> Vec<u8> {
             a.put_u32(ATTR_TIMEOUT_UDP, timeouts.udp_s);
             generic_netlink_payload(SET_CONFIG, &a)
         }
-        IpvsChange::NewService(service, by_source) => payload_with_scheduler(NEW_SERVICE, *service, *by_source),
-        IpvsChange::SetService(service, by_source) => payload_with_scheduler(SET_SERVICE, *service, *by_source),
+        IpvsChange::NewService(service, by_source) => service_payload_with_scheduler(NEW_SERVICE, *service, *by_source),
+        IpvsChange::SetService(service, by_source) => service_payload_with_scheduler(SET_SERVICE, *service, *by_source),
         IpvsChange::DeleteService(service) => service_payload(DELETE_SERVICE, *service, None),
         IpvsChange::NewDestination(service, to, weight) => {
             service_payload(NEW_DESTINATION, *service, Some((*to, *weight)))
@@ -93,7 +93,7 @@ fn generic_netlink_payload(command: u8, attrs: &NetlinkAttrWriter) -> Vec<u8> {
     payload
 }
 
-fn payload_with_scheduler(command: u8, service: IpvsServiceId, by_source: bool) -> Vec<u8> {
+fn service_payload_with_scheduler(command: u8, service: IpvsServiceId, by_source: bool) -> Vec<u8> {
     let mut attrs = NetlinkAttrWriter::new();
     attrs.put_nested(ATTR_SERVICE, |a| {
         write_service_attrs(a, service);

@@ -41,7 +41,7 @@ pub struct KernelNetwork {
 
 /// The conntrack flows and link counters of a network namespace.
 #[derive(Debug, Clone, Default)]
-pub struct NamespaceTraffic {
+pub struct NamespaceFlowsAndCounters {
     pub flows: Vec<conntrack::ConntrackFlow>,
     pub links: BTreeMap<String, LinkCounters>,
 }
@@ -152,8 +152,9 @@ impl KernelNetwork {
     /// Applies a batch of static forwarding entry changes on one link.
     fn apply_forwarding_entry_ops(&mut self, ops: &[KernelOp]) -> Vec<io::Result<()>> {
         let Some(netns) = ops.first().and_then(KernelOp::netns) else { return Vec::new() };
-        let outcomes =
-            self.open_namespace_or_fail(netns).and_then(|netns| fdb_and_neighbours::apply_entry_ops(netns, ops));
+        let outcomes = self
+            .open_namespace_or_fail(netns)
+            .and_then(|netns| fdb_and_neighbours::apply_fdb_and_neighbour_ops(netns, ops));
         outcomes.unwrap_or_else(|error| {
             let again = |_| Err(io::Error::new(error.kind(), error.to_string()));
             ops.iter().map(again).collect()
@@ -176,15 +177,15 @@ impl KernelNetwork {
     ///
     /// # Errors
     /// A system call failed.
-    pub fn read_namespace_traffic(&mut self, id: &NamespaceId) -> io::Result<NamespaceTraffic> {
+    pub fn read_flows_and_counters(&mut self, id: &NamespaceId) -> io::Result<NamespaceFlowsAndCounters> {
         let traffic = match self.open_namespace(id)? {
-            Some(netns) => NamespaceTraffic {
+            Some(netns) => NamespaceFlowsAndCounters {
                 flows: conntrack::list_dnat_flows(&mut netns.netfilter)?,
                 links: crate::kernel::link_counters::parse_link_counters(
                     &netns.route.dump(&link_requests::dump_links_request())?,
                 ),
             },
-            None => NamespaceTraffic::default(),
+            None => NamespaceFlowsAndCounters::default(),
         };
         self.release_namespaces();
         Ok(traffic)
@@ -338,10 +339,10 @@ impl KernelNetwork {
             KernelOp::SetTableRoute { netns, route } => {
                 let netns = self.open_namespace_or_fail(netns)?;
                 let index = netns.link_index(&route.interface)?;
-                netns.route.send_one(&route::set_table_route_request(route, index))
+                netns.route.send_one(&route::set_policy_route_request(route, index))
             }
             KernelOp::RemoveTableRoute { netns, route } => ignore_not_found(
-                self.open_namespace_or_fail(netns)?.route.send_one(&route::delete_table_route_request(route)),
+                self.open_namespace_or_fail(netns)?.route.send_one(&route::delete_policy_route_request(route)),
             ),
             KernelOp::SetLoopbackRoute { netns, link } => {
                 let netns = self.open_namespace_or_fail(netns)?;
@@ -446,7 +447,7 @@ impl KernelNetwork {
     ///
     /// # Errors
     /// The link is of another kind, or the links cannot be read.
-    pub fn check_bridge_name(&mut self, name: &str) -> skep_model::Result<()> {
+    pub fn check_name_usable_for_bridge(&mut self, name: &str) -> skep_model::Result<()> {
         let dump = self.host.route.dump(&link_requests::dump_links_request())?;
         link_dump::require_bridge_or_absent(&link_dump::parse_link_dump(&dump), name)
     }

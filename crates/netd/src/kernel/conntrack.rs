@@ -42,7 +42,7 @@ pub enum StaleFlowFilter {
 /// A netlink request failed; a flow that ended by itself meanwhile is no error.
 pub fn delete_stale_udp_flows(socket: &mut NetlinkSocket, stale: &BTreeSet<StaleFlowFilter>) -> io::Result<usize> {
     let flows = socket.dump(&NetlinkRequest::new(SUBSYSTEM | GET, 0, &[0; HEADER], &NetlinkAttrWriter::new()))?;
-    let deletions: Vec<_> = flows.iter().filter_map(|flow| delete_request_if_stale(flow, stale)).collect();
+    let deletions: Vec<_> = flows.iter().filter_map(|flow| build_delete_request_if_stale(flow, stale)).collect();
     let mut deleted = 0;
     for batch in deletions.chunks(DELETIONS_PER_SEND) {
         for outcome in socket.send_all(batch)? {
@@ -132,7 +132,10 @@ impl ConntrackFlow {
     }
 }
 
-fn delete_request_if_stale(response: &NetlinkResponse, stale: &BTreeSet<StaleFlowFilter>) -> Option<NetlinkRequest> {
+fn build_delete_request_if_stale(
+    response: &NetlinkResponse,
+    stale: &BTreeSet<StaleFlowFilter>,
+) -> Option<NetlinkRequest> {
     parse_flow(response).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.matches_any_filter(stale))?;
     let family = *response.body.first()?;
     let found = parse_attribute_map(&response.body, HEADER);

@@ -38,12 +38,12 @@ fn link_targeted_by_op(op: &KernelOp) -> Option<(&NamespaceId, &str)> {
 ///
 /// # Errors
 /// The link is gone or the socket fails.
-pub fn apply_entry_ops(netns: &mut NamespaceHandle, ops: &[KernelOp]) -> io::Result<Vec<io::Result<()>>> {
+pub fn apply_fdb_and_neighbour_ops(netns: &mut NamespaceHandle, ops: &[KernelOp]) -> io::Result<Vec<io::Result<()>>> {
     let mut outcomes = Vec::with_capacity(ops.len());
     for batch in ops.chunks(ENTRIES_PER_SEND) {
         let Some((_, link)) = batch.first().and_then(link_targeted_by_op) else { break };
         let index = netns.link_index(link)?;
-        let requests: Vec<NetlinkRequest> = batch.iter().filter_map(|op| request_for_op(op, index)).collect();
+        let requests: Vec<NetlinkRequest> = batch.iter().filter_map(|op| op_to_netlink_request(op, index)).collect();
         let of_batch = batch.iter().zip(netns.route.send_all(&requests)?);
         outcomes.extend(of_batch.map(|(op, outcome)| match op {
             KernelOp::RemoveForwarding { .. } => ignore_not_found(outcome),
@@ -53,7 +53,7 @@ pub fn apply_entry_ops(netns: &mut NamespaceHandle, ops: &[KernelOp]) -> io::Res
     Ok(outcomes)
 }
 
-fn request_for_op(op: &KernelOp, index: u32) -> Option<NetlinkRequest> {
+fn op_to_netlink_request(op: &KernelOp, index: u32) -> Option<NetlinkRequest> {
     match op {
         KernelOp::AddForwarding { entry, .. } => Some(upsert_entry_request(entry, index)),
         KernelOp::RemoveForwarding { entry, .. } => {
@@ -169,7 +169,7 @@ pub(super) fn is_static_entry(body: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::rtnetlink_codec::request_to_dump_response;
+    use crate::kernel::rtnetlink_codec::request_as_dumped_by_kernel;
 
     #[test]
     fn entries_round_trip() {
@@ -185,7 +185,7 @@ mod tests {
             ForwardingEntry::Neighbour { link: link(), address: "fd00::9".parse().unwrap(), mac },
         ];
         for entry in entries {
-            let responses = [request_to_dump_response(upsert_entry_request(&entry, 7))];
+            let responses = [request_as_dumped_by_kernel(upsert_entry_request(&entry, 7))];
             assert_eq!(parse_static_entries(&responses, &BTreeMap::new()), []);
             assert_eq!(parse_static_entries(&responses, &links), [entry]);
             assert!(is_static_entry(&responses[0].body));

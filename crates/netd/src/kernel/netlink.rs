@@ -1,7 +1,7 @@
 //! Message encoding and a socket for the three netlink families that netd uses (routing, nftables, conntrack).
 //!
-//! Routing messages come from the `rtnetlink` crate, through [`super::rtnetlink_codec`]. The attributes of nftables and conntrack
-//! are encoded by hand, because the netlink crates lack types for half of what they need.
+//! Routing messages come from the `rtnetlink` crate, through [`super::rtnetlink_codec`]. The attributes of nftables and
+//! conntrack are encoded by hand, because the netlink crates lack types for half of what they need.
 
 use crate::nlattr::{NetlinkAttrWriter, decode_u32_native};
 use netlink_packet_core::{NLMSG_DONE, NLMSG_ERROR};

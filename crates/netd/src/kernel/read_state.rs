@@ -22,7 +22,7 @@ pub fn read_namespace_state(netns: &mut NamespaceHandle, want: &DesiredNamespace
         .collect();
     let all_routes = route::parse_route_dump(&netns.route.dump(&route::dump_routes_request())?, &names);
     let routes = all_routes.iter().filter_map(ObservedRoute::as_default_route).collect();
-    let table_routes = all_routes.iter().filter_map(ObservedRoute::as_table_route).collect();
+    let table_routes = all_routes.iter().filter_map(ObservedRoute::as_policy_route).collect();
     let loopback_routes = all_routes.iter().filter_map(ObservedRoute::interface_if_loopback_route).collect();
     let policy_rules = policy_routing::parse_rule_dump(&netns.route.dump(&policy_routing::dump_rules_request())?)
         .into_iter()

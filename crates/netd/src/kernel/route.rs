@@ -37,14 +37,14 @@ pub fn set_default_route_request(index: u32, gateway: IpAddr) -> NetlinkRequest 
 }
 
 /// Builds the request that adds or replaces a routing table's default route.
-pub fn set_table_route_request(route: &PolicyTableRoute, index: u32) -> NetlinkRequest {
-    let mut message = table_route_message(route);
+pub fn set_policy_route_request(route: &PolicyTableRoute, index: u32) -> NetlinkRequest {
+    let mut message = policy_route_message(route);
     message.attributes.push(RouteAttribute::Oif(index));
     encode_request(&RouteNetlinkMessage::NewRoute(message), CREATE | REPLACE)
 }
 
-pub fn delete_table_route_request(route: &PolicyTableRoute) -> NetlinkRequest {
-    encode_request(&RouteNetlinkMessage::DelRoute(table_route_message(route)), 0)
+pub fn delete_policy_route_request(route: &PolicyTableRoute) -> NetlinkRequest {
+    encode_request(&RouteNetlinkMessage::DelRoute(policy_route_message(route)), 0)
 }
 
 /// Builds the request that adds a local route to `::1` on a link.
@@ -78,7 +78,7 @@ impl ObservedRoute {
     }
 
     /// Returns the route if it belongs to one of skep's routing tables.
-    pub fn as_table_route(&self) -> Option<PolicyTableRoute> {
+    pub fn as_policy_route(&self) -> Option<PolicyTableRoute> {
         let gateway = self.gateway?;
         let is_own = self.header.destination_prefix_length == 0 && self.header.protocol == SKEP_PROTOCOL;
         is_own.then(|| PolicyTableRoute { table: self.table, interface: self.interface.clone(), gateway })
@@ -98,7 +98,7 @@ fn default_route_via(gateway: IpAddr) -> RouteMessage {
     }
 }
 
-fn table_route_message(route: &PolicyTableRoute) -> RouteMessage {
+fn policy_route_message(route: &PolicyTableRoute) -> RouteMessage {
     let mut message = default_route_via(route.gateway);
     message.header.table = RouteHeader::RT_TABLE_UNSPEC;
     message.header.protocol = SKEP_PROTOCOL;
@@ -142,22 +142,22 @@ fn route_address_to_ip(address: &RouteAddress) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::rtnetlink_codec::request_to_dump_response;
+    use crate::kernel::rtnetlink_codec::request_as_dumped_by_kernel;
 
     #[test]
     fn each_kind_of_route_is_read_back_as_that_kind_only() {
         let name = "mesh".to_owned();
         let links = BTreeMap::from([(5, &name)]);
         let read_back = |request| {
-            let route = parse_route_dump(&[request_to_dump_response(request)], &links).remove(0);
-            (route.as_default_route(), route.as_table_route(), route.interface_if_loopback_route())
+            let route = parse_route_dump(&[request_as_dumped_by_kernel(request)], &links).remove(0);
+            (route.as_default_route(), route.as_policy_route(), route.interface_if_loopback_route())
         };
         for gateway in ["198.18.0.2", "fd00::2"] {
             let gateway = gateway.parse().unwrap();
             let default = DefaultRoute { interface: name.clone(), gateway };
             assert_eq!(read_back(set_default_route_request(5, gateway)), (Some(default), None, None));
             let route = PolicyTableRoute { table: 79_460_002, interface: name.clone(), gateway };
-            assert_eq!(read_back(set_table_route_request(&route, 5)), (None, Some(route), None));
+            assert_eq!(read_back(set_policy_route_request(&route, 5)), (None, Some(route), None));
         }
         assert_eq!(read_back(add_loopback_route_request(5)), (None, None, Some(name.clone())));
     }

@@ -83,14 +83,16 @@ pub fn apply_ipsec_changes(changes: &[IpsecChange]) -> io::Result<()> {
 
 fn change_to_request(change: &IpsecChange) -> NetlinkRequest {
     match change {
-        IpsecChange::AddAssociation(one, key) => encode_request(XFRM_MSG_NEWSA, 0, &add_association_message(one, key)),
+        IpsecChange::AddAssociation(one, key) => encode_request(XFRM_MSG_NEWSA, 0, &build_new_sa_message(one, key)),
         IpsecChange::RemoveAssociation(one) => {
             let family = address_family_number(one.destination);
             let id = UserSaId { daddr: Address::from_ip(&one.destination), spi: one.spi, family, proto: ESP };
             let nlas = vec![XfrmAttrs::SrcAddr(Address::from_ip(&one.source))];
             encode_request(XFRM_MSG_DELSA, 0, &state::DelGetMessage { user_sa_id: id, nlas })
         }
-        IpsecChange::SetPolicy(policy) => encode_request(XFRM_MSG_UPDPOLICY, REPLACE, &add_policy_message(policy)),
+        IpsecChange::SetPolicy(policy) => {
+            encode_request(XFRM_MSG_UPDPOLICY, REPLACE, &build_new_policy_message(policy))
+        }
         IpsecChange::RemovePolicy(policy) => {
             let id = UserPolicyId { selector: policy_selector(policy), index: 0, direction: XFRM_POLICY_OUT };
             encode_request(
@@ -116,7 +118,7 @@ fn mark_attribute() -> XfrmAttrs {
     XfrmAttrs::Mark(Mark { value: MARK, mask: u32::MAX })
 }
 
-fn add_association_message(one: &SecurityAssociation, key: &SecretBytes) -> state::ModifyMessage {
+fn build_new_sa_message(one: &SecurityAssociation, key: &SecretBytes) -> state::ModifyMessage {
     // No replay window: a sender that lost its associations (reboot, flush) restarts its sequence numbers, and peers
     // would drop its packets until the next key rotation. The payloads are datagrams, which may be duplicated anyway.
     let mut info = UserSaInfo { reqid: REQUEST_ID, mode: XFRM_MODE_TRANSPORT, ..UserSaInfo::default() };
@@ -152,7 +154,7 @@ fn policy_selector(policy: &XfrmPolicy) -> Selector {
     selector
 }
 
-fn add_policy_message(policy: &XfrmPolicy) -> policy::ModifyMessage {
+fn build_new_policy_message(policy: &XfrmPolicy) -> policy::ModifyMessage {
     let (action, priority, templates) = match policy {
         XfrmPolicy::Encrypt { by, .. } => {
             let mut template = UserTemplate::default();

@@ -1,6 +1,6 @@
 //! nftables expressions for bridged frames, counters and conntrack zones.
 
-use crate::nft::expression::{BASE_LINK, BASE_NETWORK, BASE_TRANSPORT, IpFamily, Rule, word_to_register_number};
+use crate::nft::expression::{BASE_LINK, BASE_NETWORK, BASE_TRANSPORT, IpFamily, Rule, offset_to_register_number};
 use crate::nlattr::{parse_attribute_list, parse_attribute_map};
 use ipnet::IpNet;
 
@@ -74,7 +74,7 @@ impl Rule {
     /// Matches if the key that was loaded into the first nftables register is not in `set`.
     pub fn not_in_set(self, set: &str) -> Self {
         self.push_expression("lookup", |a| {
-            a.put_string(1, set).put_be32(2, word_to_register_number(0)).put_be32(5, LOOKUP_INVERTED);
+            a.put_string(1, set).put_be32(2, offset_to_register_number(0)).put_be32(5, LOOKUP_INVERTED);
         })
     }
 
@@ -82,7 +82,7 @@ impl Rule {
     /// treats identical addresses and ports in different zones as separate connections.
     pub fn set_ct_original_zone(self) -> Self {
         self.push_expression("ct", |a| {
-            a.put_be32(4, word_to_register_number(0)).put_be32(2, CT_ZONE).put_u8(3, CT_DIRECTION_ORIGINAL);
+            a.put_be32(4, offset_to_register_number(0)).put_be32(2, CT_ZONE).put_u8(3, CT_DIRECTION_ORIGINAL);
         })
     }
 

@@ -117,7 +117,7 @@ pub struct Rule(pub Vec<u8>);
 
 /// Converts an offset into nftables' registers, counted in 32-bit words, to the kernel's register number. An offset on
 /// a 128-bit boundary gets the legacy register number, so that the rule equals what the kernel later dumps.
-pub(super) fn word_to_register_number(word: u32) -> u32 {
+pub(super) fn offset_to_register_number(word: u32) -> u32 {
     if word.is_multiple_of(4) { 1 + word / 4 } else { 8 + word }
 }
 
@@ -136,19 +136,19 @@ impl Rule {
 
     pub(super) fn load_meta(self, key: u32, word: u32) -> Self {
         self.push_expression("meta", |a| {
-            a.put_be32(1, word_to_register_number(word)).put_be32(2, key);
+            a.put_be32(1, offset_to_register_number(word)).put_be32(2, key);
         })
     }
 
     pub(super) fn load_payload(self, base: u32, offset: u32, length: u32, word: u32) -> Self {
         self.push_expression("payload", |a| {
-            a.put_be32(1, word_to_register_number(word)).put_be32(2, base).put_be32(3, offset).put_be32(4, length);
+            a.put_be32(1, offset_to_register_number(word)).put_be32(2, base).put_be32(3, offset).put_be32(4, length);
         })
     }
 
     pub(super) fn compare_register(self, equal: bool, value: &[u8]) -> Self {
         self.push_expression("cmp", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, u32::from(!equal)).put_nested(3, |data| {
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, u32::from(!equal)).put_nested(3, |data| {
                 data.put_bytes(DATA_VALUE, value);
             });
         })
@@ -162,7 +162,7 @@ impl Rule {
     pub(super) fn bitwise_and_xor(self, mask: &[u8], flip: &[u8]) -> Self {
         let length = u32::try_from(mask.len()).unwrap_or_default();
         self.push_expression("bitwise", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, word_to_register_number(0)).put_be32(3, length);
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, offset_to_register_number(0)).put_be32(3, length);
             a.put_nested(4, |data| {
                 data.put_bytes(DATA_VALUE, mask);
             });
@@ -276,7 +276,7 @@ impl Rule {
 
     fn match_any_ct_bits(self, key: u32, bits: u32) -> Self {
         self.push_expression("ct", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, key);
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, key);
         })
         .bitwise_and(&bits.to_ne_bytes())
         .compare_register(false, &[0; 4])
@@ -285,14 +285,14 @@ impl Rule {
     /// Matches if the key that was loaded into the first nftables register is in `set`.
     pub fn in_set(self, set: &str) -> Self {
         self.push_expression("lookup", |a| {
-            a.put_string(1, set).put_be32(2, word_to_register_number(0));
+            a.put_string(1, set).put_be32(2, offset_to_register_number(0));
         })
     }
 
     /// Replaces the key in the first nftables register with its value in `map`. The rule stops if the key is missing.
     pub fn lookup_in_map(self, map: &str) -> Self {
         self.push_expression("lookup", |a| {
-            a.put_string(1, map).put_be32(2, word_to_register_number(0)).put_be32(3, word_to_register_number(0));
+            a.put_string(1, map).put_be32(2, offset_to_register_number(0)).put_be32(3, offset_to_register_number(0));
         })
     }
 
@@ -300,14 +300,14 @@ impl Rule {
     /// one.
     pub fn apply_verdict_map(self, map: &str) -> Self {
         self.push_expression("lookup", |a| {
-            a.put_string(1, map).put_be32(2, word_to_register_number(0)).put_be32(3, 0);
+            a.put_string(1, map).put_be32(2, offset_to_register_number(0)).put_be32(3, 0);
         })
     }
 
     /// Loads a per-packet counter modulo `modulus` into the first nftables register (`numgen inc`).
     pub fn load_round_robin_index(self, modulus: u32) -> Self {
         self.push_expression("numgen", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, modulus).put_be32(3, 0).put_be32(4, 0);
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, modulus).put_be32(3, 0).put_be32(4, 0);
         })
     }
 
@@ -318,7 +318,7 @@ impl Rule {
         let length = family.address_len_in_words() * 4;
         let seed = 0;
         self.load_source_address(family).push_expression("hash", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, word_to_register_number(0)).put_be32(3, length);
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, offset_to_register_number(0)).put_be32(3, length);
             a.put_be32(4, modulus).put_be32(5, seed).put_be32(7, JENKINS);
         })
     }
@@ -343,17 +343,17 @@ impl Rule {
             .bitwise_and(&[SYN | RST])
             .compare_register(true, &[SYN])
             .push_expression("rt", |a| {
-                a.put_be32(1, word_to_register_number(0)).put_be32(2, ROUTE_TCP_MSS);
+                a.put_be32(1, offset_to_register_number(0)).put_be32(2, ROUTE_TCP_MSS);
             })
             .push_expression("byteorder", |a| {
-                a.put_be32(1, word_to_register_number(0))
-                    .put_be32(2, word_to_register_number(0))
+                a.put_be32(1, offset_to_register_number(0))
+                    .put_be32(2, offset_to_register_number(0))
                     .put_be32(3, BYTE_ORDER_TO_NETWORK)
                     .put_be32(4, 2)
                     .put_be32(5, 2);
             })
             .push_expression("exthdr", |a| {
-                a.put_be32(7, word_to_register_number(0)).put_u8(2, TCP_OPTION_MSS).put_be32(3, 2).put_be32(4, 2);
+                a.put_be32(7, offset_to_register_number(0)).put_u8(2, TCP_OPTION_MSS).put_be32(3, 2).put_be32(4, 2);
                 a.put_be32(6, HEADER_OPERATION_TCP_OPTION);
             })
     }
@@ -361,7 +361,7 @@ impl Rule {
     /// Loads a constant into the nftables registers, starting at the 32-bit register number `word`.
     pub fn load_immediate(self, word: u32, value: &[u8]) -> Self {
         self.push_expression("immediate", |a| {
-            a.put_be32(1, word_to_register_number(word)).put_nested(2, |data| {
+            a.put_be32(1, offset_to_register_number(word)).put_nested(2, |data| {
                 data.put_bytes(DATA_VALUE, value);
             });
         })
@@ -373,9 +373,9 @@ impl Rule {
         self.push_expression("nat", |a| {
             a.put_be32(1, NAT_DESTINATION)
                 .put_be32(2, u32::from(family.nfproto_number()))
-                .put_be32(3, word_to_register_number(0));
+                .put_be32(3, offset_to_register_number(0));
             if port {
-                a.put_be32(5, word_to_register_number(family.address_len_in_words()));
+                a.put_be32(5, offset_to_register_number(family.address_len_in_words()));
             }
         })
     }
@@ -385,7 +385,7 @@ impl Rule {
         self.push_expression("nat", |a| {
             a.put_be32(1, NAT_SOURCE)
                 .put_be32(2, u32::from(family.nfproto_number()))
-                .put_be32(3, word_to_register_number(0));
+                .put_be32(3, offset_to_register_number(0));
         })
     }
 
@@ -437,6 +437,6 @@ mod tests {
 
     #[test]
     fn registers_follow_the_kernels_two_numberings() {
-        assert_eq!([0, 1, 2, 3, 4, 5].map(word_to_register_number), [1, 9, 10, 11, 2, 13]);
+        assert_eq!([0, 1, 2, 3, 4, 5].map(offset_to_register_number), [1, 9, 10, 11, 2, 13]);
     }
 }

@@ -1,6 +1,6 @@
 //! nftables expressions for a packet's interfaces, route, marks and conntrack entry.
 
-use crate::nft::expression::{BASE_LINK, BASE_TRANSPORT, Rule, encode_interface_name, word_to_register_number};
+use crate::nft::expression::{BASE_LINK, BASE_TRANSPORT, Rule, encode_interface_name, offset_to_register_number};
 
 pub(crate) const META_MARK: u32 = 3;
 pub(crate) const META_IIF: u32 = 4;
@@ -82,7 +82,7 @@ impl Rule {
 
     fn load_fib_result(self, result: u32, flags: u32) -> Self {
         self.push_expression("fib", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, result).put_be32(3, flags);
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, result).put_be32(3, flags);
         })
     }
 
@@ -99,7 +99,7 @@ impl Rule {
     /// Sets the packet mark to the value in the first nftables register.
     pub fn set_mark(self) -> Self {
         self.push_expression("meta", |a| {
-            a.put_be32(3, word_to_register_number(0)).put_be32(2, META_MARK);
+            a.put_be32(3, offset_to_register_number(0)).put_be32(2, META_MARK);
         })
     }
 
@@ -111,7 +111,7 @@ impl Rule {
     /// Sets the connection mark to the value in the first nftables register.
     pub fn set_connection_mark(self) -> Self {
         self.push_expression("ct", |a| {
-            a.put_be32(4, word_to_register_number(0)).put_be32(2, CT_MARK);
+            a.put_be32(4, offset_to_register_number(0)).put_be32(2, CT_MARK);
         })
     }
 
@@ -127,7 +127,7 @@ impl Rule {
 
     fn ct_direction_is(self, direction: u8) -> Self {
         self.push_expression("ct", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, CT_DIRECTION);
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, CT_DIRECTION);
         })
         .compare_register(true, &[direction])
     }
@@ -140,7 +140,7 @@ impl Rule {
 
     fn load_ct_zone(self, direction: u8) -> Self {
         self.push_expression("ct", |a| {
-            a.put_be32(1, word_to_register_number(0)).put_be32(2, CT_ZONE).put_u8(3, direction);
+            a.put_be32(1, offset_to_register_number(0)).put_be32(2, CT_ZONE).put_u8(3, direction);
         })
     }
 
@@ -148,7 +148,7 @@ impl Rule {
     /// stops if the set is full.
     pub fn add_to_dynamic_set(self, set: &str) -> Self {
         self.push_expression("dynset", |a| {
-            a.put_string(1, set).put_be32(3, DYNSET_UPDATE).put_be32(4, word_to_register_number(0));
+            a.put_string(1, set).put_be32(3, DYNSET_UPDATE).put_be32(4, offset_to_register_number(0));
         })
     }
 }

@@ -17,7 +17,7 @@ pub fn dump_matches_sent_rule(sent: &[u8], dumped: &[u8]) -> bool {
             let ours = parse_attribute_list(ours);
             let theirs = parse_attribute_list(theirs);
             attribute_value(&ours, EXPRESSION_NAME) == attribute_value(&theirs, EXPRESSION_NAME)
-                && dump_contains_data(
+                && dump_contains_sent_attributes(
                     attribute_value(&ours, EXPRESSION_DATA),
                     attribute_value(&theirs, EXPRESSION_DATA),
                 )
@@ -28,7 +28,7 @@ fn attribute_value<'a>(list: &[(u16, &'a [u8])], kind: u16) -> &'a [u8] {
     list.iter().find(|(found, _)| *found == kind).map_or(&[], |(_, value)| value)
 }
 
-fn dump_contains_data(ours: &[u8], theirs: &[u8]) -> bool {
+fn dump_contains_sent_attributes(ours: &[u8], theirs: &[u8]) -> bool {
     let theirs = parse_attribute_list(theirs);
     parse_attribute_list(ours).iter().all(|(kind, value)| {
         theirs.iter().any(|(found, other)| found == kind && (value == other || nested_attributes_equal(value, other)))

@@ -1,7 +1,7 @@
 //! nftables expressions for stateless NAT, which rewrites packets without connection tracking.
 
 use crate::nft::expression::{
-    BASE_TRANSPORT, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP, Rule, word_to_register_number,
+    BASE_TRANSPORT, PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP, Rule, offset_to_register_number,
 };
 
 const SOURCE_PORT: u32 = 0;
@@ -48,7 +48,7 @@ impl Rule {
             _ => 2,
         };
         self.load_immediate(0, &port.to_be_bytes()).push_expression("payload", |a| {
-            a.put_be32(5, word_to_register_number(0)).put_be32(2, BASE_TRANSPORT).put_be32(3, offset).put_be32(4, 2);
+            a.put_be32(5, offset_to_register_number(0)).put_be32(2, BASE_TRANSPORT).put_be32(3, offset).put_be32(4, 2);
             a.put_be32(6, CHECKSUM_INTERNET).put_be32(7, checksum);
         })
     }

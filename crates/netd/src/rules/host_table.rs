@@ -4,15 +4,15 @@
 //! connecting a container does not depend on the number of containers.
 
 use super::asymmetric_routing::{self, AsymmetricRoutes};
-use super::forwarding_guard::{self, ForwardingInterfaces};
 use super::loopback_subnets::{ipv4_loopback_range, loopback_ranges};
+use super::open_router_prevention::{self, ForwardingInterfaces};
 use super::vxlan_traffic::VxlanEndpoint;
 use super::{
     BRIDGES, PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_port_key,
-    encrypted_tunnels, first_address_in_family, ingress, ipvs_fwmarks, protocol_port_key, reply_only_endpoints,
+    egress_blocking, encrypted_tunnels, first_address_in_family, ingress, ipvs_fwmarks, protocol_port_key,
 };
 use crate::ingress_port::IngressPort;
-use crate::internal_isolation::ReplyOnlyEndpoint;
+use crate::internal_network_isolation::EgressBlockedEndpoint;
 use crate::kernel_state::MESH_TUNNEL;
 use crate::nft::expression::{
     CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, IpFamily, Rule, Verdict, encode_interface_name, ip_to_bytes,
@@ -41,7 +41,7 @@ pub struct HostTableInputs<'a> {
     /// Whether IPVS load-balances the ingress ports.
     pub marked: bool,
     pub routed: ForwardingInterfaces<'a>,
-    pub confined: &'a [ReplyOnlyEndpoint<'a>],
+    pub confined: &'a [EgressBlockedEndpoint<'a>],
     /// Whether a downgrade to a version before 0.4 is being prepared.
     pub prepares_downgrade: bool,
     /// Client subnets whose replies would be routed through the wrong container interface.
@@ -71,7 +71,7 @@ pub fn build_host_table<'a>(
         ipvs_fwmarks::add_fwmark_rules(facts.ingress, &mut table);
     }
     if let Some(tunnels) = &facts.tunnels {
-        tunnels.add_sets_and_chain(&mut table);
+        tunnels.add_nft_sets_and_chain(&mut table);
     }
     add_base_chains(&bridges, facts, &mut table);
     if let Some(mesh) = facts.mesh {
@@ -198,7 +198,7 @@ fn add_base_chains(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, t
     // With IPVS, only locally originated traffic uses this rule; incoming traffic is left for IPVS.
     if marked { &mut output } else { &mut publish }.push(ingress::ingress_load_balancing_rule());
     let tunnels = facts.tunnels.iter();
-    let confined = reply_only_endpoints::add_reply_only_rules(facts.confined, table);
+    let confined = egress_blocking::add_egress_blocking_rules(facts.confined, table);
     let input = tunnels.clone().flat_map(VxlanEndpoint::input_rules).chain(confined.clone());
     let input = input.chain(ingress::input_rules(mesh, marked)).collect();
     let forward = confined.into_iter().chain(forward_rules(bridges, facts, table)).collect();
@@ -269,9 +269,9 @@ fn forward_rules(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, tab
         Rule::new().load_oif_name(0).in_set(BRIDGES).with_verdict(&Verdict::Drop),
     ]);
     let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]).collect();
-    rules.extend(forwarding_guard::add_forwarding_guard(&facts.routed, &ours, table));
+    rules.extend(open_router_prevention::add_rules_blocking_host_routing(&facts.routed, &ours, table));
     if facts.mesh.is_some() {
-        rules.push(ingress::restrict_tunnel_forwarding_rule());
+        rules.push(ingress::tunnel_forward_filter_rule());
     }
     rules
 }

@@ -109,7 +109,7 @@ pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
 }
 
 /// Returns the rule that keeps a node from routing arbitrary packets that arrive through the tunnel.
-pub(super) fn restrict_tunnel_forwarding_rule() -> Rule {
+pub(super) fn tunnel_forward_filter_rule() -> Rule {
     Rule::new().iif_is(MESH_TUNNEL).with_verdict(&Verdict::Drop)
 }
 

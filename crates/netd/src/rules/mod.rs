@@ -4,14 +4,14 @@ pub mod anti_spoofing;
 pub mod asymmetric_routing;
 mod backend_map;
 pub mod dns_redirect;
+pub mod egress_blocking;
 pub mod encrypted_tunnels;
-pub mod forwarding_guard;
 pub mod host_table;
 pub mod ingress;
 mod ipvs_fwmarks;
 mod loopback_subnets;
+pub mod open_router_prevention;
 pub mod overlay_vips;
-pub mod reply_only_endpoints;
 pub mod vxlan_traffic;
 
 use crate::nft::expression::{IpFamily, PROTOCOL_SCTP, PROTOCOL_TCP, PROTOCOL_UDP, ip_to_bytes};

@@ -29,7 +29,7 @@ pub struct VxlanEndpoint {
 
 impl VxlanEndpoint {
     /// Adds to `table` the sets and the chain that the rules for VXLAN packets refer to.
-    pub(super) fn add_sets_and_chain(&self, table: &mut Table) {
+    pub(super) fn add_nft_sets_and_chain(&self, table: &mut Table) {
         let mut set = Set::new(SetDataType::ip_address(self.family()), SetKind::Set);
         // A peer of another address family is unreachable.
         let peers = self.peers.iter().filter(|peer| IpFamily::from_address(**peer) == self.family());

@@ -78,7 +78,7 @@ impl ReconcileWorker {
             // The kernel state was changed externally, so reconcile everything.
             let failures = self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Drift);
             self.delete_flows_to_removed_backends(&before.backends, &after.backends);
-            return first_failure(failures);
+            return first_failure_as_error(failures);
         }
         for op in &ops {
             if let KernelOp::Rules { netns: NamespaceId::Host, family: TableFamily::Inet, changes } = op {
@@ -95,7 +95,7 @@ impl ReconcileWorker {
         let failures = self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
         let after = self.compute_desired_kernel_state().backends;
         self.delete_flows_to_removed_backends(before, &after);
-        first_failure(failures)
+        first_failure_as_error(failures)
     }
 
     pub(super) fn compute_desired_kernel_state(&self) -> DesiredKernelState {
@@ -146,7 +146,7 @@ impl ReconcileWorker {
     }
 }
 
-fn first_failure(failures: Vec<(KernelOp, String)>) -> Result<()> {
+fn first_failure_as_error(failures: Vec<(KernelOp, String)>) -> Result<()> {
     match failures.into_iter().next() {
         Some((op, reason)) => Err(Error::internal(format!("cannot {}: {reason}", op.action()))),
         None => Ok(()),

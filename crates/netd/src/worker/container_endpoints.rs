@@ -1,33 +1,33 @@
 //! Connects and disconnects containers. These frequent commands touch only the affected kernel state.
 
 use super::{ReconcileCause, ReconcileScope, ReconcileWorker};
-use crate::desired_kernel_state::{self, HostRules};
+use crate::desired_kernel_state::{self, HostNftAndIpvsRules};
 use crate::desired_state::DesiredState;
 use crate::ipvs::table::IpvsServices;
 use crate::kernel::conntrack::StaleFlowFilter;
 use crate::kernel_state::{self, DesiredNamespace, FlowDestinations, NamespaceId, ObservedNamespace};
 use crate::kernel_state_diff::{self, KernelOp};
 use crate::nft::table::{self, TableFamily};
-use crate::{internal_isolation, port_reservations, rules};
+use crate::{internal_network_isolation, port_reservations, rules};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::network::Protocol;
 use skep_model::network_state::{
-    ConnectEndpointsRequest, DesiredEndpoint, DesiredNetwork, DnsNamesByEndpoint, NetworkKind,
+    ConnectContainerRequest, DesiredEndpoint, DesiredNetwork, DnsNamesByEndpoint, NetworkKind,
 };
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 impl ReconcileWorker {
     /// Connects all endpoints of one container, or none of them on failure.
-    pub(super) fn connect_container(&mut self, request: &ConnectEndpointsRequest) -> Result<()> {
+    pub(super) fn connect_container(&mut self, request: &ConnectContainerRequest) -> Result<()> {
         if let Some(reason) = self.failing.hold {
             return Err(Error::unavailable(reason));
         }
         if let [endpoint] = request.endpoints.as_slice()
             && let Some(changed) = self.with_desired_state(|desired| with_new_route_and_ports(desired, endpoint))
         {
-            return self.update_route_and_ports(&ConnectEndpointsRequest {
+            return self.update_route_and_ports(&ConnectContainerRequest {
                 endpoints: vec![changed],
                 resolver: request.resolver.clone(),
             });
@@ -55,7 +55,7 @@ impl ReconcileWorker {
     }
 
     /// Changes a connected endpoint's default route or published ports, keeping its link and open connections.
-    fn update_route_and_ports(&mut self, request: &ConnectEndpointsRequest) -> Result<()> {
+    fn update_route_and_ports(&mut self, request: &ConnectContainerRequest) -> Result<()> {
         let before = self.with_desired_state(|desired| desired.local.endpoints.clone());
         let is_sibling = |old: &&DesiredEndpoint| request.endpoints.iter().any(|new| new.container == old.container);
         let siblings: Vec<DesiredEndpoint> = before.iter().filter(is_sibling).cloned().collect();
@@ -90,7 +90,7 @@ impl ReconcileWorker {
     }
 
     /// Rejects endpoints on an encrypted network if the kernel lacks IPsec, so that no traffic is sent unencrypted.
-    fn require_encryption_support(&self, request: &ConnectEndpointsRequest) -> Result<()> {
+    fn require_encryption_support(&self, request: &ConnectContainerRequest) -> Result<()> {
         let is_encrypted = |network: &&DesiredNetwork| network.encrypted;
         let networks = request.endpoints.iter().map(|endpoint| &endpoint.network);
         let encrypted = self.with_desired_state(|desired| {
@@ -105,7 +105,7 @@ impl ReconcileWorker {
     }
 
     /// Rejects endpoints on a network whose MTU does not fit the underlay, where large packets would be lost silently.
-    fn require_mtu_fits_underlay(&self, request: &ConnectEndpointsRequest) -> Result<()> {
+    fn require_mtu_fits_underlay(&self, request: &ConnectContainerRequest) -> Result<()> {
         let Some(underlay) = self.underlay else { return Ok(()) };
         let refusal = self.with_desired_state(|desired| {
             let mut networks = request.endpoints.iter().filter_map(|endpoint| desired.network(&endpoint.network));
@@ -114,7 +114,7 @@ impl ReconcileWorker {
         refusal.map_or(Ok(()), |reason| Err(Error::invalid(reason)))
     }
 
-    fn create_endpoints_in_kernel(&mut self, request: &ConnectEndpointsRequest) -> Result<()> {
+    fn create_endpoints_in_kernel(&mut self, request: &ConnectContainerRequest) -> Result<()> {
         let namespaces: BTreeSet<PathBuf> = request.endpoints.iter().map(|endpoint| endpoint.netns.clone()).collect();
         for path in &namespaces {
             let missing = || Error::not_found(format!("network namespace {} does not exist", path.display()));
@@ -141,7 +141,7 @@ impl ReconcileWorker {
         if needs_rules || self.host_rules_depend_on_endpoints() {
             self.update_host_rules()?;
         }
-        let routeless = self.with_desired_state(internal_isolation::endpoints_without_default_route);
+        let routeless = self.with_desired_state(internal_network_isolation::endpoints_without_default_route);
         self.routeless.extend(routeless);
         Ok(())
     }
@@ -152,7 +152,8 @@ impl ReconcileWorker {
     fn host_rules_depend_on_endpoints(&self) -> bool {
         self.tables.contains_key(&(NamespaceId::Host, TableFamily::Bridge))
             || self.with_desired_state(|desired| {
-                !desired.cluster.ingress.is_empty() || !internal_isolation::reply_only_endpoints(desired).is_empty()
+                !desired.cluster.ingress.is_empty()
+                    || !internal_network_isolation::reply_only_endpoints(desired).is_empty()
             })
     }
 
@@ -211,7 +212,7 @@ impl ReconcileWorker {
     /// Updates skep's nftables tables in the host's namespace. It sends only the difference from the tables as last
     /// written, and reads them from the kernel again if another program has changed them.
     fn update_host_rules(&mut self) -> Result<()> {
-        let HostRules { table, guard, balanced, udp_destinations } = self
+        let HostNftAndIpvsRules { table, guard, balanced, udp_destinations } = self
             .with_desired_state(|desired| desired_kernel_state::compute_host_rules(desired, &self.host_properties()));
         self.update_ipvs(balanced)?;
         if self.update_host_table(TableFamily::Bridge, guard) && self.update_host_table(TableFamily::Inet, table) {

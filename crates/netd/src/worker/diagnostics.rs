@@ -36,18 +36,18 @@ impl ReconcileWorker {
         let wanted = self.with_desired_state(|desired| compute_kernel_state(desired, &self.host_properties()));
         let seen = self.kernel.observe_all_namespaces(&wanted)?;
         self.update_drop_counters(&seen);
-        self.find_host_conflicts(&seen)?;
+        self.refresh_host_conflicts(&seen)?;
         let mut lines: Vec<String> =
             kernel_state_diff::diff_against_observed(&wanted, &seen).iter().map(ToString::to_string).collect();
         lines.extend(wanted.impossible);
-        lines.extend(self.host_filter_differences()?);
+        lines.extend(self.describe_host_firewall_drift()?);
         lines.extend(self.failing.ports.values().cloned());
         lines.extend(self.failing.resolvers.iter().cloned());
         Ok(lines)
     }
 
     /// Finds the host's own rules and links that conflict with skep's.
-    fn find_host_conflicts(&mut self, seen: &ObservedKernelState) -> Result<()> {
+    fn refresh_host_conflicts(&mut self, seen: &ObservedKernelState) -> Result<()> {
         let Some(host) = seen.namespaces.get(&NamespaceId::Host) else { return Ok(()) };
         let tables = self.kernel.read_host_ruleset()?;
         self.host_findings = self.with_desired_state(|desired| {
@@ -66,7 +66,7 @@ impl ReconcileWorker {
         let seen = self.kernel.observe_all_namespaces(&wanted)?;
         let mut traffic = BTreeMap::new();
         for netns in wanted.namespaces.keys() {
-            traffic.insert(netns.clone(), self.kernel.read_namespace_traffic(netns)?);
+            traffic.insert(netns.clone(), self.kernel.read_flows_and_counters(netns)?);
         }
         let balancer = self.balancer.name();
         let taken_ports = &self.failing.ports;

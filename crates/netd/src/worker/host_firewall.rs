@@ -12,7 +12,7 @@ const FIREWALLD: &str = "firewalld";
 
 impl ReconcileWorker {
     /// Reconciles skep's accept rules in the host's filter tables.
-    pub(super) fn reconcile_host_filters(&mut self) {
+    pub(super) fn reconcile_host_firewall(&mut self) {
         let passage = self.traffic_to_allow();
         let tables = match self.kernel.read_host_filter_tables() {
             Ok(tables) => tables,
@@ -29,7 +29,7 @@ impl ReconcileWorker {
             }
             match self.kernel.update_host_filter_table(table, &changes) {
                 Ok(()) => tracing::info!(%table, "updated the rules for container traffic in the host's firewall"),
-                Err(error) => failing.push(filter_failure_message(table, passage.as_ref(), &error)),
+                Err(error) => failing.push(firewall_update_failure_message(table, passage.as_ref(), &error)),
             }
         }
         failing.extend(passage.iter().flat_map(iptables_legacy_problems));
@@ -40,7 +40,7 @@ impl ReconcileWorker {
     }
 
     /// Returns one message for each of the host's filter tables that differs from its desired state.
-    pub(super) fn host_filter_differences(&mut self) -> io::Result<Vec<String>> {
+    pub(super) fn describe_host_firewall_drift(&mut self) -> io::Result<Vec<String>> {
         let passage = self.traffic_to_allow();
         let tables = self.kernel.read_host_filter_tables()?;
         let counts = tables.iter().map(|(table, seen)| (table, diff_host_table(passage.as_ref(), seen).len()));
@@ -54,7 +54,7 @@ impl ReconcileWorker {
     }
 }
 
-fn filter_failure_message(table: &HostTableId, passage: Option<&TrafficToAllow>, error: &io::Error) -> String {
+fn firewall_update_failure_message(table: &HostTableId, passage: Option<&TrafficToAllow>, error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::PermissionDenied {
         return format!("cannot change the rules for containers' packets in table {table}: {error}");
     }

@@ -16,7 +16,7 @@ pub mod swarm;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network::{Protocol, mac_from_ip};
 use skep_model::network_state::{
-    ConnectEndpointsRequest, DesiredEndpoint, DesiredNetwork, DesiredPortForward, NetworkKind, ResolverConfig, Subnet,
+    ConnectContainerRequest, DesiredEndpoint, DesiredNetwork, DesiredPortForward, NetworkKind, ResolverConfig, Subnet,
 };
 use skep_netd::client::NetdClient;
 use skep_netd::{BalancerChoice, NetdConfig};
@@ -505,6 +505,6 @@ pub fn port(host_ip: Option<&str>, host_port: u16, container_port: u16, protocol
     }
 }
 
-pub fn connect_request(endpoints: Vec<DesiredEndpoint>) -> ConnectEndpointsRequest {
-    ConnectEndpointsRequest { endpoints, resolver: Some(ResolverConfig::default()) }
+pub fn connect_request(endpoints: Vec<DesiredEndpoint>) -> ConnectContainerRequest {
+    ConnectContainerRequest { endpoints, resolver: Some(ResolverConfig::default()) }
 }

@@ -3,7 +3,7 @@
 
 mod retention;
 
-pub use retention::BackupSeries;
+pub use retention::VolumeBackupSeries;
 
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub struct BackupReport {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct NodeBackupRequest {
-    pub series: Vec<BackupSeries>,
+    pub series: Vec<VolumeBackupSeries>,
     /// A command, such as a database dump, to run before the backup. See [`skep_engine::BackupRequest::command`].
     pub command: String,
     pub container_prefix: String,

@@ -11,7 +11,7 @@ const TIME_PATTERN: &str = "00000000T000000Z";
 /// The successive backups of one volume of one service replica.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct BackupSeries {
+pub struct VolumeBackupSeries {
     pub volume: String,
     /// The name that the backup files start with, made of the service, replica number and volume, such as `db.1.data`.
     pub name: String,
@@ -21,7 +21,7 @@ pub struct BackupSeries {
     pub since: Timestamp,
 }
 
-impl BackupSeries {
+impl VolumeBackupSeries {
     /// Returns the prefix shared by all file names of the series.
     #[must_use]
     pub fn file_name_prefix(&self) -> String {
@@ -75,7 +75,7 @@ mod tests {
 
     /// Given backups for days 1 to 6, returns the days that expire after the backup of day `newest`.
     fn expired_days(since: Timestamp, newest: u32, keep: usize) -> Vec<u32> {
-        let series = BackupSeries { name: "db.1.data".into(), since, ..BackupSeries::default() };
+        let series = VolumeBackupSeries { name: "db.1.data".into(), since, ..VolumeBackupSeries::default() };
         let names: Vec<String> = (1..=6).map(|number| series.file_name(day(number))).collect();
         let expired = series.expired_files(names.iter().map(String::as_str), day(newest), keep);
         (1..=6).filter(|number| expired.contains(series.file_name(day(*number)).as_str())).collect()
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn only_names_that_a_backup_gets_belong_to_a_series() {
-        let series = BackupSeries { name: "db.1.data".into(), ..BackupSeries::default() };
+        let series = VolumeBackupSeries { name: "db.1.data".into(), ..VolumeBackupSeries::default() };
         assert_eq!(series.file_name(day(1)), "db.1.data@20270101T030000Z.tar.zst");
         assert!(series.includes_file("db.1.data@20270101T030000Z.tar.zst"));
         for other in [

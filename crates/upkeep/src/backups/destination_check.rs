@@ -8,7 +8,7 @@ use crate::node_requests;
 use axum::body::Body;
 use futures_util::future::join_all;
 use http::Method;
-use skep_manager::BackupPlan;
+use skep_manager::VolumeBackupPlan;
 use skep_model::id::NodeId;
 use skep_model::service::Service;
 use skep_model::{Error, ErrorKind, Result};
@@ -20,7 +20,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const NODES_MAX: usize = 32;
 const REASONS_MAX: usize = 3;
 
-pub(super) async fn check_destination(context: &JobContext, service: &Service, plan: &BackupPlan) -> Result<()> {
+pub(super) async fn check_destination(context: &JobContext, service: &Service, plan: &VolumeBackupPlan) -> Result<()> {
     if !plan.has_directory_destination() {
         let check =
             async { open_bucket(context, service, plan, RetryBudget::Check).await?.check_write_permission().await };
@@ -35,13 +35,17 @@ pub(super) async fn check_destination(context: &JobContext, service: &Service, p
 
 /// Lists the nodes on which to test a service's backup directory. These are the nodes that hold or are likely to hold
 /// its volumes, except those whose skep version is too old for the test.
-pub(super) fn nodes_needing_backup_dir(context: &JobContext, service: &Service, plan: &BackupPlan) -> BTreeSet<NodeId> {
+pub(super) fn nodes_needing_backup_dir(
+    context: &JobContext,
+    service: &Service,
+    plan: &VolumeBackupPlan,
+) -> BTreeSet<NodeId> {
     if !plan.has_directory_destination() {
         return BTreeSet::new();
     }
     let mut nodes: Vec<NodeId> = list_slot_volumes(context, service).into_iter().map(|unit| unit.node).collect();
     if nodes.is_empty() {
-        nodes = context.control.likely_backup_nodes(&service.spec);
+        nodes = context.control.candidate_nodes_for_backup(&service.spec);
     }
     nodes
         .into_iter()

@@ -6,7 +6,7 @@ mod slot_volumes;
 mod user_requests;
 
 use crate::job_context::{JobContext, TICK};
-use skep_manager::{BackupPlan, backup_plan};
+use skep_manager::{VolumeBackupPlan, backup_plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::job_schedule::BackupStatus;
 use skep_model::service::Service;
@@ -55,7 +55,7 @@ struct BackupJobState {
 /// backup is recorded only when it finishes, so a new leader repeats an interrupted one.
 pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
     let mut memory = BackupJobState::default();
-    let mut last_plan: Option<BackupPlan> = None;
+    let mut last_plan: Option<VolumeBackupPlan> = None;
     while let Ok(service) = context.control.service(id.as_str()) {
         let (Ok(Some(plan)), Some(status)) = (backup_plan(&service.spec.labels), &service.backup) else { return };
         if last_plan.replace(plan.clone()).is_some_and(|last| !last.is_equivalent_to(&plan)) {
@@ -88,7 +88,7 @@ fn has_series_starting_at(context: &JobContext, service: &Service, at: Timestamp
     units.iter().flat_map(|unit| &unit.volumes).any(|volume| volume.backups_since.as_secs() == at.as_secs())
 }
 
-fn due_backup_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {
+fn due_backup_trigger(plan: &VolumeBackupPlan, status: &BackupStatus, now: Timestamp) -> Option<BackupTrigger> {
     // Two runs within one second would write the same file names.
     if now.as_secs() == status.tried_at.as_secs() {
         return None;
@@ -108,7 +108,7 @@ fn due_backup_trigger(plan: &BackupPlan, status: &BackupStatus, now: Timestamp) 
 async fn back_up_service(
     context: &JobContext,
     service: &Service,
-    plan: &BackupPlan,
+    plan: &VolumeBackupPlan,
     at: Timestamp,
     backed_up: &mut BTreeSet<String>,
 ) -> Result<BTreeSet<String>> {
@@ -174,7 +174,7 @@ async fn record_backup_result(
 async fn recheck_destination_if_needed(
     context: &JobContext,
     service: &Service,
-    plan: &BackupPlan,
+    plan: &VolumeBackupPlan,
     memory: &mut BackupJobState,
 ) {
     let nodes = destination_check::nodes_needing_backup_dir(context, service, plan);

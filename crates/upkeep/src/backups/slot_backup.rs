@@ -7,13 +7,13 @@ use crate::node_requests::{self, read_json};
 use axum::body::Body;
 use futures_util::{StreamExt, TryStreamExt};
 use http::Method;
-use skep_engine::volume::backup_frames::read_frame;
-use skep_manager::{BackupPlan, ControlApi};
+use skep_engine::volume::backup_stream_framing::read_frame;
+use skep_manager::{ControlApi, VolumeBackupPlan};
 use skep_model::id::NodeId;
 use skep_model::node::NodeState;
 use skep_model::service::Service;
 use skep_model::{Error, Result, Timestamp};
-use skep_operations::backup::{BackupSeries, NodeBackupRequest, StoredBackupResponse};
+use skep_operations::backup::{NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries};
 use std::io;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncReadExt;
@@ -26,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) async fn back_up_slot_volumes(
     context: &JobContext,
     service: &Service,
-    plan: &BackupPlan,
+    plan: &VolumeBackupPlan,
     unit: &SlotVolumes,
     at: Timestamp,
 ) -> Result<Vec<String>> {
@@ -67,7 +67,7 @@ pub(super) async fn back_up_slot_volumes(
 pub(super) async fn open_bucket(
     context: &JobContext,
     service: &Service,
-    plan: &BackupPlan,
+    plan: &VolumeBackupPlan,
     retry_budget: RetryBudget,
 ) -> Result<S3Bucket> {
     let secret = context.control.unredacted_secret(&plan.secret, Some(service));
@@ -160,7 +160,7 @@ async fn fetch_backup_series(
     control: &ControlApi,
     node: &NodeId,
     backup: &NodeBackupRequest,
-) -> Result<Vec<BackupSeries>> {
+) -> Result<Vec<VolumeBackupSeries>> {
     if !node_requests::supports_multi_volume_backups(control, node) {
         return Ok(backup.series.clone());
     }

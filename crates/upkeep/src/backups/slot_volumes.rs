@@ -7,7 +7,7 @@ use skep_model::Timestamp;
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::service::Service;
 use skep_model::volume::Volume;
-use skep_operations::backup::BackupSeries;
+use skep_operations::backup::VolumeBackupSeries;
 use std::sync::Arc;
 
 /// The volumes of one service slot, which are backed up together.
@@ -26,17 +26,17 @@ pub(super) struct VolumeToBackUp {
     pub(super) name: String,
     pub(super) id: VolumeId,
     /// The time at which this volume's backup history begins. Backups made up to this time belong to an earlier volume
-    /// of the same name, and are never removed as expired; see [`BackupSeries::since`].
+    /// of the same name, and are never removed as expired; see [`VolumeBackupSeries::since`].
     pub(super) backups_since: Timestamp,
 }
 
 impl SlotVolumes {
-    /// Returns one [`BackupSeries`] per volume, which identifies the volume's backup files by their name prefix and the time
-    /// after which they were made.
-    pub(super) fn backup_series(&self) -> Vec<BackupSeries> {
+    /// Returns one [`VolumeBackupSeries`] per volume, which identifies the volume's backup files by their name prefix
+    /// and the time after which they were made.
+    pub(super) fn backup_series(&self) -> Vec<VolumeBackupSeries> {
         // The files of one backup are of use only together, so replacing one volume keeps the earlier files of all.
         let since = self.volumes.iter().map(|volume| volume.backups_since).max().unwrap_or_default();
-        let series = |volume: &VolumeToBackUp| BackupSeries {
+        let series = |volume: &VolumeToBackUp| VolumeBackupSeries {
             volume: volume.name.clone(),
             name: format!("{}.{}", self.slot_name, volume.name),
             since,

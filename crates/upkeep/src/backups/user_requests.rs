@@ -7,13 +7,13 @@ use crate::job_context::{AcmeSettings, JobContext};
 use crate::node_requests;
 use async_trait::async_trait;
 use skep_engine::Engine;
-use skep_manager::{BackupPlan, ControlApi, backup_plan};
+use skep_manager::{ControlApi, VolumeBackupPlan, backup_plan};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::ServiceId;
 use skep_model::job_schedule::BackupStatus;
 use skep_model::service::Service;
 use skep_model::{Error, Result, Timestamp};
-use skep_operations::backup::{BackupReport, BackupSeries, ServiceBackupOperations};
+use skep_operations::backup::{BackupReport, ServiceBackupOperations, VolumeBackupSeries};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -107,11 +107,11 @@ impl BackupRequestHandler {
         }
     }
 
-    fn backup_locations(&self, plan: &BackupPlan, unit: &SlotVolumes, at: Timestamp) -> Vec<String> {
+    fn backup_locations(&self, plan: &VolumeBackupPlan, unit: &SlotVolumes, at: Timestamp) -> Vec<String> {
         let control = &self.0.control;
         let place = plan.to.trim_end_matches('/');
         let node = node_requests::node_hostname(control, &unit.node);
-        let location = |series: BackupSeries| match (
+        let location = |series: VolumeBackupSeries| match (
             plan.has_directory_destination(),
             node_requests::supports_multi_volume_backups(control, &unit.node),
         ) {
@@ -124,7 +124,7 @@ impl BackupRequestHandler {
     }
 }
 
-fn backup_plan_and_status(service: &Service) -> Result<(BackupPlan, &BackupStatus)> {
+fn backup_plan_and_status(service: &Service) -> Result<(VolumeBackupPlan, &BackupStatus)> {
     let name = &service.spec.name;
     let plan = backup_plan(&service.spec.labels).map_err(Error::invalid)?;
     plan.zip(service.backup.as_ref()).ok_or_else(|| {

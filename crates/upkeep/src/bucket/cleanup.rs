@@ -9,7 +9,7 @@ use object_store::path::Path;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use skep_model::{Result, Timestamp};
-use skep_operations::backup::BackupSeries;
+use skep_operations::backup::VolumeBackupSeries;
 use std::collections::BTreeSet;
 
 /// Maximum number of pages to read for one listing. A page has about 1000 keys.
@@ -51,7 +51,12 @@ fn object_key_to_file_name(key: &str) -> &str {
 
 impl S3Bucket {
     /// Removes all but the newest `keep` backups of one volume. `at` is the time of the backup that was just written.
-    pub(crate) async fn remove_old_backups(&self, series: &BackupSeries, at: Timestamp, keep: usize) -> Result<()> {
+    pub(crate) async fn remove_old_backups(
+        &self,
+        series: &VolumeBackupSeries,
+        at: Timestamp,
+        keep: usize,
+    ) -> Result<()> {
         let objects = self.list_backups(series).await.map_err(|failure| self.convert_s3_error(&failure))?;
         let names: BTreeSet<&str> = objects.iter().map(|path| object_key_to_file_name(path.as_ref())).collect();
         let expired = series.expired_files(names.iter().copied(), at, keep);
@@ -69,21 +74,21 @@ impl S3Bucket {
 
     /// Returns whether the object `key` is one of the volume backups in `series`, rather than a file in a directory
     /// with a similar name.
-    fn is_backup_in_series(&self, key: &str, series: &BackupSeries) -> bool {
+    fn is_backup_in_series(&self, key: &str, series: &VolumeBackupSeries) -> bool {
         self.location
             .backup_directories()
             .filter_map(|directory| key.strip_prefix(directory))
             .any(|name| series.includes_file(name))
     }
 
-    fn backup_key_prefixes(&self, series: &BackupSeries) -> Vec<String> {
+    fn backup_key_prefixes(&self, series: &VolumeBackupSeries) -> Vec<String> {
         self.location
             .backup_directories()
             .map(|directory| format!("{directory}{}", series.file_name_prefix()))
             .collect()
     }
 
-    async fn list_backups(&self, series: &BackupSeries) -> Result<Vec<Path>, S3Error> {
+    async fn list_backups(&self, series: &VolumeBackupSeries) -> Result<Vec<Path>, S3Error> {
         let mut paths = Vec::new();
         // `object_store` cannot handle keys with an empty segment. Those are removed along with the versions.
         for prefix in self.backup_key_prefixes(series).iter().filter(|prefix| !prefix.contains("//")) {
@@ -111,7 +116,7 @@ impl S3Bucket {
     /// kept.
     async fn remove_expired_versions(
         &self,
-        series: &BackupSeries,
+        series: &VolumeBackupSeries,
         at: Timestamp,
         keep: usize,
         kept: &BTreeSet<&str>,
@@ -133,7 +138,7 @@ impl S3Bucket {
 
     /// Lists the S3 object versions of one volume's backups. Delete markers come last, because removing a marker first
     /// would restore its object.
-    async fn list_object_versions(&self, series: &BackupSeries) -> Result<Vec<ObjectVersion>, S3Error> {
+    async fn list_object_versions(&self, series: &VolumeBackupSeries) -> Result<Vec<ObjectVersion>, S3Error> {
         let mut versions = Vec::new();
         let mut markers = Vec::new();
         for prefix in self.backup_key_prefixes(series) {
@@ -160,7 +165,7 @@ impl S3Bucket {
 
     /// Aborts uploads that previous leaders left unfinished. Failures are only logged, because a backup does not depend
     /// on this.
-    pub(crate) async fn abort_unfinished_uploads(&self, series: &BackupSeries) {
+    pub(crate) async fn abort_unfinished_uploads(&self, series: &VolumeBackupSeries) {
         if let Err(failure) = self.try_abort_unfinished_uploads(series).await {
             tracing::debug!(series = series.name, %failure, "cannot abort unfinished uploads");
         }
@@ -168,7 +173,7 @@ impl S3Bucket {
 
     /// Aborts the unfinished multipart uploads of one volume's backups. Only the first page of the S3 listing is
     /// handled; any further uploads are left for the next backup.
-    async fn try_abort_unfinished_uploads(&self, series: &BackupSeries) -> Result<(), S3Error> {
+    async fn try_abort_unfinished_uploads(&self, series: &VolumeBackupSeries) -> Result<(), S3Error> {
         for prefix in self.backup_key_prefixes(series) {
             let page: MultipartUploadsPage = self.fetch_listing_page(&[("uploads", ""), ("prefix", &prefix)]).await?;
             for upload in page.upload.iter().filter(|upload| self.is_backup_in_series(&upload.key, series)) {

@@ -18,7 +18,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{BackoffConfig, RetryConfig};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use skep_manager::BackupPlan;
+use skep_manager::VolumeBackupPlan;
 use skep_model::secret::SecretSpec;
 use skep_model::{Error, Result};
 use skep_recurring::Backoff;
@@ -60,7 +60,7 @@ impl S3Bucket {
     /// Connects to the S3 bucket named in a service's backup settings, with the credentials in `secret`. Succeeds even
     /// if the credentials lack permission to list the bucket.
     pub(crate) async fn open(
-        plan: &BackupPlan,
+        plan: &VolumeBackupPlan,
         secret: &SecretSpec,
         service: &str,
         retry_budget: RetryBudget,

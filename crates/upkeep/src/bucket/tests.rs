@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use http::request::Parts;
 use http::{StatusCode, header};
 use skep_model::Timestamp;
-use skep_operations::backup::BackupSeries;
+use skep_operations::backup::VolumeBackupSeries;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -89,8 +89,8 @@ async fn upload(bucket: &S3Bucket, name: &str, bytes: usize) -> Result<Multipart
     Ok(upload)
 }
 
-fn series() -> BackupSeries {
-    BackupSeries { name: "db.1.data".into(), ..BackupSeries::default() }
+fn series() -> VolumeBackupSeries {
+    VolumeBackupSeries { name: "db.1.data".into(), ..VolumeBackupSeries::default() }
 }
 
 #[tokio::test]

@@ -93,9 +93,9 @@ struct S3ErrorBody {
 
 /// The HTTP transport for one bucket. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct S3Transport(Arc<S3TransportState>);
+pub(super) struct S3Transport(Arc<S3TransportInner>);
 
-struct S3TransportState {
+struct S3TransportInner {
     client: reqwest::Client,
     credential: AwsCredential,
     assumed_region: String,
@@ -106,7 +106,7 @@ struct S3TransportState {
 
 impl S3Transport {
     pub(super) fn new(credential: AwsCredential, assumed_region: String) -> skep_model::Result<Self> {
-        Ok(Self(Arc::new(S3TransportState {
+        Ok(Self(Arc::new(S3TransportInner {
             client: build_http_client(None)?,
             credential,
             assumed_region,

@@ -39,7 +39,7 @@ impl ContainerExitPolicy {
 }
 
 /// Options for `up` while it stays attached to the containers and shows their output.
-pub(super) struct FollowOptions {
+pub(super) struct AttachedModeOptions {
     /// Show output from this time on, in seconds since the Unix epoch.
     pub(super) since: String,
     pub(super) timestamps: bool,
@@ -113,7 +113,7 @@ impl AttachedContainers<'_> {
 pub(super) async fn follow_containers(
     context: &ProjectContext<'_>,
     containers: &[ProjectContainer],
-    follow: &FollowOptions,
+    follow: &AttachedModeOptions,
 ) -> CommandResult {
     let shown: Vec<&ProjectContainer> = containers.iter().filter(|one| follow.shown.contains(&one.id)).collect();
     let names: Vec<String> = shown.iter().map(|one| name_without_project(context.project_name(), one)).collect();
@@ -180,7 +180,7 @@ pub(super) async fn follow_containers(
 /// code, if any.
 async fn stop_containers_and_exit(
     context: &ProjectContext<'_>,
-    follow: &FollowOptions,
+    follow: &AttachedModeOptions,
     first: i64,
     asked: Option<i64>,
 ) -> CommandResult {
@@ -188,7 +188,7 @@ async fn stop_containers_and_exit(
     let code = match (follow.first_end, asked) {
         (ContainerExitPolicy::StopsAllIfItFailed, _) => Some(first),
         (_, Some(code)) => Some(code),
-        (_, None) => fetch_selected_exit_code(context, follow).await?,
+        (_, None) => fetch_service_exit_code(context, follow).await?,
     };
     match code {
         Some(code) if code != 0 => Err(CommandError::Code(i32::try_from(code).unwrap_or(1))),
@@ -210,7 +210,7 @@ async fn watch_container_starts(
     let filters =
         json!({"type": ["container"], "event": ["start"], "label": [format!("{}={project}", labels::PROJECT)]});
     let path = format!("/events{}", build_query_string(&[("filters", &filters.to_string())]));
-    let response = stream::get_stream(client, &path).await?;
+    let response = stream::get_streaming_response(client, &path).await?;
     stream::for_each_json_line(response, |event| {
         // The receiver is only dropped when the command ends.
         let _ = sender.send(decode::<Event>(&event)?.actor.id);
@@ -220,7 +220,10 @@ async fn watch_container_starts(
 }
 
 /// Returns the exit code of the `--exit-code-from` service after all containers have stopped.
-async fn fetch_selected_exit_code(context: &ProjectContext<'_>, follow: &FollowOptions) -> CommandResult<Option<i64>> {
+async fn fetch_service_exit_code(
+    context: &ProjectContext<'_>,
+    follow: &AttachedModeOptions,
+) -> CommandResult<Option<i64>> {
     let Some(key) = &follow.exit_code_from else { return Ok(None) };
     let Some(one) = context.list_containers().await?.into_iter().find(|one| one.service == *key && !one.one_off) else {
         return Ok(None);
@@ -230,7 +233,7 @@ async fn fetch_selected_exit_code(context: &ProjectContext<'_>, follow: &FollowO
 
 async fn stop_gracefully(
     context: &ProjectContext<'_>,
-    follow: &FollowOptions,
+    follow: &AttachedModeOptions,
     present: &BTreeSet<String>,
     interrupts: &mut Signal,
 ) -> CommandResult {

@@ -1,6 +1,6 @@
 //! `compose build`: builds the images of services that have a `build` section.
 
-use super::delegate_build_push::{push_service_image, run_subcommand};
+use super::build_and_push::{push_service_image, run_build_or_push};
 use super::progress::{self, print_message};
 use super::{ProjectContext, bake_file, dependency_order};
 use crate::flags::compose::ComposeBuildFlags;
@@ -33,7 +33,7 @@ pub(super) async fn build_service_images(context: &ProjectContext<'_>, flags: &C
     }
     let mut builds = BuildTracker::new(context, flags);
     for service in &services {
-        builds.build_once(service).await?;
+        builds.build_with_dependencies(service).await?;
     }
     if flags.push {
         for service in services {
@@ -56,7 +56,7 @@ impl<'a> BuildTracker<'a> {
     }
 
     /// Builds a service's image, after the images of the services in its `additional_contexts`.
-    pub(super) async fn build_once(&mut self, service: &LocalService) -> CommandResult {
+    pub(super) async fn build_with_dependencies(&mut self, service: &LocalService) -> CommandResult {
         let services = self.context.services();
         for one in resolve_build_order(services, &service.key, &mut Vec::new())? {
             if self.built.insert(&one.key) {
@@ -138,7 +138,7 @@ async fn build_service_image(
         (false, true) => Some(StdoutRedirectGuard::discard_output()),
         (false, false) => Some(StdoutRedirectGuard::to_stderr()),
     };
-    let built = run_subcommand(context.client, words).await;
+    let built = run_build_or_push(context.client, words).await;
     drop(diverted);
     built.map_err(|failure| match failure {
         CommandError::Code(code) => CommandError::Code(code),

@@ -1,6 +1,6 @@
 //! `compose config`: prints the resolved configuration.
 
-use super::project_loader::{self, ComposeEnvSettings, LoadOptions, ProjectFiles, ProjectRequirement};
+use super::project_loader::{self, ComposeEnvSettings, LoadOptions, ProjectFiles, ProjectLoadScope};
 use super::{dependency_order, labels};
 use crate::client::{RequestPayload, encode_path_segment};
 use crate::cmd::pull_push;
@@ -35,7 +35,7 @@ pub(super) async fn print_config(
         overlay: None,
     };
     let load = |reading: &LoadOptions<'_>| {
-        let loaded = project_loader::load_project(&chosen, settings, reading, ProjectRequirement::Files)?;
+        let loaded = project_loader::load_project(&chosen, settings, reading, ProjectLoadScope::Files)?;
         loaded.files.context("files were asked for")
     };
     let mut found = load(&reading)?;

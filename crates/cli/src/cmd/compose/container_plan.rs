@@ -154,7 +154,7 @@ pub(super) struct ServiceSteps {
 
 /// The changes planned so far that can force dependent services to be replaced or restarted too.
 #[derive(Debug, Default)]
-struct CrossServiceEffects {
+struct PlannedDependencyChanges {
     /// The IDs of containers that will be removed, mapped to their services.
     gone: BTreeMap<String, String>,
     /// Services that get new containers.
@@ -172,7 +172,7 @@ impl DesiredService {
         }
     }
 
-    fn recreate_reason(&self, one: &ProjectContainer, fallout: &CrossServiceEffects) -> Option<ChangeReason> {
+    fn recreate_reason(&self, one: &ProjectContainer, fallout: &PlannedDependencyChanges) -> Option<ChangeReason> {
         // A volume can only be recreated once its containers are removed.
         if let Some((name, _)) = one.volumes.iter().find(|(name, _)| self.renewed_volumes.contains(name)) {
             return Some(ChangeReason::Volume(name.clone()));
@@ -210,7 +210,7 @@ impl DesiredService {
 
     /// Returns the reason why the existing container `one` must be restarted, or `None` if it needs no restart.
     /// `fallout` holds the changes already planned for other services.
-    fn restart_reason(&self, one: &ProjectContainer, fallout: &CrossServiceEffects) -> Option<ChangeReason> {
+    fn restart_reason(&self, one: &ProjectContainer, fallout: &PlannedDependencyChanges) -> Option<ChangeReason> {
         let recreated =
             self.networks.iter().find(|(_, net)| matches!(net, NetworkPlan::Renewed | NetworkPlan::Renamed(_)));
         if let Some((name, _)) = recreated {
@@ -229,7 +229,7 @@ impl DesiredService {
 /// Plans the steps for each service. `desired_services` must be in start order, and `seen` holds the project's existing
 /// containers.
 pub(super) fn plan_project(desired_services: &[DesiredService], seen: &[ProjectContainer]) -> Vec<ServiceSteps> {
-    let mut fallout = CrossServiceEffects::default();
+    let mut fallout = PlannedDependencyChanges::default();
     let mut all = Vec::new();
     for desired in desired_services {
         let steps = plan_service_steps(desired, seen, &fallout);
@@ -256,7 +256,7 @@ pub(super) fn plan_project(desired_services: &[DesiredService], seen: &[ProjectC
 fn plan_service_steps(
     desired: &DesiredService,
     seen: &[ProjectContainer],
-    fallout: &CrossServiceEffects,
+    fallout: &PlannedDependencyChanges,
 ) -> Vec<ContainerStep> {
     let ours = seen.iter().filter(|one| one.service == desired.service && !one.one_off);
     let (temporary, mut present): (Vec<ProjectContainer>, Vec<ProjectContainer>) =

@@ -33,7 +33,7 @@ pub(super) fn project_labels(context: &ProjectContext<'_>) -> anyhow::Result<Pro
 }
 
 /// Options for creating, replacing and removing one service's containers.
-pub(super) struct StepOptions<'a> {
+pub(super) struct ContainerStepOptions<'a> {
     pub(super) service: &'a LocalService,
     pub(super) image: Option<&'a LocalImage>,
     pub(super) renew_volumes: bool,
@@ -49,7 +49,7 @@ pub(super) struct StepOptions<'a> {
 /// Returns the error of the first step that fails.
 pub(super) async fn execute_steps(
     context: &ProjectContext<'_>,
-    manner: &StepOptions<'_>,
+    manner: &ContainerStepOptions<'_>,
     steps: &[ContainerStep],
     seen: &[ProjectContainer],
 ) -> CommandResult {
@@ -64,7 +64,7 @@ pub(super) async fn execute_steps(
 
 async fn execute_step(
     context: &ProjectContext<'_>,
-    manner: &StepOptions<'_>,
+    manner: &ContainerStepOptions<'_>,
     step: &ContainerStep,
     seen: &[ProjectContainer],
 ) -> CommandResult {
@@ -93,7 +93,7 @@ async fn execute_step(
 /// Replaces a container. The new one is created first, so that the old one survives if creation fails.
 async fn replace_container(
     context: &ProjectContext<'_>,
-    manner: &StepOptions<'_>,
+    manner: &ContainerStepOptions<'_>,
     (number, name): (u64, &str),
     (old, old_name): (&str, &str),
     seen: &[ProjectContainer],
@@ -118,7 +118,7 @@ async fn replace_container(
     }
     let short: String = old.chars().take(TEMPORARY_ID_LENGTH).collect();
     let id = create_container(context.client, &format!("{short}_{name}"), body, manner.service).await?;
-    hooks::run_pre_stop(context, &manner.service.key, old, old_name).await?;
+    hooks::run_pre_stop_hooks(context, &manner.service.key, old, old_name).await?;
     context.client.post(&format!("/containers/{old}/stop{}", stop_timeout_query(manner.timeout)), Value::Null).await?;
     let volumes = build_query_string(&[("v", if manner.renew_volumes { "1" } else { "" })]);
     context.client.delete(&format!("/containers/{old}{volumes}")).await?;
@@ -129,7 +129,7 @@ async fn replace_container(
 
 fn build_create_request(
     context: &ProjectContext<'_>,
-    manner: &StepOptions<'_>,
+    manner: &ContainerStepOptions<'_>,
     number: u64,
     seen: &[ProjectContainer],
 ) -> anyhow::Result<Value> {

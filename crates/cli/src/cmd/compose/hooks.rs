@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// A hook fails, or the daemon returns an error.
-pub(super) async fn run_post_start(context: &ProjectContext<'_>, one: &ProjectContainer) -> CommandResult {
+pub(super) async fn run_post_start_hooks(context: &ProjectContext<'_>, one: &ProjectContainer) -> CommandResult {
     let Some(service) = context.service(&one.service) else { return Ok(()) };
     for hook in &service.post_start {
         run_hook(context.client, &one.id, &one.name, hook)
@@ -43,7 +43,7 @@ pub(super) async fn stop_with_hooks(
     name: &str,
     timeout: Option<i64>,
 ) -> CommandResult {
-    run_pre_stop(context, service, id, name).await?;
+    run_pre_stop_hooks(context, service, id, name).await?;
     container_requests::stop_container(context.client, id, name, timeout).await
 }
 
@@ -51,7 +51,12 @@ pub(super) async fn stop_with_hooks(
 ///
 /// # Errors
 /// A hook fails.
-pub(super) async fn run_pre_stop(context: &ProjectContext<'_>, service: &str, id: &str, name: &str) -> CommandResult {
+pub(super) async fn run_pre_stop_hooks(
+    context: &ProjectContext<'_>,
+    service: &str,
+    id: &str,
+    name: &str,
+) -> CommandResult {
     let hooks = context.service(service).map(|service| service.pre_stop.as_slice()).unwrap_or_default();
     for hook in hooks.iter().filter(|_| !context.is_dry_run()) {
         match run_hook(context.client, id, name, hook).await {

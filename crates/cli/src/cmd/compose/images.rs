@@ -1,12 +1,12 @@
 //! Builds, pulls and pushes the images of services.
 
 use super::build::BuildTracker;
-use super::delegate_build_push::push_service_image;
+use super::build_and_push::push_service_image;
 use super::progress::{self, print_message};
 use super::{ProjectContext, dependency_order};
 use crate::client::encode_path_segment;
 use crate::cmd::pull_push;
-use crate::flags::compose::{ComposeBuildFlags, ConvergeFlags, PullFlags, PushFlags};
+use crate::flags::compose::{ComposeBuildFlags, ContainerCreationFlags, PullFlags, PushFlags};
 use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -44,7 +44,7 @@ enum ImageAction {
 pub(super) async fn ensure_images(
     context: &ProjectContext<'_>,
     services: &[&LocalService],
-    making: &ConvergeFlags,
+    making: &ContainerCreationFlags,
 ) -> CommandResult<BTreeMap<String, LocalImage>> {
     let pull = making.pull.as_deref().unwrap_or_default();
     if !matches!(pull, "" | "always" | "missing" | "never" | "build") {
@@ -65,7 +65,7 @@ pub(super) async fn ensure_images(
             (ImageAction::Nothing, _) => {}
             (ImageAction::Build, true) => progress::report_status("Image", &service.image, "Build"),
             (ImageAction::Pull, true) => progress::report_status("Image", &service.image, "Pull"),
-            (ImageAction::Build, false) => builds.build_once(service).await?,
+            (ImageAction::Build, false) => builds.build_with_dependencies(service).await?,
             (ImageAction::Pull, false) => match pull_service_image(context.client, service, making.quiet_pull).await {
                 // If a periodic refresh fails, keep using the older image.
                 Err(failure) if present.is_some() && max_image_age(&service.pull_policy).is_some() => {
@@ -89,7 +89,7 @@ pub(super) async fn ensure_images(
 fn choose_build_or_pull(
     service: &LocalService,
     pull: &str,
-    making: &ConvergeFlags,
+    making: &ContainerCreationFlags,
     present: Option<&LocalImage>,
     now: DateTime<Utc>,
 ) -> ImageAction {
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn what_can_be_built_is_built_and_the_rest_pulled() {
         let check = |built: bool, policy: &str, pull: &str, build: bool, present: bool, expect: ImageAction| {
-            let making = ConvergeFlags { build, ..ConvergeFlags::default() };
+            let making = ContainerCreationFlags { build, ..ContainerCreationFlags::default() };
             let image = present.then(LocalImage::default);
             assert_eq!(
                 choose_build_or_pull(&service(built, policy), pull, &making, image.as_ref(), Utc::now()),
@@ -268,7 +268,13 @@ mod tests {
         let check = |policy: &str, hours: i64, expect: ImageAction| {
             let now = Utc::now();
             let image = LocalImage { tagged: Some(now - chrono::Duration::hours(hours)), ..LocalImage::default() };
-            let found = choose_build_or_pull(&service(false, policy), "", &ConvergeFlags::default(), Some(&image), now);
+            let found = choose_build_or_pull(
+                &service(false, policy),
+                "",
+                &ContainerCreationFlags::default(),
+                Some(&image),
+                now,
+            );
             assert_eq!(found, expect, "{policy} after {hours} hours");
         };
         check("daily", 23, ImageAction::Nothing);

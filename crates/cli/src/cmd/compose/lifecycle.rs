@@ -42,12 +42,12 @@ pub(super) async fn restart_services(context: &ProjectContext<'_>, flags: &Resta
         try_join_all(wave.into_iter().map(|one| async move {
             report_status("Container", &one.name, "Restarting");
             if one.is_running() {
-                hooks::run_pre_stop(context, &one.service, &one.id, &one.name).await?;
+                hooks::run_pre_stop_hooks(context, &one.service, &one.id, &one.name).await?;
             }
             let path = format!("/containers/{}/restart{}", one.id, stop_timeout_query(flags.timeout));
             context.client.post(&path, Value::Null).await?;
             if !context.is_dry_run() {
-                hooks::run_post_start(context, one).await?;
+                hooks::run_post_start_hooks(context, one).await?;
             }
             report_status("Container", &one.name, "Started");
             Ok::<(), CommandError>(())

@@ -168,7 +168,7 @@ async fn print_container_logs(
         ("since", &options.since),
         ("until", &options.until),
     ]);
-    let response = match stream::get_stream(client, &format!("/containers/{}/logs{path}", one.id)).await {
+    let response = match stream::get_streaming_response(client, &format!("/containers/{}/logs{path}", one.id)).await {
         // An unreadable log driver must not hide the logs of other containers.
         Err(CommandError::Api(error)) if error.message.contains("does not support reading") => {
             progress::print_message(&format!("WARNING: {}: {}", one.name, error.message));

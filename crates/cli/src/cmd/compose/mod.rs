@@ -7,13 +7,12 @@
 mod attached_mode;
 mod bake_file;
 mod build;
+mod build_and_push;
 mod config_command;
 mod config_hash;
 mod container_plan;
 mod container_requests;
-mod converge;
 mod create_request;
-mod delegate_build_push;
 mod dependency_order;
 mod down;
 mod execute_plan;
@@ -29,6 +28,7 @@ mod progress;
 mod project_loader;
 mod ps;
 mod query_commands;
+mod reconcile;
 mod run;
 mod shared_namespaces;
 mod shutdown;
@@ -43,7 +43,7 @@ use crate::flags::compose::{ComposeCommand, ComposeFlags};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
 use observed_state::ProjectContainer;
-use project_loader::{ComposeEnvSettings, LoadOptions, LoadedProject, ProjectFiles, ProjectRequirement};
+use project_loader::{ComposeEnvSettings, LoadOptions, LoadedProject, ProjectFiles, ProjectLoadScope};
 use skep_compose::LocalService;
 
 pub(crate) async fn dispatch(client: &Client, flags: ComposeFlags) -> CommandResult {
@@ -209,24 +209,24 @@ fn supports_dry_run(verb: &ComposeCommand) -> bool {
 
 /// Returns the services named on a subcommand's command line, and whether the subcommand needs the compose files or
 /// only the project name. The loader needs the services because naming a service enables it regardless of its profiles.
-fn subcommand_requirements(verb: &ComposeCommand) -> (Vec<String>, ProjectRequirement) {
+fn subcommand_requirements(verb: &ComposeCommand) -> (Vec<String>, ProjectLoadScope) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();
     match verb {
-        ComposeCommand::Build(flags) => (flags.services.clone(), ProjectRequirement::Files),
-        ComposeCommand::Create(flags) => (flags.services.clone(), ProjectRequirement::Files),
-        ComposeCommand::Pull(flags) => (flags.services.clone(), ProjectRequirement::Files),
-        ComposeCommand::Push(flags) => (flags.services.clone(), ProjectRequirement::Files),
-        ComposeCommand::Run(flags) => (first(&flags.words), ProjectRequirement::Files),
-        ComposeCommand::Scale(flags) => (scaled(&flags.numbers), ProjectRequirement::Files),
-        ComposeCommand::Up(flags) => (flags.services.clone(), ProjectRequirement::Files),
-        ComposeCommand::Watch(flags) => (flags.services.clone(), ProjectRequirement::Files),
-        ComposeCommand::Start(flags) => (flags.services.clone(), ProjectRequirement::Name),
-        ComposeCommand::Stop(flags) => (flags.services.clone(), ProjectRequirement::Name),
-        ComposeCommand::Restart(flags) => (flags.services.clone(), ProjectRequirement::Name),
-        ComposeCommand::Rm(flags) => (flags.services.clone(), ProjectRequirement::Name),
-        ComposeCommand::Down(flags) => (flags.services.clone(), ProjectRequirement::Name),
-        _ => (Vec::new(), ProjectRequirement::Name),
+        ComposeCommand::Build(flags) => (flags.services.clone(), ProjectLoadScope::Files),
+        ComposeCommand::Create(flags) => (flags.services.clone(), ProjectLoadScope::Files),
+        ComposeCommand::Pull(flags) => (flags.services.clone(), ProjectLoadScope::Files),
+        ComposeCommand::Push(flags) => (flags.services.clone(), ProjectLoadScope::Files),
+        ComposeCommand::Run(flags) => (first(&flags.words), ProjectLoadScope::Files),
+        ComposeCommand::Scale(flags) => (scaled(&flags.numbers), ProjectLoadScope::Files),
+        ComposeCommand::Up(flags) => (flags.services.clone(), ProjectLoadScope::Files),
+        ComposeCommand::Watch(flags) => (flags.services.clone(), ProjectLoadScope::Files),
+        ComposeCommand::Start(flags) => (flags.services.clone(), ProjectLoadScope::Name),
+        ComposeCommand::Stop(flags) => (flags.services.clone(), ProjectLoadScope::Name),
+        ComposeCommand::Restart(flags) => (flags.services.clone(), ProjectLoadScope::Name),
+        ComposeCommand::Rm(flags) => (flags.services.clone(), ProjectLoadScope::Name),
+        ComposeCommand::Down(flags) => (flags.services.clone(), ProjectLoadScope::Name),
+        _ => (Vec::new(), ProjectLoadScope::Name),
     }
 }
 

@@ -318,7 +318,7 @@ pub(super) async fn remove_renamed_networks(
 ///
 /// # Errors
 /// An external object is missing, or the daemon returns an error.
-pub(super) async fn create_missing_objects(context: &ProjectContext<'_>, service: &LocalService) -> CommandResult {
+pub(super) async fn ensure_networks_and_volumes(context: &ProjectContext<'_>, service: &LocalService) -> CommandResult {
     let objects = compare_networks_and_volumes(context, &[service]).await?;
     for network in objects.networks.iter().filter(|one| one.fate == NetworkOrVolumeAction::Made) {
         create_network(context, network).await?;

@@ -59,7 +59,7 @@ pub(super) struct ProjectFiles {
 
 /// What a subcommand needs to know about the project.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProjectRequirement {
+pub(super) enum ProjectLoadScope {
     Files,
     /// Only the project name is needed, not the compose files. This applies to commands that act on existing
     /// containers.
@@ -74,16 +74,14 @@ pub(super) fn load_project(
     flags: &ProjectFlags,
     settings: &ComposeEnvSettings,
     reading: &LoadOptions<'_>,
-    need: ProjectRequirement,
+    need: ProjectLoadScope,
 ) -> Result<LoadedProject> {
     let working_dir = working_dir()?;
     let (paths, found_in) = compose_file_paths(flags, &settings.0, &working_dir);
     let named = flags.project_name.clone().or_else(|| settings.0.get("COMPOSE_PROJECT_NAME").cloned());
     if paths.is_empty() {
         return match (named.filter(|name| !name.is_empty()), need) {
-            (Some(name), ProjectRequirement::Name) => {
-                Ok(LoadedProject { name, files: None, settings: settings.clone() })
-            }
+            (Some(name), ProjectLoadScope::Name) => Ok(LoadedProject { name, files: None, settings: settings.clone() }),
             _ => Err(anyhow!("no configuration file provided: not found (compose.yaml here or above, or -f FILE)")),
         };
     }

@@ -130,7 +130,7 @@ pub(super) async fn stream_events(context: &ProjectContext<'_>, flags: EventsFla
         ("until", &parse_time_argument(&flags.until, now)?),
         ("filters", &filters.to_string()),
     ]);
-    let response = stream::get_stream(context.client, &format!("/events{options}")).await?;
+    let response = stream::get_streaming_response(context.client, &format!("/events{options}")).await?;
     stream::for_each_json_line(response, |event| {
         let shown = to_compose_event(&event);
         if !flags.services.is_empty() && !flags.services.iter().any(|service| shown["service"] == service.as_str()) {

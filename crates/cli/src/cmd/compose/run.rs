@@ -1,11 +1,11 @@
 //! `compose run` and `compose exec`: run a command in a new or an existing container of a service.
 
-use super::converge::{ConvergeOptions, converge_project};
 use super::create_request::{self, ContainerKind};
 use super::dependency_order::{self, check_services_supported};
+use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::{ProjectContext, execute_plan, images, labels, networks_volumes, progress, start_order};
 use crate::cmd::container::run_and_attach;
-use crate::flags::compose::{AttachFlags, ConvergeFlags, ExecFlags, RunFlags};
+use crate::flags::compose::{AttachFlags, ContainerCreationFlags, ExecFlags, RunFlags};
 use crate::flags::container as container_flags;
 use crate::flags::container::ContainerConfigFlags;
 use crate::{CommandError, CommandResult, parse, terminal};
@@ -61,17 +61,17 @@ pub(super) async fn run_one_off_container(context: &ProjectContext<'_>, flags: R
     if flags.quiet {
         progress::set_quiet();
     }
-    let making = ConvergeFlags {
+    let making = ContainerCreationFlags {
         build: flags.build,
         pull: flags.pull.clone(),
         quiet_build: flags.quiet_build || flags.quiet,
         quiet_pull: flags.quiet_pull || flags.quiet,
         remove_orphans: flags.remove_orphans,
-        ..ConvergeFlags::default()
+        ..ContainerCreationFlags::default()
     };
     let images = images::ensure_images(context, &[service], &making).await?;
     if flags.no_deps || service.depends_on.is_empty() {
-        networks_volumes::create_missing_objects(context, service).await?;
+        networks_volumes::ensure_networks_and_volumes(context, service).await?;
     } else {
         start_dependencies(context, key, making).await?;
         super::wait_conditions::wait_for_dependencies(context, &service.depends_on).await?;
@@ -115,11 +115,11 @@ pub(super) async fn run_one_off_container(context: &ProjectContext<'_>, flags: R
 }
 
 /// Creates and starts a service's dependencies.
-async fn start_dependencies(context: &ProjectContext<'_>, key: &str, making: ConvergeFlags) -> CommandResult {
+async fn start_dependencies(context: &ProjectContext<'_>, key: &str, making: ContainerCreationFlags) -> CommandResult {
     let mut needed = dependency_order::select_services(context.services(), &[key.to_owned()], true)?;
     needed.remove(key);
-    let options = ConvergeOptions { named: needed.iter().cloned().collect(), making, ..ConvergeOptions::default() };
-    let chosen: BTreeSet<String> = converge_project(context, &options).await?;
+    let options = ReconcileOptions { named: needed.iter().cloned().collect(), making, ..ReconcileOptions::default() };
+    let chosen: BTreeSet<String> = reconcile_project(context, &options).await?;
     start_order::start_services(context, &chosen, true).await
 }
 

@@ -53,7 +53,7 @@ async fn start_service(context: &ProjectContext<'_>, key: &str, wait: bool) -> C
             return Err(failure);
         }
         if !context.is_dry_run() {
-            hooks::run_post_start(context, one).await?;
+            hooks::run_post_start_hooks(context, one).await?;
         }
         report_status("Container", &one.name, "Started");
         Ok::<(), CommandError>(())

@@ -1,11 +1,11 @@
 //! `compose up`, `create`, `scale` and `start`: create a project from its files and run it.
 
-use super::converge::{ConvergeOptions, converge_project};
 use super::observed_state::ProjectContainer;
+use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::start_order::{list_service_containers, start_services};
 use super::{ProjectContext, attached_mode, container_plan, progress, wait_conditions, watch};
 use crate::CommandResult;
-use crate::flags::compose::{ComposeCreateFlags, ConvergeFlags, ScaleFlags, StartFlags, UpFlags};
+use crate::flags::compose::{ComposeCreateFlags, ContainerCreationFlags, ScaleFlags, StartFlags, UpFlags};
 use anyhow::anyhow;
 use futures_util::future::try_join_all;
 use skep_compose::{Dependency, DependsOnCondition};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlags) -> CommandResult {
     let begin = chrono::Utc::now();
-    let options = ConvergeOptions {
+    let options = ReconcileOptions {
         named: flags.services.clone(),
         no_deps: flags.no_deps,
         recreate_deps: flags.always_recreate_deps,
@@ -30,7 +30,7 @@ pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlag
     if flags.watch && !context.services().iter().any(|service| !service.watch.is_empty()) {
         return Err(watch::no_watch_rules_error().into());
     }
-    let chosen = converge_project(context, &options).await?;
+    let chosen = reconcile_project(context, &options).await?;
     if flags.no_start || context.is_dry_run() {
         return Ok(());
     }
@@ -51,7 +51,7 @@ pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlag
         (None, false) if flags.abort_on_container_exit => attached_mode::ContainerExitPolicy::StopsAll,
         (None, false) => attached_mode::ContainerExitPolicy::IsSaid,
     };
-    let follow = attached_mode::FollowOptions {
+    let follow = attached_mode::AttachedModeOptions {
         since: format!("{}.{:09}", begin.timestamp(), begin.timestamp_subsec_nanos()),
         timestamps: flags.timestamps,
         prefix: !flags.no_log_prefix,
@@ -106,15 +106,15 @@ fn choose_wait_goal(context: &ProjectContext<'_>, one: &ProjectContainer) -> wai
 }
 
 pub(super) async fn create_containers(context: &ProjectContext<'_>, flags: ComposeCreateFlags) -> CommandResult {
-    let options = ConvergeOptions { named: flags.services, making: flags.making, ..ConvergeOptions::default() };
-    converge_project(context, &options).await.map(drop)
+    let options = ReconcileOptions { named: flags.services, making: flags.making, ..ReconcileOptions::default() };
+    reconcile_project(context, &options).await.map(drop)
 }
 
 pub(super) async fn scale_services(context: &ProjectContext<'_>, flags: ScaleFlags) -> CommandResult {
     let named: Vec<String> = container_plan::parse_scale_flags(&flags.numbers)?.into_keys().collect();
-    let making = ConvergeFlags { scale: flags.numbers, ..ConvergeFlags::default() };
-    let options = ConvergeOptions { named, no_deps: flags.no_deps, making, ..ConvergeOptions::default() };
-    let chosen = converge_project(context, &options).await?;
+    let making = ContainerCreationFlags { scale: flags.numbers, ..ContainerCreationFlags::default() };
+    let options = ReconcileOptions { named, no_deps: flags.no_deps, making, ..ReconcileOptions::default() };
+    let chosen = reconcile_project(context, &options).await?;
     if context.is_dry_run() {
         return Ok(());
     }

@@ -69,7 +69,7 @@ pub(super) async fn wait_for_container(
     progress::report_status("Container", &one.name, "Waiting");
     loop {
         let state = client.inspect_container(&one.id).await?.state;
-        match evaluate_goal(&state, &one.name, goal) {
+        match evaluate_wait_goal(&state, &one.name, goal) {
             WaitStatus::Reached => break,
             WaitStatus::Failed(reason) => {
                 progress::report_status("Container", &one.name, "Error");
@@ -89,7 +89,7 @@ pub(super) async fn wait_for_container(
     Ok(())
 }
 
-fn evaluate_goal(state: &ContainerState, name: &str, goal: WaitGoal) -> WaitStatus {
+fn evaluate_wait_goal(state: &ContainerState, name: &str, goal: WaitGoal) -> WaitStatus {
     let code = state.exit_code;
     let ended = matches!(state.status.as_str(), "exited" | "dead") && !state.restarting;
     let health = state.health.as_ref().map_or("", |health| &health.status);
@@ -119,7 +119,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn check(state: Value, goal: WaitGoal, expect: &str) {
-        let found = match evaluate_goal(&decode_test_json(state), "c", goal) {
+        let found = match evaluate_wait_goal(&decode_test_json(state), "c", goal) {
             WaitStatus::Reached => "reached".into(),
             WaitStatus::Wait => "wait".into(),
             WaitStatus::Failed(reason) => reason,

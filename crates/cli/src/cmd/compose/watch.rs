@@ -1,13 +1,13 @@
 //! `compose watch`: watches source files, and syncs, restarts or rebuilds services when they change.
 
-use super::converge::{ConvergeOptions, converge_project};
 use super::dependency_order::{self, check_services_supported};
 use super::observed_state::ProjectContainer;
 use super::progress::print_message;
+use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::watch_rules::{self, ParsedWatchRule, WatchActions};
 use super::{ProjectContext, hooks, lifecycle, start_order};
 use crate::client::{RequestPayload, encode_path_segment};
-use crate::flags::compose::{ConvergeFlags, RestartFlags, WatchFlags};
+use crate::flags::compose::{ContainerCreationFlags, RestartFlags, WatchFlags};
 use crate::table_cell::format_cell;
 use crate::tar_packer::TarSource;
 use crate::{CommandError, CommandResult};
@@ -40,9 +40,10 @@ pub(super) async fn watch_project(context: &ProjectContext<'_>, flags: &WatchFla
     let services = watched_services(context, &rules.services)?;
     check_services_supported(&services)?;
     if !flags.no_up {
-        let making = ConvergeFlags { build: true, quiet_build: flags.quiet, ..ConvergeFlags::default() };
-        let options = ConvergeOptions { named: flags.services.clone(), making, ..ConvergeOptions::default() };
-        let chosen = converge_project(context, &options).await?;
+        let making =
+            ContainerCreationFlags { build: true, quiet_build: flags.quiet, ..ContainerCreationFlags::default() };
+        let options = ReconcileOptions { named: flags.services.clone(), making, ..ReconcileOptions::default() };
+        let chosen = reconcile_project(context, &options).await?;
         start_order::start_services(context, &chosen, true).await?;
     }
     super::progress::end_live_display();
@@ -88,14 +89,14 @@ pub(super) async fn watch_loop(context: &ProjectContext<'_>, flags: &WatchOption
     }
     print_message("Watch enabled");
     let first = rules.iter().filter(|rule| rule.watch.initial_sync).map(|rule| rule.watch.path.clone()).collect();
-    handle_changes(context, flags, &rules, &first).await;
+    handle_file_changes(context, flags, &rules, &first).await;
     while let Some(event) = events.recv().await {
         let mut changed = BTreeSet::new();
         record_changed_paths(event, &rules, &mut changed);
         while let Ok(Some(event)) = tokio::time::timeout(DEBOUNCE, events.recv()).await {
             record_changed_paths(event, &rules, &mut changed);
         }
-        handle_changes(context, flags, &rules, &changed).await;
+        handle_file_changes(context, flags, &rules, &changed).await;
     }
     Ok(())
 }
@@ -121,7 +122,7 @@ fn record_changed_paths(event: notify::Result<Event>, rules: &[ParsedWatchRule],
     }
 }
 
-async fn handle_changes(
+async fn handle_file_changes(
     context: &ProjectContext<'_>,
     flags: &WatchOptions,
     rules: &[ParsedWatchRule],
@@ -132,7 +133,7 @@ async fn handle_changes(
         collect_files_recursively(path, &mut files, DEPTH_MAX);
     }
     for (service, work) in watch_rules::actions_for_changes(rules, &files) {
-        if let Err(failure) = apply_actions(context, flags, &service, &work).await {
+        if let Err(failure) = apply_watch_actions(context, flags, &service, &work).await {
             print_message(&format!("WARNING: watch: service {service}: {failure}"));
         }
         super::progress::end_live_display();
@@ -153,7 +154,7 @@ fn collect_files_recursively(path: &Path, files: &mut BTreeSet<PathBuf>, depth: 
     }
 }
 
-async fn apply_actions(
+async fn apply_watch_actions(
     context: &ProjectContext<'_>,
     flags: &WatchOptions,
     service: &str,
@@ -207,10 +208,10 @@ async fn sync_files(context: &ProjectContext<'_>, one: &ProjectContainer, work: 
 
 async fn rebuild_service(context: &ProjectContext<'_>, flags: &WatchOptions, service: &str) -> CommandResult {
     let before = context.selected_containers(&[service.to_owned()]).await?;
-    let making = ConvergeFlags { build: true, quiet_build: flags.quiet, ..ConvergeFlags::default() };
+    let making = ContainerCreationFlags { build: true, quiet_build: flags.quiet, ..ContainerCreationFlags::default() };
     let options =
-        ConvergeOptions { named: vec![service.to_owned()], no_deps: true, making, ..ConvergeOptions::default() };
-    let chosen = converge_project(context, &options).await?;
+        ReconcileOptions { named: vec![service.to_owned()], no_deps: true, making, ..ReconcileOptions::default() };
+    let chosen = reconcile_project(context, &options).await?;
     start_order::start_services(context, &chosen, false).await?;
     print_message(&format!("service \"{service}\" successfully built"));
     let images: BTreeSet<String> = before.into_iter().map(|one| one.image_id).filter(|_| flags.prune).collect();

@@ -25,8 +25,11 @@ pub(crate) async fn export_filesystem(client: &Client, flags: &ExportFlags) -> C
     if flags.output.is_none() && crate::terminal::output_is_terminal() {
         return Err(anyhow!("cowardly refusing to save to a terminal. Use the -o flag or redirect").into());
     }
-    let response =
-        stream::get_stream(client, &format!("/containers/{}/export", encode_path_segment(&flags.container))).await?;
+    let response = stream::get_streaming_response(
+        client,
+        &format!("/containers/{}/export", encode_path_segment(&flags.container)),
+    )
+    .await?;
     let Some(path) = &flags.output else {
         return stream::print_body(response).await;
     };

@@ -229,9 +229,11 @@ pub(crate) async fn show_logs(client: &Client, flags: &LogsFlags) -> CommandResu
         ("since", &super::system::parse_time_argument(&flags.since, now)?),
         ("until", &super::system::parse_time_argument(&flags.until, now)?),
     ]);
-    let response =
-        stream::get_stream(client, &format!("/containers/{}/logs{options}", encode_path_segment(&flags.container)))
-            .await?;
+    let response = stream::get_streaming_response(
+        client,
+        &format!("/containers/{}/logs{options}", encode_path_segment(&flags.container)),
+    )
+    .await?;
     let multiplexed = !container.config.tty;
     stream::copy_output(stream::body_reader(response), multiplexed).await
 }

@@ -207,7 +207,7 @@ pub(crate) async fn save(client: &Client, flags: &SaveFlags) -> CommandResult {
     check_image_platforms(client, &flags.images, &flags.platform).await?;
     let names: Vec<String> =
         flags.images.iter().map(|name| build_query_string(&[("names", name)]).replacen('?', "", 1)).collect();
-    let response = stream::get_stream(client, &format!("/images/get?{}", names.join("&"))).await?;
+    let response = stream::get_streaming_response(client, &format!("/images/get?{}", names.join("&"))).await?;
     match &flags.output {
         None => stream::print_body(response).await,
         Some(path) => stream::save_body_to_file(response, path).await,

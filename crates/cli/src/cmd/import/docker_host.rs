@@ -8,7 +8,7 @@ use super::{
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::flags::system::ImportDockerFlags;
-use crate::stream::{check_progress_error, copy_body_to_writer, for_each_json_line, get_stream};
+use crate::stream::{check_progress_error, copy_body_to_writer, for_each_json_line, get_streaming_response};
 use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -104,7 +104,7 @@ async fn execute_step(
             let names: Vec<String> = array_items(&body["Names"])
                 .map(|name| build_query_string(&[("names", &format_cell(name))]).replacen('?', "", 1))
                 .collect();
-            let images = get_stream(docker, &format!("/images/get?{}", names.join("&"))).await?;
+            let images = get_streaming_response(docker, &format!("/images/get?{}", names.join("&"))).await?;
             pipe_to_daemon(images, client, Method::POST, "/images/load?quiet=1").await
         }
         "network" => import_network(client, body).await,
@@ -184,7 +184,7 @@ async fn copy_volume_data(docker: &Client, client: &Client, name: &str) -> Comma
     for side in [docker, client] {
         side.post(&format!("/containers/create?name={HELPER_NAME}"), container.clone()).await?;
     }
-    let data = get_stream(docker, &format!("/containers/{HELPER_NAME}/archive?path=/volume")).await?;
+    let data = get_streaming_response(docker, &format!("/containers/{HELPER_NAME}/archive?path=/volume")).await?;
     pipe_to_daemon(data, client, Method::PUT, &format!("/containers/{HELPER_NAME}/archive?path=/")).await?;
     remove_helper_containers([docker, client]).await
 }

@@ -31,7 +31,7 @@ pub(super) async fn read_secrets(
     image: &str,
     secrets: &[(String, String)],
 ) -> CommandResult<BTreeMap<String, Vec<u8>>> {
-    remove_reader_services(docker).await?;
+    remove_secret_reader_services(docker).await?;
     let had_image = docker.get(&format!("/images/{}/json", encode_path_segment(image))).await.is_ok();
     let references: Vec<Value> = secrets
         .iter()
@@ -62,7 +62,7 @@ pub(super) async fn read_secrets(
         Ok(found)
     };
     run_with_cleanup(make, read, async || {
-        remove_reader_services(docker).await?;
+        remove_secret_reader_services(docker).await?;
         if had_image { Ok(()) } else { remove_image(docker, image).await }
     })
     .await
@@ -70,7 +70,7 @@ pub(super) async fn read_secrets(
 
 /// Removes the temporary services that read Docker's secrets, including those left by killed imports, and waits until
 /// their containers are gone.
-async fn remove_reader_services(docker: &Client) -> CommandResult {
+async fn remove_secret_reader_services(docker: &Client) -> CommandResult {
     let label = build_query_string(&[("filters", &encode_filters(&[format!("label={LABEL}")])?)]);
     let begin = Instant::now();
     loop {

@@ -7,7 +7,7 @@ use super::remove_named_objects;
 use crate::client::error_hints::reword_daemon_error;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::network::{ConnectFlags, NetworkCommand, NetworkCreateFlags, VerifyFlags};
+use crate::flags::network::{ConnectFlags, NetworkCommand, NetworkCreateFlags, NetworkVerifyFlags};
 use crate::format::{PrintableList, format_labels};
 use crate::{Client, CommandResult, humanize, parse, raw_format};
 use anyhow::anyhow;
@@ -44,7 +44,7 @@ pub(crate) async fn dispatch(client: &Client, verb: NetworkCommand) -> CommandRe
 
 /// `network verify`: prints each difference between the kernel's network state and the desired state, and fails if
 /// there are any.
-async fn verify_network_state(client: &Client, flags: &VerifyFlags) -> CommandResult {
+async fn verify_network_state(client: &Client, flags: &NetworkVerifyFlags) -> CommandResult {
     let options = build_query_string(&[("all", if flags.all_nodes { "1" } else { "" })]);
     let verification =
         client.get_decoded_with_json::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;

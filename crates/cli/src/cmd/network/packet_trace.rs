@@ -2,12 +2,12 @@
 
 use crate::client::build_query_string;
 use crate::client::error_hints::reword_daemon_error;
-use crate::flags::network::TraceFlags;
+use crate::flags::network::PacketTraceFlags;
 use crate::{Client, CommandResult};
 use skep_api_types::packet_trace::{LinkCounters, NetworkTraceResponse, TracePath};
 use std::fmt::Write as _;
 
-pub(crate) async fn trace_service_packets(client: &Client, flags: &TraceFlags) -> CommandResult {
+pub(crate) async fn trace_service_packets(client: &Client, flags: &PacketTraceFlags) -> CommandResult {
     let all = if flags.all_nodes { "1" } else { "" };
     let options = build_query_string(&[("service", flags.service.as_str()), ("all", all)]);
     let trace = client.get_decoded_with_json::<NetworkTraceResponse>(&format!("/skep/networks/trace{options}")).await?;

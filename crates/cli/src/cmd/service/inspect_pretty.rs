@@ -53,7 +53,7 @@ fn format_service(service: &Service, networks: &[String]) -> String {
         write_update_config(&mut out, "Rollback", config);
     }
     write_container_spec(&mut out, &container);
-    write_mounts(&mut out, &container);
+    write_mounts_configs_secrets(&mut out, &container);
     if let Some(driver) = task.log_driver.as_ref().filter(|driver| !driver.name.is_empty()) {
         write_log_driver(&mut out, driver);
     }
@@ -170,7 +170,7 @@ fn write_container_spec(out: &mut String, spec: &ContainerSpec) {
 }
 
 /// Writes a service's mounts, configs and secrets.
-fn write_mounts(out: &mut String, spec: &ContainerSpec) {
+fn write_mounts_configs_secrets(out: &mut String, spec: &ContainerSpec) {
     let format_mount = |Mount { target, source, read_only, kind, .. }: &Mount| {
         format!("Target:\t{target}\n  Source:\t{source}\n  ReadOnly:\t{read_only}\n  Type:\t\t{kind}")
     };

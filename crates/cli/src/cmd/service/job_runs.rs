@@ -135,7 +135,7 @@ async fn print_run_logs(client: &Client, service: &Service, number: u64) -> Comm
 /// Prints a task's logs. If the daemon reports that they are incomplete, returns its explanation.
 async fn print_task_output(client: &Client, task: &Task) -> CommandResult<Option<String>> {
     let path = format!("/tasks/{}/logs?stdout=1&stderr=1", task.id);
-    let mut reader = stream::body_reader(stream::get_stream(client, &path).await?);
+    let mut reader = stream::body_reader(stream::get_streaming_response(client, &path).await?);
     let has_terminal = task.spec.has_tty();
     while !reader.fill_buf().await.context("the log stream ended unexpectedly")?.is_empty() {
         if has_terminal {

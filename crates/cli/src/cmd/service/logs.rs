@@ -39,7 +39,7 @@ pub(crate) async fn show_logs(client: &Client, flags: &LogsFlags) -> CommandResu
         }
         service => ("services", service?.spec.task_template.has_tty()),
     };
-    let response = stream::get_stream(client, &format!("/{kind}/{name}/logs{options}")).await?;
+    let response = stream::get_streaming_response(client, &format!("/{kind}/{name}/logs{options}")).await?;
     let reader = stream::body_reader(response);
     if flags.raw || tty {
         return stream::copy_output(reader, !tty).await;

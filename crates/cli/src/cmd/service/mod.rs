@@ -7,7 +7,7 @@ mod inspect_pretty;
 mod job_runs;
 mod logs;
 pub(crate) mod progress;
-mod rebalance_and_why;
+mod rebalance_and_explain;
 mod scale;
 pub(crate) mod spec_from_flags;
 mod update;
@@ -18,7 +18,7 @@ use super::{run_for_each_name, task_table};
 use crate::client::{RequestPayload, build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
 use crate::flags::service::{RollbackOrRunFlags, ServiceCommand, ServiceCreateFlags};
-use crate::flags::service_settings::ConvergenceFlags;
+use crate::flags::service_settings::WaitForTasksFlags;
 use crate::flags::service_update::ServiceUpdateFlags;
 use crate::format::PrintableList;
 use crate::response::decode;
@@ -52,7 +52,7 @@ pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandRe
             task_table::print_service_or_node_tasks(client, &flags.services, "service", &flags.list, !flags.no_resolve)
                 .await
         }
-        ServiceCommand::Rebalance(flags) => rebalance_and_why::rebalance_services(client, &flags).await,
+        ServiceCommand::Rebalance(flags) => rebalance_and_explain::rebalance_services(client, &flags).await,
         ServiceCommand::Rm(names) => {
             run_for_each_name(&names.names, |name| async move {
                 client.delete(&format!("/services/{}", encode_path_segment(name))).await?;
@@ -68,7 +68,7 @@ pub(crate) async fn dispatch(client: &Client, verb: ServiceCommand) -> CommandRe
         ServiceCommand::Start(flags) => scale::start_services(client, &flags).await,
         ServiceCommand::Stop(flags) => scale::stop_services(client, &flags).await,
         ServiceCommand::Update(flags) => update(client, &flags).await,
-        ServiceCommand::Why(flags) => rebalance_and_why::explain_service_state(client, &flags).await,
+        ServiceCommand::Why(flags) => rebalance_and_explain::explain_service_state(client, &flags).await,
     }
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Comma
         }
         // The image was built on a node, so the managers pin it by its content.
         Err(CommandError::Api(_))
-            if find_built_image(client, &image, "").await.is_ok_and(|built| built.image_id.is_some()) => {}
+            if find_swarm_built_image(client, &image, "").await.is_ok_and(|built| built.image_id.is_some()) => {}
         Err(CommandError::Api(_)) => eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node will access {image} independently,\npossibly leading to different nodes running different\nversions of the image.\n"
         ),
@@ -133,7 +133,7 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Comma
 /// ID and the worker that built it. The result is empty if the daemon lacks this endpoint, as Docker does.
 ///
 /// If `service` names an existing service, the daemon chooses the image that an update of that service would use.
-pub(crate) async fn find_built_image(client: &Client, image: &str, service: &str) -> CommandResult<BuiltImage> {
+pub(crate) async fn find_swarm_built_image(client: &Client, image: &str, service: &str) -> CommandResult<BuiltImage> {
     match client
         .get_decoded(&format!("/skep/images/pin{}", build_query_string(&[("image", image), ("service", service)])))
         .await
@@ -154,7 +154,7 @@ fn image_platforms(distribution: &DistributionInspect) -> Vec<Value> {
     distribution.platforms.iter().map(to_json).collect()
 }
 
-async fn wait_for_convergence(client: &Client, id: &str, convergence: &ConvergenceFlags) -> CommandResult {
+async fn wait_for_convergence(client: &Client, id: &str, convergence: &WaitForTasksFlags) -> CommandResult {
     if convergence.detach { Ok(()) } else { wait_until_converged(client, id, convergence.quiet).await }
 }
 
@@ -252,7 +252,7 @@ fn format_ingress_ports(list: &[PortConfig]) -> String {
     impl PortRange {
         /// Whether a port mapping can be appended to this range. It must have the same protocol and the next published
         /// port. The target ports must either be consecutive too, or all be the same port.
-        fn can_extend_with(&self, protocol: &str, published: u64, target: u64) -> bool {
+        fn can_append_port(&self, protocol: &str, published: u64, target: u64) -> bool {
             let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
             let stays = self.target == (target, target);
             self.protocol == protocol && published == self.published.1 + 1 && (moves_along || stays)
@@ -265,7 +265,7 @@ fn format_ingress_ports(list: &[PortConfig]) -> String {
     let mut runs: Vec<PortRange> = Vec::new();
     for (protocol, published, target) in ports {
         match runs.last_mut() {
-            Some(run) if run.can_extend_with(&protocol, published, target) => {
+            Some(run) if run.can_append_port(&protocol, published, target) => {
                 run.published.1 = published;
                 run.target.1 = target;
             }

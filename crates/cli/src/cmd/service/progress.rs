@@ -92,7 +92,7 @@ pub(crate) async fn wait_until_converged(client: &Client, id: &str, quiet: bool)
         }
         if progress.has_converged() {
             let since = *stable_since.get_or_insert_with(Instant::now);
-            let monitor = monitor_period(&service);
+            let monitor = update_monitor_period(&service);
             if since.elapsed() >= monitor && !progress.updating {
                 if let Some(display) = &display {
                     display.show_stability_countdown("verify: Service converged");
@@ -128,7 +128,7 @@ pub(crate) async fn fetch_progress(client: &Client, name: &str) -> CommandResult
 }
 
 /// Returns how long a service's tasks must stay up before they count as stable.
-pub(crate) fn monitor_period(service: &Service) -> Duration {
+pub(crate) fn update_monitor_period(service: &Service) -> Duration {
     match service.spec.update_config.as_ref().map(|config| config.monitor) {
         Some(nanos) if nanos > 0 => Duration::from_nanos(nanos.unsigned_abs()),
         _ => MONITOR_DEFAULT,
@@ -165,8 +165,9 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
     let run_of = |task: &Task| task.job_iteration.as_ref().map_or(0, |iteration| iteration.index);
     let is_job = current_run.is_some();
     // Pick one task per slot: a job's completed task, else the one meant to run, else the newest.
-    let weight =
-        |task: &'a Task| (is_job && task.status.state == "complete", is_desired_active(task), &task.meta.created_at);
+    let weight = |task: &'a Task| {
+        (is_job && task.status.state == "complete", is_desired_state_active(task), &task.meta.created_at)
+    };
     let mut slots: BTreeMap<String, &Task> = BTreeMap::new();
     let mut completed = BTreeSet::new();
     let mut newest_error: Option<&Task> = None;
@@ -175,7 +176,7 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
         if task.status.state == "complete" {
             completed.insert(slot.clone());
         }
-        if is_desired_active(task) || has_exited_permanently(service, task) {
+        if is_desired_state_active(task) || is_exit_possibly_final(service, task) {
             let known = slots.entry(slot).or_insert(task);
             if weight(task) > weight(known) {
                 *known = task;
@@ -188,8 +189,8 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
         }
     }
     let count = |is: &dyn Fn(&Task) -> bool| slots.values().filter(|task| is(task)).count();
-    let is_over = |task: &Task| task.status.state == "complete" && (is_job || !is_desired_active(task));
-    let failed = count(&|task| !is_desired_active(task) && !is_over(task)) > 0;
+    let is_over = |task: &Task| task.status.state == "complete" && (is_job || !is_desired_state_active(task));
+    let failed = count(&|task| !is_desired_state_active(task) && !is_over(task)) > 0;
     let replicas = mode.replicated.as_ref().and_then(|replicated| replicated.replicas);
     let number = replicas.or_else(|| mode.replicated_job.as_ref()?.total_completions);
     let updating = matches!(service.update_state(), "updating" | "rollback_started");
@@ -237,13 +238,13 @@ pub(crate) fn stopped_update_message(service: &Service) -> Option<String> {
 }
 
 /// Whether a task's desired state is still active, meaning that it has not been stopped or replaced.
-fn is_desired_active(task: &Task) -> bool {
+fn is_desired_state_active(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
 }
 
 /// Whether a task's exit may be final: it completed successfully, or it failed under a restart policy that limits
 /// restarts. The caller must still check that no newer task has replaced it.
-fn has_exited_permanently(service: &Service, task: &Task) -> bool {
+fn is_exit_possibly_final(service: &Service, task: &Task) -> bool {
     let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(has_restart_limit);
     match task.status.state.as_str() {
         "complete" => task.desired_state != "remove",

@@ -7,7 +7,7 @@ use crate::client::build_query_string;
 use crate::cmd::conflict_retry::retry_on_conflict;
 use crate::cmd::run_for_each_name;
 use crate::flags::service::{ScaleFlags, ServiceNamesFlags};
-use crate::flags::service_settings::ConvergenceFlags;
+use crate::flags::service_settings::WaitForTasksFlags;
 use crate::{Client, CommandResult};
 use anyhow::{Result, anyhow, bail};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub(crate) async fn scale(client: &Client, flags: &ScaleFlags) -> CommandResult 
     if let Some(target) = flags.targets.iter().find(|target| !target.contains('=')) {
         return Err(anyhow!("invalid scale specifier '{target}'. See 'skep service scale --help'.").into());
     }
-    let convergence = ConvergenceFlags { detach: flags.detach, quiet: false };
+    let convergence = WaitForTasksFlags { detach: flags.detach, quiet: false };
     update_services(client, &flags.targets, &convergence, |target, spec| {
         let (name, replicas) = target.split_once('=').unwrap_or((target, ""));
         let count: u64 = replicas
@@ -65,7 +65,7 @@ pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -
 async fn update_services(
     client: &Client,
     given: &[String],
-    convergence: &ConvergenceFlags,
+    convergence: &WaitForTasksFlags,
     edit: impl Fn(&str, &mut Value) -> Result<String>,
 ) -> CommandResult {
     let changed = RefCell::new(Vec::new());

@@ -44,7 +44,7 @@ async fn wait_for_dependency(
     let mut last_printed = String::new();
     loop {
         let (_, progress) = progress::fetch_progress(client, &needed.name).await?;
-        let line = match evaluate_condition(&progress, dependency.condition) {
+        let line = match evaluate_depends_on(&progress, dependency.condition) {
             DependencyStatus::Reached => return Ok(()),
             DependencyStatus::Failed(reason) => {
                 let text = format!("service {} waits for {} {goal}, which failed", service.name, needed.name);
@@ -71,7 +71,7 @@ enum DependencyStatus {
 
 /// Decides whether a dependency meets `condition`. Health needs no separate query, because a task with a health check
 /// only becomes RUNNING once the check passes.
-fn evaluate_condition(progress: &ServiceProgress, condition: DependsOnCondition) -> DependencyStatus {
+fn evaluate_depends_on(progress: &ServiceProgress, condition: DependsOnCondition) -> DependencyStatus {
     let (have, failed) = match condition {
         DependsOnCondition::Completed => (progress.completed, None),
         DependsOnCondition::Healthy if progress.over > 0 && !progress.is_job => {
@@ -109,7 +109,7 @@ mod tests {
 
     fn check(service: &Value, tasks: &[Value], condition: DependsOnCondition, expect: DependencyStatus) {
         assert_eq!(
-            evaluate_condition(
+            evaluate_depends_on(
                 &compute_progress(
                     &decode_test_json(service.clone()),
                     decode_test_json::<Vec<Task>>(json!(tasks)).iter()

@@ -3,8 +3,8 @@
 use super::list_objects::StoredService;
 use super::resolve_spec::{fetch_network_ids, resolve_spec};
 use super::{
-    compose_files, converge, dependencies, diff, list_objects, remove, spec_comparison, validate_stack_name,
-    volume_conflicts,
+    compose_files, dependencies, diff, list_objects, remove, spec_comparison, validate_stack_name, volume_conflicts,
+    wait_for_tasks,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
@@ -52,7 +52,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     deploy_secrets_or_configs(client, "secret", &stack.secrets).await?;
     deploy_secrets_or_configs(client, "config", &stack.configs).await?;
     deploy_services(client, flags, name, &stack).await?;
-    if flags.detach { Ok(()) } else { converge::wait_for_stack(client, name, &stack.services, flags.quiet).await }
+    if flags.detach { Ok(()) } else { wait_for_tasks::wait_for_stack(client, name, &stack.services, flags.quiet).await }
 }
 
 async fn prune_services(client: &Client, name: &str, stack: &Stack) -> CommandResult {

@@ -2,7 +2,6 @@
 //! object.
 
 pub(crate) mod compose_files;
-mod converge;
 mod dependencies;
 mod deploy;
 mod diff;
@@ -12,6 +11,7 @@ mod remove;
 mod resolve_spec;
 pub(crate) mod spec_comparison;
 mod volume_conflicts;
+mod wait_for_tasks;
 
 use super::{service, task_table};
 use crate::client::{build_query_string, encode_filters};

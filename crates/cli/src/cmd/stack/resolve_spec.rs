@@ -75,7 +75,7 @@ pub(super) async fn find_rebuilt_image(
         return Ok(None);
     }
     let present = old.pinned_image_id();
-    let built = service::find_built_image(client, &image, &old.id).await?;
+    let built = service::find_swarm_built_image(client, &image, &old.id).await?;
     let is_new = built.image_id.as_deref() != present && (present.is_some() || built.worker.is_some());
     Ok(built.image_id.filter(|_| is_new))
 }

@@ -63,35 +63,35 @@ fn is_user_defined_key(name: &str) -> bool {
 pub(crate) fn normalize_spec(spec: &Value) -> Value {
     let mut spec = without_empty_fields(spec);
     let task = get_or_insert_object(&mut spec, "TaskTemplate");
-    insert_default(task, "Runtime", json!("container"));
-    insert_default(task, "ForceUpdate", json!(0));
+    insert_default_if_missing(task, "Runtime", json!("container"));
+    insert_default_if_missing(task, "ForceUpdate", json!(0));
     let restart = get_or_insert_object_in_map(task, "RestartPolicy");
-    insert_default(restart, "Condition", json!("any"));
-    insert_default(restart, "Delay", json!(5_000_000_000_i64));
-    insert_default(restart, "MaxAttempts", json!(0));
+    insert_default_if_missing(restart, "Condition", json!("any"));
+    insert_default_if_missing(restart, "Delay", json!(5_000_000_000_i64));
+    insert_default_if_missing(restart, "MaxAttempts", json!(0));
     let container = get_or_insert_object_in_map(task, "ContainerSpec");
-    insert_default(container, "Isolation", json!("default"));
+    insert_default_if_missing(container, "Isolation", json!("default"));
     container.remove("Privileges");
     for name in ["UpdateConfig", "RollbackConfig"] {
         if spec.get(name).is_some() {
             let config = get_or_insert_object(&mut spec, name);
-            insert_default(config, "Parallelism", json!(0));
-            insert_default(config, "Delay", json!(0));
-            insert_default(config, "FailureAction", json!("pause"));
-            insert_default(config, "Monitor", json!(5_000_000_000_i64));
-            insert_default(config, "Order", json!("stop-first"));
+            insert_default_if_missing(config, "Parallelism", json!(0));
+            insert_default_if_missing(config, "Delay", json!(0));
+            insert_default_if_missing(config, "FailureAction", json!("pause"));
+            insert_default_if_missing(config, "Monitor", json!(5_000_000_000_i64));
+            insert_default_if_missing(config, "Order", json!("stop-first"));
         }
     }
     let mode = get_or_insert_object(&mut spec, "Mode");
     if mode.is_empty() || mode.contains_key("Replicated") {
-        insert_default(get_or_insert_object_in_map(mode, "Replicated"), "Replicas", json!(1));
+        insert_default_if_missing(get_or_insert_object_in_map(mode, "Replicated"), "Replicas", json!(1));
     }
     let endpoint = get_or_insert_object(&mut spec, "EndpointSpec");
-    insert_default(endpoint, "Mode", json!("vip"));
+    insert_default_if_missing(endpoint, "Mode", json!("vip"));
     for port in endpoint.get_mut("Ports").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Value::Object(port) = port {
-            insert_default(port, "Protocol", json!("tcp"));
-            insert_default(port, "PublishMode", json!("ingress"));
+            insert_default_if_missing(port, "Protocol", json!("tcp"));
+            insert_default_if_missing(port, "PublishMode", json!("ingress"));
         }
     }
     without_empty_fields(&spec)
@@ -112,7 +112,7 @@ fn get_or_insert_object_in_map<'m>(map: &'m mut Map<String, Value>, name: &str) 
     entry.as_object_mut().expect("made one above")
 }
 
-fn insert_default(map: &mut Map<String, Value>, name: &str, value: Value) {
+fn insert_default_if_missing(map: &mut Map<String, Value>, name: &str, value: Value) {
     map.entry(name).or_insert(value);
 }
 

@@ -62,11 +62,11 @@ pub(crate) async fn restore(client: &Client, flags: &RestoreFlags) -> CommandRes
     let last = secrets.pop().context("a passphrase is needed")?;
     let backup = read_file(&flags.file).with_context(|| flags.file.display().to_string())?;
     for secret in secrets {
-        if let Ok(id) = restore_with_secret(client, flags, &backup, &secret).await {
+        if let Ok(id) = restore_with_passphrase_or_key(client, flags, &backup, &secret).await {
             return print_restore_message(&id);
         }
     }
-    let id = restore_with_secret(client, flags, &backup, &last).await?;
+    let id = restore_with_passphrase_or_key(client, flags, &backup, &last).await?;
     print_restore_message(&id)
 }
 
@@ -77,7 +77,7 @@ fn print_restore_message(id: &str) -> CommandResult {
 }
 
 /// Restores the swarm with one passphrase or unlock key, and returns the node ID.
-async fn restore_with_secret(
+async fn restore_with_passphrase_or_key(
     client: &Client,
     flags: &RestoreFlags,
     backup: &Bytes,

@@ -130,7 +130,7 @@ fn print_root_certificate(swarm: &ClusterInfo) -> CommandResult {
 
 /// The progress of a root CA rotation across the nodes.
 #[derive(Debug, PartialEq, Eq)]
-struct RotationProgress {
+struct CaRotationProgress {
     digest: String,
     certs: u64,
     roots: u64,
@@ -140,7 +140,7 @@ struct RotationProgress {
 
 /// Waits until every node has a certificate from the new root CA and trusts only that root.
 async fn wait_for_rotation(client: &Client, quiet: bool) -> CommandResult {
-    let mut display = (!quiet).then(RotationDisplay::new);
+    let mut display = (!quiet).then(CaRotationDisplay::new);
     loop {
         let swarm: ClusterInfo = client.get_decoded("/swarm").await?;
         let nodes: Vec<Node> = client.get_decoded("/nodes").await?;
@@ -155,7 +155,7 @@ async fn wait_for_rotation(client: &Client, quiet: bool) -> CommandResult {
     }
 }
 
-fn compute_rotation_progress(swarm: &ClusterInfo, nodes: &[Node]) -> RotationProgress {
+fn compute_rotation_progress(swarm: &ClusterInfo, nodes: &[Node]) -> CaRotationProgress {
     let desired = &swarm.tls_info;
     let count = |matches: &dyn Fn(&TlsInfo) -> bool| {
         nodes.iter().filter(|node| matches(&node.description.tls_info)).count() as u64
@@ -170,16 +170,16 @@ fn compute_rotation_progress(swarm: &ClusterInfo, nodes: &[Node]) -> RotationPro
     // No trust root counts as rotated while certificates are still being reissued.
     let roots = if in_progress { 0 } else { trusting };
     let digest = format!("sha256:{}", hex::encode(Sha256::digest(desired.trust_root.as_bytes())));
-    RotationProgress { digest, certs, roots, total, done: !in_progress && trusting == total }
+    CaRotationProgress { digest, certs, roots, total, done: !in_progress && trusting == total }
 }
 
 /// Shows rotation progress: two bars on a terminal, otherwise a message for each change.
-struct RotationDisplay {
+struct CaRotationDisplay {
     bars: Option<[ProgressBar; 3]>,
     last_printed: String,
 }
 
-impl RotationDisplay {
+impl CaRotationDisplay {
     fn new() -> Self {
         let bars = terminal::output_is_terminal().then(|| {
             let all = MultiProgress::new();
@@ -198,7 +198,7 @@ impl RotationDisplay {
         Self { bars, last_printed: String::new() }
     }
 
-    fn show(&mut self, progress: &RotationProgress) {
+    fn show(&mut self, progress: &CaRotationProgress) {
         let Some([digest, certs, roots]) = &self.bars else {
             let line = format!(
                 "desired root digest: {}\n  rotated TLS certificates:  {}/{} nodes\n  rotated CA certificates:   {}/{} nodes",
@@ -218,7 +218,7 @@ impl RotationDisplay {
     }
 }
 
-impl Drop for RotationDisplay {
+impl Drop for CaRotationDisplay {
     fn drop(&mut self) {
         self.bars.iter().flatten().for_each(ProgressBar::abandon);
     }

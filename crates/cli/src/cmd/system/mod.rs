@@ -194,7 +194,7 @@ pub(crate) async fn stream_events(client: &Client, flags: &EventsFlags) -> Comma
         }
     };
     let as_json = flags.format == "json";
-    let response = stream::get_stream(client, &format!("/events{options}")).await?;
+    let response = stream::get_streaming_response(client, &format!("/events{options}")).await?;
     stream::for_each_json_line(response, |event| {
         match &format {
             Some(format) => println!("{}", format.render("events.Message", &event)?),

@@ -54,9 +54,9 @@ struct DashboardView {
 }
 
 pub(super) async fn run_dashboard(client: &Client, program: &CliRunner) -> CommandResult {
-    let first = fetch_sample(client).await?;
+    let first = fetch_dashboard_sample(client).await?;
     tokio::time::sleep(FIRST_SAMPLE_INTERVAL).await;
-    let mut last = fetch_sample(client).await?;
+    let mut last = fetch_dashboard_sample(client).await?;
     let tab = if !last.is_manager { 2 } else { 1 };
     let mut view =
         DashboardView { tables: tables::build_tables(&first, &last), tab, chosen: String::new(), error: String::new() };
@@ -69,7 +69,7 @@ pub(super) async fn run_dashboard(client: &Client, program: &CliRunner) -> Comma
     tokio::spawn(async move {
         while let Ok(place) = sender.reserve().await {
             tokio::time::sleep(SAMPLE_INTERVAL).await;
-            place.send(fetch_sample(&client).await);
+            place.send(fetch_dashboard_sample(&client).await);
         }
     });
     // Catch SIGINT, so that Ctrl-C only stops the logs being followed.
@@ -113,7 +113,7 @@ pub(super) async fn run_dashboard(client: &Client, program: &CliRunner) -> Comma
     }
 }
 
-async fn fetch_sample(client: &Client) -> CommandResult<DashboardSample> {
+async fn fetch_dashboard_sample(client: &Client) -> CommandResult<DashboardSample> {
     let load = client.get_decoded("/skep/load").await?;
     let nodes = match client.get_decoded("/nodes").await {
         Err(CommandError::Api(refusal)) if refusal.status == 503 => {

@@ -134,7 +134,7 @@ async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &Vo
             copy.node_name()
         );
     }
-    if let Some(other) = find_volume_used_together(all, copy) {
+    if let Some(other) = find_other_service_volume(all, copy) {
         eprintln!(
             "WARNING: {} also uses volume {}, which is not in this backup. skep service backup saves all volumes of a \
              service at one instant.",
@@ -146,7 +146,7 @@ async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &Vo
 }
 
 /// Finds another volume that is on the same node as the volume `copy` and is used by one of the same services.
-fn find_volume_used_together<'a>(all: &'a [VolumeCopyRow], copy: &VolumeCopyRow) -> Option<&'a VolumeCopyRow> {
+fn find_other_service_volume<'a>(all: &'a [VolumeCopyRow], copy: &VolumeCopyRow) -> Option<&'a VolumeCopyRow> {
     let services = copy.services();
     all.iter().find(|other| {
         other.name() != copy.name()
@@ -185,11 +185,11 @@ async fn download_backup(client: &Client, path: &str, flags: &VolumeBackupFlags)
         if terminal::output_is_terminal() {
             return Err(anyhow!("refusing to write a backup to a terminal: name a file, or redirect").into());
         }
-        return stream::print_body(stream::get_stream(client, path).await?).await;
+        return stream::print_body(stream::get_streaming_response(client, path).await?).await;
     }
     let mut output = AtomicOutputFile::create(&flags.file, 0o600).await?;
     stream::copy_body_to_writer(
-        stream::get_stream(client, path).await?,
+        stream::get_streaming_response(client, path).await?,
         byte_progress_bar().wrap_async_write(&mut output.file),
     )
     .await
@@ -224,7 +224,7 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> Comm
     if let Some(all) = &place.swarm {
         make_restored_copy_current(client, &place, flags).await?;
         let mut replaced = current_volume_copies(all, &flags.volume).into_iter();
-        if let Some(other) = replaced.find_map(|copy| find_volume_used_together(all, copy)) {
+        if let Some(other) = replaced.find_map(|copy| find_other_service_volume(all, copy)) {
             eprintln!(
                 "WARNING: {} also uses volume {}. If their data must match, restore both from the same backup.",
                 other.describe_users(),

@@ -65,7 +65,7 @@ pub(crate) struct ComposeBuildFlags {
 
 /// Flags that control how containers are created and replaced.
 #[derive(Args, Debug, Default, Clone)]
-pub(crate) struct ConvergeFlags {
+pub(crate) struct ContainerCreationFlags {
     /// Build images first
     #[arg(long)]
     pub(crate) build: bool,
@@ -101,7 +101,7 @@ pub(crate) struct ConvergeFlags {
 #[derive(Args, Debug)]
 pub(crate) struct ComposeCreateFlags {
     #[command(flatten)]
-    pub(crate) making: ConvergeFlags,
+    pub(crate) making: ContainerCreationFlags,
     /// Services to create (default: all)
     #[arg(value_name = "SERVICE")]
     pub(crate) services: Vec<String>,
@@ -110,7 +110,7 @@ pub(crate) struct ComposeCreateFlags {
 #[derive(Args, Debug)]
 pub(crate) struct UpFlags {
     #[command(flatten)]
-    pub(crate) making: ConvergeFlags,
+    pub(crate) making: ContainerCreationFlags,
     /// Stop all containers when any container stops
     #[arg(long, conflicts_with = "detach")]
     pub(crate) abort_on_container_exit: bool,

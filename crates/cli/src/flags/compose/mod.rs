@@ -8,8 +8,8 @@ mod reference_tests;
 
 use clap::{Args, Subcommand};
 pub(crate) use create::{
-    ComposeBuildFlags, ComposeCreateFlags, ConvergeFlags, PullFlags, PushFlags, RunFlags, ScaleFlags, StartFlags,
-    UpFlags, WatchFlags,
+    ComposeBuildFlags, ComposeCreateFlags, ContainerCreationFlags, PullFlags, PushFlags, RunFlags, ScaleFlags,
+    StartFlags, UpFlags, WatchFlags,
 };
 pub(crate) use lifecycle::{CpFlags, DownFlags, ExecFlags, KillFlags, RestartFlags, RmFlags, StopFlags, WaitFlags};
 pub(crate) use read_only_commands::{

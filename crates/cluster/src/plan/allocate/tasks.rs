@@ -13,7 +13,7 @@ use skep_model::id::NetworkId;
 use skep_model::node::{Node, NodeState};
 use skep_model::service::{ClusterNetwork, ServiceEndpoint};
 use skep_model::stored::UnknownFields;
-use skep_model::task::{Task, TaskAttachment, TaskState};
+use skep_model::task::{Task, TaskNetworkAttachment, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Allocates addresses for NEW tasks, and moves each to PENDING once it has all of them.
@@ -25,9 +25,10 @@ pub(crate) fn allocate_task_addresses(draft: &mut DraftPlan<'_>, waiters: &mut W
         for task in tasks.iter_mut().filter(|task| !task.is_pending) {
             let attachments = match &blocked {
                 Some(reason) => Err(reason.clone()),
-                None => {
-                    draft.store.task(&task.id).map_or(Ok(Vec::new()), |task| allocate_attachments(&draft.store, task))
-                }
+                None => draft
+                    .store
+                    .task(&task.id)
+                    .map_or(Ok(Vec::new()), |task| allocate_network_attachments(&draft.store, task)),
             };
             match attachments {
                 Ok(attachments) => {
@@ -43,7 +44,7 @@ pub(crate) fn allocate_task_addresses(draft: &mut DraftPlan<'_>, waiters: &mut W
     }
 }
 
-fn allocate_attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment>, String> {
+fn allocate_network_attachments(store: &Store, task: &Task) -> Result<Vec<TaskNetworkAttachment>, String> {
     task.spec
         .networks
         .iter()
@@ -59,7 +60,7 @@ fn allocate_attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment
                     free.collect::<Result<_, _>>()?
                 }
             };
-            Ok(TaskAttachment {
+            Ok(TaskNetworkAttachment {
                 network: network.id.clone(),
                 addresses,
                 aliases: config.aliases.clone(),
@@ -73,7 +74,7 @@ fn allocate_attachments(store: &Store, task: &Task) -> Result<Vec<TaskAttachment
 fn mark_task_pending(
     draft: &mut DraftPlan<'_>,
     task: &str,
-    attachments: Vec<TaskAttachment>,
+    attachments: Vec<TaskNetworkAttachment>,
     endpoint: &ServiceEndpoint,
 ) {
     for attachment in &attachments {
@@ -102,7 +103,7 @@ pub(crate) fn allocate_node_addresses(draft: &mut DraftPlan<'_>, ids: &BTreeSet<
         if node.status.state == NodeState::Down {
             continue;
         }
-        let wanted = networks_of_node(&draft.store, &node);
+        let wanted = networks_needing_node_address(&draft.store, &node);
         let kept = |held: &BTreeMap<NetworkId, IpNet>| {
             let kept = held.iter().filter(|(network, _)| wanted.contains(*network));
             kept.map(|(network, net)| (network.clone(), *net)).collect::<BTreeMap<_, _>>()
@@ -147,7 +148,7 @@ fn allocate_balancer_address(
     }
 }
 
-fn networks_of_node(store: &Store, node: &Node) -> BTreeSet<NetworkId> {
+fn networks_needing_node_address(store: &Store, node: &Node) -> BTreeSet<NetworkId> {
     let mut networks: BTreeSet<NetworkId> = networks_used_by_node(store, node).into_iter().cloned().collect();
     networks.extend(store.ingress_network().map(|network| network.id.clone()));
     let usable = |id: &NetworkId| store.network(id.as_str()).is_some_and(|n| is_overlay(n) && is_network_allocated(n));

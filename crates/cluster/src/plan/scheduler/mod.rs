@@ -4,7 +4,7 @@ mod spread_tree;
 mod volume_bound_tasks;
 
 use super::draft_plan::DraftPlan;
-use super::node_fit::{NodeLoad, NodeLoads, SchedulerFilters, no_suitable_node_message, node_display_name};
+use super::node_suitability::{NodeLoad, NodeLoads, SchedulerFilters, no_suitable_node_message, node_display_name};
 use super::volume_affinity;
 use super::waiting_tasks::{WaitingTask, WaitingTasks};
 use crate::store::Store;
@@ -151,7 +151,7 @@ fn volume_conflict_reason(store: &Store, task: &str, suitable: &[&Node], stale: 
         let volume = SlotVolumeMounts::for_task(task)
             .volume_names()
             .into_iter()
-            .find(|volume| volume_affinity::must_new_volume_avoid_node(store, node, volume))?;
+            .find(|volume| volume_affinity::has_conflicting_volume_on_node(store, node, volume))?;
         let host = node_display_name(node);
         Some(format!(
             "node {host} has an old copy of volume {volume}: to start empty, remove it there with skep volume rm \
@@ -173,7 +173,7 @@ fn assign_task_to_node(
         load.is_touched = true;
         draft.mark_node_tasks_changed(node.as_str());
     }
-    draft.change_task_without_marking_node(task, |task| {
+    draft.change_task_without_dirtying_node(task, |task| {
         task.node_id.clone_from(node);
         task.resources = resources;
         task.status.state = TaskState::Assigned;

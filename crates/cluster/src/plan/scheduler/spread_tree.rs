@@ -2,7 +2,7 @@
 //! leaves. At each level the branch with the fewest tasks of the service is chosen; in a leaf, the node with the fewest
 //! failures, then fewest tasks of the service, then fewest tasks overall. Full nodes and branches are dropped.
 
-use crate::plan::node_fit::NodeLoads;
+use crate::plan::node_suitability::NodeLoads;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 

@@ -2,7 +2,7 @@
 
 use super::{assign_task_to_node, mark_unschedulable, spread_tasks_over_nodes, volume_writer_wait_reason};
 use crate::plan::draft_plan::DraftPlan;
-use crate::plan::node_fit::{self, NodeLoads, SchedulerFilters, node_display_name};
+use crate::plan::node_suitability::{self, NodeLoads, SchedulerFilters, node_display_name};
 use crate::plan::placement_constraint;
 use crate::plan::task_slots::is_task_stopping;
 use crate::plan::volume_affinity::{self, RelocationOutcome, VolumePlacement};
@@ -33,7 +33,7 @@ pub(super) fn schedule_volume_bound_tasks(
             }
             VolumePlacement::Anywhere { except } => {
                 spread_tasks_over_nodes(draft, loads, service.id.as_str(), &[id], &except);
-                claim_volumes_if_assigned(draft, service, id);
+                record_volumes_if_task_assigned(draft, service, id);
                 None
             }
             VolumePlacement::At { node, name } => assign_to_volume_node(draft, loads, service, &task, (&node, &name)),
@@ -50,12 +50,12 @@ pub(super) fn schedule_volume_bound_tasks(
         }
     }
     spread_tasks_over_nodes(draft, loads, service.id.as_str(), &free, &BTreeSet::new());
-    free.into_iter().for_each(|id| claim_volumes_if_assigned(draft, service, id));
+    free.into_iter().for_each(|id| record_volumes_if_task_assigned(draft, service, id));
 }
 
-fn claim_volumes_if_assigned(draft: &mut DraftPlan<'_>, service: &Service, id: &str) {
+fn record_volumes_if_task_assigned(draft: &mut DraftPlan<'_>, service: &Service, id: &str) {
     if draft.store.task(id).is_some_and(|task| task.status.state == TaskState::Assigned) {
-        volume_affinity::claim_task_volumes(draft, service, id);
+        volume_affinity::bind_task_to_volume_copies(draft, service, id);
     }
 }
 
@@ -80,7 +80,7 @@ fn assign_to_volume_node(
         false => filters.find_failed_filter(load, siblings),
     };
     let unfit = failed
-        .map(|failed| node_fit::format_failed_filter(failed, 1))
+        .map(|failed| node_suitability::format_failed_filter(failed, 1))
         .or_else(|| old_task_wait_reason(&draft.store, task, node));
     if unfit.is_none() && !volumes::are_volumes_leaving_node(task, node) {
         let resources = load.reserve_resources(&filters.reservation);
@@ -91,10 +91,10 @@ fn assign_to_volume_node(
             resources,
             "scheduler assigned task to the node of its volumes",
         );
-        volume_affinity::claim_task_volumes(draft, service, task.id.as_str());
+        volume_affinity::bind_task_to_volume_copies(draft, service, task.id.as_str());
         return None;
     }
-    let state = describe_node_state(&draft.store, task, node, &unfit.unwrap_or_default());
+    let state = describe_why_node_unusable(&draft.store, task, node, &unfit.unwrap_or_default());
     Some(format!("volume {volume} is on node {}, {state}", node_display_name(node)))
 }
 
@@ -111,7 +111,7 @@ fn old_task_wait_reason(store: &Store, task: &Task, node: &Node) -> Option<Strin
         .or_else(|| volume_writer_wait_reason(store, task, node.id.as_str()))
 }
 
-fn describe_node_state(store: &Store, task: &Task, node: &Node, unfit: &str) -> String {
+fn describe_why_node_unusable(store: &Store, task: &Task, node: &Node, unfit: &str) -> String {
     let stopping = find_volume_move(node, &task_volumes_on_node(task, node))
         .filter(|moving| moving.phase == VolumeMovePhase::Stopping);
     match (stopping, node.status.state, node.spec.availability) {

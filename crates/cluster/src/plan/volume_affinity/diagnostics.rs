@@ -1,11 +1,11 @@
 //! Explains why a service's volumes cannot be used, and suggests a command for each remedy.
 
-use super::placement::{find_partial_replacement, volume_records_of_slot};
+use super::placement::{find_out_of_sync_volume_pair, volume_records_of_slot};
 use super::reuse_warnings::second_writer_warning;
 use crate::store::Store;
 use crate::volumes::{
-    VolumeAvailability, concurrent_write_risk, find_volume_record_on_node, has_volume_affinity, is_volume_copy_stale,
-    node_has_current_copy, node_has_volume, volume_availability,
+    VolumeAvailability, concurrent_write_risk_warning, find_volume_record_on_node, has_volume_affinity,
+    is_volume_copy_stale, node_has_current_copy, node_has_volume, volume_availability,
 };
 use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 5;
 
 /// Returns the lines of `service why` about volumes.
 pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<String> {
-    let mut lines: Vec<String> = concurrent_write_risk(service).into_iter().collect();
+    let mut lines: Vec<String> = concurrent_write_risk_warning(service).into_iter().collect();
     if !has_volume_affinity(service) {
         return lines;
     }
@@ -31,8 +31,9 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<S
     let tasks = store.tasks_of_service(service.id.as_str());
     let waiting = tasks.filter(|task| task.is_active() && task.status.state < TaskState::Assigned);
     let awaited: Vec<_> = waiting.map(|task| volume_records_of_slot(store, service, task)).collect();
-    for (replaced, kept) in awaited.iter().filter_map(|records| find_partial_replacement(records)).take(LISTED_MAX) {
-        lines.extend(suggest_matching_volumes(store, replaced, kept));
+    for (replaced, kept) in awaited.iter().filter_map(|records| find_out_of_sync_volume_pair(records)).take(LISTED_MAX)
+    {
+        lines.extend(suggest_volume_mismatch_fixes(store, replaced, kept));
     }
     let records: BTreeMap<_, Arc<Volume>> =
         awaited.into_iter().flatten().map(|record| ((record.name.clone(), record.id.clone()), record)).collect();
@@ -44,7 +45,7 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<S
 
 /// Suggests commands that make two volumes of one replica match again, after a user switched `replaced` to another
 /// node's copy but left `kept` as it was. The commands either undo the switch or complete it.
-fn suggest_matching_volumes(store: &Store, replaced: &Volume, kept: &Volume) -> Vec<String> {
+fn suggest_volume_mismatch_fixes(store: &Store, replaced: &Volume, kept: &Volume) -> Vec<String> {
     if volume_availability(store, kept) != VolumeAvailability::Present {
         return Vec::new();
     }
@@ -52,14 +53,14 @@ fn suggest_matching_volumes(store: &Store, replaced: &Volume, kept: &Volume) -> 
     for (record, target) in [(replaced, kept), (kept, replaced)] {
         if store.node(target.node.as_str()).is_some_and(|node| has_alternative_volume_copy(store, record, node)) {
             let host = &target.hostname;
-            let from = format_from_flag(store, record);
+            let from = format_from_node_flag(store, record);
             lines.push(format!("to use the copies on node {host}: skep volume use{from} {} {host}", record.name));
         }
     }
     let name = &kept.name;
     let old_host = &kept.hostname;
     let new_host = &replaced.hostname;
-    let from = format_from_flag(store, kept);
+    let from = format_from_node_flag(store, kept);
     lines.push(format!(
         "to restore volume {name} too: skep volume restore --node {new_host} --from {old_host} {name} FILE"
     ));
@@ -95,7 +96,7 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
              newer copy, once its node is in the swarm"
         ),
     };
-    let from = format_from_flag(store, record);
+    let from = format_from_node_flag(store, record);
     let mut lines = vec![first];
     let others = store.nodes().filter(|node| has_alternative_volume_copy(store, record, node));
     lines.extend(others.take(LISTED_MAX).map(|node| {
@@ -109,7 +110,7 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
 }
 
 /// Returns the `--from` flag that selects `record` in a command, or nothing if no other volume has its name.
-fn format_from_flag(store: &Store, record: &Volume) -> String {
+fn format_from_node_flag(store: &Store, record: &Volume) -> String {
     let is_ambiguous = store.volumes_by_name(&record.name).filter(|other| other.is_binding).count() > 1;
     if is_ambiguous { format!(" --from {}", record.hostname) } else { String::new() }
 }

@@ -10,7 +10,7 @@ mod volume_moves;
 mod volume_records;
 
 pub(super) use diagnostics::explain_volume_problems;
-pub(super) use placement::{VolumePlacement, decide_volume_placement, must_new_volume_avoid_node};
+pub(super) use placement::{VolumePlacement, decide_volume_placement, has_conflicting_volume_on_node};
 pub use reuse_warnings::volume_reuse_warnings;
 pub use volume_moves::drain_blocked_reason;
 pub(crate) use volume_moves::manual_move_rejection_reason;
@@ -19,6 +19,6 @@ pub(super) use volume_moves::{
 };
 pub use volume_records::create_missing_volume_records;
 pub(super) use volume_records::{
-    claim_task_volumes, preferred_scale_up_slots, record_service_volumes, relink_volumes_of_rejoined_nodes,
+    bind_task_to_volume_copies, preferred_scale_up_slots, record_service_volumes, relink_volumes_of_rejoined_nodes,
     update_volume_records_of_nodes, uses_superseded_volume_copy,
 };

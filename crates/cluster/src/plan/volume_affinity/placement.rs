@@ -1,13 +1,13 @@
 //! Decides which volumes belong to a slot, and thus on which node its task may run.
 
-use crate::plan::node_fit::{format_node_names, node_display_name};
+use crate::plan::node_suitability::{format_node_names, node_display_name};
 use crate::plan::placement_constraint;
 use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
 use crate::volumes::{
-    VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_move, has_pinned_user,
-    has_volume_affinity, is_partial_replacement, is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy,
-    node_has_volume, slots_mounting_volume, volume_availability,
+    VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_volume_move,
+    has_pinned_user, has_volume_affinity, is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy,
+    node_has_volume, slots_mounting_volume, volume_availability, was_only_one_volume_replaced,
 };
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -41,7 +41,7 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
     if let Some(reason) = records.iter().find_map(|record| volume_unavailable_reason(store, record)) {
         return VolumePlacement::Unavailable(reason);
     }
-    if let Some(reason) = partial_replacement_reason(&records) {
+    if let Some(reason) = volumes_out_of_sync_reason(&records) {
         return VolumePlacement::Unavailable(reason);
     }
     let placed: Vec<(&Arc<Volume>, &Arc<Node>)> =
@@ -50,11 +50,11 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
     let is_abandoned = |name: &str| records.iter().any(|record| record.name == name && record.node.is_empty());
     let unusable = |node: &Node| {
         all_names.iter().find(|name| {
-            must_new_volume_avoid_node(store, node, name)
+            has_conflicting_volume_on_node(store, node, name)
                 || (is_abandoned(name) && has_leftover_volume(store, node, name))
         })
     };
-    let found = match choose_node_for_split_volumes(store, service, task, &placed) {
+    let found = match choose_node_to_gather_volumes(store, service, task, &placed) {
         Some(found) => Some(found),
         None => match find_unrecorded_volumes(store, service, task, &|node| unusable(node).is_none()) {
             Ok(found) => found,
@@ -91,7 +91,7 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
 
 /// Whether a task that needs a new, empty volume `name` must not run on `node`. This is so if the node has an outdated
 /// volume of that name, or if the new volume would take the place of one that other tasks are waiting for.
-pub(crate) fn must_new_volume_avoid_node(store: &Store, node: &Node, name: &str) -> bool {
+pub(crate) fn has_conflicting_volume_on_node(store: &Store, node: &Node, name: &str) -> bool {
     let is_lost = |record: &Arc<Volume>| {
         record.is_binding
             && matches!(
@@ -139,17 +139,17 @@ fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
 
 /// Among the volumes of one slot, finds one that a user has replaced by another node's copy, and one that was not
 /// replaced with it. Returns them in that order.
-pub(super) fn find_partial_replacement(records: &[Arc<Volume>]) -> Option<(&Volume, &Volume)> {
+pub(super) fn find_out_of_sync_volume_pair(records: &[Arc<Volume>]) -> Option<(&Volume, &Volume)> {
     records.iter().find_map(|replaced| {
-        let kept = records.iter().find(|kept| is_partial_replacement(replaced, kept))?;
+        let kept = records.iter().find(|kept| was_only_one_volume_replaced(replaced, kept))?;
         Some((&**replaced, &**kept))
     })
 }
 
 /// Explains why a replica's volumes are not moved onto one node, if a user has switched only some of them to another
 /// node's copy, so that their data may not match.
-pub(super) fn partial_replacement_reason(records: &[Arc<Volume>]) -> Option<String> {
-    let (replaced, kept) = find_partial_replacement(records)?;
+pub(super) fn volumes_out_of_sync_reason(records: &[Arc<Volume>]) -> Option<String> {
+    let (replaced, kept) = find_out_of_sync_volume_pair(records)?;
     Some(format!(
         "volume {} was replaced by the copy on node {}, but volume {} on node {} was not, so their data may not \
          match: see skep service why",
@@ -160,7 +160,7 @@ pub(super) fn partial_replacement_reason(records: &[Arc<Volume>]) -> Option<Stri
 /// For a task whose volumes are on several nodes, chooses the node to move them all to, and returns it with the name of
 /// a volume that is there. Prefers a node that the constraints allow, then a node with volumes that must not be moved,
 /// then the node with the most data.
-fn choose_node_for_split_volumes(
+fn choose_node_to_gather_volumes(
     store: &Store,
     service: &Service,
     task: &Task,
@@ -198,7 +198,7 @@ pub(crate) fn volume_records_of_slot(store: &Store, service: &Service, task: &Ta
         let found = store
             .volumes_by_name(&name)
             .find(beside)
-            .or_else(|| find_adoptable_volume(store, service, task, &name, has_own));
+            .or_else(|| find_reusable_volume(store, service, task, &name, has_own));
         records.extend(found.cloned());
     }
     records
@@ -222,7 +222,7 @@ pub(super) fn find_volume_used_by_slot<'a>(
 ///
 /// `has_own` says that the slot already has other volumes. It then shares no volume with another service, because that
 /// could move it away from its own volumes.
-fn find_adoptable_volume<'a>(
+fn find_reusable_volume<'a>(
     store: &'a Store,
     service: &Service,
     task: &Task,
@@ -324,7 +324,7 @@ fn find_unrecorded_volumes(
         !free_on(node).is_empty()
             && placement_constraint::node_satisfies_placement(&task.spec.placement, node)
             && is_usable(node)
-            && !has_incoming_move(store, node, &all_names)
+            && !has_incoming_volume_move(store, node, &all_names)
     };
     let holders: Vec<&Arc<Node>> = store.nodes().filter(is_holder).collect();
     let has_content = |node: &Node, name: &str| node.copies.get(name).is_none_or(|copy| copy.has_content);

@@ -1,7 +1,7 @@
 //! Warnings about what a new or updated service will do with existing volumes.
 
 use super::placement::{VolumePlacement, decide_volume_placement, volume_records_of_slot};
-use crate::plan::node_fit::node_display_name;
+use crate::plan::node_suitability::node_display_name;
 use crate::plan::placement_constraint;
 use crate::store::Store;
 use crate::volumes::{

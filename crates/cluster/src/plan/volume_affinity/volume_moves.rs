@@ -1,13 +1,13 @@
 //! Moves volumes away from a node that their tasks must leave: a drained one, or one that a constraint excludes.
 //! The tasks keep running there until most of the data has been copied.
 
-use super::placement::{partial_replacement_reason, volume_records_of_slot};
+use super::placement::{volume_records_of_slot, volumes_out_of_sync_reason};
 use crate::plan::draft_plan::DraftPlan;
-use crate::plan::node_fit::{NodeLoads, SchedulerFilters, node_display_name};
+use crate::plan::node_suitability::{NodeLoads, SchedulerFilters, node_display_name};
 use crate::plan::placement_constraint;
 use crate::store::Store;
 use crate::volumes::{
-    find_volume_move, has_incoming_move, has_volume_affinity, node_has_current_copy, slots_mounting_volume,
+    find_volume_move, has_incoming_volume_move, has_volume_affinity, node_has_current_copy, slots_mounting_volume,
     task_volumes_on_node, volumes_pinning_task_to_node, volumes_used_together,
 };
 use skep_model::Timestamp;
@@ -124,7 +124,7 @@ fn choose_target_node(
     // The move could put data from different times on one node, where the task would start on it.
     let mismatch = needs.users.iter().find_map(|(task, _)| {
         let service = store.service(task.service_id.as_str())?;
-        partial_replacement_reason(&volume_records_of_slot(store, service, task))
+        volumes_out_of_sync_reason(&volume_records_of_slot(store, service, task))
     });
     if let Some(reason) = mismatch {
         return Err(MoveBlockedReason { reason, retry_at: None });
@@ -264,7 +264,7 @@ impl<'a> MoveTargetRequirements<'a> {
                 record.last_user
             ));
         }
-        if !to.volumes.is_disjoint(self.volumes) || has_incoming_move(store, to, self.volumes) {
+        if !to.volumes.is_disjoint(self.volumes) || has_incoming_volume_move(store, to, self.volumes) {
             return Some(format!(
                 "node {} has a volume of that name already: remove it there first",
                 node_display_name(to)

@@ -1,12 +1,12 @@
 //! Keeps the records of volumes up to date with tasks and with the nodes' reports.
 
 use super::placement::{find_volume_used_by_slot, last_use_sort_key, volume_records_of_slot};
-use crate::feature_levels;
 use crate::id_source::IdSource;
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::task_slots::{may_still_be_running, task_age_sort_key};
 use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind, Write};
+use crate::version_compatibility;
 use crate::volumes::{
     VolumeAvailability, apply_node_report, find_volume_record_on_node, has_volume_affinity, is_volume_copy_stale,
     is_volume_used_by_slot, node_has_current_copy, node_has_volume, set_current_copy, slots_mounting_volume,
@@ -166,7 +166,7 @@ fn remove_slot_from_record(record: &mut Volume, service: &str, slot: u64) {
 /// Creates a volume record. Returns `None` if the swarm has a node of version 0.1, which cannot read volume records.
 fn new_volume_record(draft: &mut DraftPlan<'_>, service: &Service, node: &Node, name: &str) -> Option<Volume> {
     if draft.store.cluster()?.level_in_use < FeatureLevel::INVENTORIES {
-        if feature_levels::swarm_feature_level(&draft.store) < FeatureLevel::INVENTORIES {
+        if version_compatibility::swarm_feature_level(&draft.store) < FeatureLevel::INVENTORIES {
             return None;
         }
         draft.edit_cluster(|cluster| cluster.level_in_use = FeatureLevel::INVENTORIES);
@@ -179,7 +179,7 @@ fn new_volume_record(draft: &mut DraftPlan<'_>, service: &Service, node: &Node, 
 }
 
 /// Records the volumes of a newly assigned task, and stores in the task which copy of each volume it must use.
-pub(crate) fn claim_task_volumes(draft: &mut DraftPlan<'_>, service: &Service, task: &str) {
+pub(crate) fn bind_task_to_volume_copies(draft: &mut DraftPlan<'_>, service: &Service, task: &str) {
     let Some(task) = draft.store.task(task).cloned() else { return };
     let Some(node) = draft.store.node(task.node_id.as_str()).cloned() else { return };
     // A record that was abandoned while no service used it gets its first user here.

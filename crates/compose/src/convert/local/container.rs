@@ -48,7 +48,7 @@ pub(super) fn build_create_body(
     health: Option<Json>,
     files: &dyn FileReader,
 ) -> Result<Json> {
-    let (network_mode, endpoints) = networks::convert_endpoints(project, key, node)?;
+    let (network_mode, endpoints) = networks::convert_network_endpoints(project, key, node)?;
     let ports = host_config::convert_port_bindings(node)?;
     let mounts = mounts::convert_service_mounts(project, node)?;
     let mut exposed: Map<String, Json> = ports.keys().map(|port| (port.clone(), json!({}))).collect();

@@ -141,7 +141,7 @@ impl Project {
 /// Converts a service for a single host. For an invalid service, the result holds only the error and the fields that
 /// `ps`, `stop` and `down` need.
 fn convert_service(project: &Project, key: &str, files: &dyn FileReader) -> LocalService {
-    let nothing = Node::new(&project.root_node().at, Value::Null);
+    let nothing = Node::new(&project.root_yaml_node().at, Value::Null);
     let node = project.find_definition("services", key).unwrap_or(&nothing);
     let named = node.get_string_or_empty("image");
     let image = if named.is_empty() { format!("{}-{key}", project.name()) } else { named };
@@ -159,7 +159,7 @@ fn convert_service(project: &Project, key: &str, files: &dyn FileReader) -> Loca
         written_definition: container_definition(node).to_string(),
         ..LocalService::default()
     };
-    if let Err(error) = populate_service(project, node, files, &mut service) {
+    if let Err(error) = validate_and_fill_service(project, node, files, &mut service) {
         service.body = Json::Null;
         service.refused = Some(error.to_string());
     }
@@ -170,7 +170,12 @@ fn convert_service(project: &Project, key: &str, files: &dyn FileReader) -> Loca
 ///
 /// # Errors
 /// A setting is invalid or unsupported, or refers to something undefined.
-fn populate_service(project: &Project, node: &Node, files: &dyn FileReader, service: &mut LocalService) -> Result<()> {
+fn validate_and_fill_service(
+    project: &Project,
+    node: &Node,
+    files: &dyn FileReader,
+    service: &mut LocalService,
+) -> Result<()> {
     replica_count(node)?;
     build::convert_build_section(project, node, &service.image)?;
     project.ensure_service_is_valid(&service.key)?;

@@ -61,7 +61,11 @@ pub(super) fn service_network_keys(service: &Node) -> Vec<String> {
 ///
 /// # Errors
 /// A network is undefined, or both `networks` and `network_mode` are set.
-pub(super) fn convert_endpoints(project: &Project, key: &str, service: &Node) -> Result<(String, Map<String, Json>)> {
+pub(super) fn convert_network_endpoints(
+    project: &Project,
+    key: &str,
+    service: &Node,
+) -> Result<(String, Map<String, Json>)> {
     if let Some(mode) = service.get("network_mode") {
         if service.get("networks").is_some() {
             let message = format!("service {key} declares mutually exclusive `network_mode` and `networks`");

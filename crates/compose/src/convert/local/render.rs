@@ -25,7 +25,7 @@ impl Project {
     }
 
     fn with_explicit_defaults(&self) -> Node {
-        let mut root = self.root_node().clone();
+        let mut root = self.root_yaml_node().clone();
         let at = root.at.clone();
         let entry = |value: Value| MappingEntry { key_at: at.clone(), node: Node::new(&at, value) };
         let Some(map) = root.as_map_mut() else { return root };

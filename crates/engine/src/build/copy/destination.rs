@@ -2,10 +2,10 @@
 //! symlinks resolve inside it.
 
 use super::super::error::{BuildError, BuildResult};
-use super::super::limited_reader::LimitedReader;
+use super::super::size_limited_reader::SizeLimitedReader;
 use super::owner::{FileOwner, ROOT};
-use super::source::{ResolvedSource, SourceEntry, SourceFileType, SourceTree, open_decompressed};
-use super::{BuilderSemantics, Chmod, CopyRequest};
+use super::source::{ResolvedCopySource, SourceEntry, SourceFileType, SourceTree, open_decompressed};
+use super::{BuilderCompatMode, Chmod, CopyRequest};
 use crate::image::unpack;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 use skep_model::Error;
@@ -29,7 +29,7 @@ const CAPABILITY_XATTR: &str = "security.capability";
 /// Writes the resolved sources of a `COPY` or `ADD` (`items`) to the instruction's destination path.
 pub(crate) fn copy_to_destination(
     tree: &SourceTree,
-    items: &[ResolvedSource],
+    items: &[ResolvedCopySource],
     request: &CopyRequest,
     chown: Option<FileOwner>,
 ) -> BuildResult<()> {
@@ -46,28 +46,28 @@ pub(crate) fn copy_to_destination(
     };
     for item in items {
         match item {
-            ResolvedSource::Directory(entries) => writer.copy_directory(entries, destination)?,
-            ResolvedSource::File { name, entry } => {
+            ResolvedCopySource::Directory(entries) => writer.copy_directory(entries, destination)?,
+            ResolvedCopySource::File { name, entry } => {
                 let path = prepare_target_path(destination, name, is_directory, owner)?;
                 writer.copy_entry(entry, &path)?;
             }
-            ResolvedSource::Other { tree, name, entry } => {
+            ResolvedCopySource::Other { tree, name, entry } => {
                 let path = prepare_target_path(destination, name, is_directory, owner)?;
                 DestinationWriter { tree, ..writer }.copy_entry(entry, &path)?;
             }
-            ResolvedSource::Inline { name, content } => {
+            ResolvedCopySource::Inline { name, content } => {
                 let path = prepare_target_path(destination, OsStr::new(name), is_directory, owner)?;
                 writer.write_heredoc_file(content, &path)?;
             }
-            ResolvedSource::Archive { entry, .. } => {
+            ResolvedCopySource::Archive { entry, .. } => {
                 create_dirs_with_owner(destination, owner)?;
                 unpack_archive(tree, entry, destination)?;
             }
-            ResolvedSource::OtherArchive { tree, entry } => {
+            ResolvedCopySource::OtherArchive { tree, entry } => {
                 create_dirs_with_owner(destination, owner)?;
                 unpack_archive(tree, entry, destination)?;
             }
-            ResolvedSource::OtherDirectory { tree, entries } => {
+            ResolvedCopySource::OtherDirectory { tree, entries } => {
                 DestinationWriter { tree, ..writer }.copy_directory(entries, destination)?
             }
         }
@@ -136,7 +136,7 @@ fn chown(path: &Path, owner: FileOwner) -> BuildResult<()> {
 /// Unpacks an archive into a directory, keeping the owners recorded in the archive.
 fn unpack_archive(tree: &SourceTree, entry: &SourceEntry, destination: &Path) -> BuildResult<()> {
     let name = entry.source.display();
-    let limited = LimitedReader::new(open_decompressed(tree, &entry.source)?, ARCHIVE_BYTES_MAX);
+    let limited = SizeLimitedReader::new(open_decompressed(tree, &entry.source)?, ARCHIVE_BYTES_MAX);
     unpack::unpack_layer(limited, destination)
         .map(drop)
         .map_err(|error| BuildError::Instruction(format!("unpacking {name}: {}", Error::from(error))))
@@ -148,7 +148,7 @@ struct DestinationWriter<'a> {
     /// The `--chown` owner, which overrides the owners of the sources.
     chown: Option<FileOwner>,
     chmod: Option<&'a Chmod>,
-    rules: BuilderSemantics,
+    rules: BuilderCompatMode,
     /// The path at which each hard-linked source file was first written, by the source's device and inode number, so
     /// that its other names can be linked to that copy.
     written: &'a RefCell<HashMap<(u64, u64), PathBuf>>,
@@ -221,7 +221,7 @@ impl DestinationWriter<'_> {
             Some(found) if found.is_dir() => {}
             // Keep an existing symlink to a directory.
             Some(found) if found.is_symlink() && path.is_dir() => return Ok(()),
-            Some(_) if self.rules == BuilderSemantics::BuildKit => return Err(not_a_directory_error(path)),
+            Some(_) if self.rules == BuilderCompatMode::BuildKit => return Err(not_a_directory_error(path)),
             Some(_) => {
                 remove_existing_file(path, present)?;
                 create_dir_with_mode(path, entry.mode)?;

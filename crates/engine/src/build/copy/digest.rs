@@ -1,7 +1,7 @@
 //! Computes the content digest used in the cache key of `COPY` and `ADD`.
 
 use super::owner;
-use super::source::{ResolvedSource, SourceEntry, SourceFileType, SourceTree};
+use super::source::{ResolvedCopySource, SourceEntry, SourceFileType, SourceTree};
 use crate::build::error::BuildResult;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
@@ -10,18 +10,18 @@ use std::path::{Path, PathBuf};
 
 /// Hashes the names, types, permissions, owners and contents of the files to copy. Timestamps are ignored, so that
 /// files which were merely touched still hit the build cache.
-pub(crate) fn compute_content_digest(tree: &SourceTree, items: &[ResolvedSource]) -> BuildResult<String> {
+pub(crate) fn compute_content_digest(tree: &SourceTree, items: &[ResolvedCopySource]) -> BuildResult<String> {
     let mut hasher = ContentHasher { sum: Sha256::new(), seen: HashMap::new() };
     for item in items {
         match item {
-            ResolvedSource::Directory(entries) => hasher.hash_directory(tree, entries)?,
-            ResolvedSource::OtherDirectory { tree, entries } => hasher.hash_directory(tree, entries)?,
-            ResolvedSource::OtherArchive { tree, entry } => hasher.hash_entry(tree, entry, Path::new(""))?,
-            ResolvedSource::File { name, entry } | ResolvedSource::Archive { name, entry } => {
+            ResolvedCopySource::Directory(entries) => hasher.hash_directory(tree, entries)?,
+            ResolvedCopySource::OtherDirectory { tree, entries } => hasher.hash_directory(tree, entries)?,
+            ResolvedCopySource::OtherArchive { tree, entry } => hasher.hash_entry(tree, entry, Path::new(""))?,
+            ResolvedCopySource::File { name, entry } | ResolvedCopySource::Archive { name, entry } => {
                 hasher.hash_entry(tree, entry, Path::new(name))?;
             }
-            ResolvedSource::Other { tree, name, entry } => hasher.hash_entry(tree, entry, Path::new(name))?,
-            ResolvedSource::Inline { name, content } => {
+            ResolvedCopySource::Other { tree, name, entry } => hasher.hash_entry(tree, entry, Path::new(name))?,
+            ResolvedCopySource::Inline { name, content } => {
                 hasher.hash_field(b"inline");
                 hasher.hash_field(name.as_bytes());
                 hasher.hash_field(content.as_bytes());
@@ -30,7 +30,7 @@ pub(crate) fn compute_content_digest(tree: &SourceTree, items: &[ResolvedSource]
         hasher.hash_field(b"end");
     }
     let kind = match items {
-        [ResolvedSource::Directory(_) | ResolvedSource::OtherDirectory { .. }] => "dir",
+        [ResolvedCopySource::Directory(_) | ResolvedCopySource::OtherDirectory { .. }] => "dir",
         [_] => "file",
         _ => "multi",
     };

@@ -1,7 +1,7 @@
 //! Copies files from a source tree into an image for `COPY` and `ADD`, and creates the directory of `WORKDIR`.
 //!
-//! [`source`] finds the files, [`compute_content_digest`] hashes them for the cache key, [`destination`] writes them, and [`owner`] resolves
-//! user and group names. The cache is checked before anything is written.
+//! [`source`] finds the files, [`digest`] hashes them for the cache key, [`destination`] writes them, and [`owner`]
+//! resolves user and group names. The cache is checked before anything is written.
 
 mod destination;
 mod digest;
@@ -10,16 +10,16 @@ mod source;
 
 pub(crate) use source::{SourceTree, is_archive};
 
-use super::BuilderSemantics;
+use super::BuilderCompatMode;
 use super::error::{BuildError, BuildResult};
 use super::mount_namespace::MountNamespace;
 use super::parse::Chmod;
-use source::ResolvedSource;
+use source::ResolvedCopySource;
 use std::path::{Path, PathBuf};
 
 /// The working directories of one build step. The overlayfs `upper` directory becomes the step's layer.
 #[derive(Debug, Clone)]
-pub(crate) struct StepDirs {
+pub(crate) struct BuildStepTempDirs {
     pub(crate) upper: PathBuf,
     work: PathBuf,
     tree: PathBuf,
@@ -27,7 +27,7 @@ pub(crate) struct StepDirs {
     inline: PathBuf,
 }
 
-impl StepDirs {
+impl BuildStepTempDirs {
     /// Creates the step's directories in `parent`.
     pub(crate) fn create(parent: &Path) -> BuildResult<Self> {
         let dirs = Self {
@@ -78,7 +78,7 @@ pub(crate) struct CopyRequest {
     pub(crate) destination: String,
     pub(crate) chown: Option<String>,
     pub(crate) chmod: Option<Chmod>,
-    pub(crate) rules: BuilderSemantics,
+    pub(crate) rules: BuilderCompatMode,
     /// Whether to unpack archives. `None` is the default: `ADD` unpacks archives from the context.
     pub(crate) unpack: Option<bool>,
     /// The `--exclude` patterns, relative to each source.
@@ -104,7 +104,7 @@ pub(crate) enum CopyOutcome<T> {
 pub(crate) fn copy_unless_cached<T>(
     space: &mut MountNamespace,
     request: &CopyRequest,
-    make_dirs: impl FnOnce() -> BuildResult<StepDirs>,
+    make_dirs: impl FnOnce() -> BuildResult<BuildStepTempDirs>,
     known: impl FnOnce(&str) -> Option<T>,
 ) -> BuildResult<CopyOutcome<T>> {
     let failed = |error: BuildError| match error {
@@ -115,24 +115,24 @@ pub(crate) fn copy_unless_cached<T>(
     match &request.origin {
         SourceFilesystem::Context(tree) => {
             let items = source::resolve_sources(tree, request).map_err(failed)?;
-            copy_items_unless_cached(space, request, tree, items, make_dirs, known).map_err(failed)
+            copy_sources_unless_cached(space, request, tree, items, make_dirs, known).map_err(failed)
         }
         SourceFilesystem::Image(layers) => {
             let dirs = make_dirs()?;
             let path = space.mount_read_only(layers, &dirs.from)?;
             let tree = SourceTree::open(&path, false)?;
             let items = source::resolve_sources(&tree, request).map_err(failed)?;
-            copy_items_unless_cached(space, request, &tree, items, || Ok(dirs), known).map_err(failed)
+            copy_sources_unless_cached(space, request, &tree, items, || Ok(dirs), known).map_err(failed)
         }
     }
 }
 
-fn copy_items_unless_cached<T>(
+fn copy_sources_unless_cached<T>(
     space: &mut MountNamespace,
     request: &CopyRequest,
     tree: &SourceTree,
-    items: Vec<ResolvedSource>,
-    make_dirs: impl FnOnce() -> BuildResult<StepDirs>,
+    items: Vec<ResolvedCopySource>,
+    make_dirs: impl FnOnce() -> BuildResult<BuildStepTempDirs>,
     known: impl FnOnce(&str) -> Option<T>,
 ) -> BuildResult<CopyOutcome<T>> {
     if items.len() > 1 && !request.destination.ends_with('/') {
@@ -165,7 +165,7 @@ pub(crate) fn resolve_and_hash_path(tree: &SourceTree, path: &str) -> BuildResul
 pub(crate) fn create_dir_in_image(
     space: &mut MountNamespace,
     layers: &[PathBuf],
-    dirs: &StepDirs,
+    dirs: &BuildStepTempDirs,
     path: &str,
     user: Option<&str>,
 ) -> BuildResult<()> {
@@ -173,7 +173,7 @@ pub(crate) fn create_dir_in_image(
     space.enter_chroot(&root)?;
     // An unknown user is reported later, by the command that runs as that user.
     let owner =
-        user.and_then(|user| owner::resolve_chown(user, BuilderSemantics::BuildKit).ok()).unwrap_or(owner::ROOT);
+        user.and_then(|user| owner::resolve_chown(user, BuilderCompatMode::BuildKit).ok()).unwrap_or(owner::ROOT);
     destination::create_dirs_with_owner(Path::new(path), owner)
 }
 

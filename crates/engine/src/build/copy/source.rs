@@ -1,6 +1,6 @@
 //! Resolves the sources of `COPY` and `ADD` and hashes their contents.
 
-use super::super::BuilderSemantics;
+use super::super::BuilderCompatMode;
 use super::super::error::{BuildError, BuildResult};
 use super::owner::{self, FileOwner};
 use super::{CopyRequest, ExpandedCopySource};
@@ -31,10 +31,10 @@ type Sha256Hash = [u8; 32];
 
 /// A directory that `COPY` and `ADD` read from. Cheap to clone, and clones share the cache of file hashes.
 #[derive(Debug, Clone)]
-pub(crate) struct SourceTree(Arc<SourceTreeState>);
+pub(crate) struct SourceTree(Arc<SourceTreeInner>);
 
 #[derive(Debug)]
-struct SourceTreeState {
+struct SourceTreeInner {
     /// The absolute path, with symlinks resolved.
     path: PathBuf,
     root: OwnedFd,
@@ -73,7 +73,7 @@ pub(crate) enum SourceFileType {
 
 /// The file, directory or archive that one source of a `COPY` or `ADD` resolves to.
 #[derive(Debug, Clone)]
-pub(crate) enum ResolvedSource {
+pub(crate) enum ResolvedCopySource {
     /// A directory whose content is copied to the destination. The first entry is the directory itself.
     Directory(Vec<SourceEntry>),
     /// A single file. If the destination is a directory, the file is copied into it as `name`; otherwise the
@@ -109,7 +109,7 @@ pub(crate) enum ResolvedSource {
     },
 }
 
-impl ResolvedSource {
+impl ResolvedCopySource {
     /// Returns the item's path within its source tree.
     pub(crate) fn source_path(&self) -> &Path {
         match self {
@@ -158,7 +158,7 @@ impl SourceTree {
         let path = path.canonicalize().map_err(BuildError::wrap_io_error(doing()))?;
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = rustix::fs::open(&path, flags, Mode::empty()).map_err(BuildError::wrap_io_error(doing()))?;
-        Ok(Self(Arc::new(SourceTreeState { path, root, is_context, hashes: Mutex::default() })))
+        Ok(Self(Arc::new(SourceTreeInner { path, root, is_context, hashes: Mutex::default() })))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -228,16 +228,16 @@ impl SourceTree {
 
 /// Resolves the sources of a `COPY` or `ADD` to the files and directories to copy. They are in the instruction's order,
 /// and the matches of each source are sorted.
-pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> BuildResult<Vec<ResolvedSource>> {
+pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> BuildResult<Vec<ResolvedCopySource>> {
     let mut items = Vec::new();
     let unpack = request.unpack.unwrap_or(request.keyword == "ADD");
     for wanted in &request.wanted {
         match wanted {
             ExpandedCopySource::Inline { name, content } => {
-                items.push(ResolvedSource::Inline { name: name.clone(), content: content.clone() });
+                items.push(ResolvedCopySource::Inline { name: name.clone(), content: content.clone() });
             }
             ExpandedCopySource::Tree { tree } => {
-                items.push(ResolvedSource::OtherDirectory {
+                items.push(ResolvedCopySource::OtherDirectory {
                     tree: tree.clone(),
                     entries: walk_directory(tree, Path::new(""))?,
                 });
@@ -246,11 +246,11 @@ pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> Build
                 // Downloads are unpacked only on explicit request.
                 let unpack = request.unpack == Some(true);
                 match resolve_source_path(tree, path.clone(), OsString::from(name), unpack)? {
-                    ResolvedSource::File { name, entry } => {
-                        items.push(ResolvedSource::Other { tree: tree.clone(), name, entry })
+                    ResolvedCopySource::File { name, entry } => {
+                        items.push(ResolvedCopySource::Other { tree: tree.clone(), name, entry })
                     }
-                    ResolvedSource::Archive { entry, .. } => {
-                        items.push(ResolvedSource::OtherArchive { tree: tree.clone(), entry })
+                    ResolvedCopySource::Archive { entry, .. } => {
+                        items.push(ResolvedCopySource::OtherArchive { tree: tree.clone(), entry })
                     }
                     _ => {}
                 }
@@ -266,24 +266,24 @@ pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> Build
             }
         }
     }
-    if items.is_empty() && request.rules == BuilderSemantics::Classic {
+    if items.is_empty() && request.rules == BuilderCompatMode::Classic {
         return Err(BuildError::Instruction("no source files were specified".to_owned()));
     }
-    if tree.0.is_context && request.rules == BuilderSemantics::BuildKit {
-        items = items.into_iter().filter_map(ResolvedSource::without_fifos).collect();
+    if tree.0.is_context && request.rules == BuilderCompatMode::BuildKit {
+        items = items.into_iter().filter_map(ResolvedCopySource::without_fifos).collect();
     }
     apply_excludes(items, &request.excludes)
 }
 
 /// Drops the sources that match the `--exclude` patterns. Files inside a source directory are matched by their relative
 /// path, and a source that is itself a file by its name.
-fn apply_excludes(items: Vec<ResolvedSource>, patterns: &[String]) -> BuildResult<Vec<ResolvedSource>> {
+fn apply_excludes(items: Vec<ResolvedCopySource>, patterns: &[String]) -> BuildResult<Vec<ResolvedCopySource>> {
     if patterns.is_empty() {
         return Ok(items);
     }
     let excludes = DockerignoreRules::parse(&patterns.join("\n")).map_err(BuildError::Instruction)?;
-    let is_kept = |item: &ResolvedSource| match item {
-        ResolvedSource::File { name, .. } | ResolvedSource::Archive { name, .. } => {
+    let is_kept = |item: &ResolvedCopySource| match item {
+        ResolvedCopySource::File { name, .. } | ResolvedCopySource::Archive { name, .. } => {
             !excludes.excludes(&name.to_string_lossy())
         }
         _ => true,
@@ -292,7 +292,7 @@ fn apply_excludes(items: Vec<ResolvedSource>, patterns: &[String]) -> BuildResul
 }
 
 /// Resolves a source path without wildcards to the file or directory to copy.
-pub(crate) fn resolve_literal_path(tree: &SourceTree, path: &str) -> BuildResult<ResolvedSource> {
+pub(crate) fn resolve_literal_path(tree: &SourceTree, path: &str) -> BuildResult<ResolvedCopySource> {
     let cleaned = clean_path_lexically(path);
     let below = cleaned.trim_start_matches("../").trim_start_matches("..");
     let path = if below == "." { PathBuf::new() } else { PathBuf::from(below) };
@@ -337,7 +337,7 @@ fn expand_glob(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
 /// Resolves a source of `COPY --parents`: returns the files that the path or glob `text` matches, together with their
 /// parent directories. The parents start at the root of `tree`, or after `/./` if `text` contains that. `**` matches
 /// any number of directories.
-fn resolve_with_parent_dirs(tree: &SourceTree, text: &str) -> BuildResult<Option<ResolvedSource>> {
+fn resolve_with_parent_dirs(tree: &SourceTree, text: &str) -> BuildResult<Option<ResolvedCopySource>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
     let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean_path_lexically(base)) };
     let real = tree.resolve_symlinks(&base)?.ok_or_else(|| tree.not_found_error(&base.to_string_lossy()))?;
@@ -358,7 +358,9 @@ fn resolve_with_parent_dirs(tree: &SourceTree, text: &str) -> BuildResult<Option
     if wanted.is_empty() {
         return if has_glob_characters(&rest) { Ok(None) } else { Err(tree.not_found_error(text)) };
     }
-    Ok(Some(ResolvedSource::Directory(entries.into_iter().filter(|entry| wanted.contains(&entry.target)).collect())))
+    Ok(Some(ResolvedCopySource::Directory(
+        entries.into_iter().filter(|entry| wanted.contains(&entry.target)).collect(),
+    )))
 }
 
 fn list_names_matching_glob(tree: &SourceTree, parent: &Path, part: &str) -> BuildResult<Vec<OsString>> {
@@ -382,20 +384,25 @@ fn list_names_matching_glob(tree: &SourceTree, parent: &Path, part: &str) -> Bui
     Ok(names)
 }
 
-fn resolve_source_path(tree: &SourceTree, real: PathBuf, name: OsString, is_add: bool) -> BuildResult<ResolvedSource> {
+fn resolve_source_path(
+    tree: &SourceTree,
+    real: PathBuf,
+    name: OsString,
+    is_add: bool,
+) -> BuildResult<ResolvedCopySource> {
     let path = tree.path().join(&real);
     let metadata =
         std::fs::symlink_metadata(&path).map_err(BuildError::wrap_io_error(format!("stat {}", real.display())))?;
     if metadata.is_dir() {
-        return walk_directory(tree, &real).map(ResolvedSource::Directory);
+        return walk_directory(tree, &real).map(ResolvedCopySource::Directory);
     }
     let entry = entry_from_metadata(&real, PathBuf::new(), &path, &metadata)?
         .ok_or_else(|| BuildError::Instruction(format!("unsupported type of file: {}", real.display())))?;
     let entry = normalize_context_entry(tree, entry)?;
     if is_add && entry.kind == SourceFileType::File && is_archive(tree, &real)? {
-        return Ok(ResolvedSource::Archive { name, entry });
+        return Ok(ResolvedCopySource::Archive { name, entry });
     }
-    Ok(ResolvedSource::File { name, entry })
+    Ok(ResolvedCopySource::File { name, entry })
 }
 
 fn walk_directory(tree: &SourceTree, real: &Path) -> BuildResult<Vec<SourceEntry>> {

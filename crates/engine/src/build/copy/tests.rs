@@ -1,6 +1,6 @@
 //! Tests of copying on real overlay mounts. Requires root.
 
-use super::super::context;
+use super::super::context_tar;
 use super::super::mount_namespace;
 use super::*;
 use std::fs;
@@ -48,7 +48,7 @@ impl Bench {
             destination: destination.to_owned(),
             chown: None,
             chmod: None,
-            rules: BuilderSemantics::Classic,
+            rules: BuilderCompatMode::Classic,
             unpack: None,
             excludes: Vec::new(),
             parents: false,
@@ -64,7 +64,7 @@ impl Bench {
         let outcome = mount_namespace::run_in_mount_namespace(move |space| {
             let make_dirs = || {
                 fs::create_dir(&directory).unwrap();
-                StepDirs::create(&directory)
+                BuildStepTempDirs::create(&directory)
             };
             super::copy_unless_cached(space, &request, make_dirs, |_| None::<()>)
         })
@@ -243,7 +243,7 @@ async fn the_builders_differ_in_pipes_and_in_directories_over_files() {
     nix::unistd::mkfifo(&bench.context("p/pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let buildkit = |bench: &Bench, source: &str| {
         let mut request = bench.request("COPY", &[source], "/o/");
-        request.rules = BuilderSemantics::BuildKit;
+        request.rules = BuilderCompatMode::BuildKit;
         request
     };
     assert_eq!(text(bench.copy(&["s"], "/o/").await.unwrap().join("o/dir/f")), "F");
@@ -402,12 +402,13 @@ fn tar_of(entries: &[(&str, &str)]) -> Vec<u8> {
 async fn a_context_is_unpacked_and_its_ignore_file_obeyed() {
     let bench = Bench::new();
     let entries = [("Dockerfile", "FROM a"), (".dockerignore", "*.log\n!keep.log\n"), ("x.log", ""), ("keep.log", "")];
-    let tree = context::receive_context_tar(std::io::Cursor::new(tar_of(&entries)), &bench.context("")).await.unwrap();
-    assert_eq!(context::read_dockerfile(&tree, "Dockerfile").unwrap(), "FROM a");
-    context::apply_dockerignore(&tree, "Dockerfile").unwrap();
+    let tree =
+        context_tar::receive_context_tar(std::io::Cursor::new(tar_of(&entries)), &bench.context("")).await.unwrap();
+    assert_eq!(context_tar::read_dockerfile(&tree, "Dockerfile").unwrap(), "FROM a");
+    context_tar::apply_dockerignore(&tree, "Dockerfile").unwrap();
     assert!(!bench.context("x.log").exists());
     assert!(bench.context("keep.log").exists());
-    let error = context::read_dockerfile(&tree, "Nope").unwrap_err();
+    let error = context_tar::read_dockerfile(&tree, "Nope").unwrap_err();
     assert_eq!(error.to_string(), "Cannot locate specified Dockerfile: Nope");
 }
 
@@ -415,9 +416,9 @@ async fn a_context_is_unpacked_and_its_ignore_file_obeyed() {
 async fn a_hostile_context_is_refused() {
     let bench = Bench::new();
     let stream = std::io::Cursor::new(tar_of(&[("../../evil", "x")]));
-    let error = context::receive_context_tar(stream, &bench.context("")).await.unwrap_err();
+    let error = context_tar::receive_context_tar(stream, &bench.context("")).await.unwrap_err();
     assert!(error.to_string().starts_with("Error processing tar file"), "{error}");
     assert!(!bench.dir.path().join("evil").exists());
     let garbage = std::io::Cursor::new(vec![b'x'; 2048]);
-    assert!(context::receive_context_tar(garbage, &bench.context("")).await.is_err());
+    assert!(context_tar::receive_context_tar(garbage, &bench.context("")).await.is_err());
 }

@@ -1,6 +1,6 @@
 //! Reuses step results from the local build cache and from `--cache-from` images.
 
-use super::StageState;
+use super::StageImageAndConfig;
 use super::stage::StageBuilder;
 use crate::build::error::BuildResult;
 
@@ -20,7 +20,7 @@ impl StageBuilder<'_> {
     /// counts as a hit. It must therefore be given only if that text fully determines the step's result.
     pub(super) async fn try_use_cached_step(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         key: &str,
         created_by: Option<&str>,
     ) -> BuildResult<bool> {
@@ -32,14 +32,14 @@ impl StageBuilder<'_> {
         let found =
             self.find_cache_from_candidates(state)?.into_iter().find(|candidate| candidate.created_by == created_by);
         let Some(candidate) = found else { return Ok(false) };
-        self.commit_cache_from_step(state, key, candidate).await?;
+        self.commit_cache_from_candidate(state, key, candidate).await?;
         Ok(true)
     }
 
     /// Makes a cached image the stage's current image.
     pub(super) async fn continue_from_cached_image(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         image: String,
     ) -> BuildResult<()> {
         self.output.print(" ---> Using cache\n").await?;
@@ -49,25 +49,28 @@ impl StageBuilder<'_> {
     }
 
     /// Stores a matching step of a `--cache-from` image as a local image, and makes that the stage's current image.
-    pub(super) async fn commit_cache_from_step(
+    pub(super) async fn commit_cache_from_candidate(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         key: &str,
         candidate: CacheFromCandidate,
     ) -> BuildResult<()> {
         let images = self.build.builds.images();
         let layer = match &candidate.diff_id {
-            Some(diff_id) => Some(images.reuse_layer(state.image.as_deref(), diff_id)?),
+            Some(diff_id) => Some(images.find_layer_to_reuse(state.image.as_deref(), diff_id)?),
             None => None,
         };
-        let image = images.commit_image(self.build.image_to_commit(state, candidate.created_by, layer)).await?;
+        let image = images.commit_image(self.build.new_image_for_step(state, candidate.created_by, layer)).await?;
         self.build.lock_step_cache().insert(key.to_owned(), image.clone());
         self.continue_from_cached_image(state, image).await
     }
 
     /// Finds the `--cache-from` images whose history starts with the steps that this stage has built so far, and
     /// returns the step that comes next in each.
-    pub(super) fn find_cache_from_candidates(&self, state: &StageState) -> BuildResult<Vec<CacheFromCandidate>> {
+    pub(super) fn find_cache_from_candidates(
+        &self,
+        state: &StageImageAndConfig,
+    ) -> BuildResult<Vec<CacheFromCandidate>> {
         let sources = &self.build.sources;
         if sources.is_empty() {
             return Ok(Vec::new());

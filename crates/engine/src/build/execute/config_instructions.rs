@@ -1,7 +1,7 @@
 //! Instructions that change only the image's config.
 
 use super::history_entry::{go_quote_list, go_quote_string};
-use super::{StageState, wrap_expansion_error};
+use super::{StageImageAndConfig, wrap_expansion_error};
 use crate::build::build_args::BuildArgs;
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::parse::{self, BuildStep, HealthcheckSpec, Instruction, ShellOrExecCommand};
@@ -30,20 +30,20 @@ pub(super) struct ImageConfigEditor<'a> {
 /// # Errors
 /// An instruction is malformed or not allowed as a change.
 pub fn apply_config_changes(config: &mut ContainerConfig, changes: &[String]) -> Result<()> {
-    let mut state = StageState { config: std::mem::take(config), ..StageState::default() };
+    let mut state = StageImageAndConfig { config: std::mem::take(config), ..StageImageAndConfig::default() };
     let mut args = BuildArgs::default();
     let changed = changes.iter().try_for_each(|change| {
-        let (steps, escape) = parse::parse_standalone_steps(change)?;
-        steps
-            .iter()
-            .try_for_each(|step| ImageConfigEditor { args: &mut args, escape }.apply_change_flag(&mut state, step))
+        let (steps, escape) = parse::parse_steps_without_from(change)?;
+        steps.iter().try_for_each(|step| {
+            ImageConfigEditor { args: &mut args, escape }.apply_change_instruction(&mut state, step)
+        })
     });
     *config = state.config;
     Ok(changed?)
 }
 
 impl ImageConfigEditor<'_> {
-    fn apply_change_flag(&mut self, state: &mut StageState, step: &BuildStep) -> BuildResult<()> {
+    fn apply_change_instruction(&mut self, state: &mut StageImageAndConfig, step: &BuildStep) -> BuildResult<()> {
         match &step.instruction {
             Instruction::Workdir(path) => {
                 let path = resolve_against_workdir(&state.config.working_dir, &self.expand_variables(state, path)?);
@@ -64,7 +64,7 @@ impl ImageConfigEditor<'_> {
     }
 
     /// Expands the stage's variables in one word of an instruction.
-    pub(super) fn expand_variables(&self, state: &StageState, text: &str) -> BuildResult<String> {
+    pub(super) fn expand_variables(&self, state: &StageImageAndConfig, text: &str) -> BuildResult<String> {
         let lookup = variable_lookup(self.args, state);
         variable_expansion::expand_word(text, self.escape, &lookup).map_err(wrap_expansion_error(text))
     }
@@ -72,7 +72,7 @@ impl ImageConfigEditor<'_> {
     /// Applies an instruction to the config and returns its text for the image history.
     pub(super) fn apply_instruction(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         instruction: &Instruction,
     ) -> BuildResult<String> {
         Ok(match instruction {
@@ -134,7 +134,7 @@ impl ImageConfigEditor<'_> {
         })
     }
 
-    fn apply_arg(&mut self, state: &StageState, pairs: &[(String, Option<String>)]) -> BuildResult<String> {
+    fn apply_arg(&mut self, state: &StageImageAndConfig, pairs: &[(String, Option<String>)]) -> BuildResult<String> {
         let mut text = "ARG".to_owned();
         for (name, default) in pairs {
             let default = default.as_deref().map(|word| self.expand_variables(state, word)).transpose()?;
@@ -152,7 +152,7 @@ impl ImageConfigEditor<'_> {
     /// Expands key-value pairs. Every pair sees the variables as they were before the instruction.
     fn expand_key_value_pairs(
         &self,
-        state: &StageState,
+        state: &StageImageAndConfig,
         pairs: &[(String, String)],
     ) -> BuildResult<Vec<(String, String)>> {
         pairs
@@ -167,7 +167,7 @@ impl ImageConfigEditor<'_> {
             .collect()
     }
 
-    fn apply_expose(&self, state: &mut StageState, ports: &[String]) -> BuildResult<String> {
+    fn apply_expose(&self, state: &mut StageImageAndConfig, ports: &[String]) -> BuildResult<String> {
         let mut texts = Vec::new();
         for port in ports {
             let lookup = variable_lookup(self.args, state);
@@ -185,7 +185,10 @@ impl ImageConfigEditor<'_> {
 }
 
 /// Returns a variable lookup function in which `ENV` takes precedence over `ARG`.
-pub(super) fn variable_lookup<'s>(args: &BuildArgs, state: &'s StageState) -> impl Fn(&str) -> Option<String> + 's {
+pub(super) fn variable_lookup<'s>(
+    args: &BuildArgs,
+    state: &'s StageImageAndConfig,
+) -> impl Fn(&str) -> Option<String> + 's {
     let args = args.visible_in_stage(&state.config.env);
     move |name| {
         let entry = state.config.env.iter().find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
@@ -206,7 +209,7 @@ pub(super) fn set_env(config: &mut ContainerConfig, name: &str, value: &str) {
 }
 
 /// Returns a command's argv. The shell form is wrapped in the stage's shell.
-pub(super) fn command_to_argv(state: &StageState, command: &ShellOrExecCommand) -> Vec<String> {
+pub(super) fn command_to_argv(state: &StageImageAndConfig, command: &ShellOrExecCommand) -> Vec<String> {
     match command {
         ShellOrExecCommand::Exec(words) => words.clone(),
         ShellOrExecCommand::Shell(text) if text.is_empty() => Vec::new(),
@@ -218,7 +221,7 @@ pub(super) fn command_to_argv(state: &StageState, command: &ShellOrExecCommand) 
     }
 }
 
-fn apply_entrypoint(state: &mut StageState, command: &ShellOrExecCommand) -> String {
+fn apply_entrypoint(state: &mut StageImageAndConfig, command: &ShellOrExecCommand) -> String {
     let words = command_to_argv(state, command);
     let text = format!("ENTRYPOINT {}", go_quote_list(&words));
     state.config.entrypoint = (!words.is_empty()).then_some(words);
@@ -361,7 +364,7 @@ mod tests {
 
     #[test]
     fn the_bases_command_goes_with_its_entrypoint() {
-        let mut state = StageState::default();
+        let mut state = StageImageAndConfig::default();
         state.config.cmd = Some(vec!["base".to_owned()]);
         assert_eq!(
             apply_entrypoint(&mut state, &ShellOrExecCommand::Exec(vec!["/x".to_owned()])),

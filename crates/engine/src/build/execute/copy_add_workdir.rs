@@ -3,13 +3,15 @@
 use super::cache_lookup::CacheFromCandidate;
 use super::config_instructions::resolve_against_workdir;
 use super::stage::StageBuilder;
-use super::{StageState, StepChanges, history_entry, random_container_id, remove_step_directory, wrap_expansion_error};
+use super::{
+    StageImageAndConfig, StepToCommit, history_entry, random_container_id, remove_step_directory, wrap_expansion_error,
+};
 use crate::build::context_sources::ResolvedNamedContext;
-use crate::build::copy::{self, CopyOutcome, CopyRequest, ExpandedCopySource, SourceFilesystem, StepDirs};
+use crate::build::copy::{self, BuildStepTempDirs, CopyOutcome, CopyRequest, ExpandedCopySource, SourceFilesystem};
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::parse::{Chmod, CopyOrAdd, CopySource};
 use crate::build::{
-    BuilderSemantics, git, mount_namespace, stage_dependencies, step_cache, url_download, variable_expansion,
+    BuilderCompatMode, git, mount_namespace, stage_dependencies, step_cache, url_download, variable_expansion,
 };
 use skep_model::dockerignore;
 use std::path::PathBuf;
@@ -30,7 +32,7 @@ enum CopyCacheHit {
 impl StageBuilder<'_> {
     pub(super) async fn execute_copy_or_add(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         transfer: &CopyOrAdd,
     ) -> BuildResult<()> {
         let (wanted, destination) = self.expand_copy_paths(state, transfer).await?;
@@ -71,7 +73,7 @@ impl StageBuilder<'_> {
 
     async fn copy_and_commit(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         request: CopyRequest,
         comment: &CopyHistoryEntry,
         fast: Option<String>,
@@ -85,7 +87,7 @@ impl StageBuilder<'_> {
         let step_directory = directory.clone();
         let outcome = mount_namespace::run_in_mount_namespace(move |space| {
             let known = |digest: &str| {
-                let key = cache_key_for_copy(&key_state, &key_comment, digest);
+                let key = copy_step_cache_key(&key_state, &key_comment, digest);
                 let image = known.as_ref().and_then(|known| images.resolve(known.get(&key)?).ok());
                 if let Some(image) = image {
                     return Some((key, CopyCacheHit::Image(image.id)));
@@ -96,7 +98,7 @@ impl StageBuilder<'_> {
             };
             let make_dirs = || {
                 std::fs::create_dir(&step_directory).map_err(BuildError::wrap_io_error("create a step's directory"))?;
-                StepDirs::create(&step_directory)
+                BuildStepTempDirs::create(&step_directory)
             };
             copy::copy_unless_cached(space, &request, make_dirs, known)
         })
@@ -105,7 +107,9 @@ impl StageBuilder<'_> {
             CopyOutcome::Cached((key, known)) => {
                 match known {
                     CopyCacheHit::Image(image) => self.continue_from_cached_image(state, image).await?,
-                    CopyCacheHit::Candidate(candidate) => self.commit_cache_from_step(state, &key, candidate).await?,
+                    CopyCacheHit::Candidate(candidate) => {
+                        self.commit_cache_from_candidate(state, &key, candidate).await?
+                    }
                 }
                 if let Some(key) = fast {
                     self.build.lock_step_cache().insert(key, state.image_id().to_owned());
@@ -115,10 +119,10 @@ impl StageBuilder<'_> {
             CopyOutcome::Copied { digest } => {
                 let upper = directory.join("upper");
                 let layer = self.build.builds.images().commit_upper_dir(state.image.as_deref(), &upper).await?;
-                let keys = std::iter::once(cache_key_for_copy(state, comment, &digest)).chain(fast).collect();
+                let keys = std::iter::once(copy_step_cache_key(state, comment, &digest)).chain(fast).collect();
                 let created_by = comment.format_created_by(state, &digest);
-                self.commit_step(state, StepChanges { created_by, layer: Some(layer), keys }).await?;
-                self.build.save_cache();
+                self.commit_step(state, StepToCommit { created_by, layer: Some(layer), keys }).await?;
+                self.build.save_step_cache();
                 remove_step_directory(directory).await;
                 Ok(())
             }
@@ -128,7 +132,7 @@ impl StageBuilder<'_> {
     /// Returns the sources and the destination with variables expanded.
     async fn expand_copy_paths(
         &mut self,
-        state: &StageState,
+        state: &StageImageAndConfig,
         transfer: &CopyOrAdd,
     ) -> BuildResult<(Vec<ExpandedCopySource>, String)> {
         let mut wanted = Vec::new();
@@ -248,7 +252,7 @@ impl StageBuilder<'_> {
     }
 
     /// Sets the working directory and creates it.
-    pub(super) async fn execute_workdir(&mut self, state: &mut StageState, path: &str) -> BuildResult<()> {
+    pub(super) async fn execute_workdir(&mut self, state: &mut StageImageAndConfig, path: &str) -> BuildResult<()> {
         let path = self.expand_variables(state, path)?;
         if path.is_empty() {
             return Err(BuildError::Instruction("cannot normalize nothing".to_owned()));
@@ -262,7 +266,7 @@ impl StageBuilder<'_> {
             history_entry::format_nop_history_entry(&state.shell(), &format!("WORKDIR {}", state.config.working_dir));
         let rules = self.build.options.rules;
         let user =
-            (rules == BuilderSemantics::BuildKit && !state.config.user.is_empty()).then(|| state.config.user.clone());
+            (rules == BuilderCompatMode::BuildKit && !state.config.user.is_empty()).then(|| state.config.user.clone());
         let owner = user.as_ref().map(|user| format!("of {user}"));
         let key = self.step_cache_key(state, &created_by, owner.as_deref().as_slice());
         if self.try_use_cached_step(state, &key, Some(&created_by)).await? {
@@ -276,7 +280,7 @@ impl StageBuilder<'_> {
         let path = state.config.working_dir.clone();
         let is_new = mount_namespace::run_in_mount_namespace(move |space| {
             std::fs::create_dir(&step_directory).map_err(BuildError::wrap_io_error("create a step's directory"))?;
-            let dirs = StepDirs::create(&step_directory)?;
+            let dirs = BuildStepTempDirs::create(&step_directory)?;
             copy::create_dir_in_image(space, &layers, &dirs, &path, user.as_deref())?;
             space.leave_chroot()?;
             let mut made =
@@ -290,7 +294,7 @@ impl StageBuilder<'_> {
         } else {
             None
         };
-        self.commit_step(state, StepChanges { created_by, layer, keys: vec![key] }).await?;
+        self.commit_step(state, StepToCommit { created_by, layer, keys: vec![key] }).await?;
         remove_step_directory(directory).await;
         self.output.print(format!("Removing intermediate container {id}\n")).await
     }
@@ -315,13 +319,13 @@ impl CopyHistoryEntry {
         Self { start, destination: destination.to_owned() }
     }
 
-    fn format_created_by(&self, state: &StageState, digest: &str) -> String {
+    fn format_created_by(&self, state: &StageImageAndConfig, digest: &str) -> String {
         let comment = format!("{}{digest} in {} ", self.start, self.destination);
         history_entry::format_nop_history_entry(&state.shell(), &comment)
     }
 }
 
-fn cache_key_for_copy(state: &StageState, comment: &CopyHistoryEntry, digest: &str) -> String {
+fn copy_step_cache_key(state: &StageImageAndConfig, comment: &CopyHistoryEntry, digest: &str) -> String {
     let created_by = comment.format_created_by(state, digest);
     let extra = [state.author.as_str()];
     step_cache::CacheKeyInputs {

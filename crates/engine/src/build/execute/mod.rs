@@ -1,7 +1,7 @@
 //! Executes a Dockerfile's stages and steps.
 //!
-//! [`BuildInProgress`] holds the state shared by all stages. Each required stage has a [`StageBuilder`], and all run concurrently
-//! on one task. A stage waits for the stages it is based on or copies from.
+//! [`BuildInProgress`] holds the state shared by all stages. Each required stage has a [`StageBuilder`], and all run
+//! concurrently on one task. A stage waits for the stages it is based on or copies from.
 
 mod cache_lookup;
 pub(super) mod config_instructions;
@@ -77,13 +77,13 @@ pub(crate) struct BuildContexts {
 enum StageStatus {
     #[default]
     Pending,
-    Built(Arc<StageState>),
+    Built(Arc<StageImageAndConfig>),
     Failed,
 }
 
 /// A stage's current image and config, on which the next step builds.
 #[derive(Debug, Clone, Default)]
-struct StageState {
+struct StageImageAndConfig {
     /// The current image's ID; `None` for `scratch`.
     image: Option<String>,
     /// The platform of a stage that is based on `scratch`; empty for the host's platform.
@@ -94,7 +94,7 @@ struct StageState {
     has_own_cmd: bool,
 }
 
-impl StageState {
+impl StageImageAndConfig {
     fn from_image(image: ImageInfo) -> Self {
         let platform = String::new();
         Self { image: Some(image.id), platform, config: image.config, author: image.author, has_own_cmd: false }
@@ -116,7 +116,7 @@ impl StageState {
 }
 
 /// The history entry and file system changes that one build step adds to the image.
-struct StepChanges {
+struct StepToCommit {
     created_by: String,
     layer: Option<NewLayer>,
     /// The cache keys under which the result is stored.
@@ -164,7 +164,7 @@ impl<'a> BuildInProgress<'a> {
         self.load_cache_from_images(printer).await?;
         let built = self.build_target_stage(printer).await;
         // Cache the successful steps even if a later one failed.
-        self.save_cache();
+        self.save_step_cache();
         let image = built?;
         printer.print(format!("Successfully built {}\n", short_id(&image))).await?;
         Ok(image)
@@ -176,7 +176,7 @@ impl<'a> BuildInProgress<'a> {
         for index in &order {
             self.outcomes[*index] = Some(watch::Sender::default());
         }
-        let labels = self.step_for_label_flags();
+        let labels = self.label_flags_to_build_step();
         let count = self.globals.len()
             + usize::from(labels.is_some())
             + order.iter().map(|index| 1 + self.stages[*index].steps.len()).sum::<usize>();
@@ -235,7 +235,7 @@ impl<'a> BuildInProgress<'a> {
     }
 
     /// Waits for a stage to finish and returns its final state.
-    async fn wait_for_stage(&self, stage: usize) -> BuildResult<Arc<StageState>> {
+    async fn wait_for_stage(&self, stage: usize) -> BuildResult<Arc<StageImageAndConfig>> {
         let Some(sender) = self.outcomes.get(stage).and_then(Option::as_ref) else { return Err(BuildError::NoImage) };
         let mut outcome = sender.subscribe();
         let reached = outcome.wait_for(|outcome| !matches!(outcome, StageStatus::Pending)).await;
@@ -256,11 +256,16 @@ impl<'a> BuildInProgress<'a> {
     }
 
     /// Converts the `--label` options to a final `LABEL` step for the target stage.
-    fn step_for_label_flags(&self) -> Option<BuildStep> {
+    fn label_flags_to_build_step(&self) -> Option<BuildStep> {
         if self.options.labels.is_empty() {
             return None;
         }
-        let pairs: Vec<_> = self.options.labels.iter().map(|(k, v)| (quote_literal(k), quote_literal(v))).collect();
+        let pairs: Vec<_> = self
+            .options
+            .labels
+            .iter()
+            .map(|(k, v)| (quote_to_prevent_expansion(k), quote_to_prevent_expansion(v)))
+            .collect();
         let texts: Vec<_> = self.options.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
         Some(BuildStep { line: 0, text: format!("LABEL {}", texts.join(" ")), instruction: Instruction::Label(pairs) })
     }
@@ -284,7 +289,7 @@ impl<'a> BuildInProgress<'a> {
     }
 
     /// Saves the step cache. A failure is only logged, because it merely slows later builds.
-    fn save_cache(&self) {
+    fn save_step_cache(&self) {
         if let Err(error) = self.lock_step_cache().save() {
             tracing::warn!(%error, "cannot save the build cache");
         }
@@ -321,7 +326,7 @@ fn needs_filesystem(instruction: &Instruction) -> bool {
 }
 
 impl BuildInProgress<'_> {
-    fn image_to_commit(&self, state: &StageState, created_by: String, layer: Option<NewLayer>) -> NewImage {
+    fn new_image_for_step(&self, state: &StageImageAndConfig, created_by: String, layer: Option<NewLayer>) -> NewImage {
         NewImage {
             parent: state.image.clone(),
             platform: state.platform.clone(),
@@ -341,7 +346,7 @@ fn wrap_expansion_error(text: &str) -> impl FnOnce(ExpandError) -> BuildError {
 }
 
 /// Quotes `text` so that Dockerfile variable expansion leaves it unchanged.
-fn quote_literal(text: &str) -> String {
+fn quote_to_prevent_expansion(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\"'\"'"))
 }
 

@@ -3,7 +3,7 @@
 use super::stage::StageBuilder;
 use super::{BuildInProgress, ProgressPrinter};
 use crate::build::error::BuildResult;
-use crate::image::{RegistryAuth, normalize_non_host_platform};
+use crate::image::{RegistryAuth, normalize_platform_unless_host};
 use skep_model::ErrorKind;
 use skep_model::image::{ImageInfo, ImageReference};
 use tokio::sync::mpsc;
@@ -34,7 +34,7 @@ impl StageBuilder<'_> {
         let auth = self.build.registry_auth(&reference).await?;
         let name = reference.to_familiar_string();
         // Do not move the tag to an image for a foreign platform.
-        let is_named = normalize_non_host_platform(platform)?.is_empty();
+        let is_named = normalize_platform_unless_host(platform)?.is_empty();
         let platform = (!platform.is_empty()).then_some(platform);
         let pulled = self.output.with_pull_progress(|progress| async {
             tokio::select! {
@@ -56,7 +56,7 @@ impl BuildInProgress<'_> {
         for name in self.options.cache_from.clone() {
             let found = match images.resolve(&name) {
                 Ok(found) => Ok(found),
-                Err(_) => self.pull_silently(&name).await,
+                Err(_) => self.pull_without_progress(&name).await,
             };
             match found {
                 Ok(found) => self.sources.push(found),
@@ -68,7 +68,7 @@ impl BuildInProgress<'_> {
         Ok(())
     }
 
-    async fn pull_silently(&self, name: &str) -> skep_model::Result<ImageInfo> {
+    async fn pull_without_progress(&self, name: &str) -> skep_model::Result<ImageInfo> {
         let reference = ImageReference::parse(name)?.with_default_tag();
         let auth = self.registry_auth(&reference).await?;
         let (progress, mut unseen) = mpsc::channel(SILENT_PROGRESS_MAX);

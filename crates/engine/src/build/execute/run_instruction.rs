@@ -2,12 +2,12 @@
 
 use super::run_mounts::{StepMounts, mount_heredoc_script};
 use super::stage::StageBuilder;
-use super::{StageState, StepChanges, config_instructions, history_entry, remove_step_directory};
+use super::{StageImageAndConfig, StepToCommit, config_instructions, history_entry, remove_step_directory};
 use crate::binfmt_emulators;
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::output::short_id;
 use crate::build::parse::{RunInstruction, ShellOrExecCommand, command_with_heredocs};
-use crate::build::{BuilderSemantics, ImageBuilder};
+use crate::build::{BuilderCompatMode, ImageBuilder};
 use crate::container::{AttachOptions, OutputStreamKind, RemoveOptions, WaitCondition};
 use crate::image::NewLayer;
 use crate::rootfs::mount_points;
@@ -42,7 +42,7 @@ enum RunCommand {
 }
 
 impl RunCommand {
-    fn from_instruction(state: &StageState, run: &RunInstruction) -> Self {
+    fn from_instruction(state: &StageImageAndConfig, run: &RunInstruction) -> Self {
         match &run.command {
             ShellOrExecCommand::Shell(text) if !run.heredocs.is_empty() => {
                 let content = command_with_heredocs(text, &run.heredocs);
@@ -68,7 +68,7 @@ impl RunCommand {
 impl StageBuilder<'_> {
     pub(super) async fn execute_run_instruction(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         run: &RunInstruction,
     ) -> BuildResult<()> {
         let work = RunCommand::from_instruction(state, run);
@@ -77,7 +77,7 @@ impl StageBuilder<'_> {
         let created_by = history_entry::format_run_history_entry(&words, &self.args, &visible);
         let (mounts, identity) = self.resolve_mounts(state, run).await?;
         let network = run.network.as_deref();
-        let keeps_volumes = self.build.options.rules == BuilderSemantics::BuildKit;
+        let keeps_volumes = self.build.options.rules == BuilderCompatMode::BuildKit;
         let mut extra = vec!["run", network.unwrap_or_default(), &identity];
         if keeps_volumes && !state.config.volumes.is_empty() {
             extra.push("with what is in volumes");
@@ -119,7 +119,9 @@ impl StageBuilder<'_> {
         let (id, warnings) = self.build.builds.step_containers().create(spec).await?;
         let ran = self.run_container(&id, &image, &words.join(" "), warnings, targets).await;
         let done = match ran {
-            Ok(layer) => self.commit_step(state, StepChanges { created_by, layer: Some(layer), keys: vec![key] }).await,
+            Ok(layer) => {
+                self.commit_step(state, StepToCommit { created_by, layer: Some(layer), keys: vec![key] }).await
+            }
             Err(error) => Err(error),
         };
         let removed = remove_step_container(&self.build.builds, &id).await;
@@ -128,13 +130,13 @@ impl StageBuilder<'_> {
         remove_step_directory(directory).await;
         done?;
         removed?;
-        self.build.save_cache();
+        self.build.save_step_cache();
         self.output.print(format!("Removing intermediate container {}\n", short_id(id.as_str()))).await
     }
 
     fn container_config(
         &self,
-        state: &StageState,
+        state: &StageImageAndConfig,
         image: &str,
         words: &[String],
         visible: &BTreeMap<String, String>,

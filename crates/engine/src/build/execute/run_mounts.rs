@@ -1,6 +1,6 @@
 //! Prepares the mounts of `RUN --mount` and computes their contribution to the step's cache key.
 
-use super::StageState;
+use super::StageImageAndConfig;
 use super::stage::StageBuilder;
 use crate::build::cache_mounts::{CacheLocks, CacheMount, CacheMountSpec};
 use crate::build::client::SECRET_BYTES_MAX;
@@ -112,7 +112,7 @@ impl StageBuilder<'_> {
     /// Resolves a `RUN` step's mounts. Also returns their contribution to the cache key.
     pub(super) async fn resolve_mounts(
         &mut self,
-        state: &StageState,
+        state: &StageImageAndConfig,
         run: &RunInstruction,
     ) -> BuildResult<(Vec<ResolvedMount>, String)> {
         let mut resolved = Vec::new();
@@ -139,7 +139,7 @@ impl StageBuilder<'_> {
         Ok((resolved, identity))
     }
 
-    fn resolve_mount_target(&self, state: &StageState, mount: &RunMount, number: usize) -> String {
+    fn resolve_mount_target(&self, state: &StageImageAndConfig, mount: &RunMount, number: usize) -> String {
         let wanted = match (mount.kind, mount.target.as_str()) {
             (RunMountKind::Secret, "") => {
                 let name = mount.id.rsplit('/').next().unwrap_or(&mount.id);
@@ -202,7 +202,7 @@ impl StageBuilder<'_> {
                 RunMountKind::Ssh => self.mount_ssh_agent(&mut step_mounts, resolved, &own).await?,
             }
         }
-        step_mounts.locks = self.lock_caches(&caches).await?;
+        step_mounts.locks = self.lock_cache_mounts(&caches).await?;
         for (number, resolved) in caches {
             step_mounts.place = number;
             self.mount_cache(&mut step_mounts, resolved).await?;
@@ -210,7 +210,7 @@ impl StageBuilder<'_> {
         Ok(step_mounts)
     }
 
-    async fn lock_caches(&self, mounts: &[(usize, ResolvedMount)]) -> BuildResult<CacheLocks> {
+    async fn lock_cache_mounts(&self, mounts: &[(usize, ResolvedMount)]) -> BuildResult<CacheLocks> {
         let locked = mounts.iter().filter(|(_, resolved)| resolved.mount.sharing == CacheSharing::Locked);
         let ids: BTreeSet<String> = locked.map(|(_, resolved)| resolved.cache_id()).collect();
         let caches = self.build.builds.cache_mounts();

@@ -11,12 +11,12 @@ const STICKY: u32 = 0o1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Chmod {
     Bits(u32),
-    Changes { text: String, changes: Vec<ModeChange> },
+    Changes { text: String, changes: Vec<SymbolicModeChange> },
 }
 
 /// One symbolic mode change, such as `go=rX`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ModeChange {
+pub(crate) struct SymbolicModeChange {
     /// Mask of the permission bits selected by `u`, `g`, `o` or `a`.
     whom: u32,
     operator: char,
@@ -60,7 +60,7 @@ impl fmt::Display for Chmod {
 }
 
 /// Parses one comma-separated clause of a symbolic mode. For example, `u+r-w` yields the two changes `u+r` and `u-w`.
-fn parse_symbolic_clause(clause: &str) -> Option<Vec<ModeChange>> {
+fn parse_symbolic_clause(clause: &str) -> Option<Vec<SymbolicModeChange>> {
     let is_operator = |c: char| "+-=".contains(c);
     let start = clause.find(is_operator)?;
     let (whom, mut rest) = clause.split_at(start);
@@ -82,13 +82,13 @@ fn parse_symbolic_clause(clause: &str) -> Option<Vec<ModeChange>> {
         if !is_copy && !permissions.chars().all(|c| "rwxXst".contains(c)) {
             return None;
         }
-        changes.push(ModeChange { whom: bits, operator, permissions });
+        changes.push(SymbolicModeChange { whom: bits, operator, permissions });
         rest = &rest[end..];
     }
     Some(changes)
 }
 
-impl ModeChange {
+impl SymbolicModeChange {
     fn apply(&self, bits: u32, is_directory: bool) -> u32 {
         let may_execute = is_directory || bits & 0o111 != 0;
         let all = |one: u32| one | one << 3 | one << 6;

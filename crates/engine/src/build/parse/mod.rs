@@ -1,7 +1,7 @@
 //! Parses a Dockerfile into typed instructions with line numbers. Pure.
 //!
-//! [`read_logical_lines`] joins lines as Docker does, the `parse-dockerfile` crate parses each joined line, and [`line_to_instruction`]
-//! validates the result and converts it to this module's types.
+//! [`read_logical_lines`] joins lines as Docker does, the `parse-dockerfile` crate parses each joined line, and
+//! [`line_to_instruction`] validates the result and converts it to this module's types.
 
 mod chmod;
 mod instruction;
@@ -110,7 +110,7 @@ pub(crate) fn parse_dockerfile(text: &str, name: &str) -> Result<Dockerfile, Par
 }
 
 /// Parses a list of Dockerfile instructions that need no preceding `FROM`. Also returns the escape character.
-pub(crate) fn parse_standalone_steps(text: &str) -> Result<(Vec<BuildStep>, char), ParseError> {
+pub(crate) fn parse_steps_without_from(text: &str) -> Result<(Vec<BuildStep>, char), ParseError> {
     let (lines, escape) = logical_lines::split_logical_lines(text)?;
     let steps = lines.iter().map(|line| line_to_instruction::parse_step(line, escape)).collect::<Result<_, _>>()?;
     Ok((steps, escape))

@@ -1,11 +1,11 @@
 //! Unpacks an archive into a container for `cp`. Existing mounts stay in place and read-only paths are not modified.
 
-use super::filesystem_view::FilesystemView;
+use super::open_filesystem::OpenContainerFilesystem;
 use crate::image::sparse_tar_reader::SparseFile;
 use crate::image::tar_attributes::{
     TarEntryAttributes, apply_attributes, mtime_to_timestamps, parse_attributes, set_file_times,
 };
-use crate::image::tar_metadata_limit::MetadataLimitedReader;
+use crate::image::tar_metadata_limit::TarHeaderLimitedReader;
 use crate::image::{decompress, dir_walk};
 use crate::sys::detached_mounts::{RootfsHandle, RootfsSubdir, is_mount_point, proc_fd_path};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, StatVfsMountFlags, StatxFlags, Uid};
@@ -29,7 +29,7 @@ pub struct ExtractOptions {
 
 /// The container directory into which an archive is unpacked.
 pub(crate) struct ExtractTarget {
-    pub(crate) view: FilesystemView,
+    pub(crate) view: OpenContainerFilesystem,
     pub(crate) directory: OwnedFd,
     /// The directory's path inside the container.
     pub(crate) path: String,
@@ -42,7 +42,7 @@ impl ExtractTarget {
     /// Unpacks the archive into the directory, resolving every path inside the container.
     pub(crate) fn extract(&self, archive: impl Read) -> Result<()> {
         let (compression, archive) = decompress::detect_compression(archive)?;
-        let (stream, meter) = MetadataLimitedReader::new(decompress::decompressing_reader(compression, archive)?);
+        let (stream, meter) = TarHeaderLimitedReader::new(decompress::decompressing_reader(compression, archive)?);
         let base = RootfsHandle::subdirectory(&self.view.tree, &self.directory)?;
         let mut archive = tar::Archive::new(stream);
         meter.begin_entry_metadata();
@@ -87,7 +87,7 @@ impl ExtractTarget {
             attributes.uid = Uid::from_raw(users.to_host_id(attributes.uid.as_raw()));
             attributes.gid = Gid::from_raw(users.to_host_id(attributes.gid.as_raw()));
         }
-        let place = NameInDirectory { parent: parent.as_fd(), name: Path::new(name) };
+        let place = ParentDirAndName { parent: parent.as_fd(), name: Path::new(name) };
         let made = self.remove_existing_entry(entry.header().entry_type().is_dir(), place, &relative).and_then(
             |present_dir| {
                 let kind = entry.header().entry_type();
@@ -122,7 +122,7 @@ impl ExtractTarget {
     fn remove_existing_entry(
         &self,
         is_dir: bool,
-        NameInDirectory { parent, name }: NameInDirectory<'_>,
+        ParentDirAndName { parent, name }: ParentDirAndName<'_>,
         relative: &Path,
     ) -> Result<bool> {
         let present = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).ok();
@@ -150,7 +150,7 @@ impl ExtractTarget {
 
 /// A file's location, given as an open parent directory and a name, as the `*at` system calls take it.
 #[derive(Clone, Copy)]
-struct NameInDirectory<'a> {
+struct ParentDirAndName<'a> {
     parent: BorrowedFd<'a>,
     name: &'a Path,
 }
@@ -196,7 +196,7 @@ fn contains_mount_point(parent: BorrowedFd<'_>, name: &Path, is_directory: bool)
 }
 
 /// Creates a hard link to an existing or previously unpacked file.
-fn create_hard_link(base: &RootfsSubdir, entry: &tar::Entry<'_, impl Read>, place: NameInDirectory<'_>) -> Result<()> {
+fn create_hard_link(base: &RootfsSubdir, entry: &tar::Entry<'_, impl Read>, place: ParentDirAndName<'_>) -> Result<()> {
     let target = sanitize_entry_path(&entry.link_name_bytes().unwrap_or_default())?;
     let name = target.file_name().ok_or_else(|| Error::invalid("link without a target"))?;
     let parent = base.open_or_create_dirs(target.parent().unwrap_or_else(|| Path::new("")))?;
@@ -205,7 +205,7 @@ fn create_hard_link(base: &RootfsSubdir, entry: &tar::Entry<'_, impl Read>, plac
 }
 
 fn create_directory(
-    NameInDirectory { parent, name }: NameInDirectory<'_>,
+    ParentDirAndName { parent, name }: ParentDirAndName<'_>,
     is_present: bool,
     attributes: &TarEntryAttributes,
 ) -> Result<()> {
@@ -220,7 +220,7 @@ fn create_directory(
 fn create_file(
     entry: &mut tar::Entry<'_, impl Read>,
     sparse: Option<SparseFile>,
-    NameInDirectory { parent, name }: NameInDirectory<'_>,
+    ParentDirAndName { parent, name }: ParentDirAndName<'_>,
     attributes: &TarEntryAttributes,
 ) -> Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -241,7 +241,7 @@ fn create_file(
 /// Creates a symlink, FIFO or device node, without opening it for I/O.
 fn create_special_file(
     entry: &tar::Entry<'_, impl Read>,
-    NameInDirectory { parent, name }: NameInDirectory<'_>,
+    ParentDirAndName { parent, name }: ParentDirAndName<'_>,
     attributes: &TarEntryAttributes,
 ) -> Result<()> {
     let header = entry.header();

@@ -2,8 +2,9 @@
 //! symlinks cannot escape.
 
 mod extract;
-mod filesystem_view;
+mod open_filesystem;
 
+use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::container::{ContainerFilesystems, ContainerIndex};
 use crate::dedicated_thread;
@@ -15,7 +16,6 @@ use crate::image::tar_packer::{
 };
 use crate::paths::normalize_absolute_path;
 use crate::rootfs::mount_points;
-use crate::shared_state::SharedEngineState;
 use crate::sys::detached_mounts::{RootfsHandle, is_mount_point};
 use crate::volume::VolumeManager;
 pub use extract::ExtractOptions;
@@ -57,7 +57,7 @@ pub struct FileChange {
 }
 
 /// Reads and writes containers' files for `docker cp`, `export` and `diff`.
-pub(crate) struct ContainerFileAccess {
+pub(crate) struct ContainerFileOperations {
     registry: Arc<ContainerIndex>,
     overlays: Arc<ContainerFilesystems>,
     volumes: Arc<VolumeManager>,
@@ -65,9 +65,9 @@ pub(crate) struct ContainerFileAccess {
     events: Arc<EventBus>,
 }
 
-impl ContainerFileAccess {
+impl ContainerFileOperations {
     pub(crate) fn new(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         registry: Arc<ContainerIndex>,
         overlays: Arc<ContainerFilesystems>,
         volumes: Arc<VolumeManager>,
@@ -79,16 +79,16 @@ impl ContainerFileAccess {
         let container = self.registry.find(name)?;
         let info = container.info();
         let view = self.open_filesystem(&container, false).await?;
-        let asked = RequestedPath::parse(path);
+        let asked = CpRequestPath::parse(path);
         let stat = asked.open(&view.tree).and_then(|found| asked.stat(&found));
         stat.map_err(|error| no_such_path_error(&info, path, &error))
     }
 
-    pub(crate) async fn archive_path(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
+    pub(crate) async fn stream_path_as_tar(&self, name: &str, path: &str) -> Result<(PathStat, ArchiveStream)> {
         let container = self.registry.find(name)?;
         let info = container.info();
         let view = self.open_filesystem(&container, false).await?;
-        let asked = RequestedPath::parse(path);
+        let asked = CpRequestPath::parse(path);
         let found = asked.open(&view.tree).map_err(|error| no_such_path_error(&info, path, &error))?;
         let stat = asked.stat(&found)?;
         self.events.emit_container_event(&info, "archive-path", &[("path", path)]);
@@ -154,7 +154,7 @@ impl ContainerFileAccess {
         let tree = self.overlays.open_rootfs(&info)?;
         let root = tree.open_in_root("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
         self.events.emit_container_event(&info, "export", &[]);
-        let users = self.config.defaults.userns_range(&info.host).filter(|_| info.state.status.is_running());
+        let users = self.config.defaults.userns_remap_id_range(&info.host).filter(|_| info.state.status.is_running());
         let files = ContainerPackOptions { name: PathBuf::new(), place: "/".into(), without_mounts: true, users };
         stream_archive_from_thread(move |writer| {
             // Keep the tree mounted until packing is done.
@@ -192,7 +192,7 @@ fn no_such_path_error(info: &ContainerInfo, path: &str, error: &std::io::Error) 
 
 /// A container path that a `cp` client requested, parsed so that a trailing `/` or `/.` keeps its meaning.
 #[derive(Debug, PartialEq, Eq)]
-struct RequestedPath {
+struct CpRequestPath {
     /// The normalized absolute path.
     place: String,
     /// The name of the top-level entry in the tar archive of this path. The `cp` client strips this name when it
@@ -203,7 +203,7 @@ struct RequestedPath {
     needs_directory: bool,
 }
 
-impl RequestedPath {
+impl CpRequestPath {
     fn parse(path: &str) -> Self {
         let trimmed = path.trim_end_matches('/');
         let place = normalize_absolute_path(path);
@@ -287,8 +287,8 @@ mod tests {
     #[test]
     fn the_end_of_a_path_says_what_is_meant() {
         let check = |path: &str, place: &str, name: &str, needs_directory: bool| {
-            let expect = RequestedPath { place: place.into(), name: name.into(), needs_directory };
-            assert_eq!(RequestedPath::parse(path), expect, "{path}");
+            let expect = CpRequestPath { place: place.into(), name: name.into(), needs_directory };
+            assert_eq!(CpRequestPath::parse(path), expect, "{path}");
         };
         check("/d", "/d", "d", false);
         check("d/", "/d", "d", true);

@@ -2,8 +2,9 @@
 
 mod health;
 
+use crate::common_dependencies::CommonDependencies;
 use crate::container::attach::{relay_stdio, request_terminal_resize};
-use crate::container::attach_channels::{PendingAttach, create_attach_channels};
+use crate::container::attach_channels::{PendingStdioClient, create_attach_channels};
 use crate::container::index::{Container, ContainerStateSnapshot};
 use crate::container::shim_client::{self, StartOutcome};
 use crate::container::spec::{self, confinement};
@@ -13,7 +14,6 @@ use crate::events::EventBus;
 use crate::id::generate_id;
 use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::task_spawner::AsyncTaskSpawner;
 pub(super) use health::health_probe_from_config;
@@ -90,7 +90,7 @@ pub(crate) struct ExecRunner {
 }
 
 impl ExecRunner {
-    pub(crate) fn new(shared: &SharedEngineState, registry: Arc<ContainerIndex>, launcher: Arc<ShimLauncher>) -> Self {
+    pub(crate) fn new(shared: &CommonDependencies, registry: Arc<ContainerIndex>, launcher: Arc<ShimLauncher>) -> Self {
         Self {
             table: ExecTable::default(),
             registry,
@@ -171,7 +171,7 @@ impl ExecRunner {
         container: &Arc<Container>,
         info: &Arc<ContainerInfo>,
         exec: &ExecInfo,
-        client: Option<(PendingAttach, AttachOptions)>,
+        client: Option<(PendingStdioClient, AttachOptions)>,
         console_size: (u16, u16),
     ) -> Result<(), ExitRecord> {
         let run_dir = self.paths.exec_run_dir(&info.id, &exec.id);
@@ -213,14 +213,14 @@ impl ExecRunner {
         self: &Arc<Self>,
         info: &ContainerInfo,
         exec: &ExecInfo,
-        client: Option<(PendingAttach, AttachOptions)>,
+        client: Option<(PendingStdioClient, AttachOptions)>,
         console_size: (u16, u16),
         run_dir: &Path,
     ) -> Result<StartOutcome> {
         std::fs::create_dir_all(run_dir)?;
         let tree = shim_client::open_container_root_dir(&self.paths.container_run_dir(&info.id), info)?;
-        let passwd = tree.read_account_file(&info.id.0, "etc/passwd");
-        let group = tree.read_account_file(&info.id.0, "etc/group");
+        let passwd = tree.read_passwd_or_group_file(&info.id.0, "etc/passwd");
+        let group = tree.read_passwd_or_group_file(&info.id.0, "etc/group");
         let wanted = if exec.config.user.is_empty() { &info.config.user } else { &exec.config.user };
         let user = user::resolve_user(wanted, &info.host.group_add, &passwd, &group)?;
         let process = spec::oci_process_for_exec(info, &exec.config, &user, &info.config.hostname, &self.kernel)?;
@@ -330,7 +330,7 @@ impl Drop for KillProbeOnDrop {
             && let Ok(Some(started)) =
                 shim_client::read_start_record(&self.execs.paths.exec_run_dir(&exec.container_id, &self.id))
         {
-            crate::sys::process::kill_if_same_process(started.pid, started.pid_start_ticks);
+            crate::sys::process::kill_unless_pid_reused(started.pid, started.pid_start_ticks);
         }
     }
 }

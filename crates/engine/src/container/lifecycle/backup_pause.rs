@@ -31,7 +31,7 @@ pub(super) struct PauseRefCount {
 
 /// A handle that keeps a container paused during one volume backup. It must be released with
 /// [`ContainerLifecycle::end_backup_pause`].
-pub(crate) struct BackupPause {
+pub(crate) struct BackupPauseHandle {
     container: Arc<Container>,
     /// Cancelled if the container is about to resume before its backups have finished.
     pub(crate) interrupted: CancellationToken,
@@ -48,12 +48,12 @@ impl ContainerLifecycle {
 
     /// Pauses a container for a volume backup, unless it is paused already. Returns a handle for ending the pause, or
     /// `None` if the container has no processes.
-    pub(crate) async fn begin_backup_pause(&self, container: Arc<Container>) -> Result<Option<BackupPause>> {
+    pub(crate) async fn begin_backup_pause(&self, container: Arc<Container>) -> Result<Option<BackupPauseHandle>> {
         let _owned = container.lock().await;
         let info = container.info();
         match info.state.status {
             ContainerStatus::Paused => {}
-            ContainerStatus::Running if self.write_marker_and_freeze(&container).await? => {}
+            ContainerStatus::Running if self.record_backup_pause_and_freeze(&container).await? => {}
             _ => return Ok(None),
         }
         let mut pauses = lock_ignoring_poison(&self.backup_pauses);
@@ -63,13 +63,13 @@ impl ContainerLifecycle {
             interrupted: CancellationToken::new(),
         });
         count.backups += 1;
-        Ok(Some(BackupPause { container, interrupted: count.interrupted.clone() }))
+        Ok(Some(BackupPauseHandle { container, interrupted: count.interrupted.clone() }))
     }
 
-    async fn write_marker_and_freeze(&self, container: &Container) -> Result<bool> {
+    async fn record_backup_pause_and_freeze(&self, container: &Container) -> Result<bool> {
         let id = container.info().id.clone();
-        std::fs::create_dir_all(self.pause_marker_dir())?;
-        std::fs::write(self.pause_marker_dir().join(id.as_str()), "")?;
+        std::fs::create_dir_all(self.backup_pause_marker_dir())?;
+        std::fs::write(self.backup_pause_marker_dir().join(id.as_str()), "")?;
         let frozen = self.freeze_with_lock_held(container).await;
         if !matches!(frozen, Ok(true)) {
             // Pausing can fail after the processes have been frozen.
@@ -79,16 +79,16 @@ impl ContainerLifecycle {
     }
 
     /// Resumes the container if this was the last backup that needed it paused, and the user has not paused it.
-    pub(crate) async fn end_backup_pause(&self, pause: BackupPause) {
+    pub(crate) async fn end_backup_pause(&self, pause: BackupPauseHandle) {
         let _owned = pause.container.lock().await;
-        if !pause.interrupted.is_cancelled() && self.release_backup_pause(&pause.container.info().id) {
+        if !pause.interrupted.is_cancelled() && self.decrement_backup_pause_count(&pause.container.info().id) {
             self.resume_with_lock_held(&pause.container).await;
         }
     }
 
     /// Decrements the number of backups that need a container paused. Returns `true` if the container should now be
     /// resumed.
-    fn release_backup_pause(&self, id: &ContainerId) -> bool {
+    fn decrement_backup_pause_count(&self, id: &ContainerId) -> bool {
         let mut pauses = lock_ignoring_poison(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id) else { return false };
         count.backups -= 1;
@@ -103,7 +103,7 @@ impl ContainerLifecycle {
             }
             self.events.emit_container_event(&container.info(), "unpause", &[]);
         }
-        self.remove_pause_marker(id.as_str());
+        self.remove_backup_pause_marker(id.as_str());
     }
 
     /// Whether a container is paused for no other reason than a backup.
@@ -113,43 +113,43 @@ impl ContainerLifecycle {
 
     /// Records that the user paused a container which a backup had already paused, so that it stays paused after the
     /// backup. Returns `false` if no backup has paused it, or the user already has.
-    pub(super) fn convert_to_user_pause(&self, id: &ContainerId) -> bool {
+    pub(super) fn keep_paused_after_backup(&self, id: &ContainerId) -> bool {
         let mut pauses = lock_ignoring_poison(&self.backup_pauses);
         let Some(count) = pauses.get_mut(id).filter(|count| !count.is_paused_by_user) else { return false };
         count.is_paused_by_user = true;
-        self.remove_pause_marker(id.as_str());
+        self.remove_backup_pause_marker(id.as_str());
         true
     }
 
     /// Fails the volume backups that rely on this container being paused. Called when the container is about to resume,
     /// because its writes would make those backups inconsistent.
-    pub(super) fn interrupt_backup_pause(&self, id: &ContainerId) {
+    pub(super) fn fail_backups_needing_pause(&self, id: &ContainerId) {
         if let Some(count) = lock_ignoring_poison(&self.backup_pauses).remove(id) {
             count.interrupted.cancel();
-            self.remove_pause_marker(id.as_str());
+            self.remove_backup_pause_marker(id.as_str());
         }
     }
 
     /// Resumes the containers that the previous daemon left paused for backups.
-    pub(crate) async fn end_abandoned_backup_pauses(&self) {
-        for mark in std::fs::read_dir(self.pause_marker_dir()).into_iter().flatten().flatten() {
+    pub(crate) async fn unpause_after_crashed_backups(&self) {
+        for mark in std::fs::read_dir(self.backup_pause_marker_dir()).into_iter().flatten().flatten() {
             let id = mark.file_name().to_string_lossy().into_owned();
             match self.registry.find(&id) {
                 Ok(container) => {
                     let _owned = container.lock().await;
                     self.resume_with_lock_held(&container).await;
                 }
-                Err(_) => self.remove_pause_marker(&id),
+                Err(_) => self.remove_backup_pause_marker(&id),
             }
         }
     }
 
-    fn pause_marker_dir(&self) -> PathBuf {
+    fn backup_pause_marker_dir(&self) -> PathBuf {
         self.config.exec_root.join(MARKER_DIR)
     }
 
-    fn remove_pause_marker(&self, id: &str) {
-        if let Err(error) = std::fs::remove_file(self.pause_marker_dir().join(id))
+    fn remove_backup_pause_marker(&self, id: &str) {
+        if let Err(error) = std::fs::remove_file(self.backup_pause_marker_dir().join(id))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(container = id, %error, "cannot remove the marker of a container paused for a backup");

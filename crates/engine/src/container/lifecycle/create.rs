@@ -34,7 +34,7 @@ const NAME_ATTEMPTS_MAX: u32 = 20;
 
 /// Adds `:latest` to an untagged image name in a "No such image" error, because clients look for the tagged name to
 /// decide whether to pull the image.
-fn add_default_tag_to_error(error: Error, name: &str) -> Error {
+fn add_latest_tag_to_image_error(error: Error, name: &str) -> Error {
     match ImageReference::parse(name) {
         Ok(reference) if error.kind == ErrorKind::NotFound => {
             Error::not_found(format!("No such image: {}", reference.with_default_tag().to_familiar_string()))
@@ -50,7 +50,7 @@ impl ContainerLifecycle {
             name_validation::validate_object_name("container", spec.name.trim_start_matches('/'))?;
         }
         let wanted = spec.image_id.as_ref().unwrap_or(&spec.config.image);
-        let image = self.images.resolve(wanted).map_err(|error| add_default_tag_to_error(error, wanted))?;
+        let image = self.images.resolve(wanted).map_err(|error| add_latest_tag_to_image_error(error, wanted))?;
         // Clients interpret "not found" as a missing image and pull it, so use another error kind.
         Box::pin(self.create_from_image(id, image, spec)).await.map_err(|error| match error.kind {
             ErrorKind::NotFound => Error::invalid(error.message),
@@ -320,7 +320,7 @@ impl ContainerLifecycle {
         if !request.subpath.is_empty() {
             self.volumes.mount_for_container(&volume.name, id).await?;
             let found = resolve_volume_subpath(&volume.name, &source, &request.subpath).await;
-            self.volumes.release_for_container(&volume.name, &id.0).await;
+            self.volumes.release_container_mount(&volume.name, &id.0).await;
             source = found?;
         }
         Ok(MountPoint {

@@ -34,7 +34,9 @@ impl ContainerLifecycle {
             self.set_storage_paths(info, &self.images.layer_dirs(&info.image_id).unwrap_or_default());
         }
         for point in info.mounts.iter_mut().filter(|point| point.kind == MountKind::Volume) {
-            if let Some(source) = self.volumes.rebase_mount_source(&point.name, Path::new(&point.source), &old_root) {
+            if let Some(source) =
+                self.volumes.mount_source_in_new_data_root(&point.name, Path::new(&point.source), &old_root)
+            {
                 point.source = source.to_string_lossy().into_owned();
                 changed = true;
             }

@@ -5,7 +5,7 @@ use super::ContainerLifecycle;
 use crate::container::index::{Container, LockedContainerState};
 use crate::container::shim_launcher::remove_run_dir;
 use crate::container::{shim_client, state_file};
-use crate::network::endpoint_config::reset_endpoint;
+use crate::network::endpoint_config::clear_endpoint_runtime_fields;
 use skep_model::container::{ContainerInfo, ContainerStatus, HealthStatus, RestartMode};
 use skep_model::shim_protocol::{ExitRecord, ProcessStartRecord};
 use skep_recurring::Backoff;
@@ -46,16 +46,16 @@ impl ContainerLifecycle {
             let id = container.info().id.clone();
             let record = match shim_client::wait_for_exit(&this.paths.container_run_dir(&id), &started).await {
                 Some(record) => record,
-                None => this.clean_up_after_lost_shim(&container.info()).await,
+                None => this.clean_up_after_killed_shim(&container.info()).await,
             };
             // Exit handling must not be cancelled halfway, so daemon shutdown waits for it.
             let tasks = this.tasks.clone();
-            tasks.spawn_awaited_at_shutdown(async move { this.handle_process_exit(container, started, record).await });
+            tasks.spawn_delaying_shutdown(async move { this.handle_process_exit(container, started, record).await });
         });
     }
 
     /// Kills the processes and removes the cgroups of a container whose shim was killed.
-    pub(super) async fn clean_up_after_lost_shim(&self, info: &ContainerInfo) -> ExitRecord {
+    pub(super) async fn clean_up_after_killed_shim(&self, info: &ContainerInfo) -> ExitRecord {
         let groups = self.paths.cgroup_path(info);
         let end = move || {
             let groups = skep_cgroup::CgroupDirs::from_cgroup_path(Path::new(&groups));
@@ -98,9 +98,9 @@ impl ContainerLifecycle {
     /// events.
     pub(super) async fn record_exit(self: &Arc<Self>, container: &Container, exit: &ExitRecord, restart: bool) {
         let info = container.info();
-        self.networks.disconnect_and_release(&info).await;
+        self.networks.disconnect_and_free_addresses(&info).await;
         // Clear the endpoints first, so that a client reacting to the event sees none.
-        let info = container.update_info(|info| info.endpoints.values_mut().for_each(reset_endpoint));
+        let info = container.update_info(|info| info.endpoints.values_mut().for_each(clear_endpoint_runtime_fields));
         self.execs.remove_unstarted_execs(&info.id);
         remove_run_dir(&self.paths.container_run_dir(&info.id));
         self.volumes.release_container_volumes(&info).await;
@@ -162,7 +162,7 @@ impl ContainerLifecycle {
                 () = cancelled.cancelled() => {}
                 () = tokio::time::sleep(backoff) => {
                     let tasks = this.tasks.clone();
-                    tasks.spawn_awaited_at_shutdown(async move { this.restart_now(container).await });
+                    tasks.spawn_delaying_shutdown(async move { this.restart_now(container).await });
                 }
             }
         });

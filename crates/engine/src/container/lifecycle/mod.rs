@@ -15,25 +15,25 @@ mod rename_update_commit;
 mod restore_at_startup;
 mod start;
 mod stop;
-mod unreadable_records;
+mod unreadable_state_files;
 
+use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::container::{ContainerIndex, ExecRunner, LogShipper, ShimLauncher};
 use crate::events::EventBus;
 use crate::image::ImageStore;
 use crate::network::NetworkManager;
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::task_spawner::AsyncTaskSpawner;
 use crate::volume::VolumeManager;
-pub(crate) use backup_pause::BackupPause;
+pub(crate) use backup_pause::BackupPauseHandle;
 use backup_pause::BackupPauses;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 /// The engine components that the container lifecycle uses to launch shims, run execs and send logs to log services.
-pub(crate) struct ProcessComponents {
+pub(crate) struct LifecycleDependencies {
     pub(crate) launcher: Arc<ShimLauncher>,
     pub(crate) execs: Arc<ExecRunner>,
     pub(crate) shipper: Arc<LogShipper>,
@@ -59,12 +59,12 @@ pub(crate) struct ContainerLifecycle {
 
 impl ContainerLifecycle {
     pub(crate) fn new(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         registry: Arc<ContainerIndex>,
         images: ImageStore,
         networks: Arc<NetworkManager>,
         volumes: Arc<VolumeManager>,
-        ProcessComponents { launcher, execs, shipper }: ProcessComponents,
+        LifecycleDependencies { launcher, execs, shipper }: LifecycleDependencies,
     ) -> Self {
         Self {
             registry,

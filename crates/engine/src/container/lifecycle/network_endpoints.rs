@@ -3,7 +3,7 @@
 use super::ContainerLifecycle;
 use crate::container::index::Container;
 use crate::container::state_file;
-use crate::network::endpoint_config::{dns_names, reset_endpoint, validate_endpoint_config};
+use crate::network::endpoint_config::{clear_endpoint_runtime_fields, dns_names, validate_endpoint_config};
 use crate::network::endpoints::{ContainerNetworkSetup, netns_path};
 use crate::network::link_parts;
 use skep_model::container::{ContainerInfo, EndpointConfig, EndpointInfo};
@@ -75,13 +75,16 @@ impl ContainerLifecycle {
         let was_connected = !endpoint.endpoint_id.is_empty();
         if was_connected {
             self.networks.disconnect_running_container(&info, &endpoint).await?;
-            reset_endpoint(&mut endpoint);
+            clear_endpoint_runtime_fields(&mut endpoint);
         }
         let mut info = container.update_info(|info| {
             info.endpoints.remove(name);
         });
-        let ports =
-            if was_connected { self.networks.update_primary_endpoint(&info).await } else { Ok(info.ports.clone()) };
+        let ports = if was_connected {
+            self.networks.reselect_default_route_endpoint(&info).await
+        } else {
+            Ok(info.ports.clone())
+        };
         if let Ok(ports) = &ports {
             info = container.update_info(|info| info.ports.clone_from(ports));
         }

@@ -41,7 +41,7 @@ impl ContainerLifecycle {
         for name in list_subdirs(&self.paths.run_dirs_parent()) {
             let dir = self.paths.run_dirs_parent().join(name);
             if !alive.contains(&dir) {
-                let dir = rename_run_dir(&dir);
+                let dir = move_orphaned_run_dir_aside(&dir);
                 kill_orphaned_container(&dir);
                 remove_run_dir(&dir);
             }
@@ -86,7 +86,7 @@ fn remove_orphaned_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
 /// The rename keeps a leftover shim from starting a container unnoticed. A shim must record the start in its run
 /// directory, and kills the container if it cannot, as happens after the rename. If the shim recorded the start before
 /// the rename, the caller can find the container through that record.
-fn rename_run_dir(run_dir: &Path) -> PathBuf {
+fn move_orphaned_run_dir_aside(run_dir: &Path) -> PathBuf {
     let aside = run_dir.with_extension("aside");
     match std::fs::rename(run_dir, &aside) {
         Ok(()) => aside,
@@ -97,7 +97,7 @@ fn rename_run_dir(run_dir: &Path) -> PathBuf {
 /// Kills the container that was started from `run_dir` but that the engine no longer knows. Its shim then exits too.
 fn kill_orphaned_container(run_dir: &Path) {
     let Ok(Some(started)) = shim_client::read_start_record(run_dir) else { return };
-    process::kill_if_same_process(started.pid, started.pid_start_ticks);
+    process::kill_unless_pid_reused(started.pid, started.pid_start_ticks);
 }
 
 /// Lists the names of the subdirectories of `dir`. An I/O error only shortens the list, because the next startup's

@@ -77,9 +77,9 @@ impl ContainerLifecycle {
         }
         let before = info.state.status;
         container.update_info(|info| info.state.status = ContainerStatus::Removing);
-        drop(container.take_pending_attaches());
+        drop(container.take_pending_stdio_clients());
         self.shipper.flush_before_removal(container).await;
-        let removed = match self.mark_anonymous_volumes_kept(&info, volumes) {
+        let removed = match self.preserve_anonymous_volumes(&info, volumes) {
             Ok(()) => self.delete_files(&info).await,
             failed => failed,
         };
@@ -105,7 +105,7 @@ impl ContainerLifecycle {
     /// Marks the anonymous volumes of a container that is being removed as still wanted, so that crash recovery does
     /// not delete them as orphans. Does nothing if `remove` is set, which means that the user asked to delete them (`rm
     /// -v`).
-    fn mark_anonymous_volumes_kept(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
+    fn preserve_anonymous_volumes(&self, info: &ContainerInfo, remove: bool) -> Result<()> {
         let mut volumes = info.mounts.iter().filter(|point| point.kind == MountKind::Volume && !remove);
         volumes.try_for_each(|point| self.volumes.keep_after_container_removal(&point.name))
     }

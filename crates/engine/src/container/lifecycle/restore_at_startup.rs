@@ -1,10 +1,10 @@
 //! Restores containers when the engine starts: resumes monitoring running ones, records exits that happened while the
 //! daemon was down, and preserves containers whose records are unreadable.
 
-use super::{ContainerLifecycle, exit_handling, unreadable_records};
+use super::{ContainerLifecycle, exit_handling, unreadable_state_files};
 use crate::container::exec::health_probe_from_config;
 use crate::container::index::Container;
-use crate::container::shim_launcher::namespace_owner_ids;
+use crate::container::shim_launcher::namespace_owner_container_ids;
 use crate::container::{shim_client, state_file};
 use crate::dir_cleanup::list_subdirectories;
 use crate::id::is_full_hex_id;
@@ -45,7 +45,7 @@ impl ContainerLifecycle {
                 return self.register_unreadable_container(&id, &UnreadableFileError::new(&file, why, Vec::new()));
             }
             // An interrupted `create`, which was never acknowledged to a client.
-            Ok(None) if unreadable_records::is_interrupted_create(&dir, &self.paths.overlay_dir(&id)) => return,
+            Ok(None) if unreadable_state_files::is_interrupted_create(&dir, &self.paths.overlay_dir(&id)) => return,
             Ok(None) => {
                 return self
                     .register_unreadable_container(&id, &UnreadableFileError::new(&file, "it is missing", Vec::new()));
@@ -90,11 +90,11 @@ impl ContainerLifecycle {
                     container.lock().await.last_shim = Some((started.shim_pid, started.shim_start_ticks));
                 }
                 if let Some(started) = started {
-                    process::kill_if_same_process(started.pid, started.pid_start_ticks);
+                    process::kill_unless_pid_reused(started.pid, started.pid_start_ticks);
                 }
                 let exit = match record {
                     Some(record) => record,
-                    None => self.clean_up_after_lost_shim(&info).await,
+                    None => self.clean_up_after_killed_shim(&info).await,
                 };
                 self.record_exit(container, &exit, false).await;
             }
@@ -105,7 +105,7 @@ impl ContainerLifecycle {
         let mut owned = container.lock().await;
         owned.last_shim = Some((started.shim_pid, started.shim_start_ticks));
         owned.running = Some(started.clone());
-        self.recover_unrecorded_start(container, &started);
+        self.recover_start_after_crash(container, &started);
         let health = health_probe_from_config(&container.info().config);
         let paused = container.info().state.status == ContainerStatus::Paused;
         let info = container.update_info(|info| {
@@ -137,7 +137,7 @@ impl ContainerLifecycle {
             if info.host.auto_remove {
                 let this = self.clone();
                 removals.push(
-                    self.tasks.spawn_awaited_at_shutdown(async move { this.auto_remove_after_exit(&container).await }),
+                    self.tasks.spawn_delaying_shutdown(async move { this.auto_remove_after_exit(&container).await }),
                 );
             } else if should_start_with_daemon(&info) && !self.is_host_shutting_down() {
                 starts.push(info);
@@ -154,7 +154,7 @@ impl ContainerLifecycle {
         let attempted: BTreeMap<&str, CancellationToken> =
             starts.iter().map(|info| (info.id.as_str(), CancellationToken::new())).collect();
         for info in &starts {
-            let joined = namespace_owner_ids(info).filter_map(|id| attempted.get(id));
+            let joined = namespace_owner_container_ids(info).filter_map(|id| attempted.get(id));
             let awaited: Vec<CancellationToken> = joined.chain([plugins_ready]).cloned().collect();
             let this = self.clone();
             let done = attempted[info.id.as_str()].clone().drop_guard();
@@ -163,7 +163,7 @@ impl ContainerLifecycle {
                 join_all(awaited.iter().map(CancellationToken::cancelled)).await;
                 this.networks.wait_for_swarm_networks(&info).await;
                 let tasks = this.tasks.clone();
-                tasks.spawn_awaited_at_shutdown(async move {
+                tasks.spawn_delaying_shutdown(async move {
                     this.start_by_restart_policy(&info.id).await;
                     drop(done);
                 });

@@ -7,7 +7,7 @@ use crate::container::exec::health_probe_from_config;
 use crate::container::index::{Container, LockedContainerState};
 use crate::container::lifecycle::network_endpoints::record_network_settings;
 use crate::container::shim_client::{self, StartOutcome};
-use crate::container::shim_launcher::{read_network_plan, remove_run_dir};
+use crate::container::shim_launcher::{read_saved_network_setup, remove_run_dir};
 use crate::container::volume_subpaths::VolumeSubpathMounts;
 use crate::container::{mount_sources, state_file};
 use crate::network::endpoints::ContainerNetworkSetup;
@@ -31,7 +31,7 @@ impl ContainerLifecycle {
         let container = self.registry.find(name)?;
         self.reject_if_host_shutting_down()?;
         // Check early, so that a rejected start does not wait for a backup.
-        check_not_running(wait_for_settled_status(&container).await)?;
+        check_not_running(status_after_pending_operation(&container).await)?;
         let volumes = self.lock_volumes_for_start(&container.info()).await;
         let mut owned = container.lock().await;
         self.reject_if_host_shutting_down()?;
@@ -98,12 +98,12 @@ impl ContainerLifecycle {
 
     /// Marks a container as started, using the shim's start record. Needed when the previous daemon died after starting
     /// the container but before saving that fact.
-    pub(super) fn recover_unrecorded_start(&self, container: &Container, started: &ProcessStartRecord) {
+    pub(super) fn recover_start_after_crash(&self, container: &Container, started: &ProcessStartRecord) {
         let info = container.info();
         if info.state.started_at == started.at {
             return;
         }
-        match read_network_plan(&self.paths.container_run_dir(&info.id)) {
+        match read_saved_network_setup(&self.paths.container_run_dir(&info.id)) {
             Ok(plan) => record_network_settings(container, &plan, started.shim_pid),
             Err(error) => tracing::error!(id = %info.id, %error, "a container that was being started has no network"),
         }
@@ -115,7 +115,7 @@ impl ContainerLifecycle {
     }
 
     fn record_start_failure(&self, container: &Container, failure: ExitRecord) -> Error {
-        drop(container.take_pending_attaches());
+        drop(container.take_pending_stdio_clients());
         let info = container.update_info_on_exit(|info| {
             // As in Docker, a container that never ran stays `created`; one that did becomes `exited`.
             if info.state.started_at.is_set() {
@@ -195,7 +195,7 @@ impl ContainerLifecycle {
 }
 
 /// Returns a container's status after any operation in progress has finished.
-async fn wait_for_settled_status(container: &Container) -> ContainerStatus {
+async fn status_after_pending_operation(container: &Container) -> ContainerStatus {
     let _owned = container.lock().await;
     container.info().state.status
 }

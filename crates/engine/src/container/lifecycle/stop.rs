@@ -226,7 +226,7 @@ impl ContainerLifecycle {
         let info = container.info();
         match info.state.status {
             ContainerStatus::Running => {}
-            ContainerStatus::Paused if self.convert_to_user_pause(&info.id) => return Ok(()),
+            ContainerStatus::Paused if self.keep_paused_after_backup(&info.id) => return Ok(()),
             ContainerStatus::Paused => {
                 return Err(Error::conflict(format!("Container {} is already paused", info.id)));
             }
@@ -271,7 +271,7 @@ impl ContainerLifecycle {
         if info.state.status != ContainerStatus::Paused {
             return Ok(());
         }
-        self.interrupt_backup_pause(&info.id);
+        self.fail_backups_needing_pause(&info.id);
         self.thaw_with_lock_held(container).await
     }
 

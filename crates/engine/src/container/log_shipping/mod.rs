@@ -5,10 +5,10 @@ mod connection;
 mod destination;
 mod encode;
 
+use crate::common_dependencies::CommonDependencies;
 use crate::container::index::Container;
 use crate::container::{ContainerIndex, ContainerLogReader, LogLine, LogOptions};
 use crate::paths::EnginePaths;
-use crate::shared_state::SharedEngineState;
 use crate::state_file;
 use crate::task_spawner::AsyncTaskSpawner;
 use connection::LogServiceConnection;
@@ -36,13 +36,13 @@ const POSITION_FILE: &str = "shipped.json";
 /// Identifies the last log line that was sent to the external log service. Several lines can share a timestamp, so this
 /// holds both the timestamp and how many lines with it were sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-struct LastShippedLine {
+struct LogShippingPosition {
     at: Timestamp,
     /// How many of the lines that share the last shipped line's timestamp have been shipped.
     count: u64,
 }
 
-impl LastShippedLine {
+impl LogShippingPosition {
     fn read(dir: &Path) -> Self {
         // The file is missing until the first line is shipped. Without it, lines are at worst sent twice.
         let bytes = std::fs::read(dir.join(POSITION_FILE)).unwrap_or_default();
@@ -50,7 +50,7 @@ impl LastShippedLine {
         serde_json::from_slice(&bytes).unwrap_or_default()
     }
 
-    fn advance_past(&mut self, line: &LogLine) {
+    fn advance_past_line(&mut self, line: &LogLine) {
         let count = if line.at == self.at { self.count + 1 } else { 1 };
         *self = Self { at: line.at, count };
     }
@@ -66,7 +66,7 @@ pub(crate) struct LogShipper {
 
 impl LogShipper {
     pub(crate) fn new(
-        shared: &SharedEngineState,
+        shared: &CommonDependencies,
         registry: Arc<ContainerIndex>,
         logs: Arc<ContainerLogReader>,
     ) -> Self {
@@ -93,7 +93,7 @@ impl LogShipper {
                 // Wait for the previous run's lines to be shipped first.
                 Err(_) => container.shipping.clone().lock_owned().await,
             };
-            let position = LastShippedLine::read(&dir);
+            let position = LogShippingPosition::read(&dir);
             let since = (position.count > 0).then_some(position.at);
             let options = LogOptions { stdout: true, stderr: true, follow: true, since, ..LogOptions::default() };
             let lines = match logs.read(&info.id.0, options).await {
@@ -130,7 +130,7 @@ struct LogShippingTask {
 }
 
 impl LogShippingTask {
-    async fn run(mut self, mut position: LastShippedLine, mut lines: Receiver<LogLine>) {
+    async fn run(mut self, mut position: LogShippingPosition, mut lines: Receiver<LogLine>) {
         // Reading resumes at the last shipped timestamp, so skip the lines with it that were already sent.
         let mut known = position;
         let mut is_new = move |line: &LogLine| {
@@ -153,7 +153,7 @@ impl LogShippingTask {
             if !self.send_batch_with_retries(&batch).await {
                 return;
             }
-            batch.iter().for_each(|line| position.advance_past(line));
+            batch.iter().for_each(|line| position.advance_past_line(line));
             let dir = self.dir.clone();
             let bytes = serde_json::to_vec(&position).unwrap_or_default();
             // If the directory is gone, the container was removed and the position is not needed.

@@ -49,7 +49,7 @@ async fn a_service_that_was_away_gets_every_line_once() {
     let address = server.local_addr().unwrap();
     drop(server);
     let (sender, lines) = mpsc::channel(16);
-    let shipping = tokio::spawn(shipment(dir.path(), &address.to_string()).run(LastShippedLine::default(), lines));
+    let shipping = tokio::spawn(shipment(dir.path(), &address.to_string()).run(LogShippingPosition::default(), lines));
     for (at, text) in [(1, "a"), (2, "b"), (2, "c")] {
         sender.send(line(at, text)).await.unwrap();
     }
@@ -63,14 +63,14 @@ async fn a_service_that_was_away_gets_every_line_once() {
     assert_eq!(receive(&mut stream, 1).await, ["d"]);
     drop(sender);
     shipping.await.unwrap();
-    assert_eq!(LastShippedLine::read(dir.path()), LastShippedLine { at: Timestamp(3), count: 1 });
+    assert_eq!(LogShippingPosition::read(dir.path()), LogShippingPosition { at: Timestamp(3), count: 1 });
 }
 
 #[tokio::test]
 async fn a_new_start_goes_on_behind_the_last_line() {
     let dir = tempfile::tempdir().unwrap();
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let position = LastShippedLine { at: Timestamp(2), count: 2 };
+    let position = LogShippingPosition { at: Timestamp(2), count: 2 };
     let (sender, lines) = mpsc::channel(16);
     // The log is re-read starting at the last shipped timestamp.
     for (at, text) in [(2, "b"), (2, "c"), (2, "d"), (3, "e")] {

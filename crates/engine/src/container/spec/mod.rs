@@ -98,7 +98,7 @@ pub(crate) fn build_oci_spec(input: &OciSpecInput<'_>) -> Result<(Value, Vec<Str
     let (devices, device_rules) = devices::oci_devices_and_cgroup_rules(host)?;
     let (resources, more) = resources::oci_resource_limits(host, device_rules, input.kernel);
     warnings.extend(more);
-    let (process, more) = oci_process(input, &security)?;
+    let (process, more) = build_oci_process(input, &security)?;
     warnings.extend(more);
     // Capabilities and seccomp are omitted, because the shim applies them itself.
     let mut linux = json!({
@@ -147,7 +147,10 @@ pub(crate) fn build_oci_spec(input: &OciSpecInput<'_>) -> Result<(Value, Vec<Str
     Ok((spec, warnings))
 }
 
-fn oci_process(input: &OciSpecInput<'_>, security: &confinement::SecurityOptions) -> Result<(Value, Vec<String>)> {
+fn build_oci_process(
+    input: &OciSpecInput<'_>,
+    security: &confinement::SecurityOptions,
+) -> Result<(Value, Vec<String>)> {
     let ContainerInfo { path, args, config, host, .. } = input.info;
     let mut command = vec![path.clone()];
     command.extend(args.iter().cloned());

@@ -3,7 +3,7 @@
 use super::super::error::{ImageError, ImageResult};
 use super::super::manifest::Descriptor;
 use super::super::partial_downloads::{self, DownloadWriter};
-use super::super::store::{ContentStore, GcPin};
+use super::super::store::{ContentStore, GcProtectionGuard};
 use super::{report_progress, run_on_blocking_pool, run_on_dedicated_thread, try_report_progress};
 use crate::progress::ProgressSender;
 use bytes::Bytes;
@@ -44,12 +44,12 @@ pub(crate) async fn download_blob(
     client: Arc<RegistryClient>,
     layer: Descriptor,
     progress: ProgressSender,
-) -> RegistryResult<GcPin> {
+) -> RegistryResult<GcProtectionGuard> {
     let id = layer.digest.short_hex().to_owned();
     let work_lock = store.lock_for_digest(&layer.digest);
     // If another pull is fetching the same blob, wait for it and reuse the result.
     let turn = work_lock.lock().await;
-    let pin = store.pin_against_gc(&layer.digest);
+    let pin = store.protect_from_gc(&layer.digest);
     if !store.has_blob(&layer.digest) {
         let path = partial_downloads::partial_download_path(store.root_dir(), &layer.digest);
         let resumed = resume_download(&client, &layer, &path, &id, &progress).await?;
@@ -173,7 +173,7 @@ async fn fetch_blob_with_retries(
     while received < layer.size || layer.size == 0 {
         let before = received;
         tries += 1;
-        let Err(failure) = fetch_blob_once(client, layer, id, pieces, progress, &mut received).await else {
+        let Err(failure) = try_fetch_blob(client, layer, id, pieces, progress, &mut received).await else {
             return Ok(());
         };
         attempt = if received > before { 1 } else { attempt + 1 };
@@ -188,7 +188,7 @@ async fn fetch_blob_with_retries(
     Ok(())
 }
 
-async fn fetch_blob_once(
+async fn try_fetch_blob(
     client: &RegistryClient,
     layer: &Descriptor,
     id: &str,

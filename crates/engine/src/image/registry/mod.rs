@@ -17,7 +17,9 @@ use crate::progress::{Progress, ProgressSender};
 use futures_util::future::BoxFuture;
 use skep_model::image::ImageReference;
 use skep_model::{Error, Result};
-use skep_registry::{RegistryClient, RegistryError, RegistryResult, RegistrySettings, RepositoryAccess, tag_or_digest};
+use skep_registry::{
+    RegistryClient, RegistryError, RegistryResult, RegistrySettings, RequestedRepositoryScope, tag_or_digest,
+};
 use std::collections::BTreeSet;
 use tokio::sync::mpsc::error::TrySendError;
 
@@ -65,8 +67,11 @@ async fn query_with_mirrors<T>(
     for mirror in registries.mirror_endpoints(reference) {
         // Credentials are for the registry, not for its mirrors.
         let asked = async {
-            ask(RegistryClient::open(&mirror, reference, None, RepositoryAccess::Pull).await?, tag_or_digest(reference))
-                .await
+            ask(
+                RegistryClient::open(&mirror, reference, None, RequestedRepositoryScope::Pull).await?,
+                tag_or_digest(reference),
+            )
+            .await
         };
         match asked.await {
             Ok(found) => return Ok(found),
@@ -75,8 +80,11 @@ async fn query_with_mirrors<T>(
     }
     let origin = registries.endpoint_for_image(reference).await;
     let asked = async {
-        ask(RegistryClient::open(&origin, reference, auth, RepositoryAccess::Pull).await?, tag_or_digest(reference))
-            .await
+        ask(
+            RegistryClient::open(&origin, reference, auth, RequestedRepositoryScope::Pull).await?,
+            tag_or_digest(reference),
+        )
+        .await
     };
     asked.await.map_err(|failure| failure.into_pull_error(reference))
 }
@@ -89,7 +97,7 @@ pub(crate) async fn list_remote_tags(
 ) -> Result<Vec<String>> {
     let asked = async {
         let endpoint = registries.endpoint_for_image(reference).await;
-        RegistryClient::open(&endpoint, reference, auth, RepositoryAccess::Pull).await?.list_tags().await
+        RegistryClient::open(&endpoint, reference, auth, RequestedRepositoryScope::Pull).await?.list_tags().await
     };
     asked.await.map_err(|failure: RegistryError| failure.into_pull_error(reference))
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use skep_model::image::ImageReference;
 use skep_model::{Error, Result, Timestamp};
 use skep_registry::{
-    Digest, RegistryAuth, RegistryClient, RegistryError, RegistryResult, RegistrySettings, RepositoryAccess,
+    Digest, RegistryAuth, RegistryClient, RegistryError, RegistryResult, RegistrySettings, RequestedRepositoryScope,
     tag_or_digest,
 };
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) async fn fetch_plugin_config(
             &registries.endpoint_for_image(reference).await,
             reference,
             auth,
-            RepositoryAccess::Pull,
+            RequestedRepositoryScope::Pull,
         )
         .await?;
         let found = client.fetch_manifest(&tag_or_digest(reference)).await?;
@@ -63,7 +63,7 @@ pub(crate) async fn pull_plugin(
                 &registries.endpoint_for_image(reference).await,
                 reference,
                 auth,
-                RepositoryAccess::Pull,
+                RequestedRepositoryScope::Pull,
             )
             .await?,
         );

@@ -4,8 +4,8 @@ use super::super::config::ImageConfig;
 use super::super::error::ImageError;
 use super::super::index;
 use super::super::manifest::{self, Descriptor, Manifest, ManifestOrList, Platform};
-use super::super::peer_transfer::{ImageMetadata, LayerSource};
-use super::super::store::{ContentStore, GcPin};
+use super::super::peer_transfer::{ImageMetadata, PeerLayerSource};
+use super::super::store::{ContentStore, GcProtectionGuard};
 use super::download::download_blob;
 use super::{remove_transfer_leftovers, report_progress, run_on_blocking_pool, try_report_progress};
 use crate::progress::ProgressSender;
@@ -14,7 +14,7 @@ use skep_model::image::ImageReference;
 use skep_model::{Error, Result, Timestamp};
 use skep_registry::{
     Digest, FetchedManifest, RegistryAuth, RegistryClient, RegistryEndpoint, RegistryError, RegistryResult,
-    RegistrySettings, RepositoryAccess, chain_ids, tag_or_digest,
+    RegistrySettings, RequestedRepositoryScope, chain_ids, tag_or_digest,
 };
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) struct ImagePull<'a> {
     pub(crate) platform: Option<Platform>,
     /// Whether to tag the pulled image with the requested reference, moving that tag from any local image that has it.
     pub(crate) is_named: bool,
-    pub(crate) nearer: Option<&'a dyn LayerSource>,
+    pub(crate) nearer: Option<&'a dyn PeerLayerSource>,
     pub(crate) progress: &'a ProgressSender,
     pub(crate) now: Timestamp,
 }
@@ -46,7 +46,7 @@ pub(crate) fn pull_image<'a>(
         let reference = pull.reference;
         for mirror in registries.mirror_endpoints(reference) {
             // Credentials are for the registry, not for its mirrors.
-            match pull.pull_from_endpoint(&mirror, None).await {
+            match pull.pull_from_registry_or_mirror(&mirror, None).await {
                 Ok(id) => return Ok(id),
                 Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_generic_error()),
                 Err(failure) => {
@@ -54,7 +54,7 @@ pub(crate) fn pull_image<'a>(
                 }
             }
         }
-        let outcome = pull.pull_from_endpoint(&registries.endpoint_for_image(reference).await, auth).await;
+        let outcome = pull.pull_from_registry_or_mirror(&registries.endpoint_for_image(reference).await, auth).await;
         if outcome.is_err() {
             remove_transfer_leftovers(store).await;
         }
@@ -63,12 +63,13 @@ pub(crate) fn pull_image<'a>(
 }
 
 impl ImagePull<'_> {
-    async fn pull_from_endpoint(
+    async fn pull_from_registry_or_mirror(
         &self,
         endpoint: &RegistryEndpoint,
         auth: Option<&RegistryAuth>,
     ) -> RegistryResult<Digest> {
-        let client = Arc::new(RegistryClient::open(endpoint, self.reference, auth, RepositoryAccess::Pull).await?);
+        let client =
+            Arc::new(RegistryClient::open(endpoint, self.reference, auth, RequestedRepositoryScope::Pull).await?);
         let word = tag_or_digest(self.reference);
         let found = client.fetch_manifest(&word).await?;
         let status = format!("Pulling from {}", self.reference.repository);
@@ -80,7 +81,7 @@ impl ImagePull<'_> {
         if self.store.index().image_if_complete(&id).is_none() {
             self.download_image(&client, &manifest, &bodies).await?;
         } else {
-            self.refresh_pull_time(&id).await;
+            self.update_last_pulled_time(&id).await;
         }
         let is_changed = !self.is_named || self.set_tag_and_digest_refs(&id, &top, bodies).await?;
         let name = self.reference.to_familiar_string();
@@ -95,7 +96,7 @@ impl ImagePull<'_> {
 
     /// Refreshes an existing image's pull time, which protects it from automatic pruning. A failure, such as a full
     /// disk, is only logged.
-    async fn refresh_pull_time(&self, id: &Digest) {
+    async fn update_last_pulled_time(&self, id: &Digest) {
         let store = Arc::clone(self.store);
         let id = id.clone();
         let now = self.now;
@@ -158,8 +159,8 @@ impl ImagePull<'_> {
             ))
             .into());
         }
-        let _brought: Vec<GcPin> =
-            chain_ids(diff_ids).iter().map(|chain_id| self.store.pin_against_gc(chain_id)).collect();
+        let _brought: Vec<GcProtectionGuard> =
+            chain_ids(diff_ids).iter().map(|chain_id| self.store.protect_from_gc(chain_id)).collect();
         if let Some(nearer) = self.nearer {
             nearer
                 .fetch_layers(&ImageMetadata {
@@ -199,9 +200,10 @@ impl ImagePull<'_> {
         client: &Arc<RegistryClient>,
         layers: &[Descriptor],
         diff_ids: &[Digest],
-    ) -> RegistryResult<Vec<GcPin>> {
+    ) -> RegistryResult<Vec<GcProtectionGuard>> {
         let chain = chain_ids(diff_ids);
-        let mut pins: Vec<GcPin> = chain.iter().map(|chain_id| self.store.pin_against_gc(chain_id)).collect();
+        let mut pins: Vec<GcProtectionGuard> =
+            chain.iter().map(|chain_id| self.store.protect_from_gc(chain_id)).collect();
         let slots = Arc::new(Semaphore::new(client.transfers.downloads_max));
         // Dropping the set aborts the downloads, also when this pull is cancelled.
         let mut downloads = JoinSet::new();

@@ -6,7 +6,7 @@ use super::super::manifest::{
     DOCKER_CONFIG, DOCKER_LAYER, DOCKER_LIST, DOCKER_MANIFEST, Descriptor, Manifest, ManifestList, OCI_CONFIG,
     OCI_INDEX, OCI_LAYER_GZIP, OCI_LAYER_ZSTD, OCI_MANIFEST, Platform, new_descriptor,
 };
-use super::super::store::{ContentStore, GcPin};
+use super::super::store::{ContentStore, GcProtectionGuard};
 use super::download::retry_delay;
 use super::plugin::PLUGIN_CONFIG;
 use super::{report_progress, run_on_blocking_pool};
@@ -17,8 +17,8 @@ use serde::Serialize;
 use skep_model::image::ImageReference;
 use skep_model::{Error, Result, Timestamp};
 use skep_registry::{
-    Digest, IdleDeadline, RegistryAuth, RegistryClient, RegistryError, RegistryResult, RegistrySettings,
-    RepositoryAccess, UploadStartResponse,
+    Digest, RegistryAuth, RegistryClient, RegistryError, RegistryResult, RegistrySettings, RequestedRepositoryScope,
+    UploadIdleDeadline, UploadStartResponse,
 };
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub(crate) fn push_tag<'a>(
             &registries.endpoint_for_image(reference).await,
             reference,
             auth,
-            RepositoryAccess::Push,
+            RequestedRepositoryScope::Push,
         )
         .await?;
         let push = ImagePush { store, client, reference, progress };
@@ -102,9 +102,13 @@ pub(crate) async fn push_plugin(
     let image = Arc::clone(store.index().find(image)?);
     let repository = format!("{}/{}", reference.registry, reference.repository);
     report_progress(progress, None, &format!("The push refers to repository [{repository}]"), 0, 0).await?;
-    let client =
-        RegistryClient::open(&registries.endpoint_for_image(reference).await, reference, auth, RepositoryAccess::Push)
-            .await?;
+    let client = RegistryClient::open(
+        &registries.endpoint_for_image(reference).await,
+        reference,
+        auth,
+        RequestedRepositoryScope::Push,
+    )
+    .await?;
     let push = ImagePush { store, client, reference, progress };
     let config = ConfigBlob { blob: config, media_type: Some(PLUGIN_CONFIG) };
     let tag = reference.tag.clone().unwrap_or_default();
@@ -175,9 +179,9 @@ impl ImagePush<'_> {
         tag: Option<&str>,
     ) -> RegistryResult<PushedManifest> {
         let mut layers = Vec::new();
-        let mut pins = vec![self.store.pin_against_gc(&image.id)];
+        let mut pins = vec![self.store.protect_from_gc(&image.id)];
         for chain_id in image.chain.iter() {
-            pins.push(self.store.pin_against_gc(chain_id));
+            pins.push(self.store.protect_from_gc(chain_id));
             let layer = self.store.index().layer(chain_id).cloned();
             layers.push(layer.ok_or_else(|| RegistryError::Other(Error::not_found("the image was removed")))?);
         }
@@ -187,7 +191,7 @@ impl ImagePush<'_> {
         }
         // Collect the futures first: a closure over references is not `Send` for every lifetime.
         let work: Vec<_> = layers.iter().map(|layer| self.push_layer(layer)).collect();
-        let sent: Vec<(PushedLayer, GcPin)> =
+        let sent: Vec<(PushedLayer, GcProtectionGuard)> =
             stream::iter(work).buffered(self.client.transfers.uploads_max).try_collect().await?;
         let id = Digest::compute(&config.blob);
         let size = config.blob.len() as u64;
@@ -202,7 +206,7 @@ impl ImagePush<'_> {
         self.push_manifest(media_type, &manifest, tag).await
     }
 
-    async fn push_layer(&self, layer: &Arc<LayerRecord>) -> RegistryResult<(PushedLayer, GcPin)> {
+    async fn push_layer(&self, layer: &Arc<LayerRecord>) -> RegistryResult<(PushedLayer, GcProtectionGuard)> {
         let id = layer.diff_id.short_hex();
         // Two pushes must not compress the same layer twice.
         let work_lock = self.store.lock_for_digest(&layer.chain_id);
@@ -247,7 +251,7 @@ impl ImagePush<'_> {
     async fn upload_blob_with_retries(&self, id: &str, blob: &BlobToPush<'_>) -> RegistryResult<UploadOutcome> {
         let mut attempt = 0;
         loop {
-            let failure = match self.upload_blob_once(id, blob).await {
+            let failure = match self.try_upload_blob(id, blob).await {
                 Ok(sending) => return Ok(sending),
                 Err(failure) => failure,
             };
@@ -262,11 +266,11 @@ impl ImagePush<'_> {
         }
     }
 
-    async fn upload_blob_once(&self, id: &str, blob: &BlobToPush<'_>) -> RegistryResult<UploadOutcome> {
+    async fn try_upload_blob(&self, id: &str, blob: &BlobToPush<'_>) -> RegistryResult<UploadOutcome> {
         let UploadStartResponse::At(location) = self.client.start_upload(blob.digest, blob.mount_source).await? else {
             return Ok(UploadOutcome::Mounted);
         };
-        let flow = IdleDeadline::new();
+        let flow = UploadIdleDeadline::new();
         let body = match &blob.content {
             BlobContent::Here(bytes) => bytes.to_vec().into(),
             BlobContent::File(path) => {
@@ -311,7 +315,7 @@ async fn file_to_request_body(
     id: String,
     size: u64,
     progress: ProgressSender,
-    flow: IdleDeadline,
+    flow: UploadIdleDeadline,
 ) -> RegistryResult<reqwest::Body> {
     let file = tokio::fs::File::open(&path).await.map_err(ImageError::wrap_file_error("opening", &path))?;
     let step = size / REPORTS_PER_LAYER + 1;

@@ -148,7 +148,7 @@ impl VolumeRecordStore {
     }
 
     /// Returns a volume's options including passwords. Never show these to clients.
-    pub(crate) fn unmasked_options(&self, name: &str) -> Result<DriverOptions> {
+    pub(crate) fn options_including_passwords(&self, name: &str) -> Result<DriverOptions> {
         let record = lock_ignoring_poison(&self.table).get(name).cloned();
         let record = record.ok_or_else(|| Error::not_found(format!("get {name}: no such volume")))?;
         if record.sealed_options.is_empty() {
@@ -352,7 +352,7 @@ mod tests {
         make(&open(), "remote", &[("password", "hush-hush"), ("port", "22")]);
         let volumes = open();
         assert_eq!(volumes.get("remote").unwrap().options["password"], "********");
-        assert_eq!(volumes.unmasked_options("remote").unwrap()["password"], "hush-hush");
+        assert_eq!(volumes.options_including_passwords("remote").unwrap()["password"], "hush-hush");
         let written = std::fs::read_to_string(root.join("remote/volume.json")).unwrap();
         assert!(!written.contains("hush-hush"), "{written}");
     }

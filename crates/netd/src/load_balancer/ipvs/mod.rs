@@ -40,7 +40,7 @@ impl LoadBalancer for IpvsBalancer {
         let mut table = Table::default();
         for family in [IpFamily::V4, IpFamily::V6] {
             let mut marks = Set::new(SetDataType::ip_address(family), SetKind::Map(SetDataType::MARK));
-            for (vip, service) in services.iter().filter_map(|service| active_ipvs_service(service, family)) {
+            for (vip, service) in services.iter().filter_map(|service| ipvs_service_if_has_backends(service, family)) {
                 marks.elements.insert(ip_to_bytes(vip), SetElementValue::Data(service.mark.to_ne_bytes().to_vec()));
             }
             table.sets.insert(fwmark_map_name(family).into(), marks);
@@ -114,7 +114,7 @@ fn ipvs_service_for_vip(vip: IpAddr) -> IpvsServiceId {
 
 /// Returns a service's VIP and IPVS service, or `None` if it has no backend for new connections. Without an IPVS
 /// service, connections to the VIP are rejected.
-fn active_ipvs_service(service: &DesiredService, family: IpFamily) -> Option<(IpAddr, IpvsServiceId)> {
+fn ipvs_service_if_has_backends(service: &DesiredService, family: IpFamily) -> Option<(IpAddr, IpvsServiceId)> {
     let vip = service.vips().find(|vip| IpFamily::from_address(*vip) == family)?;
     let is_open =
         service.backends.iter().any(|backend| backend.weight > 0 && IpFamily::from_address(backend.address) == family);

@@ -1,19 +1,19 @@
 //! Builds one stage, from its `FROM` to its last step.
 
-mod pending_images;
+mod unsaved_images;
 
 use super::config_instructions::{self, ImageConfigEditor};
 use super::{
-    BuildInProgress, StageState, StepChanges, format_step_header, history_entry, needs_filesystem, random_container_id,
-    wrap_expansion_error,
+    BuildInProgress, StageImageAndConfig, StepToCommit, format_step_header, history_entry, needs_filesystem,
+    random_container_id, wrap_expansion_error,
 };
 use crate::build::build_args::BuildArgs;
 use crate::build::context_sources::ResolvedNamedContext;
 use crate::build::error::{BuildError, BuildResult};
-use crate::build::output::StageOutput;
+use crate::build::output::StageProgressReporter;
 use crate::build::parse::{self, BuildStep, Instruction};
 use crate::build::{stage_dependencies, step_cache, variable_expansion};
-use crate::image::normalize_non_host_platform;
+use crate::image::normalize_platform_unless_host;
 
 /// The `PATH` for images that do not set one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -25,8 +25,8 @@ pub(super) struct StageBuilder<'b> {
     pub(super) build: &'b BuildInProgress<'b>,
     pub(super) index: usize,
     pub(super) args: BuildArgs,
-    pub(super) output: StageOutput,
-    pub(super) pending: pending_images::PendingImages,
+    pub(super) output: StageProgressReporter,
+    pub(super) pending: unsaved_images::UnsavedImageChain,
     /// Whether the current step was a cache hit.
     pub(super) was_cached: bool,
     /// The final `LABEL` step generated from `--label`.
@@ -40,14 +40,14 @@ pub(super) struct StageBuilder<'b> {
 }
 
 /// A stage's index and result: its final state and the build arguments it declared.
-pub(super) type StageResult = (usize, BuildResult<(StageState, Vec<String>)>);
+pub(super) type StageResult = (usize, BuildResult<(StageImageAndConfig, Vec<String>)>);
 
 impl<'b> StageBuilder<'b> {
     pub(super) fn new(
         build: &'b BuildInProgress<'b>,
         index: usize,
         labels: Option<BuildStep>,
-        output: StageOutput,
+        output: StageProgressReporter,
         number: usize,
         count: usize,
     ) -> Self {
@@ -56,7 +56,7 @@ impl<'b> StageBuilder<'b> {
             index,
             args: build.args.clone(),
             output,
-            pending: pending_images::PendingImages::default(),
+            pending: unsaved_images::UnsavedImageChain::default(),
             was_cached: false,
             labels,
             number,
@@ -69,14 +69,14 @@ impl<'b> StageBuilder<'b> {
     pub(super) async fn build_stage(mut self) -> StageResult {
         let built = Box::pin(self.run_steps()).await;
         if built.is_err()
-            && let Err(error) = self.store_pending_images().await
+            && let Err(error) = self.store_unsaved_images().await
         {
             tracing::debug!(%error, "cannot cache the steps before the failed one");
         }
         (self.index, built.map(|state| (state, self.args.declared_names())))
     }
 
-    async fn run_steps(&mut self) -> BuildResult<StageState> {
+    async fn run_steps(&mut self) -> BuildResult<StageImageAndConfig> {
         let build = self.build;
         let stage = &build.stages[self.index];
         let base = build.images[self.index].as_str();
@@ -84,7 +84,7 @@ impl<'b> StageBuilder<'b> {
             .filter(|stage| build.includes_stage(*stage));
         let parent = parent.filter(|_| build.find_named_context(base).is_none());
         let parent = match parent {
-            Some(parent) => Some(StageState::clone(&*build.wait_for_stage(parent).await?)),
+            Some(parent) => Some(StageImageAndConfig::clone(&*build.wait_for_stage(parent).await?)),
             None => None,
         };
         let text = self.next_step_header(&stage.from);
@@ -97,14 +97,14 @@ impl<'b> StageBuilder<'b> {
         let labels = self.labels.take();
         for step in stage.steps.iter().chain(&labels) {
             if needs_filesystem(&step.instruction) {
-                self.flush_pending_images(&mut state).await?;
+                self.flush_unsaved_images(&mut state).await?;
             }
             let text = self.next_step_header(step);
             self.print_or_buffer(text).await?;
             self.execute_step(step, &mut state).await.map_err(|error| error.with_line_number(step.line))?;
             self.print_image_id(&state).await?;
         }
-        self.flush_pending_images(&mut state).await?;
+        self.flush_unsaved_images(&mut state).await?;
         if let Some(image) = &state.image {
             self.output.report_image_id(image).await?;
         }
@@ -138,7 +138,11 @@ impl<'b> StageBuilder<'b> {
 
     /// Returns the stage's initial state, from the base that its `FROM` names: `scratch`, an image, or an earlier
     /// stage, whose final state is then passed as `parent`.
-    async fn resolve_base_image(&mut self, name: &str, parent: Option<StageState>) -> BuildResult<StageState> {
+    async fn resolve_base_image(
+        &mut self,
+        name: &str,
+        parent: Option<StageImageAndConfig>,
+    ) -> BuildResult<StageImageAndConfig> {
         let build = self.build;
         let stage = &build.stages[self.index];
         if name.is_empty() {
@@ -150,24 +154,29 @@ impl<'b> StageBuilder<'b> {
             None => build.options.platform.clone(),
         };
         let mut state = match parent {
-            Some(state) => StageState { has_own_cmd: false, ..state },
-            None if name == SCRATCH => {
-                StageState { platform: normalize_non_host_platform(&platform)?, ..StageState::default() }
-            }
+            Some(state) => StageImageAndConfig { has_own_cmd: false, ..state },
+            None if name == SCRATCH => StageImageAndConfig {
+                platform: normalize_platform_unless_host(&platform)?,
+                ..StageImageAndConfig::default()
+            },
             None => match build.find_named_context(name) {
                 Some(ResolvedNamedContext::Files(tree)) => {
                     let layer = build.builds.images().commit_upper_dir(None, tree.path()).await?;
-                    let mut state =
-                        StageState { platform: normalize_non_host_platform(&platform)?, ..StageState::default() };
+                    let mut state = StageImageAndConfig {
+                        platform: normalize_platform_unless_host(&platform)?,
+                        ..StageImageAndConfig::default()
+                    };
                     let created_by = format!("FROM {name}");
-                    self.commit_step(&mut state, StepChanges { created_by, layer: Some(layer), keys: Vec::new() })
+                    self.commit_step(&mut state, StepToCommit { created_by, layer: Some(layer), keys: Vec::new() })
                         .await?;
                     state
                 }
-                Some(ResolvedNamedContext::Image(image)) => {
-                    StageState::from_image(self.find_or_pull_image(image, &platform, build.options.pull).await?)
+                Some(ResolvedNamedContext::Image(image)) => StageImageAndConfig::from_image(
+                    self.find_or_pull_image(image, &platform, build.options.pull).await?,
+                ),
+                None => {
+                    StageImageAndConfig::from_image(self.find_or_pull_image(name, &platform, build.options.pull).await?)
                 }
-                None => StageState::from_image(self.find_or_pull_image(name, &platform, build.options.pull).await?),
             },
         };
         state.config.open_stdin = false;
@@ -179,7 +188,7 @@ impl<'b> StageBuilder<'b> {
     }
 
     /// Runs the base image's `ONBUILD` instructions and clears them from the config.
-    async fn run_onbuild_triggers(&mut self, state: &mut StageState) -> BuildResult<()> {
+    async fn run_onbuild_triggers(&mut self, state: &mut StageImageAndConfig) -> BuildResult<()> {
         let triggers = std::mem::take(&mut state.config.on_build);
         if triggers.is_empty() {
             return Ok(());
@@ -189,14 +198,14 @@ impl<'b> StageBuilder<'b> {
         for trigger in &triggers {
             let step = parse::parse_onbuild_trigger(trigger)?;
             if needs_filesystem(&step.instruction) {
-                self.flush_pending_images(state).await?;
+                self.flush_unsaved_images(state).await?;
             }
             self.execute_step(&step, state).await?;
         }
         Ok(())
     }
 
-    async fn execute_step(&mut self, step: &BuildStep, state: &mut StageState) -> BuildResult<()> {
+    async fn execute_step(&mut self, step: &BuildStep, state: &mut StageImageAndConfig) -> BuildResult<()> {
         if !needs_filesystem(&step.instruction) {
             let comment = self.apply_config_instruction(state, &step.instruction)?;
             return self.record_config_only_step(state, &comment).await;
@@ -212,7 +221,7 @@ impl<'b> StageBuilder<'b> {
     }
 
     /// Records a step that changes only the config.
-    async fn record_config_only_step(&mut self, state: &mut StageState, comment: &str) -> BuildResult<()> {
+    async fn record_config_only_step(&mut self, state: &mut StageImageAndConfig, comment: &str) -> BuildResult<()> {
         let created_by = history_entry::format_nop_history_entry(&state.shell(), &format!(" {comment}"));
         // The cache cannot have entries on top of a pending image.
         if self.pending.is_empty() {
@@ -221,13 +230,13 @@ impl<'b> StageBuilder<'b> {
                 return Ok(());
             }
         }
-        self.pending.push(self.build.image_to_commit(state, created_by, None));
+        self.pending.push(self.build.new_image_for_step(state, created_by, None));
         // Docker creates a container for every step. Here only a made-up ID is printed.
         let id = random_container_id();
         self.print_or_buffer(format!(" ---> Running in {id}\nRemoving intermediate container {id}\n")).await
     }
 
-    pub(super) fn step_cache_key(&self, state: &StageState, created_by: &str, extra: &[&str]) -> String {
+    pub(super) fn step_cache_key(&self, state: &StageImageAndConfig, created_by: &str, extra: &[&str]) -> String {
         let author = [state.author.as_str()];
         let extra: Vec<&str> = author.iter().chain(extra).copied().collect();
         step_cache::CacheKeyInputs {
@@ -239,8 +248,12 @@ impl<'b> StageBuilder<'b> {
         .cache_key()
     }
 
-    pub(super) async fn commit_step(&mut self, state: &mut StageState, change: StepChanges) -> BuildResult<()> {
-        let new = self.build.image_to_commit(state, change.created_by, change.layer);
+    pub(super) async fn commit_step(
+        &mut self,
+        state: &mut StageImageAndConfig,
+        change: StepToCommit,
+    ) -> BuildResult<()> {
+        let new = self.build.new_image_for_step(state, change.created_by, change.layer);
         let image = self.build.builds.images().commit_image(new).await?;
         for key in change.keys {
             self.build.lock_step_cache().insert(key, image.clone());
@@ -251,19 +264,19 @@ impl<'b> StageBuilder<'b> {
 
     pub(super) fn apply_config_instruction(
         &mut self,
-        state: &mut StageState,
+        state: &mut StageImageAndConfig,
         instruction: &Instruction,
     ) -> BuildResult<String> {
         ImageConfigEditor { args: &mut self.args, escape: self.build.escape }.apply_instruction(state, instruction)
     }
 
     /// Expands the stage's variables in one word of an instruction.
-    pub(super) fn expand_variables(&self, state: &StageState, text: &str) -> BuildResult<String> {
+    pub(super) fn expand_variables(&self, state: &StageImageAndConfig, text: &str) -> BuildResult<String> {
         let lookup = self.variable_lookup(state);
         variable_expansion::expand_word(text, self.build.escape, &lookup).map_err(wrap_expansion_error(text))
     }
 
-    pub(super) fn variable_lookup<'s>(&self, state: &'s StageState) -> impl Fn(&str) -> Option<String> + 's {
+    pub(super) fn variable_lookup<'s>(&self, state: &'s StageImageAndConfig) -> impl Fn(&str) -> Option<String> + 's {
         config_instructions::variable_lookup(&self.args, state)
     }
 }

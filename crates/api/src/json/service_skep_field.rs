@@ -1,0 +1,58 @@
+//! The `Skep` field of a service, which shows the state of the features that `skep.*` labels configure.
+
+use skep_api_types::service::{self as shared, BackupStatus, ServiceExtensions};
+use skep_model::Timestamp;
+use skep_model::job_schedule::{JobSchedule, ScheduledRun, ScheduledRunResult};
+use skep_model::service::Service;
+
+/// Builds the `Skep` field. Returns `None` if the service has no skep-specific state.
+pub(super) fn build_service_extensions(service: &Service) -> Option<ServiceExtensions> {
+    let extensions = ServiceExtensions {
+        image_id: service.spec.task.container.image_pin.as_ref().map(|pin| pin.id.clone()),
+        schedule: service.schedule.as_ref().map(schedule_to_json),
+        volume_nodes: service.homes.iter().map(|(volume, node)| (volume.clone(), node.to_string())).collect(),
+        volume_risk: skep_manager::volumes::concurrent_write_risk_warning(service),
+        backup: service.backup.as_ref().map(|backup| BackupStatus { succeeded_at: format_time(backup.succeeded_at) }),
+        troubles: service.troubles.clone(),
+    };
+    (extensions != ServiceExtensions::default()).then_some(extensions)
+}
+
+fn format_time(at: Timestamp) -> Option<String> {
+    at.is_set().then(|| at.to_rfc3339())
+}
+
+fn schedule_to_json(schedule: &JobSchedule) -> shared::Schedule {
+    shared::Schedule {
+        pattern: schedule.pattern.clone(),
+        zone: schedule.zone.clone(),
+        next: format_time(schedule.next),
+        queued: format_time(schedule.queued),
+        runs: schedule.runs.iter().map(job_run_to_json).collect(),
+    }
+}
+
+fn job_run_to_json(run: &ScheduledRun) -> shared::JobRun {
+    shared::JobRun {
+        number: run.number,
+        due: format_time(run.due),
+        started_at: format_time(run.started_at),
+        ended_at: format_time(run.ended_at),
+        result: job_result_name(run.result).into(),
+        task_id: run.task.to_string(),
+        node_id: run.node.to_string(),
+        exit_code: run.exit_code,
+        error: run.error.clone(),
+    }
+}
+
+fn job_result_name(result: ScheduledRunResult) -> &'static str {
+    match result {
+        ScheduledRunResult::Running => "running",
+        ScheduledRunResult::Complete => "complete",
+        ScheduledRunResult::Failed => "failed",
+        ScheduledRunResult::Replaced => "replaced",
+        ScheduledRunResult::Skipped => "skipped",
+        ScheduledRunResult::Missed => "missed",
+    }
+}

@@ -1,0 +1,208 @@
+//! Endpoints that back up a service's volumes on the node that holds them. Only managers call them.
+
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, no_content_response, ok_json};
+use crate::extractors::{NameParam, QueryParams};
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::routing::post;
+use serde_json::json;
+use skep_engine::{BackupRequest, Engine, dedicated_thread};
+use skep_model::{Error, Result, Timestamp};
+use skep_operations::backup::{NodeBackupRequest, StoredBackupResponse, VolumeBackupSeries};
+use std::fs::{self, File};
+use std::io::{self, Cursor};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use tokio::io::AsyncReadExt;
+use tokio::runtime::Handle;
+use tokio_util::io::ReaderStream;
+
+pub(crate) const PREFIX: &str = "/skep/backups/";
+const CHUNK_BYTES: usize = 64 << 10;
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Extension of a backup that is being written.
+const PARTIAL: &str = ".partial";
+
+pub(crate) fn routes() -> Router<ApiBackend> {
+    Router::new()
+        .route("/skep/backups/check", post(check_backup_dir_writable))
+        .route("/skep/backups/series", post(get_deletable_backup_ranges))
+        .route("/skep/backups/store", post(store_backup))
+        .route("/skep/backups/stream", post(stream_backup))
+        .route("/skep/volumes/{name}/store", post(back_up_single_volume))
+}
+
+/// Tests whether backups can be written to a directory.
+async fn check_backup_dir_writable(query: QueryParams) -> HandlerResult {
+    let directory = require_absolute_path(Path::new(query.get("directory")))?.to_owned();
+    dedicated_thread::spawn_and_wait("backup", move || {
+        let probe = directory.join(format!(".skep-check-{}", skep_os::now().0));
+        create_file(&probe)
+            .and_then(|_| fs::remove_file(&probe))
+            .map_err(|error| backup_directory_error(&directory, &error))
+    })
+    .await?;
+    no_content_response()
+}
+
+/// Tells the leader which backups of each volume in the request it may delete as too old. Only those made since the
+/// volume's last restore qualify; see [`backup_series_since_restore`].
+async fn get_deletable_backup_ranges(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
+    ok_json(&backup_series_since_restore(&backend.engine, &read_backup_request(body).await?))
+}
+
+/// Returns, for each volume in `backup`, the range of its backups that may be deleted as too old. The range starts at
+/// the volume's last restore, so that earlier backups are kept.
+///
+/// The node works this out itself, because the leader learns of a restore only from the node's next report, and a
+/// backup may run before then.
+fn backup_series_since_restore(engine: &Engine, backup: &NodeBackupRequest) -> Vec<VolumeBackupSeries> {
+    let adjust = |series: &VolumeBackupSeries| {
+        let restored_at =
+            engine.find_volume_on_this_host(&series.volume).map_or(Timestamp::NEVER, |volume| volume.restored_at);
+        VolumeBackupSeries { since: series.since.max(restored_at), ..series.clone() }
+    };
+    backup.series.iter().map(adjust).collect()
+}
+
+async fn store_backup(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
+    let backup = read_backup_request(body).await?;
+    ok_json(
+        &dedicated_thread::spawn_and_wait("backup", move || write_and_rotate_backups(&backend.engine, &backup)).await?,
+    )
+}
+
+/// Backs up a single volume. This endpoint exists only because a leader that runs skep 0.3 still calls it.
+async fn back_up_single_volume(
+    State(backend): State<ApiBackend>,
+    NameParam(volume): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let series = VolumeBackupSeries { volume, name: query.get("series").to_owned(), since: Timestamp::NEVER };
+    let at = skep_os::now();
+    let path = Path::new(query.get("folder")).join(series.file_name(at));
+    let backup = NodeBackupRequest {
+        series: vec![series],
+        command: query.get("command").to_owned(),
+        container_prefix: String::new(),
+        at,
+        directory: query.get("folder").into(),
+        keep: query.get_integer("keep")?.and_then(|keep| usize::try_from(keep).ok()).unwrap_or(0),
+    };
+    match dedicated_thread::spawn_and_wait("backup", move || write_and_rotate_backups(&backend.engine, &backup))
+        .await?
+        .rotation_error
+    {
+        Some(reason) => Err(Error::internal(reason).into()),
+        None => ok_json(&json!({"Path": path})),
+    }
+}
+
+/// Streams a backup: the volumes' size on disk as a big-endian `u64`, followed by their archives as frames.
+async fn stream_backup(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
+    let backup = read_backup_request(body).await?;
+    let (bytes, frames) = backend.engine.stream_volume_backups(to_engine_backup_request(&backup)).await?;
+    let content = Cursor::new(bytes.to_be_bytes()).chain(frames);
+    Ok(Body::from_stream(ReaderStream::with_capacity(content, CHUNK_BYTES)).into_response())
+}
+
+async fn read_backup_request(body: Body) -> Result<NodeBackupRequest> {
+    let malformed = |reason: String| Error::invalid(format!("malformed backup request: {reason}"));
+    let bytes = axum::body::to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|error| malformed(error.to_string()))?;
+    serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))
+}
+
+fn to_engine_backup_request(backup: &NodeBackupRequest) -> BackupRequest {
+    BackupRequest {
+        volumes: backup.series.iter().map(|series| series.volume.clone()).collect(),
+        command: backup.command.clone(),
+        container_prefix: backup.container_prefix.clone(),
+    }
+}
+
+/// Writes the backup to temporary files, renames them once all are complete, and only then removes older backups.
+fn write_and_rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> Result<StoredBackupResponse> {
+    let directory = require_absolute_path(&backup.directory)?;
+    if backup.keep == 0 || backup.series.iter().any(|series| series.name.contains('/')) {
+        return Err(Error::invalid("a backup needs a name without a slash, and a number of backups to keep"));
+    }
+    let failed = |error: io::Error| backup_directory_error(directory, &error);
+    remove_partial_files(backup).map_err(failed)?;
+    // Use unique names: a backup requested by a previous leader may still be running, and must not publish these files.
+    let attempt = skep_os::now().0;
+    let partial =
+        |series: &VolumeBackupSeries| directory.join(format!("{}{attempt}{PARTIAL}", series.file_name_prefix()));
+    let mut files = PartialBackupFiles(backup.series.iter().map(partial).collect());
+    let opened = files.0.iter().map(|path| create_file(path)).collect::<io::Result<_>>().map_err(failed)?;
+    Handle::current().block_on(engine.back_up_volumes_to_files(to_engine_backup_request(backup), opened))?;
+    for (path, series) in files.0.iter_mut().zip(&backup.series) {
+        let published = directory.join(series.file_name(backup.at));
+        fs::rename(&*path, &published).map_err(failed)?;
+        *path = published;
+    }
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)?;
+    files.0.clear();
+    Ok(StoredBackupResponse { rotation_error: rotate_backups(engine, backup).err().map(|error| failed(error).message) })
+}
+
+/// The files of an incomplete backup, which are removed on drop.
+struct PartialBackupFiles(Vec<PathBuf>);
+
+impl Drop for PartialBackupFiles {
+    fn drop(&mut self) {
+        for path in &self.0 {
+            if let Err(error) = remove_backup_file(path) {
+                tracing::warn!(path = %path.display(), %error, "cannot remove a file of a failed backup");
+            }
+        }
+    }
+}
+
+/// Removes partial files left by backups that were interrupted by a daemon exit.
+fn remove_partial_files(backup: &NodeBackupRequest) -> io::Result<()> {
+    for name in list_file_names(&backup.directory)? {
+        if name.ends_with(PARTIAL) && backup.series.iter().any(|series| name.starts_with(&series.file_name_prefix())) {
+            remove_backup_file(&backup.directory.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+fn rotate_backups(engine: &Engine, backup: &NodeBackupRequest) -> io::Result<()> {
+    let names = list_file_names(&backup.directory)?;
+    for series in backup_series_since_restore(engine, backup) {
+        for name in series.expired_files(names.iter().map(String::as_str), backup.at, backup.keep) {
+            remove_backup_file(&backup.directory.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+fn list_file_names(directory: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+}
+
+fn create_file(path: &Path) -> io::Result<File> {
+    File::options().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn remove_backup_file(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+fn require_absolute_path(directory: &Path) -> Result<&Path> {
+    if directory.is_absolute() { Ok(directory) } else { Err(Error::invalid("a backup needs an absolute directory")) }
+}
+
+/// Builds the error for an unusable backup directory. A missing directory is not created, because it may be the mount
+/// point of an unmounted disk.
+fn backup_directory_error(directory: &Path, error: &io::Error) -> Error {
+    let advice = if error.kind() == io::ErrorKind::NotFound { ": create or mount it on that node" } else { "" };
+    Error::internal(format!("{}: {error}{advice}", directory.display()))
+}

@@ -1,0 +1,84 @@
+//! skep extensions to `/services` and `/tasks`: rebalancing, and explaining why tasks are not running.
+
+use super::data_loss_warnings::image_volume_warnings;
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, ok_json};
+use crate::extractors::{NameParam, QueryParams};
+use crate::json::task_rebalancing_and_diagnosis::{Moves, Why};
+use axum::extract::State;
+use skep_manager::{ControlApi, ServiceDiagnosis as ModelWhy};
+use skep_model::node::Node;
+use std::sync::Arc;
+
+/// The name that selects all services in a request. It cannot be mistaken for a real service, because it is not a valid
+/// service name.
+const ALL: &str = "*";
+
+pub(crate) async fn rebalance_service(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+    query: QueryParams,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let dry_run = query.get_bool("dryRun");
+    let only = (name != ALL).then_some(name.as_str());
+    let moves = control.rebalance_services(only, dry_run).await?;
+    ok_json(&Moves::from_model(&moves, &control.nodes(), dry_run))
+}
+
+pub(crate) async fn explain_why_service_not_running(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let mut why = Why::from_model(&add_no_leader_explanation(&control, control.diagnose_service(&name)?));
+    let service = control.service(&name)?;
+    why.warnings = Box::pin(image_volume_warnings(&backend, &control, &service.spec, false)).await;
+    ok_json(&why)
+}
+
+pub(crate) async fn explain_why_task_not_running(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    ok_json(&Why::from_model(&add_no_leader_explanation(&control, control.diagnose_task(&name)?)))
+}
+
+/// If the swarm has no leader, adds that fact at the top of `why`, the list of reasons why tasks are not running. It
+/// comes first because the other reasons may then be out of date.
+fn add_no_leader_explanation(control: &ControlApi, mut why: ModelWhy) -> ModelWhy {
+    if control.require_swarm_has_leader().is_err() {
+        why.causes.insert(0, no_leader_message(&control.nodes()));
+    }
+    why
+}
+
+fn no_leader_message(nodes: &[Arc<Node>]) -> String {
+    let managers: Vec<_> = nodes.iter().filter_map(|node| Some((node, node.manager_status.as_ref()?))).collect();
+    let away: Vec<&str> = managers
+        .iter()
+        .filter(|(_, status)| !status.reachable)
+        .map(|(node, _)| node.description.hostname.as_str())
+        .collect();
+    let who = if away.is_empty() { String::new() } else { format!(" ({} cannot be reached)", away.join(", ")) };
+    format!("the swarm has no leader{who}: nothing is scheduled, and this information may be stale")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use skep_model::node::ManagerStatus;
+
+    #[test]
+    fn managers_that_are_away_are_named() {
+        let node = |name: &str, reachable: Option<bool>| {
+            let status = reachable.map(|reachable| ManagerStatus { reachable, ..ManagerStatus::default() });
+            let mut node = Node { manager_status: status, ..Node::default() };
+            node.description.hostname = name.into();
+            Arc::new(node)
+        };
+        let nodes = [node("a", Some(true)), node("b", Some(false)), node("c", Some(false)), node("d", None)];
+        assert!(no_leader_message(&nodes).contains("(b, c cannot be reached)"));
+    }
+}

@@ -1,0 +1,90 @@
+//! Manager endpoints that Docker does not have, such as listing the images on all nodes and forwarding a request to a
+//! given node.
+
+use crate::backend::ApiBackend;
+use crate::error::{HandlerResult, no_content_response, ok_json};
+use crate::extractors::{NameParam, QueryParams};
+use crate::node_forwarding::forward_request_to_node;
+use axum::extract::{Path, Request, State};
+use serde_json::json;
+use skep_manager::ControlApi;
+use skep_model::Error;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::id::NodeId;
+use skep_model::service::{ServiceSpec, TaskContainerSpec};
+use skep_operations::node_built_images::{ImageLookupReason, NodeBuiltImageLookupResult, resolve_node_built_image};
+
+pub(super) fn node_hostname(control: &ControlApi, node: &NodeId) -> String {
+    control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
+}
+
+/// Lists every image on every node, with the services whose current or previous spec uses it.
+pub(crate) async fn list_images_on_all_nodes(State(backend): State<ApiBackend>) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let services = control.services();
+    let mut copies = Vec::new();
+    for (node, images) in Box::pin(control.images_by_node("")).await? {
+        for held in images {
+            let means =
+                |container: &TaskContainerSpec| held.matches_task_image(&container.image, container.image_pin.as_ref());
+            let users = services.iter().filter_map(|service| match &service.previous_spec {
+                _ if means(&service.spec.task.container) => Some(service.spec.name.clone()),
+                Some(previous) if means(&previous.task.container) => Some(format!("{} (previous)", service.spec.name)),
+                _ => None,
+            });
+            let users: Vec<String> = users.collect();
+            copies.push(json!({"Id": held.id, "Names": held.names, "Size": held.size, "NodeID": node, "Node": node_hostname(&control, &node), "Services": users}));
+        }
+    }
+    ok_json(&copies)
+}
+
+/// Reports which image a service would run for the name in `?image=` if that image was built on a swarm node: its ID,
+/// and the worker that built it. With `?service=`, the answer is for an update of that existing service.
+pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let before = query.get_nonempty("service").and_then(|name| control.service(name).ok());
+    let followed_nodes = before.as_ref().map(|service| service.spec.followed_nodes.clone()).unwrap_or_default();
+    let mut spec = ServiceSpec { followed_nodes, ..ServiceSpec::default() };
+    query.get("image").clone_into(&mut spec.task.container.image);
+    let pinned =
+        resolve_node_built_image(&backend.engine, &control, &spec, before.as_deref(), ImageLookupReason::Request).await;
+    // Responding with the current pin would make a deploy report the service as up to date.
+    if let NodeBuiltImageLookupResult::Unknown { reason } = pinned {
+        return Err(Error::unavailable(reason).into());
+    }
+    let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
+    let worker = pinned.building_worker_hostname().map(str::to_owned);
+    ok_json(&json!({"ImageID": pinned.into_exact_image_for_spec(before).map(|pin| pin.id), "Worker": worker}))
+}
+
+pub(crate) async fn run_job_service_now(
+    State(backend): State<ApiBackend>,
+    NameParam(name): NameParam,
+) -> HandlerResult {
+    backend.swarm.manager_handle()?.run_job_now(&name).await?;
+    no_content_response()
+}
+
+/// Forwards a request to the node named in its URL, using the remainder of the URL as the path. That node accepts only
+/// the restricted routes of `RestrictedNodeApi`.
+pub(crate) async fn forward_to_node(
+    State(backend): State<ApiBackend>,
+    Path((node, _)): Path<(String, String)>,
+    mut request: Request,
+) -> HandlerResult {
+    let control = backend.swarm.manager_handle()?;
+    let node = control.node(&node)?;
+    if node.feature_level() < Some(FeatureLevel::INVENTORIES) {
+        let name = &node.description.hostname;
+        return Err(Error::not_implemented(format!(
+            "node {name} needs skep {} for this: upgrade it",
+            FeatureLevel::INVENTORIES
+        ))
+        .into());
+    }
+    let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+    let rest = format!("/{}", path.splitn(5, '/').last().unwrap_or_default());
+    *request.uri_mut() = rest.parse().map_err(|_| Error::invalid("malformed request path"))?;
+    forward_request_to_node(&control, &node.id, request).await
+}

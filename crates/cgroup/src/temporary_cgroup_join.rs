@@ -1,0 +1,75 @@
+//! Temporarily moves this process into those of a container's cgroups that libcontainer does not create, so that the
+//! container inherits them.
+
+use crate::Hierarchy;
+use std::fs;
+use std::io::{Error, ErrorKind, Result};
+use std::path::{Path, PathBuf};
+
+/// Temporarily moves this process into a container's cgroups in the hierarchies that libcontainer ignores. The
+/// container is forked meanwhile and so inherits them, instead of staying in the daemon's cgroups.
+///
+/// Libcontainer ignores named hierarchies (`name=systemd`), the v2 hierarchy in hybrid mode, and newer controllers that
+/// it does not know.
+#[derive(Debug)]
+pub struct TemporarilyJoinedCgroups {
+    /// This process's original cgroups, to which it returns afterwards.
+    origin: Vec<PathBuf>,
+}
+
+impl TemporarilyJoinedCgroups {
+    /// Creates and joins the cgroup `path` in each of the `hierarchies` that libcontainer skips.
+    ///
+    /// # Errors
+    /// A cgroup cannot be created or joined. The process may have joined some of them already.
+    pub fn join_cgroups(hierarchies: &[Hierarchy], path: &Path) -> Result<Self> {
+        let mut visit = Self { origin: Vec::new() };
+        let here = fs::read_to_string("/proc/self/cgroup")?;
+        create_v2_parent_cgroup(hierarchies, path)?;
+        for hierarchy in hierarchies.iter().filter(|hierarchy| !hierarchy.is_managed_by_libcontainer()) {
+            let Some(group) = hierarchy.cgroup_dir(path) else { continue };
+            match fs::create_dir_all(&group) {
+                // Skip hierarchies that are mounted read-only.
+                Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => continue,
+                made => made.map_err(|error| add_cgroup_path_to_error(&group, &error))?,
+            }
+            let origin = here.lines().find_map(|line| hierarchy.dir_from_proc_cgroup_line(line));
+            join_cgroup(&group)?;
+            visit.origin.extend(origin);
+        }
+        Ok(visit)
+    }
+
+    /// Moves this process back to its original cgroups.
+    ///
+    /// # Errors
+    /// A cgroup cannot be joined.
+    pub fn return_to_original_cgroups(self) -> Result<()> {
+        self.origin.iter().try_for_each(|group| join_cgroup(group))
+    }
+}
+
+/// On cgroup v2, creates the parent of the container cgroup `path`, to avoid a race in libcontainer. Libcontainer
+/// checks for that directory and then creates it, so if the first two containers after boot start together, one can
+/// fail with "File exists". Cgroup v1 is unaffected, because there libcontainer tolerates an existing directory.
+fn create_v2_parent_cgroup(hierarchies: &[Hierarchy], path: &Path) -> Result<()> {
+    let unified =
+        hierarchies.iter().find(|hierarchy| hierarchy.is_managed_by_libcontainer() && !hierarchy.is_cgroup_v1());
+    let group = unified.and_then(|hierarchy| hierarchy.cgroup_dir(path));
+    let Some(parent) = group.as_deref().and_then(Path::parent) else { return Ok(()) };
+    match fs::create_dir_all(parent) {
+        // libcontainer reports that itself.
+        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => Ok(()),
+        created => created.map_err(|error| add_cgroup_path_to_error(parent, &error)),
+    }
+}
+
+fn join_cgroup(group: &Path) -> Result<()> {
+    // `0` means the writing process.
+    fs::write(crate::CgroupJoinFile::for_cgroup_dir(group).file, "0")
+        .map_err(|error| add_cgroup_path_to_error(group, &error))
+}
+
+fn add_cgroup_path_to_error(group: &Path, error: &Error) -> Error {
+    Error::new(error.kind(), format!("control group {}: {error}", group.display()))
+}

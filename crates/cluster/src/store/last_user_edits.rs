@@ -1,0 +1,70 @@
+//! Tracks when users last changed each node and service.
+//!
+//! Managers also write to these objects, such as node reports and update progress. Such writes must not cause a version
+//! conflict for a user's update.
+
+use super::cow_table::CowTable;
+use super::inline_id::InlineId;
+use crate::store_command::Object;
+use skep_model::service::Service;
+use std::sync::Arc;
+
+/// The version of the last user change, by node or service id. Local to this manager: not part of the replicated state,
+/// and ignored in comparisons.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LastUserEditVersions(CowTable<u64>);
+
+impl PartialEq for LastUserEditVersions {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl LastUserEditVersions {
+    /// Records a write to a node or service. It counts as a user's change only if the object is new, or if `new`
+    /// differs from `old` in a field that users can edit.
+    pub(super) fn record_change(&mut self, old: Option<&Object>, new: &Object) {
+        let Some(id) = node_or_service_id(new) else { return };
+        let unchanged_since = match old.filter(|old| has_same_user_editable_fields(old, new)) {
+            Some(_) if self.0.get_by_inline_id(&id).is_some() => return,
+            Some(old) => old.version(),
+            None => new.version(),
+        };
+        self.0.insert(id, Arc::new(unchanged_since));
+    }
+
+    /// Forgets an object that is removed.
+    pub(super) fn remove_object(&mut self, old: &Object) {
+        if let Some(id) = node_or_service_id(old) {
+            self.0.take_by_inline_id(&id);
+        }
+    }
+
+    /// Whether it is certain that no user has changed the object since version `seen`.
+    pub(super) fn is_unchanged_since(&self, id: &str, seen: u64) -> bool {
+        self.0.get(id).is_some_and(|since| **since <= seen)
+    }
+}
+
+/// Returns the id of a node or service, the kinds that both users and managers write.
+fn node_or_service_id(object: &Object) -> Option<InlineId> {
+    match object {
+        Object::Node(node) => Some(InlineId::new(node.id.as_str())),
+        Object::Service(service) => Some(InlineId::new(service.id.as_str())),
+        _ => None,
+    }
+}
+
+fn has_same_user_editable_fields(old: &Object, new: &Object) -> bool {
+    match (old, new) {
+        (Object::Node(old), Object::Node(new)) => old.spec == new.spec,
+        // An update that changes nothing still counts: it reruns a job, and can be rolled back.
+        (Object::Service(old), Object::Service(new)) => {
+            let by_user = |service: &Service| service.schedule.is_none();
+            let runs =
+                |service: &Service| service.job_status.as_ref().filter(|_| by_user(service)).map(|job| job.iteration);
+            runs(old) == runs(new) && old.spec == new.spec && old.previous_spec == new.previous_spec
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,190 @@
+//! Keeps a swarm of mixed skep versions working: a feature may be used only once all nodes support it. A node's
+//! *feature level* is the `major.minor` part of its version.
+
+use crate::cron_schedule::CronSchedule;
+use crate::service_label_parsing;
+use crate::store::Store;
+use crate::store_command::{Object, Write};
+use skep_model::cluster::Cluster;
+use skep_model::container::MountKind;
+use skep_model::feature_level::FeatureLevel;
+use skep_model::node::Node;
+use skep_model::service::Service;
+use skep_model::stored::Stored;
+use std::sync::Arc;
+
+/// Maximum number of nodes listed in one message.
+const NODES_NAMED_MAX: usize = 10;
+
+/// Finds the most recently introduced setting that a service uses and that older versions of skep cannot read or would
+/// ignore. Returns it with the feature level (`major.minor` version) that it needs.
+fn newest_feature_used(service: &Service) -> Option<(String, FeatureLevel)> {
+    let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
+    let mut patterns = schedule
+        .into_iter()
+        .chain(service_label_parsing::non_empty_label(&service.spec.labels, service_label_parsing::BACKUP));
+    if let Some(pattern) =
+        patterns.find(|pattern| CronSchedule::min_version_for_pattern(pattern) > FeatureLevel::INVENTORIES)
+    {
+        return Some((
+            format!("the notation of the schedule {pattern:?}"),
+            CronSchedule::min_version_for_pattern(pattern),
+        ));
+    }
+    if let Some(label) = service_label_parsing::first_label_requiring_v0_3(&service.spec.labels) {
+        return Some((format!("the label {label}"), FeatureLevel(0, 3)));
+    }
+    if service.schedule.is_some() {
+        return Some(("a schedule".into(), FeatureLevel(0, 3)));
+    }
+    let mut mounts = service.spec.task.container.mounts.iter();
+    mounts.any(|mount| mount.kind == MountKind::Image).then(|| ("an image mount".into(), FeatureLevel(0, 2)))
+}
+
+/// Returns the swarm's feature level, which is the lowest `major.minor` version among its nodes, whether up or down.
+pub fn swarm_feature_level(store: &Store) -> FeatureLevel {
+    store.nodes().filter_map(|node| node.feature_level()).min().unwrap_or(FeatureLevel::OWN)
+}
+
+fn feature_level_in_use(store: &Store) -> FeatureLevel {
+    store.cluster().map_or(FeatureLevel::FIRST, |cluster| cluster.level_in_use)
+}
+
+/// Records in the service the feature level (`major.minor` version) that its spec needs. If the swarm has not used that
+/// level before, returns the write that records its use.
+///
+/// # Errors
+/// Some nodes do not have that level.
+pub(crate) fn set_required_feature_level(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
+    let Some((name, since)) = newest_feature_used(service) else { return Ok(None) };
+    // The level never decreases, since the previous spec and old tasks still use the feature.
+    service.level = service.level.max(since);
+    let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < since) else { return Ok(None) };
+    if let Some(old) = format_nodes_older_than(store, since) {
+        return Err(format!(
+            "service {}: {name} needs skep {since} on every node: upgrade or remove {old}",
+            service.spec.name
+        ));
+    }
+    Ok(Some(Write::put(Object::Cluster(Arc::new(Cluster { level_in_use: since, ..Cluster::clone(cluster) })))))
+}
+
+fn format_nodes_older_than(store: &Store, level: FeatureLevel) -> Option<String> {
+    let named = |node: &Arc<Node>| {
+        node.feature_level().filter(|own| *own < level).map(|own| format!("{} ({own})", node.description.hostname))
+    };
+    let mut names: Vec<String> = store.nodes().filter_map(named).collect();
+    names.sort();
+    if names.len() > NODES_NAMED_MAX {
+        let more = names.split_off(NODES_NAMED_MAX).len();
+        names.push(format!("{more} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// Explains why a node with the feature level (`major.minor` version) `level` cannot be in this swarm, or returns
+/// `None` if it can. `oldest_peer` is the oldest level that the node can work with.
+pub fn version_incompatibility_reason(store: &Store, level: FeatureLevel, oldest_peer: FeatureLevel) -> Option<String> {
+    let needed = feature_level_in_use(store).max(FeatureLevel::OLDEST_PEER);
+    if level < needed {
+        return Some(format!("skep {level} is too old for this swarm, which needs {needed}: upgrade the node"));
+    }
+    let old = (oldest_peer > FeatureLevel::FIRST).then(|| format_nodes_older_than(store, oldest_peer))??;
+    Some(format!("skep {level} is too new for this swarm: first upgrade {old} to {oldest_peer}"))
+}
+
+/// Explains why the skep version that `node` has reported is incompatible with the swarm, or returns `None` if it is
+/// compatible; see [`version_incompatibility_reason`].
+pub(crate) fn node_incompatibility_reason(store: &Store, node: &Node) -> Option<String> {
+    version_incompatibility_reason(store, node.feature_level()?, node.description.oldest_peer)
+}
+
+/// If the service has settings from a newer version, explains why this manager must not plan or change it.
+pub(crate) fn service_too_new_reason(service: &Service) -> Option<String> {
+    (service.level > FeatureLevel::OWN || service.unknown_variant().is_some()).then(|| {
+        format!(
+            "service {}: it has settings of a newer skep than this manager's {}: upgrade the manager",
+            service.spec.name,
+            FeatureLevel::OWN
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestCluster, replicated_spec};
+    use crate::{edit, plan};
+    use skep_model::container::Mount;
+    use skep_model::node::{NodeDescription, NodeSpec, Role};
+    use skep_model::service::ServiceMode;
+    use skep_model::service::ServiceSpec;
+
+    fn runs(world: &mut TestCluster, name: &str, version: &str) -> Arc<Node> {
+        let known = world.store.node(name).unwrap().description.clone();
+        let description = NodeDescription { engine_version: format!("28.2.2+skep-{version}"), ..known };
+        world.apply_writes(edit::mark_node_ready(&world.store, &name.into(), description, "", "").unwrap()).unwrap();
+        world.store.node(name).unwrap().clone()
+    }
+
+    fn modern() -> ServiceSpec {
+        let mut spec = replicated_spec("web", 2);
+        let mount = Mount { kind: MountKind::Image, source: "tools".into(), target: "/t".into(), ..Mount::default() };
+        spec.task.container.mounts.push(mount);
+        spec
+    }
+
+    #[test]
+    fn a_feature_waits_for_the_last_node_and_then_keeps_old_ones_out() {
+        let mut world = TestCluster::with_nodes(2);
+        runs(&mut world, "n1", "0.2.0");
+        assert_eq!(runs(&mut world, "n2", "0.1.0").status.message, "");
+        assert_eq!(swarm_feature_level(&world.store), FeatureLevel(0, 1));
+        let refusal = world.try_create_service(modern()).unwrap_err().message;
+        assert!(
+            refusal.ends_with("an image mount needs skep 0.2 on every node: upgrade or remove n2 (0.1)"),
+            "{refusal}"
+        );
+
+        runs(&mut world, "n2", "0.2.1");
+        let id = world.create_service(modern());
+        let back = runs(&mut world, "n2", "0.1.0");
+        assert!(back.status.message.starts_with("skep 0.1 is too old"));
+        let promoted = NodeSpec { role: Role::Manager, ..back.spec.clone() };
+        assert!(edit::update_node(&world.store, &back.id, back.meta.version, promoted).is_err());
+        world.plan_until_idle();
+        assert_eq!(world.service_tasks(&id).iter().map(|task| task.node_id.as_str()).collect::<Vec<_>>(), ["n1", "n1"]);
+    }
+
+    #[test]
+    fn a_node_too_new_while_another_is_below_its_oldest_peer() {
+        let mut world = TestCluster::with_nodes(1);
+        runs(&mut world, "n1", "0.2.0");
+        assert_eq!(version_incompatibility_reason(&world.store, FeatureLevel(1, 0), FeatureLevel(0, 2)), None);
+        let reason = version_incompatibility_reason(&world.store, FeatureLevel(1, 0), FeatureLevel(0, 5)).unwrap();
+        assert_eq!(reason, "skep 1.0 is too new for this swarm: first upgrade n1 (0.2) to 0.5");
+    }
+
+    #[test]
+    fn a_service_of_a_newer_level_keeps_its_tasks_and_can_only_be_removed() {
+        let mut world = TestCluster::with_nodes(1);
+        let id = world.create_service(replicated_spec("web", 3));
+        world.run_until_idle();
+        let mut newer =
+            Service { level: FeatureLevel(9, 0), ..Service::clone(world.store.service(id.as_str()).unwrap()) };
+        newer.spec.mode = ServiceMode::default();
+        world.apply_writes(vec![Write::put(Object::Service(newer.into()))]).unwrap();
+        world.run_until_idle();
+        assert_eq!(world.running_tasks(&id).len(), 3);
+
+        let stored = world.store.service(id.as_str()).unwrap();
+        assert!(plan::diagnose_service(&world.store, stored, world.now).waiting[0].ends_with("upgrade the manager"));
+        assert!(
+            edit::update_service(&world.store, &id, stored.meta.version, replicated_spec("web", 5), false, world.now)
+                .is_err()
+        );
+        world.remove_service(&id);
+        world.run_until_idle();
+        assert_eq!(world.running_tasks(&id).len(), 0);
+    }
+}

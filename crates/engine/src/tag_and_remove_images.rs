@@ -1,0 +1,86 @@
+//! Tags and removes images, taking into account the containers that use them, and emits the events for these changes.
+
+use crate::common_dependencies::CommonDependencies;
+use crate::container::ContainerIndex;
+use crate::events::EventBus;
+use crate::image::{ContainersUsingImageFn, ImageRemovalItem, ImageStore};
+use skep_model::Result;
+use skep_model::container::ContainerInfo;
+use skep_model::image::ImageInfo;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Wraps the image store to tag and remove images, taking into account which containers use them and emitting events.
+pub(crate) struct ImageManager {
+    store: ImageStore,
+    registry: Arc<ContainerIndex>,
+    events: Arc<EventBus>,
+}
+
+impl ImageManager {
+    pub(crate) fn new(shared: &CommonDependencies, store: ImageStore, registry: Arc<ContainerIndex>) -> Self {
+        Self { store, registry, events: shared.events.clone() }
+    }
+
+    pub(crate) fn store(&self) -> &ImageStore {
+        &self.store
+    }
+
+    /// Tags an image and emits an event. Blocks briefly.
+    pub(crate) fn tag(&self, name: &str, target: &str) -> Result<()> {
+        self.store.tag(name, target)?;
+        self.events.emit_image_event("tag", &self.store.resolve(target)?.id, target);
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self, name: &str, force: bool) -> Result<Vec<ImageRemovalItem>> {
+        self.remove_and_emit_events(|images, in_use| images.remove(name, force, in_use))
+    }
+
+    /// Calls `remove` with the image store and a function that lists the containers using an image. Then emits an event
+    /// for each image that was untagged or deleted.
+    pub(crate) fn remove_and_emit_events(
+        &self,
+        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<ImageRemovalItem>>,
+    ) -> Result<Vec<ImageRemovalItem>> {
+        let all = self.registry.list_infos();
+        let mounts = |info: &ContainerInfo, image_id: &str| {
+            info.mounts.iter().filter_map(|point| point.image.as_ref()).any(|image| image.id == image_id)
+        };
+        let in_use = |image_id: &str| {
+            all.iter()
+                // A container whose record is lost may be using any image.
+                .filter(|info| info.image_id == image_id || info.image_id.is_empty() || mounts(info, image_id))
+                .map(|info| (info.id.0.clone(), info.state.status.is_running()))
+                .collect()
+        };
+        let before = self.store.list();
+        let removed = remove(&self.store, &in_use)?;
+        for one in &removed {
+            match one {
+                ImageRemovalItem::Untagged(name) => {
+                    let has_it =
+                        |image: &&ImageInfo| image.repo_tags.iter().chain(&image.repo_digests).any(|own| own == name);
+                    if let Some(image) = before.iter().find(has_it) {
+                        self.events.emit_image_event("untag", &image.id, &image.id);
+                    }
+                }
+                // Deleted layers are reported the same way but get no event.
+                ImageRemovalItem::Deleted(id) if before.iter().any(|image| image.id == *id) => {
+                    self.events.emit_image_event("delete", id, id)
+                }
+                ImageRemovalItem::Deleted(_) => {}
+            }
+        }
+        Ok(removed)
+    }
+}
+
+/// Wraps `in_use`, a function that lists the containers using an image, so that it reports a running container for each
+/// image ID in `needed`. This protects those images from removal.
+pub(crate) fn treat_images_as_in_use<'a>(
+    needed: &'a BTreeSet<String>,
+    in_use: ContainersUsingImageFn<'a>,
+) -> impl Fn(&str) -> Vec<(String, bool)> {
+    move |id| if needed.contains(id) { vec![(String::new(), true)] } else { in_use(id) }
+}

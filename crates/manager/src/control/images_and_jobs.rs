@@ -1,0 +1,132 @@
+//! Requests about images and job runs, and writes by the leader's maintenance jobs.
+
+use super::{ControlApi, find_service};
+use skep_cluster::{edit, plan, service_label_parsing};
+use skep_model::id::{NodeId, ServiceId};
+use skep_model::node_inventory::{ExactImageRef, ImagesByNode};
+use skep_model::secret::{Secret, SecretSpec};
+use skep_model::service::{Placement, PullCredentials, Service, ServiceSpec};
+use skep_model::task::Task;
+use skep_model::{Error, Result};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl ControlApi {
+    pub fn is_leader(&self) -> bool {
+        self.replicator.is_leader()
+    }
+
+    /// Lists the images on each node that is up. If `image` is not empty, lists only images of that name, and also
+    /// includes those that managers which are now down last reported.
+    pub async fn images_by_node(&self, image: &str) -> Result<ImagesByNode> {
+        self.inventories.images_by_node(image).await
+    }
+
+    /// Resolves to node ids the node names in the `--follow-tag` setting of `spec`. Images built on these nodes are
+    /// deployed automatically; see [`ServiceSpec::followed_nodes`]. `before` is the spec being replaced, if any.
+    pub fn resolve_followed_nodes(
+        &self,
+        spec: &ServiceSpec,
+        before: Option<&ServiceSpec>,
+    ) -> Result<BTreeMap<String, NodeId>> {
+        service_label_parsing::resolve_followed_nodes(&self.store_snapshot(), &spec.labels, before)
+            .map_err(Error::invalid)
+    }
+
+    /// Returns warnings about ignored swarm-cronjob labels; see [`edit::cronjob_warnings`].
+    pub fn cronjob_warnings(&self, spec: &ServiceSpec, present: Option<&Service>) -> Vec<String> {
+        edit::cronjob_warnings(&self.store_snapshot(), spec, present)
+    }
+
+    /// Whether constraints leave at most one node; see [`plan::is_constrained_to_one_node`].
+    pub fn is_constrained_to_one_node(&self, placement: &Placement) -> bool {
+        plan::is_constrained_to_one_node(&self.store_snapshot(), placement)
+    }
+
+    /// Lists the nodes likely to hold a service's volumes; see
+    /// [`skep_cluster::volume_backup_plan::candidate_nodes_for_volumes`].
+    pub fn candidate_nodes_for_backup(&self, spec: &ServiceSpec) -> Vec<NodeId> {
+        skep_cluster::volume_backup_plan::candidate_nodes_for_volumes(&self.store_snapshot(), spec)
+    }
+
+    /// Fails unless the swarm has a leader that can commit a write.
+    pub async fn verify_leader_can_commit(&self) -> Result<()> {
+        self.replicator.propose(Vec::new(), false).await?;
+        Ok(())
+    }
+
+    /// Runs a job now.
+    pub async fn run_job_now(&self, name: &str) -> Result<()> {
+        self.commit_user_request(|store, now, _| {
+            Ok(((), edit::run_job_now(store, &find_service(store, name)?.id, now)?))
+        })
+        .await
+    }
+
+    pub fn tasks_of_node(&self, node: &NodeId) -> Vec<Arc<Task>> {
+        self.store_snapshot().tasks_of_node(node.as_str()).cloned().collect()
+    }
+
+    pub fn tasks_of_service(&self, service: &ServiceId) -> Vec<Arc<Task>> {
+        self.store_snapshot().tasks_of_service(service.as_str()).cloned().collect()
+    }
+
+    /// Updates the credentials of all services that use the same user name for `registry`, and returns their names.
+    pub async fn update_registry_credentials(&self, registry: &str, login: &PullCredentials) -> Result<Vec<String>> {
+        // Do not make a login wait for a leader if there is nothing to write.
+        if edit::update_registry_credentials(&self.store_snapshot(), registry, login).1.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.commit_user_request(|store, _, _| Ok(edit::update_registry_credentials(store, registry, login))).await
+    }
+
+    /// Changes a service's status by calling the closure `note`. After a version conflict, the closure is called again
+    /// with the newer service.
+    pub async fn update_service_status(&self, id: &ServiceId, note: &(dyn Fn(&mut Service) + Sync)) -> Result<()> {
+        if edit::update_service_status(&self.store_snapshot(), id, note).is_empty() {
+            return Ok(());
+        }
+        self.commit_user_request(|store, _, _| Ok(((), edit::update_service_status(store, id, note)))).await
+    }
+
+    /// Updates a service to the new `image` that its tag now points to. `seen` is the service as the caller last read
+    /// it. The same write records `tried` as the last image rolled out, so that a failed rollout is not repeated.
+    pub async fn update_service_image(
+        &self,
+        seen: &Service,
+        (image, pin): (&str, Option<&ExactImageRef>),
+        tried: &str,
+    ) -> Result<()> {
+        self.commit_user_request(|store, now, _| {
+            let mut spec = seen.spec.clone();
+            spec.task.container.image = image.to_owned();
+            spec.task.container.image_pin = pin.cloned();
+            let mut writes = edit::update_service(store, &seen.id, seen.meta.version, spec, false, now)?;
+            if let Some(skep_cluster::Write::Put { object: skep_cluster::Object::Service(service), .. }) =
+                writes.first_mut()
+            {
+                tried.clone_into(&mut Arc::make_mut(service).followed);
+            }
+            Ok(((), writes))
+        })
+        .await
+    }
+
+    /// Returns a secret with its content. This is for the leader's maintenance jobs, and the result must never reach a
+    /// client. `name` names either a secret that the managers keep for themselves, or one that a label of the service
+    /// `of` refers to.
+    pub fn unredacted_secret(&self, name: &str, of: Option<&Service>) -> Option<Secret> {
+        let none = Default::default();
+        service_label_parsing::find_referenced_secret(
+            &self.store_snapshot(),
+            of.map_or(&none, |service| &service.spec.labels),
+            name,
+        )
+        .cloned()
+    }
+
+    /// Creates or replaces one of the managers' own secrets.
+    pub async fn put_internal_secret(&self, spec: SecretSpec) -> Result<()> {
+        self.commit_user_request(|store, _, ids| Ok(((), edit::put_internal_secret(store, spec.clone(), ids)))).await
+    }
+}
