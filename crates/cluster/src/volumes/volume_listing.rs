@@ -148,10 +148,11 @@ fn services_using_volume(store: &Store, record: &Volume) -> BTreeSet<String> {
 /// Whether a service has the replica with number `slot`, or had it before it was scaled to zero. False for replicas
 /// removed by any other scale-down.
 fn service_has_slot(store: &Store, service: &Service, slot: u64) -> bool {
+    let active_tasks = || store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active());
     !has_volume_affinity(service)
-        || service.homes.is_empty()
+        || (service.homes.is_empty() && active_tasks().next().is_none())
         || service.homes.contains_key(&slot.to_string())
-        || store.tasks_of_service(service.id.as_str()).any(|task| task.slot == slot && task.is_active())
+        || active_tasks().any(|task| task.slot == slot)
 }
 
 /// The volumes of one slot, which are backed up together at the same point in time.
