@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use skep_compose::{Files, Input, LocalRequest, Request, load};
+use skep_compose::{ComposeFileInput, FileReader, LoadRequest, SingleHostLoadOptions, load};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -14,7 +14,7 @@ struct Memory<'a> {
     dotenv: &'a str,
 }
 
-impl Files for Memory<'_> {
+impl FileReader for Memory<'_> {
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
         let text = match path.to_str() {
             Some("/p/f.yml") => self.compose,
@@ -28,8 +28,8 @@ impl Files for Memory<'_> {
 fuzz_target!(|texts: (&str, &str)| {
     let (compose, dotenv) = texts;
     let files = Memory { compose, dotenv };
-    let request = |local| Request {
-        inputs: vec![Input { path: "/p/f.yml".into(), text: None }],
+    let request = |local| LoadRequest {
+        inputs: vec![ComposeFileInput { path: "/p/f.yml".into(), text: None }],
         directory: "/p".into(),
         environment: BTreeMap::from([("A".to_owned(), "a".repeat(1000))]),
         profiles: vec![],
@@ -40,8 +40,8 @@ fuzz_target!(|texts: (&str, &str)| {
         let _ = project.to_stack("s", &files);
         let _ = project.to_yaml();
     }
-    if let Ok(project) = load(&request(Some(LocalRequest::default())), &files) {
-        let _ = project.to_local(&files);
-        let _ = project.to_local_yaml();
+    if let Ok(project) = load(&request(Some(SingleHostLoadOptions::default())), &files) {
+        let _ = project.to_single_host(&files);
+        let _ = project.to_compose_config_yaml();
     }
 });

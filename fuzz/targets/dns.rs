@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use skep_netd::desired_state::DesiredState;
-use skep_netd::dns::message::{Transport, answer, is_nxdomain, server_failure};
+use skep_netd::dns::message::{DnsTransport, build_servfail_response, handle_query, is_nxdomain};
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -12,15 +12,15 @@ use std::sync::LazyLock;
 mod testing;
 
 static WORLD: LazyLock<DesiredState> = LazyLock::new(|| {
-    let (local, cluster) = testing::world();
+    let (local, cluster) = testing::sample_network_state();
     DesiredState { local, cluster, managers_are_silent: true, ..DesiredState::default() }
 });
 
 fuzz_target!(|query: &[u8]| {
-    for transport in [Transport::Udp, Transport::Tcp] {
+    for transport in [DnsTransport::Udp, DnsTransport::Tcp] {
         for namespace in ["/one", "/four", "/task"] {
-            let _ = answer(&WORLD, Path::new(namespace), query, transport);
+            let _ = handle_query(&WORLD, Path::new(namespace), query, transport);
         }
     }
-    let _ = (server_failure(query), is_nxdomain(query));
+    let _ = (build_servfail_response(query), is_nxdomain(query));
 });

@@ -9,7 +9,7 @@ pub fn fuzz_dockerfile(text: &str) {
 
 /// Parses the input as the JSON documents of registries and image archives.
 pub fn fuzz_image_json(bytes: &[u8]) {
-    image::fuzz_documents(bytes);
+    image::fuzz_json_documents(bytes);
 }
 
 /// Parses the input as a managed plugin's config and as a CDI specification.

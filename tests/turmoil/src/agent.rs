@@ -90,7 +90,8 @@ impl Session<'_> {
     }
 
     async fn try_hold(&self, manager: &str) -> Result<std::convert::Infallible, Status> {
-        let channel = self.identity.connect_lazy(manager).map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel =
+            self.identity.connect_to_manager_lazily(manager).map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = DispatcherClient::new(channel);
         let request = SessionRequest {
             description: encode(&self.description()),
@@ -206,7 +207,7 @@ fn change_set(set: &mut Assignments, change: &AssignmentChange) -> Result<(), St
         }
         Some(Item::NetworkState(bytes)) => set.network = decode(bytes)?,
         Some(Item::NetworkChange(bytes)) => {
-            set.network.change(&decode(bytes)?).map_err(|error| Status::internal(error.message))?;
+            set.network.apply_delta(&decode(bytes)?).map_err(|error| Status::internal(error.message))?;
         }
         // This agent does not request contents.
         Some(Item::SecretContent(_) | Item::ConfigContent(_) | Item::ProxyTable(_)) | None => {}

@@ -1,7 +1,7 @@
 //! Invariants, checked after each step, and the conditions for a swarm at rest.
 
 use crate::shared::{AGENTS, MANAGERS, Shared, manager_name};
-use skep_manager::{Control, RaftStatusSummary};
+use skep_manager::{ControlApi, RaftStatusSummary};
 use skep_model::node::NodeState;
 use skep_model::service::ServiceMode;
 use skep_model::task::TaskState;
@@ -96,8 +96,14 @@ impl Checks {
     }
 
     /// Checks that stores at the same index are identical and that newer stores are valid successors of older ones.
-    fn check_store(&mut self, manager: usize, control: &Control, trace: &mut Trace, now_ms: u64) -> Result<(), String> {
-        let (index, digest) = control.digest();
+    fn check_store(
+        &mut self,
+        manager: usize,
+        control: &ControlApi,
+        trace: &mut Trace,
+        now_ms: u64,
+    ) -> Result<(), String> {
+        let (index, digest) = control.store_digest();
         let name = manager_name(manager);
         trace.note(now_ms, format_args!("{name} has {index}: {}", &digest[..DIGEST_SHOWN.min(digest.len())]));
         let (known, who) = self.digests.entry(index).or_insert_with(|| (digest.clone(), manager));
@@ -111,7 +117,7 @@ impl Checks {
         Ok(())
     }
 
-    fn check_tasks(&mut self, control: &Control) -> Result<(), String> {
+    fn check_tasks(&mut self, control: &ControlApi) -> Result<(), String> {
         let tasks = control.tasks();
         let facts = tasks.iter().map(|task| {
             let facts = TaskFacts {
@@ -146,7 +152,7 @@ pub(crate) fn convergence_problem(shared: &Shared) -> Option<String> {
             None => return Some(format!("{} is not up", manager_name(manager))),
         }
     }
-    let states: Vec<RaftStatusSummary> = controls.iter().map(Control::raft_state).collect();
+    let states: Vec<RaftStatusSummary> = controls.iter().map(ControlApi::raft_state).collect();
     if let Some(state) = states.iter().find(|state| state.voters != MANAGERS) {
         return Some(format!("{} of {MANAGERS} managers vote", state.voters));
     }
@@ -154,7 +160,7 @@ pub(crate) fn convergence_problem(shared: &Shared) -> Option<String> {
         1 => {}
         count => return Some(format!("{count} managers lead")),
     }
-    if let Some(control) = controls.iter().find(|control| control.leader().is_none()) {
+    if let Some(control) = controls.iter().find(|control| control.leader_id().is_none()) {
         return Some(format!("{} knows no leader", control.node_id()));
     }
     if states.iter().any(|state| state.applied_index != states[0].applied_index) {
@@ -168,7 +174,7 @@ pub(crate) fn convergence_problem(shared: &Shared) -> Option<String> {
     unfinished(&controls[0])
 }
 
-fn unfinished(control: &Control) -> Option<String> {
+fn unfinished(control: &ControlApi) -> Option<String> {
     let tasks = control.tasks();
     for service in control.services() {
         let ServiceMode::Replicated { replicas } = service.spec.mode else { continue };

@@ -28,7 +28,7 @@ impl Logs {
     /// # Errors
     /// It contradicts one that was read before, or is damaged.
     pub(crate) fn learn(&mut self, config: &ManagerConfig, who: &str) -> Result<(), String> {
-        if !Manager::exists(config) {
+        if !Manager::has_resumable_raft_state(config) {
             return Ok(());
         }
         for (index, entry) in read(config).map_err(|e| format!("{who}: {e}"))? {
@@ -61,7 +61,7 @@ pub(crate) fn check_equal(configs: &[ManagerConfig]) -> Result<(), String> {
 fn read(config: &ManagerConfig) -> Result<Log, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let mut lines = Vec::new();
-    let dumped = runtime.map_err(|e| e.to_string())?.block_on(Manager::dump(config, &mut lines));
+    let dumped = runtime.map_err(|e| e.to_string())?.block_on(Manager::dump_raft_state(config, &mut lines));
     let summary = dumped.map_err(|error| error.message)?;
     if summary.damaged > 0 {
         return Err(format!("{} damaged records", summary.damaged));

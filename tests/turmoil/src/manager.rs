@@ -5,7 +5,7 @@ use crate::disk;
 use crate::shared::{MANAGERS, Shared};
 use crate::writer;
 use skep_identity::{CertificateRequest, Identity, JoinToken, StoredIdentity, connect_for_join};
-use skep_manager::{Control, Manager, ManagerConfig, SwarmInit};
+use skep_manager::{ControlApi, Manager, ManagerConfig, SwarmInitOptions};
 use skep_model::cluster::ClusterSpec;
 use skep_model::node::Role;
 use skep_model::{Error, Result};
@@ -37,7 +37,7 @@ pub(crate) async fn run(shared: Rc<Shared>, number: usize) -> turmoil::Result {
 
 /// Serves until the manager leaves the swarm (true) or the run is over (false).
 async fn serve(shared: &Rc<Shared>, number: usize, manager: Manager) -> turmoil::Result<bool> {
-    let control = manager.control();
+    let control = manager.control_api();
     shared.set_control(number, Some(control.clone()));
     let mut writers = JoinSet::new();
     for writer in writer::of_manager(number) {
@@ -46,7 +46,7 @@ async fn serve(shared: &Rc<Shared>, number: usize, manager: Manager) -> turmoil:
     let mut over = shared.over.subscribe();
     let left = tokio::select! {
         biased;
-        error = manager.failed() => return Err(error.into()),
+        error = manager.wait_for_failure() => return Err(error.into()),
         // The sender lives as long as the world.
         _ = over.wait_for(|over| *over) => false,
         () = leave(shared, number, &control) => true,
@@ -57,11 +57,11 @@ async fn serve(shared: &Rc<Shared>, number: usize, manager: Manager) -> turmoil:
 }
 
 /// Waits until the manager is told to leave, and from then on until the others go on without it.
-async fn leave(shared: &Shared, number: usize, control: &Control) {
+async fn leave(shared: &Shared, number: usize, control: &ControlApi) {
     let mut leaving = shared.leaving.subscribe();
     // The sender lives as long as the world.
     let _ = leaving.wait_for(|leaving| leaving[number]).await;
-    while let Err(error) = control.retire().await {
+    while let Err(error) = control.leave_raft().await {
         tracing::info!(%error, "cannot leave yet");
         // The answer to an earlier try may have been lost.
         if has_left(shared, control) {
@@ -73,7 +73,7 @@ async fn leave(shared: &Shared, number: usize, control: &Control) {
 }
 
 /// Returns whether another manager has recorded that this node is no longer a manager.
-fn has_left(shared: &Shared, control: &Control) -> bool {
+fn has_left(shared: &Shared, control: &ControlApi) -> bool {
     (0..MANAGERS).filter_map(|other| shared.control(other)).any(|other| {
         let node = other.node(control.node_id().as_str());
         node.is_ok_and(|node| node.spec.role == Role::Worker && node.manager_status.is_none())
@@ -82,22 +82,24 @@ fn has_left(shared: &Shared, control: &Control) -> bool {
 
 async fn start(shared: &Shared, number: usize) -> Result<Manager> {
     let config = shared.config(number);
-    let stored = config.certificates().load()?;
+    let stored = config.cert_store().load()?;
     match stored {
-        Some(stored) if Manager::exists(&config) => Manager::open(config, Identity::new(&stored)?).await,
-        None if number == FOUNDER && !shared.founded.replace(true) => Manager::bootstrap(config, init()).await,
+        Some(stored) if Manager::has_resumable_raft_state(&config) => {
+            Manager::open_existing(config, Identity::new(&stored)?).await
+        }
+        None if number == FOUNDER && !shared.founded.replace(true) => Manager::bootstrap_swarm(config, init()).await,
         stored => join(shared, config, stored).await,
     }
 }
 
-fn init() -> SwarmInit {
+fn init() -> SwarmInitOptions {
     let spec = ClusterSpec {
         heartbeat_period: Duration::from_secs(1),
         snapshot_interval: SNAPSHOT_INTERVAL,
         log_entries_for_slow_followers: ENTRIES_KEPT,
         ..ClusterSpec::default()
     };
-    SwarmInit { spec, ..SwarmInit::default() }
+    SwarmInitOptions { spec, ..SwarmInitOptions::default() }
 }
 
 async fn join(shared: &Shared, config: ManagerConfig, stored: Option<StoredIdentity>) -> Result<Manager> {
@@ -105,7 +107,7 @@ async fn join(shared: &Shared, config: ManagerConfig, stored: Option<StoredIdent
         Some(stored) => stored,
         None => {
             let stored = certificate(shared, true).await;
-            config.certificates().save(&stored)?;
+            config.cert_store().save(&stored)?;
             stored
         }
     };
@@ -113,7 +115,7 @@ async fn join(shared: &Shared, config: ManagerConfig, stored: Option<StoredIdent
     let others: Vec<String> =
         shared.addresses.iter().filter(|address| **address != config.advertise_addr).cloned().collect();
     loop {
-        match Manager::join_through(config.clone(), identity.clone(), &others).await {
+        match Manager::join_raft(config.clone(), identity.clone(), &others).await {
             Ok(manager) => return Ok(manager),
             Err(error) => tracing::info!(%error, "not a manager yet"),
         }
@@ -125,7 +127,7 @@ async fn join(shared: &Shared, config: ManagerConfig, stored: Option<StoredIdent
 pub(crate) async fn certificate(shared: &Shared, as_manager: bool) -> StoredIdentity {
     loop {
         for (number, address) in shared.addresses.iter().enumerate() {
-            let Some(tokens) = shared.control(number).and_then(|control| control.tokens().ok()) else { continue };
+            let Some(tokens) = shared.control(number).and_then(|control| control.join_tokens().ok()) else { continue };
             let token = if as_manager { tokens.manager } else { tokens.worker };
             match tokio::time::timeout(CALL_TIMEOUT, ask(address, &token)).await {
                 Ok(Ok(stored)) => return stored,
@@ -140,10 +142,10 @@ pub(crate) async fn certificate(shared: &Shared, as_manager: bool) -> StoredIden
 async fn ask(address: &str, token: &str) -> Result<StoredIdentity> {
     let token: JoinToken = token.parse()?;
     let channel = connect_for_join(address, &token).await?;
-    let request = CertificateRequest::create()?;
+    let request = CertificateRequest::generate()?;
     let message = IssueNodeCertificateRequest {
         csr_pem: request.pem().to_owned(),
-        token: token.to_text(),
+        token: token.to_secret_string(),
         availability: String::new(),
         ..Default::default()
     };

@@ -1,6 +1,6 @@
 //! Tracks clients' writes and the answers to them, and derives what every store must hold.
 
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::{Error, ErrorKind};
 use skep_sim::dice::Dice;
@@ -130,7 +130,7 @@ impl Oracle {
     }
 
     /// Describes a difference between a store and the answers that clients got.
-    pub(crate) fn contradiction(&self, control: &Control) -> Option<String> {
+    pub(crate) fn contradiction(&self, control: &ControlApi) -> Option<String> {
         let there: Vec<String> = control.configs().iter().map(|config| config.spec.name.clone()).collect();
         for (number, writer) in self.writers.iter().enumerate() {
             for (name, config) in &writer.configs {

@@ -2,7 +2,7 @@
 
 use crate::world;
 use anyhow::{Context, Result, anyhow, bail};
-use skep_manager::Sabotage;
+use skep_manager::InjectedBug;
 use std::process::{Command, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,7 @@ struct Options {
     seeds: u64,
     from: u64,
     seed: Option<u64>,
-    bug: Option<Sabotage>,
+    bug: Option<InjectedBug>,
     show: bool,
     twice: bool,
     planted: bool,
@@ -51,8 +51,8 @@ fn parse() -> Result<Options> {
             "--seed" => options.seed = Some(number(value()?)?),
             "--bug" => {
                 let name = value()?;
-                let bug = Sabotage::ALL.into_iter().find(|bug| format!("{bug:?}") == name);
-                options.bug = Some(bug.with_context(|| format!("no bug {name}, there are {:?}", Sabotage::ALL))?);
+                let bug = InjectedBug::ALL.into_iter().find(|bug| format!("{bug:?}") == name);
+                options.bug = Some(bug.with_context(|| format!("no bug {name}, there are {:?}", InjectedBug::ALL))?);
             }
             "--show" => options.show = true,
             "--twice" => options.twice = true,
@@ -69,7 +69,7 @@ fn one(seed: u64, options: &Options) -> Result<()> {
         tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
     }
     if let Some(bug) = options.bug {
-        bug.plant();
+        bug.enable();
     }
     let show = options.show;
     // Use a new thread, so that earlier random draws on this one have no effect.
@@ -112,7 +112,7 @@ fn many(options: &Options) -> Result<()> {
 
 fn planted() -> Result<()> {
     let mut missed = Vec::new();
-    for bug in Sabotage::ALL {
+    for bug in InjectedBug::ALL {
         let found = Mutex::new(Vec::new());
         let mut from = 1;
         // A few at a time: most bugs show at once.
@@ -185,7 +185,7 @@ fn repeat(seed: u64) -> String {
 }
 
 /// Runs this program as a child process with one seed.
-fn start(seed: u64, bug: Option<Sabotage>) -> Result<Output> {
+fn start(seed: u64, bug: Option<InjectedBug>) -> Result<Output> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--seed", &seed.to_string()]).env("RUST_BACKTRACE", "0");
     if let Some(bug) = bug {

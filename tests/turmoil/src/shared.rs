@@ -3,7 +3,7 @@
 use crate::oracle::Oracle;
 use skep_cluster::node_assignments::Assignments;
 use skep_identity::Identity;
-use skep_manager::{Control, ManagerConfig};
+use skep_manager::{ControlApi, ManagerConfig};
 use skep_sim::agent::SmallAgent;
 use std::cell::{Cell, RefCell};
 use std::fmt::Arguments;
@@ -29,7 +29,7 @@ pub(crate) struct Shared {
     pub(crate) addresses: Vec<String>,
     pub(crate) dir: PathBuf,
     /// The managers that are up.
-    pub(crate) controls: RefCell<[Option<Control>; MANAGERS]>,
+    pub(crate) controls: RefCell<[Option<ControlApi>; MANAGERS]>,
     pub(crate) nodes: RefCell<Vec<AgentNode>>,
     pub(crate) oracle: RefCell<Oracle>,
     /// Whether clients are writing.
@@ -88,11 +88,11 @@ impl Shared {
         self.broken.borrow_mut().take()
     }
 
-    pub(crate) fn control(&self, manager: usize) -> Option<Control> {
+    pub(crate) fn control(&self, manager: usize) -> Option<ControlApi> {
         self.controls.borrow()[manager].clone()
     }
 
-    pub(crate) fn set_control(&self, manager: usize, control: Option<Control>) {
+    pub(crate) fn set_control(&self, manager: usize, control: Option<ControlApi>) {
         self.controls.borrow_mut()[manager] = control;
     }
 
@@ -107,7 +107,7 @@ impl Shared {
     pub(crate) fn config(&self, manager: usize) -> ManagerConfig {
         let state_dir = self.state_dir(manager);
         ManagerConfig {
-            vault: ManagerConfig::vault_of(&state_dir),
+            vault: ManagerConfig::data_key_store_in(&state_dir),
             state_dir,
             listen_addr: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             advertise_addr: self.addresses[manager].clone(),

@@ -3,7 +3,7 @@
 
 use crate::oracle::{WRITERS, WriteRequest, count_of, counted};
 use crate::shared::{MANAGERS, Shared};
-use skep_manager::Control;
+use skep_manager::ControlApi;
 use skep_model::secret::ConfigSpec;
 use skep_model::service::ServiceSpec;
 use skep_model::{ErrorKind, Result};
@@ -18,7 +18,7 @@ pub(crate) fn of_manager(manager: usize) -> impl Iterator<Item = usize> {
     (0..WRITERS).filter(move |writer| writer % MANAGERS == manager)
 }
 
-pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: Control) {
+pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: ControlApi) {
     loop {
         let pause = shared.oracle.borrow_mut().pause(writer);
         tokio::time::sleep(pause).await;
@@ -41,7 +41,7 @@ pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: Control) {
 }
 
 /// Performs a write and returns the service's counter, or 0 if there is no service.
-async fn write(control: &Control, wish: &WriteRequest) -> Result<u64> {
+async fn write(control: &ControlApi, wish: &WriteRequest) -> Result<u64> {
     match wish {
         WriteRequest::CreateConfig { name } => {
             let data = format!("the content of {name}").repeat(1 + name.len() % 5);

@@ -316,16 +316,16 @@ fn parse_tag(tag: &str) -> BuildResult<ImageReference> {
 /// Fuzz target that runs all of the builder's parsers on one input.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz_build_parsers(input: &str) {
-    let _ = parse::parse(input, DEFAULT_DOCKERFILE);
+    let _ = parse::parse_dockerfile(input, DEFAULT_DOCKERFILE);
     let (rules, path) = input.split_once('\0').unwrap_or((input, "a/b"));
-    if let Ok(rules) = skep_model::dockerignore::Ignore::parse(rules) {
+    if let Ok(rules) = skep_model::dockerignore::DockerignoreRules::parse(rules) {
         let _ = rules.excludes(path);
     }
     let lookup = |name: &str| (name.len() < 3).then(|| name.repeat(2));
     for escape in ['\\', '`'] {
-        let _ = variable_expansion::word(input, escape, &lookup);
-        let _ = variable_expansion::words(input, escape, &lookup);
-        let _ = variable_expansion::text(input, escape, &lookup);
+        let _ = variable_expansion::expand_word(input, escape, &lookup);
+        let _ = variable_expansion::expand_and_split_words(input, escape, &lookup);
+        let _ = variable_expansion::expand_heredoc(input, escape, &lookup);
     }
 }
 

@@ -487,13 +487,14 @@ pub struct RemoteDescriptor {
 
 #[cfg(fuzzing)]
 pub(crate) fn fuzz_json_documents(bytes: &[u8]) {
-    if let Ok(manifest::ManifestDocument::List(list)) = manifest::parse(bytes) {
-        let _ = manifest::Platform::parse("linux/arm64/v8").map(|wanted| list.choose(&wanted).is_some());
+    if let Ok(manifest::ManifestOrList::List(list)) = manifest::parse_manifest_or_list(bytes) {
+        let _ =
+            manifest::Platform::parse("linux/arm64/v8").map(|wanted| list.best_match_for_platform(&wanted).is_some());
     }
     let _ = config::ImageConfig::parse(bytes);
     let _ = index::IndexFile::parse(bytes);
     if let Ok(text) = std::str::from_utf8(bytes) {
-        let _ = Reference::parse(text);
+        let _ = ImageReference::parse(text);
         let _ = skep_registry::Digest::parse(text);
         let _ = manifest::Platform::parse(text);
     }
@@ -505,11 +506,11 @@ pub(crate) fn fuzz_layer_tar(bytes: &[u8]) {
     let place = tempfile::tempdir_in("/dev/shm").expect("a folder of memory");
     let root = place.path().join("root");
     std::fs::create_dir(&root).expect("an empty folder");
-    if let Ok((compression, stream)) = decompress::detect(bytes)
-        && let Ok(content) = decompress::decoder(compression, stream)
+    if let Ok((compression, stream)) = decompress::detect_compression(bytes)
+        && let Ok(content) = decompress::decompressing_reader(compression, stream)
     {
         // Limit the input, because highly compressible data would fill memory.
-        let _ = unpack::unpack(std::io::Read::take(content, 1 << 20), &root);
+        let _ = unpack::unpack_layer(std::io::Read::take(content, 1 << 20), &root);
     }
     let beside = std::fs::read_dir(place.path()).expect("the folder is there").count();
     assert_eq!(beside, 1, "a layer left its folder");

@@ -309,10 +309,10 @@ impl PluginConfig {
 
 #[cfg(fuzzing)]
 pub(crate) fn fuzz_plugin_config(bytes: &[u8]) {
-    if let Ok(config) = read::<PluginConfig>(bytes) {
-        let _ = config.check();
-        let _ = config.check_granted(&config.privileges());
-        let _ = config.set(&config.settings(), &["A=b".into(), "a.source=/".into()]);
+    if let Ok(config) = parse_json_case_insensitive::<PluginConfig>(bytes) {
+        let _ = config.validate();
+        let _ = config.check_privileges_granted(&config.required_privileges());
+        let _ = config.apply_setting_changes(&config.default_settings(), &["A=b".into(), "a.source=/".into()]);
     }
 }
 

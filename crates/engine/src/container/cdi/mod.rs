@@ -311,13 +311,14 @@ impl CdiHook {
 /// Fuzz target that parses a CDI specification and applies all its devices.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz_cdi_spec(text: &str) {
-    let Some(kind) = yaml::parse(text).ok().and_then(|value| serde_json::from_value::<CdiSpec>(value).ok()) else {
+    let Some(kind) = yaml::yaml_to_json(text).ok().and_then(|value| serde_json::from_value::<CdiSpec>(value).ok())
+    else {
         return;
     };
     let all = DeviceRequest { count: -1, capabilities: vec![vec!["gpu".into()]], ..DeviceRequest::default() };
     let named = kind.devices.iter().map(|device| format!("{}={}", kind.kind, device.name)).collect();
-    if let Ok(edits) = select_edits(&[kind], &[all], named) {
-        let _ = edits.apply(&mut json!({"process": {"env": []}, "mounts": [], "linux": {"devices": []}}));
+    if let Ok(edits) = edits_for_requested_devices(&[kind], &[all], named) {
+        let _ = edits.apply_to_oci_spec(&mut json!({"process": {"env": []}, "mounts": [], "linux": {"devices": []}}));
     }
 }
 
