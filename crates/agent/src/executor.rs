@@ -1,7 +1,7 @@
 //! The executor, which carries out task actions on this node's containers and network.
 
 use crate::container_spec::{TASK_ID_LABEL, TASK_LABEL, build_container_spec, needs_gateway_bridge};
-use crate::image_sharing::{ImageSharing, verify_assigned_volumes};
+use crate::image_sharing::{ImageSharing, verify_volumes_match_assignment};
 use crate::network_inspect::describe_overlay_network;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
 use crate::swarm_view::SwarmView;
@@ -180,7 +180,7 @@ impl EngineExecutor {
         self.verify_task_has_expected_volumes(task).await?;
         let mut spec = build_container_spec(task, &self.node, gateway.as_deref(), files)?;
         spec.image_id =
-            task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_image_by_id_or_content(pin));
+            task.spec.container.image_pin.as_ref().and_then(|pin| self.images.find_pinned_image_locally(pin));
         let (id, warnings) = self.engine.create_container(spec).await?;
         for warning in warnings {
             tracing::warn!(task = %task.id, "{warning}");
@@ -209,7 +209,7 @@ impl EngineExecutor {
     }
 
     async fn verify_task_has_expected_volumes(&self, task: &Task) -> Result<()> {
-        let checked = verify_assigned_volumes(task, |name| self.engine.find_volume_on_this_host(name));
+        let checked = verify_volumes_match_assignment(task, |name| self.engine.find_volume_on_this_host(name));
         if let (Err(_), Some(sharing)) = (&checked, &self.images.sharing) {
             // This report makes the leader hold back the next task.
             sharing.report_inventory_now().await;

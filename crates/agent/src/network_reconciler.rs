@@ -89,7 +89,7 @@ impl NetworkReconciler {
     }
 
     /// Records that all nodes have applied the network state of `generation`.
-    pub(crate) fn record_generation_on_all_nodes(&self, generation: u64) {
+    pub(crate) fn mark_generation_applied_by_all(&self, generation: u64) {
         self.everywhere.send_if_modified(|known| {
             let newer = generation > *known;
             *known = generation.max(*known);
@@ -377,9 +377,9 @@ mod tests {
         };
         let manager = async {
             assert_eq!(reconciler.next_generation_to_confirm().await, 7);
-            reconciler.record_generation_on_all_nodes(6);
+            reconciler.mark_generation_applied_by_all(6);
             assert_eq!(reconciler.next_generation_to_confirm().await, 7, "older news is no answer");
-            reconciler.record_generation_on_all_nodes(8);
+            reconciler.mark_generation_applied_by_all(8);
         };
         assert_eq!(tokio::join!(drained, manager).0, 8);
         reconciler.wait_until_task_drained(&task).await;

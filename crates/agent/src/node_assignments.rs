@@ -1,6 +1,6 @@
 //! The node's current assignments, and how assignment messages update them.
 
-use crate::secret_config_cache::{ContentVersions, SecretOrConfigKind};
+use crate::secret_config_cache::{SecretAndConfigVersions, SecretOrConfigKind};
 use crate::secret_config_files::TaskDependencies;
 use skep_model::https_routing::ProxyRoutingTable;
 use skep_model::network_state::ClusterNetState;
@@ -38,7 +38,7 @@ pub(crate) struct NodeAssignments {
     pub(crate) tasks: BTreeMap<String, Arc<Task>>,
     pub(crate) dependencies: TaskDependencies,
     /// Secrets and configs that are assigned by id and version only; their content is fetched separately.
-    pub(crate) named: ContentVersions,
+    pub(crate) named: SecretAndConfigVersions,
     pub(crate) network: Option<ClusterNetState>,
     pub(crate) proxy: Arc<ProxyRoutingTable>,
 }

@@ -8,7 +8,7 @@ use skep_engine::image::ContentPeerMayFetch;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{TunnelPiece, TunnelRequest};
-use skep_proto::grpc_tunnel::{PIECES_QUEUED_MAX, new_duplex_pipe, opening_message, relay_over_grpc};
+use skep_proto::grpc_tunnel::{PIECES_QUEUED_MAX, build_tunnel_open_message, new_duplex_pipe, relay_over_grpc};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::DuplexStream;
@@ -84,7 +84,7 @@ async fn serve_tunnel(
 ) -> Result<(), Error> {
     let (outgoing, pieces) = mpsc::channel::<TunnelPiece>(PIECES_QUEUED_MAX);
     // Cannot fail: the queue is empty.
-    let _ = outgoing.try_send(opening_message(request.tunnel_id));
+    let _ = outgoing.try_send(build_tunnel_open_message(request.tunnel_id));
     let opened = async {
         let channel = dial.dial(address).await?;
         let response = DispatcherClient::new(channel).open_tunnel(ReceiverStream::new(pieces)).await;

@@ -29,10 +29,10 @@ pub(crate) enum SecretOrConfigKind {
     Config,
 }
 
-pub(crate) type ContentKey = (SecretOrConfigKind, String);
+pub(crate) type SecretOrConfigKey = (SecretOrConfigKind, String);
 
 /// The secrets and configs that assignments reference, with their versions.
-pub(crate) type ContentVersions = BTreeMap<ContentKey, u64>;
+pub(crate) type SecretAndConfigVersions = BTreeMap<SecretOrConfigKey, u64>;
 
 #[derive(Debug, Clone)]
 enum SecretOrConfig {
@@ -51,21 +51,21 @@ impl SecretOrConfig {
 
 #[derive(Debug, Default)]
 struct SecretConfigCache {
-    named: ContentVersions,
+    named: SecretAndConfigVersions,
     /// The fetched secrets and configs. A fetched version may be newer than the one that the node's assignments name.
     /// It is accepted, because assignments that name it are then already on their way.
-    objects: BTreeMap<ContentKey, SecretOrConfig>,
+    objects: BTreeMap<SecretOrConfigKey, SecretOrConfig>,
     /// Secrets and configs that the managers no longer had when this node asked for them. They need no retry, because
     /// the next assignments will not reference them.
-    gone: BTreeSet<ContentKey>,
+    gone: BTreeSet<SecretOrConfigKey>,
 }
 
 impl SecretConfigCache {
-    fn has_version(&self, key: &ContentKey, version: u64) -> bool {
+    fn has_version(&self, key: &SecretOrConfigKey, version: u64) -> bool {
         self.objects.get(key).is_some_and(|object| object.version() >= version)
     }
 
-    fn next_key_to_fetch(&self) -> Option<ContentKey> {
+    fn next_key_to_fetch(&self) -> Option<SecretOrConfigKey> {
         let missing =
             self.named.iter().find(|(key, version)| !self.has_version(key, **version) && !self.gone.contains(*key));
         missing.map(|(key, _)| key.clone())
@@ -105,7 +105,7 @@ impl Default for SecretConfigFetcher {
 
 impl SecretConfigFetcher {
     /// Sets the secrets and configs that the assignments reference, and drops all others from the cache.
-    pub(crate) fn set_required_versions(&self, named: &ContentVersions) {
+    pub(crate) fn set_required_versions(&self, named: &SecretAndConfigVersions) {
         self.known.send_if_modified(|known| {
             let is_new = known.named != *named;
             if is_new {
@@ -180,7 +180,7 @@ impl SecretConfigFetcher {
     async fn fetch_secret_or_config(
         &self,
         call: &mut SecretConfigStream,
-        key: &ContentKey,
+        key: &SecretOrConfigKey,
     ) -> Result<Option<Vec<u8>>, Status> {
         let mut bytes = Vec::new();
         loop {
@@ -230,7 +230,7 @@ impl SecretConfigStream {
         Ok(Self { session_id: session_id.to_owned(), requests, pieces })
     }
 
-    async fn request_chunk(&mut self, (kind, id): &ContentKey, has: usize) -> Result<ContentPiece, Status> {
+    async fn request_chunk(&mut self, (kind, id): &SecretOrConfigKey, has: usize) -> Result<ContentPiece, Status> {
         let content = Content { id: id.clone(), version: 0 };
         let wanted = match kind {
             SecretOrConfigKind::Secret => Wanted::Secret(content),
@@ -297,7 +297,7 @@ mod tests {
 
         contents.set_required_versions(&[(key("c"), 5)].into());
         assert_eq!(missing(), Some(key("c")), "it has new content");
-        contents.set_required_versions(&ContentVersions::new());
+        contents.set_required_versions(&SecretAndConfigVersions::new());
         assert!(contents.known.borrow().objects.is_empty());
     }
 }

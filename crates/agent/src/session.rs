@@ -215,7 +215,7 @@ impl SessionLoop {
                 ended = send_status_reports(client.clone(), &session_id, &reporter, &contents) => ended,
                 ended = serve_tunnel_requests(client.clone(), &session_id, address, &opener) => ended,
                 ended = report_applied_network_state(client.clone(), &session_id, &network, &contents) => ended,
-                ended = confirm_peers_applied_network(client.clone(), &session_id, &network, &contents) => ended,
+                ended = confirm_peers_applied_network_state(client.clone(), &session_id, &network, &contents) => ended,
                 ended = sync_network_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
             }
         });
@@ -384,7 +384,7 @@ async fn report_applied_network_state(
 
 /// Asks the manager whether all other nodes have applied a given generation of the network state. Stopping tasks wait
 /// for this confirmation, because only then do they get no new connections.
-async fn confirm_peers_applied_network(
+async fn confirm_peers_applied_network_state(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
     network: &NetworkReconciler,
@@ -395,7 +395,7 @@ async fn confirm_peers_applied_network(
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
         if await_with_idle_timeout(contents, client.await_network(request)).await??.into_inner().reached {
             tracing::debug!(generation, "all nodes have applied the network generation");
-            network.record_generation_on_all_nodes(generation);
+            network.mark_generation_applied_by_all(generation);
         }
     }
 }

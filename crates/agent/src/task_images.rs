@@ -5,7 +5,7 @@ use skep_engine::Engine;
 use skep_engine::image::{PeerLayerSource, RegistryAuth};
 use skep_engine::progress::Progress;
 use skep_model::image::ImageReference;
-use skep_model::node_inventory::ExactImageRef;
+use skep_model::node_images_and_volumes::PinnedImageRef;
 use skep_model::service::PullCredentials;
 use skep_model::task::Task;
 use skep_model::{Error, ErrorKind, Result};
@@ -37,7 +37,7 @@ impl TaskImageFetcher {
     }
 
     /// Returns the id of the local image that has the id or the content digest given in `pin`, if there is one.
-    pub(crate) fn find_image_by_id_or_content(&self, pin: &ExactImageRef) -> Option<String> {
+    pub(crate) fn find_pinned_image_locally(&self, pin: &PinnedImageRef) -> Option<String> {
         let images = self.engine.images();
         let equal =
             || images.image_inventory().into_iter().find(|held| held.content == pin.content).map(|held| held.id);
@@ -51,7 +51,7 @@ impl TaskImageFetcher {
         let (Some(pin), Some(sharing)) = (&container.image_pin, &self.sharing) else {
             return self.ensure_image(task, &container.image, cancel).await;
         };
-        let is_here = || self.find_image_by_id_or_content(pin).is_some();
+        let is_here = || self.find_pinned_image_locally(pin).is_some();
         let fetch = Box::pin(sharing.fetch_image(task, &container.image, Some(pin), false, &is_here));
         match cancel.run_until_cancelled(fetch).await.ok_or_else(pull_cancelled_error)? {
             ImageFetchOutcome::Here => Ok(None),
@@ -87,7 +87,7 @@ impl TaskImageFetcher {
             tracing::warn!(image, %error, "pulling the image of a task failed");
         }
         cancel
-            .run_until_cancelled(Box::pin(self.verify_tag_matches_managers(task, image)))
+            .run_until_cancelled(Box::pin(self.verify_same_image_as_on_managers(task, image)))
             .await
             .ok_or_else(pull_cancelled_error)??;
         Ok(failed)
@@ -97,7 +97,7 @@ impl TaskImageFetcher {
     ///
     /// The local image may have been built on a worker and fetched for another service. The user trusted that build
     /// only for the other service, so this task must not run it unchecked.
-    async fn verify_tag_matches_managers(&self, task: &Task, image: &str) -> Result<()> {
+    async fn verify_same_image_as_on_managers(&self, task: &Task, image: &str) -> Result<()> {
         let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
         let is_unproven = local.is_some_and(|local| {
             !local.last_tag_time.is_set() && !local.repo_tags.is_empty() && local.repo_digests.is_empty()

@@ -308,7 +308,7 @@ impl TaskLoop {
         }
         let started = async {
             self.shared.network.wait_for_task_networks(&self.task).await?;
-            let files = secret_and_config_files(&self.shared, &self.task)?;
+            let files = build_secret_and_config_files(&self.shared, &self.task)?;
             self.shared.executor.start(&self.task, files).await
         };
         let named = |error| {
@@ -363,14 +363,14 @@ async fn prepare_task(shared: &TaskLoopSharedResources, task: &Task, cancel: &Ca
         ready = needs => ready?,
         () = cancel.cancelled() => return Err(Error::unavailable("preparing was given up")),
     }
-    let files = secret_and_config_files(shared, task)?;
+    let files = build_secret_and_config_files(shared, task)?;
     let mut task = task.clone();
     let auth = shared.dependencies.read().unwrap_or_else(PoisonError::into_inner).pull_auth.get(&task.id).cloned();
     Arc::make_mut(&mut task.spec).container.pull_auth = auth.unwrap_or_default();
     shared.executor.prepare(&task, files, cancel).await
 }
 
-fn secret_and_config_files(
+fn build_secret_and_config_files(
     shared: &TaskLoopSharedResources,
     task: &Task,
 ) -> Result<Vec<skep_model::container::InjectedFile>> {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::testing::{
-    FakeExecutor, assignment_removing_task, assignment_updating_task, assignments_message, fake_task_loop_context,
+    FakeExecutor, assignment_removing_task, assignment_updating_task, assignments_message, fake_task_loop_resources,
     new_assigned_task,
 };
 use TaskState::*;
@@ -22,7 +22,7 @@ impl World {
     }
 
     fn on(directory: tempfile::TempDir, executor: Arc<FakeExecutor>) -> Self {
-        let shared = fake_task_loop_context(directory.path(), executor.clone());
+        let shared = fake_task_loop_resources(directory.path(), executor.clone());
         let worker = Worker::resume_recorded_tasks(shared.clone()).unwrap();
         Self { directory, executor, shared, worker, generation: 0 }
     }
@@ -132,7 +132,7 @@ async fn an_unhealthy_task_is_stopped_when_no_balancer_leads_to_it() {
     world.change(vec![assignment_updating_task(&served)]).await;
     assert_eq!(world.shared.network.next_generation_to_confirm().await, world.generation);
     assert_eq!(world.executor.recorded_calls(), ["prepare t1", "start t1"]);
-    world.shared.network.record_generation_on_all_nodes(world.generation);
+    world.shared.network.mark_generation_applied_by_all(world.generation);
     world.reaches("t1", Failed).await;
     assert_eq!(world.executor.recorded_calls()[2..], ["stop t1"]);
 }

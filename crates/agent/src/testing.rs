@@ -203,7 +203,7 @@ impl Executor for FakeExecutor {
 }
 
 /// Builds the task loops' shared state on a fake executor. The network reconciler is not started.
-pub(crate) fn fake_task_loop_context(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskLoopSharedResources> {
+pub(crate) fn fake_task_loop_resources(directory: &Path, executor: Arc<FakeExecutor>) -> Arc<TaskLoopSharedResources> {
     Arc::new(TaskLoopSharedResources {
         stopping: Default::default(),
         executor,

@@ -8,14 +8,15 @@ use crate::backend::{
 use crate::drain_request_body::drain_body_on_drop;
 use crate::error::ApiError;
 use crate::http_settings::http1_connection_builder;
-use crate::node_forwarding::forwardable_call::ForwardableCall;
+use crate::node_forwarding::forwardable_call::ContainerOrExecApiCall;
 use crate::node_forwarding::is_task_container;
 use crate::request_log::log_request;
 use crate::route::{
-    build, container_files_and_stats, container_streams, containers, events, exec, images, live_monitoring,
-    local_volume_backups, networks, networks_verify, packet_trace, volume_backup_and_move, volumes,
+    build, container_files_and_stats, container_streams, containers, events, exec, images, local_volume_backups,
+    networks, packet_trace, resource_usage_and_change_feed, verify_kernel_network_state, volume_backup_and_move,
+    volumes,
 };
-use crate::version::{VersionMiddleware, page_not_found};
+use crate::version::{VersionMiddleware, page_not_found_response};
 use async_trait::async_trait;
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -44,9 +45,9 @@ impl RestrictedNodeApi {
         let (_, system) = watch::channel(SystemInfo::default());
         let backend = ApiBackend { engine, swarm: Arc::new(DisabledSwarmLifecycle), network, system };
         let inner = Router::new()
-            .route(live_monitoring::LOAD_PATH, get(live_monitoring::local_resource_usage))
+            .route(resource_usage_and_change_feed::LOAD_PATH, get(resource_usage_and_change_feed::local_resource_usage))
             .route(packet_trace::PATH, get(packet_trace::trace_service_on_this_node))
-            .route(networks_verify::PATH, get(networks_verify::verify_local_network_state))
+            .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_local_network_state))
             .route("/containers/{name}/json", get(containers::inspect))
             .route("/containers/{name}/logs", get(container_streams::stream_container_logs))
             .route("/containers/{name}/log-lines", get(crate::node_forwarding::remote_logs::serve_log_lines))
@@ -76,10 +77,10 @@ impl RestrictedNodeApi {
             .route("/build/prune", post(build::prune_build_cache))
             .route("/skep/volumes/{name}/stale", post(volumes::mark_volume_copy_stale))
             .merge(volume_backup_and_move::public_routes())
-            .merge(volume_backup_and_move::leader_only_routes())
+            .merge(volume_backup_and_move::routes_called_by_leader())
             .merge(local_volume_backups::routes())
-            .fallback(page_not_found)
-            .method_not_allowed_fallback(page_not_found)
+            .fallback(page_not_found_response)
+            .method_not_allowed_fallback(page_not_found_response)
             .layer(DefaultBodyLimit::disable())
             .layer(from_fn_with_state(backend.clone(), restrict_to_allowed_requests))
             .with_state(backend);
@@ -108,7 +109,7 @@ async fn restrict_to_allowed_requests(State(backend): State<ApiBackend>, request
     let checked = check_request_allowed(&backend.engine, request.method(), request.uri().path());
     match checked {
         Ok(true) => next.run(request).await,
-        Ok(false) => page_not_found().await,
+        Ok(false) => page_not_found_response().await,
         Err(error) => ApiError(error).into_response(),
     }
 }
@@ -120,14 +121,15 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         || is_removal
         || path.starts_with(volume_backup_and_move::PREFIX)
         || path.starts_with(local_volume_backups::PREFIX)
-        || [live_monitoring::LOAD_PATH, packet_trace::PATH, networks_verify::PATH].contains(&path)
+        || [resource_usage_and_change_feed::LOAD_PATH, packet_trace::PATH, verify_kernel_network_state::PATH]
+            .contains(&path)
     {
         return Ok(true);
     }
     let log_lines = path.strip_prefix("/containers/").and_then(|rest| rest.strip_suffix("/log-lines"));
-    let container = match (log_lines, ForwardableCall::parse(method, path)) {
-        (Some(name), _) | (None, Some(ForwardableCall::Container { name, .. })) => name.to_owned(),
-        (None, Some(ForwardableCall::Exec { id, .. })) => engine.exec_inspect(id)?.container_id.to_string(),
+    let container = match (log_lines, ContainerOrExecApiCall::parse(method, path)) {
+        (Some(name), _) | (None, Some(ContainerOrExecApiCall::Container { name, .. })) => name.to_owned(),
+        (None, Some(ContainerOrExecApiCall::Exec { id, .. })) => engine.exec_inspect(id)?.container_id.to_string(),
         (None, None) => return Ok(false),
     };
     let info = engine.inspect_container(&container)?;

@@ -6,12 +6,12 @@ use crate::node_forwarding::TaskRequestForwarder;
 use crate::request_log::log_request;
 use crate::route::{
     build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec, images,
-    live_monitoring, networks, networks_verify, nodes_health, packet_trace, plugins, rebalance_and_diagnose_tasks,
-    secrets, service_backups, service_logs, services, swarm, swarm_backup, swarm_wide_endpoints, system,
-    volume_backup_and_move, volumes,
+    manager_api_extensions, networks, nodes_health, packet_trace, plugins, rebalance_and_diagnose_tasks,
+    resource_usage_and_change_feed, secrets, service_backups, service_logs, services, swarm, swarm_backup, system,
+    verify_kernel_network_state, volume_backup_and_move, volumes,
 };
 use crate::stale_read_warning::add_stale_warning_header;
-use crate::version::{VersionMiddleware, page_not_found};
+use crate::version::{VersionMiddleware, page_not_found_response};
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::{from_fn, from_fn_with_state, map_request};
 use axum::routing::{any, delete, get, post};
@@ -32,8 +32,8 @@ pub fn build_router(backend: ApiBackend) -> Router {
                 .merge(service_routes())
                 .route_layer(from_fn_with_state(backend.clone(), add_stale_warning_header)),
         )
-        .fallback(page_not_found)
-        .method_not_allowed_fallback(page_not_found)
+        .fallback(page_not_found_response)
+        .method_not_allowed_fallback(page_not_found_response)
         // JSON bodies have a limit of their own; archives have none.
         .layer(DefaultBodyLimit::disable())
         .layer(Extension(BuildKitServer::new(backend.engine.clone())))
@@ -52,8 +52,8 @@ fn system_routes() -> Router<ApiBackend> {
         .route("/info", get(system::get_system_info))
         .route("/auth", post(system::registry_login))
         .route("/events", get(events::stream_events))
-        .route("/skep/changes", get(live_monitoring::stream_change_notifications))
-        .route(live_monitoring::LOAD_PATH, get(live_monitoring::get_resource_usage))
+        .route("/skep/changes", get(resource_usage_and_change_feed::stream_change_notifications))
+        .route(resource_usage_and_change_feed::LOAD_PATH, get(resource_usage_and_change_feed::get_resource_usage))
         .route("/system/df", get(disk_usage::get_disk_usage))
         .route("/plugins", get(plugins::list))
         .route(
@@ -70,7 +70,7 @@ fn container_routes() -> Router<ApiBackend> {
         .route("/containers/create", post(containers::create))
         .route("/containers/prune", post(containers::prune))
         .route("/containers/{name}", delete(containers::remove))
-        .route("/containers/{name}/{alias}", delete(containers::remove_link))
+        .route("/containers/{name}/{alias}", delete(containers::remove_legacy_link))
         .route("/containers/{name}/json", get(containers::inspect))
         .route("/containers/{name}/start", post(containers::start))
         .route("/containers/{name}/stop", post(containers::stop))
@@ -133,7 +133,7 @@ fn image_routes() -> Router<ApiBackend> {
 fn network_routes() -> Router<ApiBackend> {
     Router::new()
         .route(packet_trace::PATH, get(packet_trace::trace_service))
-        .route(networks_verify::PATH, get(networks_verify::verify_network_state))
+        .route(verify_kernel_network_state::PATH, get(verify_kernel_network_state::verify_network_state))
         .route("/networks", get(networks::list))
         .route("/networks/", get(networks::list))
         .route("/networks/create", post(networks::create))
@@ -164,9 +164,9 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/swarm/unlock", post(swarm::unlock))
         .route("/swarm/unlockkey", get(swarm::get_unlock_key))
         .route(nodes_health::PATH, get(nodes_health::get_nodes_health))
-        .route("/skep/nodes/{name}/{*rest}", any(swarm_wide_endpoints::forward_to_node))
-        .route("/skep/images", get(swarm_wide_endpoints::list_images_on_all_nodes))
-        .route("/skep/images/pin", get(swarm_wide_endpoints::preview_service_image_id))
+        .route("/skep/nodes/{name}/{*rest}", any(manager_api_extensions::forward_to_node))
+        .route("/skep/images", get(manager_api_extensions::list_images_on_all_nodes))
+        .route("/skep/images/pin", get(manager_api_extensions::preview_service_image_id))
         .merge(crate::route::swarm_volumes::routes())
         .route("/nodes", get(swarm::list_nodes))
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
@@ -183,7 +183,7 @@ fn service_routes() -> Router<ApiBackend> {
         .route("/services/{name}/backup", post(service_backups::run_backup_now))
         .route("/services/{name}/logs", get(service_logs::service_logs))
         .route("/services/{name}/rebalance", post(rebalance_and_diagnose_tasks::rebalance_service))
-        .route("/services/{name}/run", post(swarm_wide_endpoints::run_job_service_now))
+        .route("/services/{name}/run", post(manager_api_extensions::run_job_service_now))
         .route("/services/{name}/why", get(rebalance_and_diagnose_tasks::explain_why_service_not_running))
         .route("/tasks", get(services::list_tasks))
         .route("/tasks/{name}", get(services::inspect_task))

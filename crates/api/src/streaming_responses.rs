@@ -286,7 +286,7 @@ fn progress_status_json(id: Option<&str>, status: &str, current: u64, total: u64
 /// Renders the progress bar that old clients print verbatim: `[==>    ]  12.3MB/45MB`.
 fn render_progress_bar(current: u64, total: u64) -> String {
     if total == 0 {
-        return format!("{:>8}", size::format_decimal_precise(current as f64));
+        return format!("{:>8}", size::format_decimal_four_digits(current as f64));
     }
     let shown = current.min(total);
     let filled = usize::try_from(u128::from(shown) * 50 / u128::from(total)).unwrap_or(50);
@@ -294,8 +294,8 @@ fn render_progress_bar(current: u64, total: u64) -> String {
     let gap = " ".repeat(50 - filled);
     format!(
         "[{bar}>{gap}] {:>8}/{}",
-        size::format_decimal_precise(shown as f64),
-        size::format_decimal_precise(total as f64)
+        size::format_decimal_four_digits(shown as f64),
+        size::format_decimal_four_digits(total as f64)
     )
 }
 

@@ -137,7 +137,7 @@ fn add_common_response_headers(response: &mut Response<Body>) {
 }
 
 /// The 404 response for unknown paths.
-pub(crate) async fn page_not_found() -> Response {
+pub(crate) async fn page_not_found_response() -> Response {
     json_reply(StatusCode::NOT_FOUND, &serde_json::json!({ "message": "page not found" }))
 }
 
@@ -151,7 +151,7 @@ mod tests {
     async fn ask(path: &str) -> (StatusCode, http::HeaderMap, String) {
         let inner = Router::new()
             .route("/x/{*rest}", get(|Extension(v): Extension<ApiVersion>| async move { v.to_string() }))
-            .fallback(page_not_found);
+            .fallback(page_not_found_response);
         let request = Request::builder().uri(path).body(Body::empty()).unwrap();
         let response = VersionMiddleware::new(inner).oneshot(request).await.unwrap();
         let (parts, body) = response.into_parts();

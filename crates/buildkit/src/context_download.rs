@@ -45,7 +45,7 @@ pub(crate) const GO_STICKY: u32 = 1 << 20;
 
 /// Selects a client directory and the files to fetch from it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClientFileSelection {
+pub(crate) struct ClientFilesToFetch {
     /// The directory's name in the session, such as `context` or `dockerfile`.
     pub(crate) directory: String,
     pub(crate) include: Vec<String>,
@@ -53,7 +53,7 @@ pub(crate) struct ClientFileSelection {
 }
 
 /// Streams a client directory as a tar archive. Transfer failures surface as read errors.
-pub(crate) async fn download_as_tar(session: &Session, wanted: ClientFileSelection) -> Result<TarReader> {
+pub(crate) async fn download_as_tar(session: &Session, wanted: ClientFilesToFetch) -> Result<TarReader> {
     let (ask, packets) = start_file_transfer(session, wanted).await?;
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let (entries, to_write) = mpsc::channel(ENTRIES_MAX);
@@ -78,7 +78,7 @@ pub(crate) async fn download_as_tar(session: &Session, wanted: ClientFileSelecti
 /// Downloads the regular files of a small client directory into memory, keyed by path.
 pub(crate) async fn download_dir_to_memory(
     session: &Session,
-    wanted: ClientFileSelection,
+    wanted: ClientFilesToFetch,
     bytes_max: u64,
 ) -> Result<HashMap<String, Vec<u8>>> {
     let (ask, mut packets) = start_file_transfer(session, wanted).await?;
@@ -111,7 +111,7 @@ type FileRequestSender = mpsc::Sender<Packet>;
 
 async fn start_file_transfer(
     session: &Session,
-    wanted: ClientFileSelection,
+    wanted: ClientFilesToFetch,
 ) -> Result<(FileRequestSender, Streaming<Packet>)> {
     if !session.supports_method(METHOD) {
         return Err(Error::invalid("the client's session offers no files"));

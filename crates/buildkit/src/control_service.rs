@@ -9,7 +9,7 @@ use crate::proto::control::{
     StatusResponse, UsageRecord, WorkerRecord,
 };
 use crate::session_tunnel;
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use crate::status_encoder::{StatusEncoder, to_proto_timestamp};
 use crate::status_log::BuildStatusLog;
 use futures_util::{Stream, stream};

@@ -13,7 +13,7 @@ use crate::proto::filesync::packet::Type;
 use crate::proto::filesync::{Packet, Stat};
 use crate::proto::upload::BytesMessage;
 use crate::session::Session;
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use crate::status_log::BuildStatusLog;
 use http::uri::PathAndQuery;
 use skep_engine::build::BuiltImages;
@@ -81,7 +81,7 @@ impl BuildKitServer {
                 return send_directory(&session, files).await;
             }
             BuildOutputKind::Tar => images.mount_images(&built.images)?.into_tar_stream()?,
-            BuildOutputKind::Archive => images.save_with_names(&built.images, names).await?,
+            BuildOutputKind::Archive => images.save_with_tag_overrides(&built.images, names).await?,
         };
         send_file(&self.0.sessions.wait_for_session(session).await?, archive).await
     }

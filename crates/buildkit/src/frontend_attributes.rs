@@ -1,7 +1,7 @@
 //! Build requests, parsed from the attributes of BuildKit's Dockerfile frontend. Pure.
 
 use serde::Deserialize;
-use skep_engine::build::{BuildOptions, BuilderCompatMode, OutputStyle};
+use skep_engine::build::{BuildOptions, DockerfileDialect, OutputStyle};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ impl BuildKitRequest {
     pub fn new(session: &str, options: BuildOptions) -> Self {
         Self {
             session: session.to_owned(),
-            options: BuildOptions { style: OutputStyle::Events, rules: BuilderCompatMode::BuildKit, ..options },
+            options: BuildOptions { style: OutputStyle::Events, rules: DockerfileDialect::BuildKit, ..options },
             context_directory: "context".to_owned(),
             dockerfile_directory: "dockerfile".to_owned(),
             has_own_dockerfile: false,

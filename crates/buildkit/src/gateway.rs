@@ -12,7 +12,7 @@ use crate::proto::gateway::{
     Capability, PingRequest, PongResponse, Ref, Result as BuildResult, ReturnRequest, ReturnResponse,
     SolveRequest as BridgeRequest, SolveResponse as BridgeResponse,
 };
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use crate::status_log::BuildStatusLog;
 use skep_engine::build::BuiltImages;
 use skep_model::{Error, Result};
@@ -35,9 +35,9 @@ const CAPABILITIES: [&str; 6] =
     ["solve.base", "solve.inlinereturn", "return", "returnmap", "proto.refarray", "importcaches"];
 
 /// Guard that unregisters a gateway build when dropped.
-struct GatewayBuildGuard<'a>(&'a BuildKitServer, String);
+struct UnregisterGatewayBuildOnDrop<'a>(&'a BuildKitServer, String);
 
-impl Drop for GatewayBuildGuard<'_> {
+impl Drop for UnregisterGatewayBuildOnDrop<'_> {
     fn drop(&mut self) {
         self.0.0.gateways.lock().remove(&self.1);
     }
@@ -61,7 +61,7 @@ impl BuildKitServer {
         let name = request.build_ref();
         self.0.gateways.lock().insert(name.clone(), Arc::new(gateway));
         self.0.gateways.changes.send_modify(|count| *count += 1);
-        let _closing = GatewayBuildGuard(self, name);
+        let _closing = UnregisterGatewayBuildOnDrop(self, name);
         let session = self.0.sessions.wait_for_session(&request.session).await?;
         tokio::select! {
             built = returned => built.map_err(|_| Error::internal("the build was cancelled by the client"))?,

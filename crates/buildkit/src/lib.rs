@@ -20,7 +20,7 @@ mod server;
 pub mod session;
 mod session_client;
 mod session_tunnel;
-mod sessions_and_builds;
+mod shared_server_state;
 mod solve;
 pub mod status_encoder;
 mod status_log;
@@ -28,7 +28,7 @@ mod subrequest;
 
 pub use context_uploads::UploadedContext;
 pub use frontend_attributes::BuildKitRequest;
-pub use sessions_and_builds::{BuildKitServer, CancellableBuildGuard};
+pub use shared_server_state::{BuildKitServer, CancellableBuildGuard};
 pub use subrequest::lint_dockerfile_to_json;
 
 /// Generated protobuf messages and gRPC services.

@@ -1,7 +1,7 @@
 //! Pushes the built image to registries, for `--push`.
 
 use crate::session_client::SessionClient;
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use crate::status_encoder::StatusEncoder;
 use crate::status_log::BuildStatusLog;
 use skep_engine::build::{BuildClient, BuildEvent, BuiltImages};

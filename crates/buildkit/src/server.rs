@@ -5,7 +5,7 @@ use crate::gateway::GatewayService;
 use crate::proto::control::control_server::ControlServer;
 use crate::proto::gateway::llb_bridge_server::LlbBridgeServer;
 use crate::session::UpgradedConnection;
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 use crate::error::error_to_grpc_status;
 use crate::proto::control::BytesMessage;
 use crate::session::SessionIdAndMethods;
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use futures_util::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;

@@ -1,10 +1,10 @@
 //! Fetches the Dockerfile and context from a client's session and runs the engine's builder.
 
-use crate::context_download::{self, ClientFileSelection};
+use crate::context_download::{self, ClientFilesToFetch};
 use crate::frontend_attributes::BuildKitRequest;
 use crate::session::Session;
 use crate::session_client::{self, SessionClient};
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use skep_engine::build::{
     BuildContextSource, BuildEvent, BuildInput, BuiltImages, NamedBuildContext, PreloadedBuildClient, build_image,
     parse_dockerignore,
@@ -111,10 +111,10 @@ impl BuildKitServer {
         let found = fetch_ignore_patterns(&of_context, &request.context_directory, own_ignore).await;
         let exclude = steps.report_step_finished(number, found).await?;
         let number = steps.report_step_started("[internal] load build context").await?;
-        let wanted = ClientFileSelection {
+        let wanted = ClientFilesToFetch {
             directory: request.context_directory.clone(),
             exclude,
-            ..ClientFileSelection::default()
+            ..ClientFilesToFetch::default()
         };
         // The context streams in while it is unpacked, so later transfer errors fail the build itself.
         let context = context_download::download_as_tar(&of_context, wanted).await;
@@ -137,7 +137,7 @@ impl BuildKitServer {
         };
         let session_for_dir = self.find_session_for_client_dir(request, directory, session).await?;
         let exclude = fetch_ignore_patterns(&session_for_dir, directory, None).await?;
-        let wanted = ClientFileSelection { directory: directory.to_owned(), exclude, ..ClientFileSelection::default() };
+        let wanted = ClientFilesToFetch { directory: directory.to_owned(), exclude, ..ClientFilesToFetch::default() };
         Ok(NamedBuildContext::Files(BuildContextSource::Tar(Box::new(
             context_download::download_as_tar(&session_for_dir, wanted).await?,
         ))))
@@ -163,7 +163,7 @@ pub(crate) async fn fetch_dockerfile(
 ) -> Result<(String, Option<String>)> {
     let own = format!("{name}.dockerignore");
     let include = vec![name.to_owned(), own.clone()];
-    let wanted = ClientFileSelection { directory: directory.to_owned(), include, ..ClientFileSelection::default() };
+    let wanted = ClientFilesToFetch { directory: directory.to_owned(), include, ..ClientFilesToFetch::default() };
     let mut files = context_download::download_dir_to_memory(session, wanted, DOCKERFILE_BYTES_MAX).await?;
     let content = files
         .remove(name)
@@ -180,10 +180,10 @@ async fn fetch_ignore_patterns(session: &Session, directory: &str, own: Option<S
     let rules = match own {
         Some(own) => Some(own),
         None => {
-            let wanted = ClientFileSelection {
+            let wanted = ClientFilesToFetch {
                 directory: directory.to_owned(),
                 include: vec![NAME.to_owned()],
-                ..ClientFileSelection::default()
+                ..ClientFilesToFetch::default()
             };
             let mut files = context_download::download_dir_to_memory(session, wanted, DOCKERFILE_BYTES_MAX).await?;
             files.remove(NAME).map(|content| decode_utf8_lossy(&content))

@@ -1,7 +1,7 @@
 //! Frontend subrequests, which inspect a Dockerfile without building it (`docker build --check` and `--call`).
 
 use crate::frontend_attributes::{BuildKitRequest, FrontendSubrequest};
-use crate::sessions_and_builds::BuildKitServer;
+use crate::shared_server_state::BuildKitServer;
 use crate::solve::fetch_dockerfile;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -39,12 +39,12 @@ const TASKS_FILE: &str = "tasks";
 /// On cgroup v1 this is the file that moves a single thread, because moving a whole process is slow: it takes a kernel
 /// lock that blocks all forks, and after an idle period acquiring that lock costs an RCU grace period (5 to 20 ms).
 #[derive(Debug)]
-pub struct CgroupJoinFile {
+pub struct CgroupProcsOrTasksFile {
     pub file: PathBuf,
     pub is_version_2: bool,
 }
 
-impl CgroupJoinFile {
+impl CgroupProcsOrTasksFile {
     /// Returns the file for joining the cgroup in the directory `group`.
     #[must_use]
     pub fn for_cgroup_dir(group: &Path) -> Self {
@@ -57,8 +57,8 @@ impl CgroupJoinFile {
 /// Makes the kernel take its cgroup migration lock once, without changing any process's cgroup. Blocks until the lock
 /// was acquired.
 ///
-/// Only the first acquisition after an idle period is slow (see [`CgroupJoinFile`]), so a process that changes cgroups
-/// within about 10 ms of this call avoids the delay.
+/// Only the first acquisition after an idle period is slow (see [`CgroupProcsOrTasksFile`]), so a process that changes
+/// cgroups within about 10 ms of this call avoids the delay.
 pub fn warm_up_migration_lock() {
     static TURN: Mutex<()> = Mutex::new(());
     // One concurrent warm-up serves all callers.

@@ -5,8 +5,8 @@ pub(crate) mod error_hints;
 mod ssh;
 pub(crate) mod tls;
 
-use crate::long_query_string::{self, LongQueryWriter};
-use crate::response::{DecodedWithJson, decode};
+use crate::long_query_string::{self, QueryRewritingConnection};
+use crate::response::{DecodedWithRawJson, decode};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use daemon_address::{DaemonAddress, Transport};
@@ -140,7 +140,7 @@ impl Client {
         payload: RequestPayload,
     ) -> crate::CommandResult<Response<Incoming>> {
         let (path, query) = long_query_string::split_long_query(path);
-        let transport = LongQueryWriter::new(self.connect().await?, query);
+        let transport = QueryRewritingConnection::new(self.connect().await?, query);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(transport)).await.map_err(anyhow::Error::from)?;
         tokio::spawn(connection.with_upgrades());
@@ -235,11 +235,11 @@ impl Client {
     }
 
     /// Like [`Self::get_decoded`], but also keeps the response's JSON.
-    pub(crate) async fn get_decoded_with_json<T: DeserializeOwned + Default>(
+    pub(crate) async fn get_decoded_keeping_json<T: DeserializeOwned + Default>(
         &self,
         path: &str,
-    ) -> crate::CommandResult<DecodedWithJson<T>> {
-        DecodedWithJson::decode(self.get(path).await?)
+    ) -> crate::CommandResult<DecodedWithRawJson<T>> {
+        DecodedWithRawJson::decode(self.get(path).await?)
     }
 
     /// Fetches `/info`. The result is boxed because it is large, and callers hold it across `await`.

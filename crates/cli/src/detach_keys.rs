@@ -29,7 +29,7 @@ impl DetachKeys {
 
     /// Scans terminal input for the detach sequence, and returns the bytes to forward to the container. Anything typed
     /// after the complete sequence is dropped.
-    pub(crate) fn filter_input(&mut self, input: &[u8]) -> FilteredInput {
+    pub(crate) fn scan_for_detach_sequence(&mut self, input: &[u8]) -> DetachScanResult {
         let mut passed = Vec::with_capacity(input.len());
         for &byte in input {
             if byte != self.keys[self.seen] {
@@ -42,16 +42,16 @@ impl DetachKeys {
                 passed.push(byte);
             }
             if self.seen == self.keys.len() {
-                return FilteredInput { passed, is_complete: true };
+                return DetachScanResult { passed, is_complete: true };
             }
         }
-        FilteredInput { passed, is_complete: false }
+        DetachScanResult { passed, is_complete: false }
     }
 }
 
 /// Terminal input with the detach sequence removed, and whether the sequence is complete.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct FilteredInput {
+pub(crate) struct DetachScanResult {
     pub(crate) passed: Vec<u8>,
     pub(crate) is_complete: bool,
 }
@@ -73,8 +73,11 @@ mod tests {
     fn check(typed: &[&[u8]], expect: &[u8], is_complete: bool) {
         let mut keys = DetachKeys { keys: parse_key_sequence("ctrl-p,ctrl-q").unwrap(), seen: 0 };
         let mut passed = Vec::new();
-        let last =
-            typed.iter().map(|piece| keys.filter_input(piece)).inspect(|piece| passed.extend(&piece.passed)).last();
+        let last = typed
+            .iter()
+            .map(|piece| keys.scan_for_detach_sequence(piece))
+            .inspect(|piece| passed.extend(&piece.passed))
+            .last();
         assert_eq!((passed.as_slice(), last.unwrap().is_complete), (expect, is_complete), "{typed:?}");
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct DockerConfig {
 
 /// Where a login was stored.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum LoginStorage {
+pub(crate) enum CredentialsLocation {
     WithHelper,
     /// Stored unencrypted in this config file.
     InFile(PathBuf),
@@ -116,7 +116,12 @@ impl DockerConfig {
     ///
     /// # Errors
     /// The helper fails, or the file cannot be written. The login is not stored then.
-    pub(crate) fn log_in(&mut self, registry: &str, username: &str, password: &str) -> anyhow::Result<LoginStorage> {
+    pub(crate) fn log_in(
+        &mut self,
+        registry: &str,
+        username: &str,
+        password: &str,
+    ) -> anyhow::Result<CredentialsLocation> {
         let kept = self.store_login(registry, username, password, &run_credential_helper)?;
         self.write()?;
         Ok(kept)
@@ -128,7 +133,7 @@ impl DockerConfig {
         username: &str,
         password: &str,
         run: &CredentialHelper,
-    ) -> anyhow::Result<LoginStorage> {
+    ) -> anyhow::Result<CredentialsLocation> {
         let registry = normalize_registry_address(registry);
         let helper = self.credential_helper_name(&registry);
         if let Some(program) = &helper {
@@ -142,7 +147,11 @@ impl DockerConfig {
         };
         let name = ["auths", "Auths"].into_iter().find(|name| self.content.get(name).is_some()).unwrap_or("auths");
         self.content[name][registry] = entry;
-        if helper.is_some() { Ok(LoginStorage::WithHelper) } else { Ok(LoginStorage::InFile(config_path()?)) }
+        if helper.is_some() {
+            Ok(CredentialsLocation::WithHelper)
+        } else {
+            Ok(CredentialsLocation::InFile(config_path()?))
+        }
     }
 
     /// Removes a login. Returns `false` if there was none.
@@ -353,7 +362,7 @@ mod tests {
             assert_eq!(input, r#"{"Secret":"secret","ServerURL":"r","Username":"user"}"#);
             Ok(String::new())
         };
-        assert_eq!(config.store_login("r", "user", "secret", &run).unwrap(), LoginStorage::WithHelper);
+        assert_eq!(config.store_login("r", "user", "secret", &run).unwrap(), CredentialsLocation::WithHelper);
         assert_eq!(config.content, json!({"credsStore": "mine", "auths": {"r": {}}}));
         let refuses = |_: &str, _: &str, _: &str| Err(anyhow!("locked"));
         assert!(config.store_login("s", "user", "secret", &refuses).is_err());

@@ -22,7 +22,7 @@ pub(crate) fn row_to_template_value(json: &Json) -> Value {
         };
         (name.clone(), value)
     };
-    Value::new_row_struct("row", json.as_object().into_iter().flatten().map(field))
+    Value::new_table_row_struct("row", json.as_object().into_iter().flatten().map(field))
 }
 
 fn make_label_lookup_method(labels: serde_json::Map<String, Json>) -> Value {
@@ -31,7 +31,7 @@ fn make_label_lookup_method(labels: serde_json::Map<String, Json>) -> Value {
 
 /// Returns the implementation of `{{.Label "NAME"}}` for a table's header row. It yields the last part of the name as
 /// the column title, such as `owner` for `com.example.owner`.
-pub(crate) fn make_label_header_method() -> Value {
+pub(crate) fn make_label_column_title_method() -> Value {
     make_template_method(|name| name.rsplit('.').next().unwrap_or(name).replace(['-', '_'], " "))
 }
 

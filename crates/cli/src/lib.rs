@@ -87,11 +87,11 @@ pub fn main(args: Vec<OsString>) -> i32 {
     let result = runtime.block_on(cmd::dispatch(parsed)).and_then(|()| output::flush_stdout());
     // A blocked read of standard input must not keep the process alive.
     runtime.shutdown_background();
-    report_and_get_exit_code(result)
+    print_error_and_get_exit_code(result)
 }
 
 /// Prints an outcome's error message, if any, and returns its exit code.
-fn report_and_get_exit_code(outcome: CommandResult) -> i32 {
+fn print_error_and_get_exit_code(outcome: CommandResult) -> i32 {
     match outcome {
         Ok(()) => 0,
         Err(CommandError::Code(code)) => code,

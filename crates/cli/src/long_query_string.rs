@@ -22,7 +22,7 @@ pub(crate) fn split_long_query(address: &str) -> (Cow<'_, str>, Option<String>) 
 
 /// A connection wrapper that substitutes the real query string into the first write, which starts with the request
 /// line.
-pub(crate) struct LongQueryWriter<T> {
+pub(crate) struct QueryRewritingConnection<T> {
     inner: T,
     query: Option<String>,
     /// The rewritten start of the request while it is being sent. Holds the bytes with the real query string inserted,
@@ -30,13 +30,13 @@ pub(crate) struct LongQueryWriter<T> {
     first: Option<(Vec<u8>, usize, usize)>,
 }
 
-impl<T> LongQueryWriter<T> {
+impl<T> QueryRewritingConnection<T> {
     pub(crate) fn new(inner: T, query: Option<String>) -> Self {
         Self { inner, query, first: None }
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for LongQueryWriter<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for QueryRewritingConnection<T> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Self { inner, query, first } = &mut *self;
         if let Some(query) = query.take() {
@@ -82,7 +82,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for LongQueryWriter<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for LongQueryWriter<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for QueryRewritingConnection<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -103,7 +103,7 @@ mod tests {
         let (address, query) = split_long_query(&long);
         // A small buffer, to force many partial writes.
         let (ours, mut theirs) = tokio::io::duplex(1000);
-        let mut connection = LongQueryWriter::new(ours, query);
+        let mut connection = QueryRewritingConnection::new(ours, query);
         let request = format!("POST {address} HTTP/1.1\r\n\r\n");
         let write = async {
             connection.write_all(request.as_bytes()).await.unwrap();

@@ -94,7 +94,7 @@ pub(crate) fn write_stdout_or_stderr(stream: u8, bytes: &[u8]) -> CommandResult 
         return Ok(io::stderr().lock().write_all(bytes)?);
     }
     let mut out = io::stdout().lock();
-    out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| convert_write_error(&error))
+    out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| stdout_error_to_command_error(&error))
 }
 
 /// Flushes stdout explicitly, because errors of the flush at process exit are ignored.
@@ -102,16 +102,16 @@ pub(crate) fn write_stdout_or_stderr(stream: u8, bytes: &[u8]) -> CommandResult 
 /// # Errors
 /// Standard output is closed or full.
 pub(crate) fn flush_stdout() -> CommandResult {
-    io::stdout().flush().map_err(|error| convert_write_error(&error))
+    io::stdout().flush().map_err(|error| stdout_error_to_command_error(&error))
 }
 
 #[expect(clippy::exit, reason = "hundreds of places print, and none has anything left to do without a reader")]
 fn exit_on_write_error(outcome: io::Result<()>) {
     let Err(error) = outcome else { return };
-    std::process::exit(crate::report_and_get_exit_code(Err(convert_write_error(&error))));
+    std::process::exit(crate::print_error_and_get_exit_code(Err(stdout_error_to_command_error(&error))));
 }
 
-fn convert_write_error(error: &io::Error) -> CommandError {
+fn stdout_error_to_command_error(error: &io::Error) -> CommandError {
     match error.kind() {
         ErrorKind::BrokenPipe => CommandError::Code(SIGPIPE_EXIT_CODE),
         _ => anyhow::anyhow!("cannot write to standard output: {error}").into(),

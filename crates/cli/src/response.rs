@@ -17,19 +17,19 @@ pub(crate) fn decode<T: DeserializeOwned + Default>(json: &Value) -> CommandResu
 
 /// Returns `id`, taken from the daemon's response to a create request, or an error if it is empty. `kind` names the
 /// object type in the error.
-pub(crate) fn require_created_id(id: String, kind: &str) -> anyhow::Result<String> {
+pub(crate) fn require_non_empty_id(id: String, kind: &str) -> anyhow::Result<String> {
     anyhow::ensure!(!id.is_empty(), "the daemon returned no {kind} ID");
     Ok(id)
 }
 
 /// A decoded API object together with its JSON, which keeps the fields that this version does not know. Dereferences to
 /// the decoded object.
-pub(crate) struct DecodedWithJson<T> {
+pub(crate) struct DecodedWithRawJson<T> {
     decoded: T,
     json: Value,
 }
 
-impl<T: DeserializeOwned + Default> DecodedWithJson<T> {
+impl<T: DeserializeOwned + Default> DecodedWithRawJson<T> {
     /// Decodes `json` and keeps the original next to the result.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl<T: DeserializeOwned + Default> DecodedWithJson<T> {
     }
 }
 
-impl<T> DecodedWithJson<T> {
+impl<T> DecodedWithRawJson<T> {
     /// The object as the daemon sent it.
     pub(crate) fn json(&self) -> &Value {
         &self.json
@@ -51,7 +51,7 @@ impl<T> DecodedWithJson<T> {
     }
 }
 
-impl<T> std::ops::Deref for DecodedWithJson<T> {
+impl<T> std::ops::Deref for DecodedWithRawJson<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn the_json_of_a_spec_keeps_unknown_fields() {
         let spec = json!({"Role": "worker", "Future": true});
-        let node = DecodedWithJson::<Node>::decode(json!({"Spec": spec})).unwrap();
+        let node = DecodedWithRawJson::<Node>::decode(json!({"Spec": spec})).unwrap();
         assert_eq!((node.spec.role.as_str(), node.spec_json()), ("worker", &spec));
     }
 }

@@ -78,7 +78,7 @@ async fn forward_stdin(mut writer: impl AsyncWrite + Unpin, mut keys: Option<Det
         let (piece, is_complete) = match &mut keys {
             None => (piece, false),
             Some(keys) => {
-                let filtered = keys.filter_input(&piece);
+                let filtered = keys.scan_for_detach_sequence(&piece);
                 (filtered.passed, filtered.is_complete)
             }
         };
@@ -210,7 +210,7 @@ pub(crate) async fn for_each_json_line(
 }
 
 /// Returns an error if a progress message has an `error` field.
-pub(crate) fn check_progress_error(line: &Value) -> CommandResult {
+pub(crate) fn fail_if_progress_reports_error(line: &Value) -> CommandResult {
     match line["errorDetail"]["message"].as_str().or_else(|| line["error"].as_str()) {
         Some(message) => Err(ProgressError(message.to_owned()).into()),
         None => Ok(()),
@@ -316,7 +316,7 @@ pub(crate) async fn save_body_to_file(response: Response<Incoming>, path: &str) 
 ///
 /// # Errors
 /// `read` fails, or the body is truncated. Truncation is an error even if `read` stopped before reaching it.
-pub(crate) async fn read_body_on_thread(
+pub(crate) async fn pipe_body_to_blocking_reader(
     response: Response<Incoming>,
     read: impl FnOnce(&mut dyn Read) -> anyhow::Result<()> + Send + 'static,
 ) -> CommandResult<u64> {

@@ -66,7 +66,7 @@ impl FormatTemplate {
         let others = fields.iter().filter(|field| !columns.iter().any(|(known, _)| known == *field));
         let titles = given.chain(others.map(|field| ((*field).to_owned(), title(field))));
         let titles = titles.map(|(field, title)| match field.as_str() {
-            "Label" => (field, go_template_types::make_label_header_method()),
+            "Label" => (field, go_template_types::make_label_column_title_method()),
             _ => (field, title.into()),
         });
         let titles = skep_gotemplate::Value::new_map(titles);

@@ -3,8 +3,7 @@
 
 use crate::https_routing_table::has_https_routes;
 use crate::node_assignments::{
-    accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening,
-    may_have_network_endpoints,
+    accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening, may_task_hold_addresses,
 };
 use crate::store::Store;
 use crate::store_command::{Command, ObjectKey, ObjectKind};
@@ -127,8 +126,8 @@ impl AffectedNodes {
         for node in old.into_iter().chain(new) {
             self.networks.extend(node.attachments.keys().chain(node.attachments_ipv6.keys()).cloned());
         }
-        for task in after.tasks_of_node(id).filter(|task| may_have_network_endpoints(task)) {
-            self.add_nodes_that_see_task(after, task);
+        for task in after.tasks_of_node(id).filter(|task| may_task_hold_addresses(task)) {
+            self.add_nodes_routing_to_task(after, task);
         }
     }
 
@@ -137,12 +136,12 @@ impl AffectedNodes {
             self.nodes.insert(task.node_id.clone());
         }
         if old.map(task_fields_seen_by_peers) != new.map(task_fields_seen_by_peers) {
-            old.into_iter().chain(new).for_each(|task| self.add_nodes_that_see_task(after, task));
+            old.into_iter().chain(new).for_each(|task| self.add_nodes_routing_to_task(after, task));
         }
     }
 
     /// Adds the nodes that can see this task through its networks, ports or routes.
-    fn add_nodes_that_see_task(&mut self, after: &Store, task: &Task) {
+    fn add_nodes_routing_to_task(&mut self, after: &Store, task: &Task) {
         self.networks.extend(task.attachments.iter().map(|attachment| attachment.network.clone()));
         let service = after.service(task.service_id.as_str());
         self.everyone |= !task.endpoint.ports.is_empty()
@@ -208,7 +207,7 @@ fn task_fields_seen_by_peers(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
     let has_names = status.state == TaskState::Running || is_started_but_not_listening(task);
     let aliases = has_names.then(|| (status.state, container_aliases(task)));
-    (status.has_ipv6(), may_have_network_endpoints(task), aliases, accepts_new_connections(task), &task.attachments)
+    (status.has_ipv6(), may_task_hold_addresses(task), aliases, accepts_new_connections(task), &task.attachments)
 }
 
 #[cfg(test)]

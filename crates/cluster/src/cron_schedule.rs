@@ -23,10 +23,10 @@ static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundl
 /// scheduled time, the job runs only once. Patterns with `*` for the hour keep their regular interval through both
 /// changes.
 #[derive(Debug, Clone)]
-pub struct CronSchedule(CronScheduleKind);
+pub struct CronSchedule(CronOrInterval);
 
 #[derive(Debug, Clone)]
-enum CronScheduleKind {
+enum CronOrInterval {
     Cron(Box<Cron>, TimeZone),
     /// A fixed interval in seconds, aligned to the Unix epoch.
     Every(i64),
@@ -82,21 +82,21 @@ impl CronSchedule {
         if let Some(span) = pattern.strip_prefix("@every ") {
             let seconds = skep_units::duration::parse(span.trim()).and_then(|span| i64::try_from(span.as_secs()).ok());
             let seconds = seconds.filter(|seconds| *seconds > 0);
-            return seconds.map(|seconds| Self(CronScheduleKind::Every(seconds))).ok_or_else(|| {
+            return seconds.map(|seconds| Self(CronOrInterval::Every(seconds))).ok_or_else(|| {
                 format!("{span:?} is not a duration of 1s or more: write one such as 90s, 1h30m or 1d")
             });
         }
         let advice = "write minute, hour, day, month and weekday, as in \"0 3 * * *\"";
         let unreadable = |reason: String| format!("{pattern:?}: {}; {advice}", reason.trim_end_matches('.'));
         let cron = pattern.parse::<Cron>().map_err(|error| unreadable(error.to_string()))?;
-        Ok(Self(CronScheduleKind::Cron(Box::new(cron), zone)))
+        Ok(Self(CronOrInterval::Cron(Box::new(cron), zone)))
     }
 
     /// Returns the first scheduled time after `at`, or `None` if there is none, as for February 30.
     pub fn next_run_after(&self, at: Timestamp) -> Option<Timestamp> {
         let seconds = match &self.0 {
-            CronScheduleKind::Every(period) => (at.as_secs() / period + 1).checked_mul(*period)?,
-            CronScheduleKind::Cron(cron, zone) => {
+            CronOrInterval::Every(period) => (at.as_secs() / period + 1).checked_mul(*period)?,
+            CronOrInterval::Cron(cron, zone) => {
                 let from = jiff::Timestamp::from_second(at.as_secs()).ok()?.to_zoned_datetime(zone.clone());
                 cron.find_next_occurrence(&from, false).ok()?.timestamp().as_second()
             }

@@ -1,6 +1,6 @@
 //! Derives a node's assignments: exactly what its own tasks need, nothing else.
 
-mod tasks_dns_entries;
+mod starting_tasks_dns;
 
 use crate::overlay_network::{IpFamily, is_overlay};
 use crate::store::{AddressOwner, Store};
@@ -18,10 +18,10 @@ use skep_model::node::{ContainerNetworkAttachment, Node, NodeState};
 use skep_model::secret::{Config, Secret};
 use skep_model::service::{ClusterNetwork, EndpointMode, PortConfig, PublishMode, PullCredentials, Service};
 use skep_model::task::{Task, TaskState};
+use starting_tasks_dns::dns_entries_with_starting_tasks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
-use tasks_dns_entries::build_tasks_dns_entries;
 
 /// Network option that sets the MTU.
 pub(crate) const MTU_OPTION: &str = "com.docker.network.driver.mtu";
@@ -214,7 +214,7 @@ fn remote_endpoints(
     remotes
 }
 
-type NodeAddresses<'a> = (&'a Arc<Node>, Vec<IpAddr>);
+type NodeWithAddresses<'a> = (&'a Arc<Node>, Vec<IpAddr>);
 
 /// Returns the load balancer addresses of `nodes` on a network, in time proportional to `nodes` rather than to the
 /// network's size.
@@ -222,13 +222,13 @@ fn balancer_addresses_of_nodes<'a>(
     store: &'a Store,
     network: &ClusterNetwork,
     nodes: &BTreeSet<&NodeId>,
-) -> Vec<NodeAddresses<'a>> {
+) -> Vec<NodeWithAddresses<'a>> {
     let nodes = nodes.iter().filter_map(|id| store.node(id.as_str()));
     nodes.map(|node| (node, node_balancer_addresses(node, network))).collect()
 }
 
 /// Returns the addresses of every load balancer, task and standalone container on a network, each paired with its node.
-fn network_addresses_by_node<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeAddresses<'a>> {
+fn network_addresses_by_node<'a>(store: &'a Store, network: &ClusterNetwork) -> Vec<NodeWithAddresses<'a>> {
     let used = store.allocated_addresses(network.id.as_str()).into_iter().flatten();
     let holders = used.filter_map(|(address, holder)| {
         let (node, addresses) = match holder {
@@ -237,7 +237,7 @@ fn network_addresses_by_node<'a>(store: &'a Store, network: &ClusterNetwork) -> 
                 (node, node_balancer_addresses(node, network))
             }
             AddressOwner::Task(id) => {
-                let task = store.task(id).filter(|task| may_have_network_endpoints(task))?;
+                let task = store.task(id).filter(|task| may_task_hold_addresses(task))?;
                 let interfaces = task.attachments.iter().filter(|interface| interface.network == network.id);
                 let addresses = interfaces.flat_map(|interface| interface.addresses.iter().map(IpNet::addr)).collect();
                 (store.node(task.node_id.as_str())?, addresses)
@@ -282,7 +282,7 @@ fn routing_mesh_peer_addresses(store: &Store, own: &Node, serving: &BTreeSet<&No
 fn nodes_with_ingress_tasks(store: &Store) -> BTreeSet<&NodeId> {
     let services = store.services_with_ingress_ports().into_iter();
     let tasks = services.flat_map(|service| store.tasks_of_service(service.id.as_str()));
-    tasks.filter(|task| may_have_network_endpoints(task)).map(|task| &task.node_id).collect()
+    tasks.filter(|task| may_task_hold_addresses(task)).map(|task| &task.node_id).collect()
 }
 
 /// Returns the networks whose endpoints affect a node: those of its containers, and the ingress network if it serves a
@@ -305,7 +305,7 @@ pub(crate) fn has_ingress_port(service: &Service) -> bool {
 }
 
 /// Whether the task's container may exist and hold its addresses: from assignment until termination.
-pub(crate) fn may_have_network_endpoints(task: &Task) -> bool {
+pub(crate) fn may_task_hold_addresses(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 
@@ -340,7 +340,7 @@ fn services_on_network(store: &Store, network: &ClusterNetwork) -> Vec<DesiredSe
         });
     }
     found.extend(container_dns_entries(store, network));
-    found.extend(build_tasks_dns_entries(store, &found));
+    found.extend(dns_entries_with_starting_tasks(store, &found));
     found
 }
 

@@ -115,7 +115,7 @@ pub(crate) fn archive_removed_config(present: &Config) -> Config {
 
 /// Forces a rolling update of the services that use the secret or config `id`. Their rollback specs are changed to
 /// refer to `previous_version`, the id of the old content. Jobs are not rerun; their next run gets the new content.
-pub(crate) fn update_dependent_services(
+pub(crate) fn force_update_referencing_services(
     store: &Store,
     file: SecretOrConfigKind,
     id: &str,
@@ -188,7 +188,7 @@ fn differs_only_in_secrets_or_configs(store: &Store, previous: &ServiceSpec, pre
 /// Whether a task already runs with the old secret and config contents that a rollback to the container spec `wanted`
 /// would restore. This is so if the task started before the contents were updated. The rollback then need not replace
 /// the task.
-pub(crate) fn task_already_matches_rollback(store: &Store, wanted: &TaskContainerSpec, task: &Task) -> bool {
+pub(crate) fn task_has_rollback_secrets_and_configs(store: &Store, wanted: &TaskContainerSpec, task: &Task) -> bool {
     let mut own = task.spec.container.clone();
     for file in FILES {
         file.rewrite_referenced_ids(&mut own, |id| {

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 /// A deterministic id source whose ids are scattered like random ones.
 #[derive(Default)]
-pub(crate) struct SeededIds(u64);
+pub(crate) struct SeededIdSource(u64);
 
-impl IdSource for SeededIds {
+impl IdSource for SeededIdSource {
     fn next_u128(&mut self) -> u128 {
         self.0 += 1;
         u128::from(self.0).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835)
@@ -28,7 +28,7 @@ impl IdSource for SeededIds {
 pub(crate) struct TestCluster {
     pub(crate) store: Store,
     pub(crate) now: Timestamp,
-    pub(crate) ids: SeededIds,
+    pub(crate) ids: SeededIdSource,
     commands: u64,
 }
 
@@ -38,7 +38,7 @@ impl TestCluster {
         let mut world = Self {
             store: Store::default(),
             now: Timestamp(1_800_000_000_000_000_000),
-            ids: SeededIds::default(),
+            ids: SeededIdSource::default(),
             commands: 0,
         };
         let facts = edit::SwarmInitParams { cluster: Default::default(), node: test_node("n1", Role::Manager) };

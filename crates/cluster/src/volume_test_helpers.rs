@@ -7,7 +7,7 @@ use skep_model::Timestamp;
 use skep_model::container::{Mount, MountKind};
 use skep_model::id::ServiceId;
 use skep_model::node::NodeState;
-use skep_model::node_inventory::NodeInventory;
+use skep_model::node_images_and_volumes::NodeInventory;
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::TaskState;
 use skep_model::volume::{VolumeCopy, VolumeMove, VolumeMovePhase};
@@ -48,7 +48,7 @@ pub(crate) fn cluster_with_database() -> (TestCluster, ServiceId) {
 
 impl TestCluster {
     /// Simulates a report from `node` whose content is the node's last inventory, modified by the closure `change`.
-    pub(crate) fn report_changed_inventory(&mut self, node: &str, change: impl FnOnce(&mut NodeInventory)) {
+    pub(crate) fn simulate_inventory_report(&mut self, node: &str, change: impl FnOnce(&mut NodeInventory)) {
         let known = self.store.node(node).unwrap();
         let mut report = NodeInventory {
             copies: known.copies.clone(),
@@ -63,7 +63,7 @@ impl TestCluster {
     pub(crate) fn create_volumes(&mut self, node: &str, names: &[&str]) {
         let created = Timestamp(self.store.applied_index() as i64);
         let copy = VolumeCopy { created, size_bytes: Some(VOLUME_BYTES), has_content: true, ..VolumeCopy::default() };
-        self.report_changed_inventory(node, |disk| {
+        self.simulate_inventory_report(node, |disk| {
             for name in names {
                 disk.copies.entry((*name).to_owned()).or_insert_with(|| copy.clone());
             }
@@ -71,7 +71,7 @@ impl TestCluster {
     }
 
     pub(crate) fn remove_volumes(&mut self, node: &str, names: &[&str]) {
-        self.report_changed_inventory(node, |disk| disk.copies.retain(|name, _| !names.contains(&name.as_str())));
+        self.simulate_inventory_report(node, |disk| disk.copies.retain(|name, _| !names.contains(&name.as_str())));
     }
 
     /// Like [`TestCluster::run_until_idle`], but tasks also create their volumes, and nodes mark the copies that
@@ -85,7 +85,7 @@ impl TestCluster {
                 return;
             }
             for mark in marks {
-                self.report_changed_inventory(mark.node.as_str(), |disk| {
+                self.simulate_inventory_report(mark.node.as_str(), |disk| {
                     disk.copies.get_mut(&mark.volume).unwrap().stale_since = mark.stale_since
                 });
             }

@@ -30,8 +30,8 @@ mod yaml_tree;
 mod yaml_writer;
 
 pub use convert::{
-    BuildSpec, FileToCopy, IMAGE_LABEL, LifecycleHook, LocalNetwork, LocalService, LocalVolume, NAMESPACE_LABEL,
-    SecretOrConfigSpec, SingleHostProject, Stack, StackService, WatchAction, WatchRule,
+    BuildSpec, FileToCopy, IMAGE_LABEL, LifecycleHook, LocalService, NAMESPACE_LABEL, SecretOrConfigSpec,
+    SingleHostNetwork, SingleHostProject, SingleHostVolume, Stack, StackService, WatchAction, WatchRule,
 };
 pub use dotenv::parse_dotenv;
 pub use error::{Error, Result, SourcePosition};

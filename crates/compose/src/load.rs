@@ -10,7 +10,7 @@ use crate::long_syntax::{
 };
 use crate::merge::{merge, remove_reset_entries};
 use crate::project::{Project, SingleHostSettings};
-use crate::schema_types::DeploymentKind;
+use crate::schema_types::StackOrSingleHost;
 use crate::yaml::{self, FILE_BYTES_MAX};
 use crate::yaml_tree::Node;
 use crate::{dependency_order, dotenv, project_name, schema, service_env};
@@ -59,7 +59,7 @@ pub struct SingleHostLoadOptions {
 /// # Errors
 /// The first problem found, with its file position if it has one.
 pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
-    let purpose = if request.local.is_some() { DeploymentKind::Local } else { DeploymentKind::Stack };
+    let purpose = if request.local.is_some() { StackOrSingleHost::Local } else { StackOrSingleHost::Stack };
     let mut loader = ProjectLoader {
         files,
         purpose,
@@ -107,13 +107,18 @@ pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
     let mut root = root.ok_or_else(|| Error::Whole("no compose file was given".into()))?;
     remove_reset_entries(&mut root);
     let mut project = Project::new(root, environment, loader.ignored, loader.findings);
-    finalize_project(&mut project, name, request, files)?;
+    resolve_and_validate_project(&mut project, name, request, files)?;
     Ok(project)
 }
 
 /// Selects services by profile, fills in their labels and environment from external files and variables, and validates
 /// the project.
-fn finalize_project(project: &mut Project, name: String, request: &LoadRequest, files: &dyn FileReader) -> Result<()> {
+fn resolve_and_validate_project(
+    project: &mut Project,
+    name: String,
+    request: &LoadRequest,
+    files: &dyn FileReader,
+) -> Result<()> {
     if let Some(local) = &request.local {
         project.set_single_host_settings(SingleHostSettings {
             name,
@@ -150,7 +155,7 @@ struct FileLoadContext<'a> {
 
 pub(crate) struct ProjectLoader<'a> {
     files: &'a dyn FileReader,
-    purpose: DeploymentKind,
+    purpose: StackOrSingleHost,
     interpolate: bool,
     keep_paths: bool,
     home: Option<String>,
@@ -212,8 +217,8 @@ impl ProjectLoader<'_> {
         for mut node in yaml::parse(&shown, text)?.into_iter().filter(|node| !node.is_null()) {
             let mode = match self.purpose {
                 _ if !self.interpolate => InterpolationMode::Find,
-                DeploymentKind::Stack => InterpolationMode::ReplaceStrictly,
-                DeploymentKind::Local => InterpolationMode::Replace,
+                StackOrSingleHost::Stack => InterpolationMode::ReplaceStrictly,
+                StackOrSingleHost::Local => InterpolationMode::Replace,
             };
             interpolate::interpolate_tree(&mut node, scope.environment, &mut self.findings, mode)?;
             schema::validate_against_schema(&node, self.purpose, &mut self.ignored)?;

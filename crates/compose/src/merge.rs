@@ -33,7 +33,7 @@ pub(crate) fn remove_reset_entries(node: &mut Node) {
 }
 
 fn merge_at_path(base: Node, over: Node, path: &mut Vec<String>) -> Result<Node> {
-    if over.merge != MergeMode::Together || over.is_null() && !can_null_override(path) {
+    if over.merge != MergeMode::Together || over.is_null() && !null_overrides_earlier_value(path) {
         // A null does not override the base value, but it may be the only value that a mapping key has.
         return Ok(if over.is_null() && over.merge == MergeMode::Together { base } else { over });
     }
@@ -211,7 +211,7 @@ fn log_drivers_differ(below: &Map, above: &Map) -> bool {
 
 /// Returns whether a null at `path` overrides the earlier file's value. This holds only for environment variables,
 /// where null means "take the value from the caller's environment".
-fn can_null_override(path: &[String]) -> bool {
+fn null_overrides_earlier_value(path: &[String]) -> bool {
     path.len() == 4 && path[2] == "environment"
 }
 
@@ -227,7 +227,11 @@ mod tests {
             let mut node = crate::yaml::parse("f.yml", text).unwrap().remove(0);
             rewrite_to_long_syntax(
                 &mut node,
-                &LongSyntaxRewriter::new(std::path::Path::new("/p"), None, crate::schema_types::DeploymentKind::Stack),
+                &LongSyntaxRewriter::new(
+                    std::path::Path::new("/p"),
+                    None,
+                    crate::schema_types::StackOrSingleHost::Stack,
+                ),
             )
             .unwrap();
             node

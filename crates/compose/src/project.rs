@@ -182,7 +182,7 @@ impl Project {
     ///
     /// # Errors
     /// The object is undefined and the project does not allow that.
-    pub(crate) fn require_definition(&self, section: &str, name: &str, user: &Node) -> Result<Option<&Node>> {
+    pub(crate) fn require_top_level_definition(&self, section: &str, name: &str, user: &Node) -> Result<Option<&Node>> {
         let found = self.find_definition(section, name);
         if found.is_none() && !self.allows_undefined_references() {
             let what = section.trim_end_matches('s');
@@ -258,7 +258,7 @@ impl Project {
     }
 
     /// Returns a service's valid dependencies and skips the invalid ones.
-    pub(crate) fn valid_dependencies(&self, name: &str) -> Vec<Dependency> {
+    pub(crate) fn dependencies_skipping_invalid(&self, name: &str) -> Vec<Dependency> {
         self.parse_dependencies(name).into_iter().flatten().collect()
     }
 

@@ -3,7 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
-use crate::schema_types::{DeploymentKind, KeySupport, SchemaKey, ValueShape};
+use crate::schema_types::{KeySupport, SchemaKey, StackOrSingleHost, ValueShape};
 use crate::yaml_tree::{Node, Value};
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const SUGGESTION_KEY_BYTES_MAX: usize = 64;
 /// The first unknown key or value of the wrong type.
 pub(crate) fn validate_against_schema(
     root: &Node,
-    purpose: DeploymentKind,
+    purpose: StackOrSingleHost,
     ignored: &mut BTreeSet<String>,
 ) -> Result<()> {
     if root.as_map().is_none() {
@@ -34,7 +34,7 @@ pub(crate) fn validate_against_schema(
 
 /// Collects the compose file keys that are valid but have no effect, so that the user can be warned about them.
 struct IgnoredKeys<'a> {
-    purpose: DeploymentKind,
+    purpose: StackOrSingleHost,
     ignored: &'a mut BTreeSet<String>,
 }
 
@@ -173,7 +173,8 @@ mod tests {
     fn run(text: &str) -> std::result::Result<Vec<String>, String> {
         let document = crate::yaml::parse("f.yml", text).unwrap().remove(0);
         let mut ignored = BTreeSet::new();
-        validate_against_schema(&document, DeploymentKind::Stack, &mut ignored).map_err(|error| error.to_string())?;
+        validate_against_schema(&document, StackOrSingleHost::Stack, &mut ignored)
+            .map_err(|error| error.to_string())?;
         Ok(ignored.into_iter().collect())
     }
 
@@ -206,7 +207,7 @@ mod tests {
         let document =
             crate::yaml::parse("f.yml", "services: {a: {build: {sbom: true}, tty: true, models: [m]}}").unwrap();
         let mut ignored = BTreeSet::new();
-        validate_against_schema(&document[0], DeploymentKind::Local, &mut ignored).unwrap();
+        validate_against_schema(&document[0], StackOrSingleHost::Local, &mut ignored).unwrap();
         assert_eq!(ignored.into_iter().collect::<Vec<_>>(), ["build.sbom", "models"]);
     }
 }

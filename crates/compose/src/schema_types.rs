@@ -49,16 +49,16 @@ pub(crate) enum KeySupport {
 
 /// Whether a compose file is loaded for a swarm stack or for containers on a single host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum DeploymentKind {
+pub(crate) enum StackOrSingleHost {
     Stack,
     Local,
 }
 
 impl KeySupport {
-    pub(crate) fn is_ignored_by(self, purpose: DeploymentKind) -> bool {
+    pub(crate) fn is_ignored_by(self, purpose: StackOrSingleHost) -> bool {
         match self {
             Self::Both => false,
-            Self::Local | Self::Unread => purpose == DeploymentKind::Stack,
+            Self::Local | Self::Unread => purpose == StackOrSingleHost::Stack,
             Self::Unsupported => true,
         }
     }

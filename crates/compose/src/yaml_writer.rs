@@ -18,7 +18,7 @@ fn write_block(node: &Node, level: usize, text: &mut String) {
                 write_indent(level, text);
                 text.push_str(&quote_if_needed(key));
                 text.push(':');
-                write_nested(&entry.node, level, text);
+                write_inline_or_block_value(&entry.node, level, text);
             }
         }
         Value::List(items) if !items.is_empty() => {
@@ -32,7 +32,7 @@ fn write_block(node: &Node, level: usize, text: &mut String) {
                     text.push(' ');
                     text.push_str(inner.trim_start_matches(' '));
                 } else {
-                    write_nested(item, level, text);
+                    write_inline_or_block_value(item, level, text);
                 }
             }
         }
@@ -45,7 +45,7 @@ fn write_block(node: &Node, level: usize, text: &mut String) {
 }
 
 /// Writes the value after a key or dash, either inline or as an indented block.
-fn write_nested(node: &Node, level: usize, text: &mut String) {
+fn write_inline_or_block_value(node: &Node, level: usize, text: &mut String) {
     match &node.value {
         Value::Map(map) if !map.is_empty() => {
             text.push('\n');

@@ -74,8 +74,8 @@ pub(crate) fn redact_secrets(value: &mut Value) {
                         .into();
                     }),
                     ("Data", data @ Value::String(_)) => *data = HIDDEN.into(),
-                    ("Options" | "DriverOpts", options) => redact_values(options),
-                    ("LogConfig", log) => log.get_mut("Config").into_iter().for_each(redact_values),
+                    ("Options" | "DriverOpts", options) => redact_all_map_values(options),
+                    ("LogConfig", log) => log.get_mut("Config").into_iter().for_each(redact_all_map_values),
                     ("Labels", _) => {}
                     (_, inner) => redact_secrets(inner),
                 }
@@ -85,7 +85,7 @@ pub(crate) fn redact_secrets(value: &mut Value) {
     }
 }
 
-fn redact_values(map: &mut Value) {
+fn redact_all_map_values(map: &mut Value) {
     map.as_object_mut().into_iter().flatten().for_each(|(_, value)| *value = HIDDEN.into());
 }
 

@@ -168,7 +168,7 @@ pub(crate) fn choose_advertise_address(
 
 /// Checks that this node's own IP address can be determined. That is the case if `listen` names a specific IP, if the
 /// advertised IP belongs to a local interface, or if the host has exactly one usable address.
-pub(crate) fn check_listen_address_known(
+pub(crate) fn check_local_ip_is_unambiguous(
     listen: IpAndPort,
     advertise: IpAndPort,
     interfaces: &[NetworkInterface],
@@ -397,10 +397,11 @@ mod tests {
         let none = [interface("lo", &["127.0.0.1"])];
         let everywhere = parse_listen_address("", &none).unwrap();
         let foreign = choose_advertise_address("1.2.3.4", "", everywhere, &none, &[]).unwrap();
-        let error = check_listen_address_known(everywhere, foreign, &none, &[]).unwrap_err();
+        let error = check_local_ip_is_unambiguous(everywhere, foreign, &none, &[]).unwrap_err();
         assert!(error.message.starts_with("must specify a listening address"));
-        check_listen_address_known(parse_listen_address("127.0.0.1:1", &none).unwrap(), foreign, &none, &[]).unwrap();
-        check_listen_address_known(everywhere, foreign, &one(), &ours()).unwrap();
+        check_local_ip_is_unambiguous(parse_listen_address("127.0.0.1:1", &none).unwrap(), foreign, &none, &[])
+            .unwrap();
+        check_local_ip_is_unambiguous(everywhere, foreign, &one(), &ours()).unwrap();
     }
 
     #[test]

@@ -2,14 +2,14 @@
 
 mod api_listeners;
 mod container_defaults;
-mod extension_options;
+mod skep_specific_options;
 
 use crate::options::{self, OPTIONS, OptionValues, SupportLevel};
 use anyhow::{Context, Result, anyhow, bail};
 pub(crate) use api_listeners::{ApiListenAddress, ApiTlsSettings};
 use ipnet::IpNet;
 use skep_engine::{EngineDefaults, TransferLimits};
-use skep_netd::BalancerChoice;
+use skep_netd::LoadBalancerSetting;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io::Write;
@@ -74,7 +74,7 @@ pub(crate) struct Config {
     pub(crate) dns_search: Vec<String>,
     pub(crate) dns_options: Vec<String>,
     pub(crate) cgroup_parent: String,
-    pub(crate) balancer: BalancerChoice,
+    pub(crate) balancer: LoadBalancerSetting,
     pub(crate) shutdown_timeout: Duration,
     /// Only validate the configuration.
     pub(crate) validate: bool,
@@ -177,12 +177,12 @@ fn build_config(values: OptionValues) -> Result<Config> {
         oom_score_adj: text("oom-score-adjust").map(parse_oom_score).transpose()?,
         counted_resources: resources.0,
         named_resources: resources.1,
-        allowed: extension_options::parse_allowed_host_privileges(&list("allow-service"))?,
-        prune_images_at: text("prune-images-at").map(extension_options::parse_percentage).transpose()?,
+        allowed: skep_specific_options::parse_allowed_host_privileges(&list("allow-service"))?,
+        prune_images_at: text("prune-images-at").map(skep_specific_options::parse_percentage).transpose()?,
         metrics_addr: text("metrics-addr").filter(|text| !text.is_empty()).map(str::to_owned),
         console: text("console").filter(|text| !text.is_empty()).map(str::to_owned),
         console_cert: text("console-cert").map(PathBuf::from),
-        acme: extension_options::parse_acme_settings(text)?,
+        acme: skep_specific_options::parse_acme_settings(text)?,
         labels: parse_labels(&list("label"))?,
         swarm_default_advertise_addr: text("swarm-default-advertise-addr").unwrap_or_default().to_owned(),
         bridge_address: text("bip")
@@ -196,7 +196,7 @@ fn build_config(values: OptionValues) -> Result<Config> {
         dns_search: list("dns-search"),
         dns_options: list("dns-opt"),
         cgroup_parent: text("cgroup-parent").unwrap_or(CGROUP_PARENT).to_owned(),
-        balancer: text("balancer").map_or(Ok(BalancerChoice::Auto), str::parse)?,
+        balancer: text("balancer").map_or(Ok(LoadBalancerSetting::Auto), str::parse)?,
         shutdown_timeout: text("shutdown-timeout").map_or(Ok(SHUTDOWN_TIMEOUT), parse_seconds)?,
         validate: flag("validate"),
         warnings,

@@ -33,8 +33,8 @@ mod watchdog;
 
 use anyhow::{Context, Result};
 use clap::{Arg, Command};
-use skep_netd::{BalancerChoice, NetdConfig};
-use startup::StartReason;
+use skep_netd::{LoadBalancerSetting, NetdConfig};
+use startup::DaemonRunMode;
 use std::ffi::OsString;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -49,11 +49,11 @@ fn main() -> ExitCode {
     match args.get(1).and_then(|role| role.to_str()) {
         // The shim forks, so it must run before any thread is started.
         Some("shim") => run_shim(&args[2..]),
-        Some("netd") => report_outcome(run_netd(args[2..].to_vec())),
-        Some("proxy") => report_outcome(run_proxy(args[2..].to_vec())),
-        Some("daemon") => report_outcome(run_daemon(args[2..].to_vec(), StartReason::Serve)),
-        Some("host-shutdown") => report_outcome(run_host_shutdown(args[2..].to_vec())),
-        Some("raft") => report_outcome(raft_dump::run_raft_dump(args[2..].to_vec())),
+        Some("netd") => print_error_and_get_exit_code(run_netd(args[2..].to_vec())),
+        Some("proxy") => print_error_and_get_exit_code(run_proxy(args[2..].to_vec())),
+        Some("daemon") => print_error_and_get_exit_code(run_daemon(args[2..].to_vec(), DaemonRunMode::Serve)),
+        Some("host-shutdown") => print_error_and_get_exit_code(run_host_shutdown(args[2..].to_vec())),
+        Some("raft") => print_error_and_get_exit_code(raft_dump::run_raft_dump(args[2..].to_vec())),
         _ => run_cli(args),
     }
 }
@@ -98,7 +98,7 @@ fn run_netd(args: Vec<OsString>) -> Result<()> {
         config::parse_log_level(text("log-level"))?,
         config::parse_log_format(text("log-format"))?,
     );
-    let balancer: BalancerChoice = text("balancer").parse()?;
+    let balancer: LoadBalancerSetting = text("balancer").parse()?;
     Ok(skep_netd::main(NetdConfig { socket: path("socket"), state: path("state"), balancer })?)
 }
 
@@ -144,11 +144,11 @@ fn run_host_shutdown(args: Vec<OsString>) -> Result<()> {
         return Ok(());
     };
     std::env::set_current_dir(&directory).with_context(|| directory.display().to_string())?;
-    run_daemon(args, StartReason::StopContainers)
+    run_daemon(args, DaemonRunMode::StopContainers)
         .context("cannot stop the containers (the daemon must have ended first)")
 }
 
-fn run_daemon(args: Vec<OsString>, purpose: StartReason) -> Result<()> {
+fn run_daemon(args: Vec<OsString>, purpose: DaemonRunMode) -> Result<()> {
     // The inherited umask must not affect the permissions of the files that the daemon creates.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(UMASK));
     let config = config::load(args.clone())?;
@@ -184,7 +184,7 @@ fn run_cli(args: Vec<OsString>) -> ExitCode {
 
 /// Reports an error and returns the exit code. clap prints its own messages, including help; other errors go to
 /// standard error.
-fn report_outcome(outcome: Result<()>) -> ExitCode {
+fn print_error_and_get_exit_code(outcome: Result<()>) -> ExitCode {
     let Err(error) = outcome else { return ExitCode::SUCCESS };
     if let Some(usage) = error.downcast_ref::<clap::Error>() {
         // A write error cannot be reported if the terminal is closed.

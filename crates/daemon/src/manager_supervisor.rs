@@ -50,7 +50,7 @@ pub(crate) struct ManagerSupervisor {
 }
 
 /// The reason why a running manager stopped.
-enum StopReason {
+enum ManagerStopReason {
     Failed(Error),
     Demoted,
     Stop,
@@ -105,13 +105,13 @@ async fn supervise_manager(
             }
         } else if let Some(running) = manager.take() {
             let ended = wait_for_stop_reason(&running, &params, &mut renewed, &stop).await;
-            let wanted = !matches!(ended, StopReason::Demoted);
+            let wanted = !matches!(ended, ManagerStopReason::Demoted);
             state.send_replace(LocalManagerStatus { wanted, ..LocalManagerStatus::default() });
             running.shutdown().await;
             match ended {
-                StopReason::Stop => return,
-                StopReason::Demoted => continue,
-                StopReason::Failed(error) => error,
+                ManagerStopReason::Stop => return,
+                ManagerStopReason::Demoted => continue,
+                ManagerStopReason::Failed(error) => error,
             }
         } else {
             let opened = AssertUnwindSafe(resume_or_join_as_manager(&params, &stop)).catch_unwind().await;
@@ -169,15 +169,15 @@ async fn wait_for_stop_reason(
     params: &ManagerStartParams,
     renewed: &mut watch::Receiver<u64>,
     stop: &CancellationToken,
-) -> StopReason {
+) -> ManagerStopReason {
     loop {
         tokio::select! {
-            error = manager.wait_for_failure() => return StopReason::Failed(error),
-            () = stop.cancelled() => return StopReason::Stop,
+            error = manager.wait_for_failure() => return ManagerStopReason::Failed(error),
+            () = stop.cancelled() => return ManagerStopReason::Stop,
             changed = renewed.changed() => {
                 if changed.is_ok() && params.identity.role() == Role::Worker {
                     tracing::info!("this node is no longer a manager");
-                    return StopReason::Demoted;
+                    return ManagerStopReason::Demoted;
                 }
             }
         }

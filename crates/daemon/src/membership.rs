@@ -50,7 +50,7 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 const WORKER_DIR: &str = "worker";
 
 /// The components and settings that this node's agent and manager depend on.
-pub(crate) struct SwarmNodeDependencies {
+pub(crate) struct AgentAndManagerDependencies {
     pub(crate) engine: Engine,
     pub(crate) netd: NetdClient,
     pub(crate) system: watch::Receiver<SystemInfo>,
@@ -73,7 +73,7 @@ pub(crate) struct SwarmMembership {
 }
 
 pub(crate) struct MembershipController {
-    pub(crate) deps: SwarmNodeDependencies,
+    pub(crate) deps: AgentAndManagerDependencies,
     /// Holds the key that encrypts this manager's files, and the swarm's unlock key once the user provides it.
     pub(crate) vault: DataKeyStore,
     /// Held while the node joins, changes its address or leaves.
@@ -130,8 +130,8 @@ impl RunningAgentAndManager {
 }
 
 impl SwarmMembership {
-    pub(crate) fn new(deps: SwarmNodeDependencies) -> Self {
-        let vault = ManagerConfig::data_key_store_in(deps.store.directory());
+    pub(crate) fn new(deps: AgentAndManagerDependencies) -> Self {
+        let vault = ManagerConfig::data_key_store_for_dir(deps.store.directory());
         let shared = MembershipController {
             deps,
             vault,
@@ -387,7 +387,7 @@ impl MembershipController {
             description,
             data_path_address: settings.data_path_addr.clone(),
             executor: Arc::new(executor),
-            task_api: Arc::new(ManagerRequestHandler(self.build_restricted_node_api())),
+            task_api: Arc::new(TunneledApiRequestHandler(self.build_restricted_node_api())),
         })
         .await;
         let agent = match started {
@@ -412,7 +412,7 @@ impl MembershipController {
             self.deps.acme.clone(),
             supervisor.watch_state(),
         ));
-        tokio::spawn(announce_leader_address::notify_disconnected_workers(
+        tokio::spawn(announce_leader_address::send_address_to_disconnected_workers(
             settings.clone(),
             identity.clone(),
             supervisor.watch_state(),
@@ -497,10 +497,10 @@ async fn leave_raft(participant: &JoinedNode) {
 
 /// Serves the HTTP requests that managers tunnel to this node to access its task containers, using the ordinary Engine
 /// API handlers.
-struct ManagerRequestHandler(skep_api::RestrictedNodeApi);
+struct TunneledApiRequestHandler(skep_api::RestrictedNodeApi);
 
 #[async_trait::async_trait]
-impl skep_agent::TunnelApiServer for ManagerRequestHandler {
+impl skep_agent::TunnelApiServer for TunneledApiRequestHandler {
     async fn serve(&self, connection: tokio::io::DuplexStream) {
         self.0.serve_connection(connection).await;
     }

@@ -7,7 +7,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use skep_netd::BalancerChoice;
+use skep_netd::LoadBalancerSetting;
 use skep_netd::client::NetdClient;
 use skep_recurring::Backoff;
 use std::fs::{File, OpenOptions};
@@ -46,7 +46,7 @@ pub(crate) struct NetdCommand {
     directory: PathBuf,
     log_level: String,
     log_format: LogFormat,
-    balancer: BalancerChoice,
+    balancer: LoadBalancerSetting,
 }
 
 /// The running netd process and the task that supervises it.
@@ -374,7 +374,7 @@ mod tests {
             directory: directory.path().to_owned(),
             log_level: String::new(),
             log_format: LogFormat::Text,
-            balancer: BalancerChoice::Auto,
+            balancer: LoadBalancerSetting::Auto,
         };
         let lock = command.try_acquire_lock_file().unwrap().unwrap();
         let mut netd = std::process::Command::new("sleep").arg("1000").stdin(lock).spawn().unwrap();

@@ -17,7 +17,7 @@ pub(crate) fn run_raft_dump(args: Vec<OsString>) -> Result<()> {
     let data_root = path("data-root").unwrap_or_default();
     crate::data_root_version::check_version(&data_root)?;
     let state_dir = data_root.join("swarm");
-    let vault = ManagerConfig::data_key_store_in(&state_dir);
+    let vault = ManagerConfig::data_key_store_for_dir(&state_dir);
     if let Some(file) = path("unlock-key-file") {
         vault.unlock(&read_unlock_key(&file)?.parse()?)?;
     }

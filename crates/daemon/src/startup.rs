@@ -5,7 +5,7 @@ use crate::config::{ApiListenAddress, ApiTlsSettings, Config, DEFAULT_GROUP};
 use crate::data_root_lock::{DataRootLock, PidFile};
 use crate::host_info;
 use crate::host_shutdown::{self, DaemonArgumentsFile};
-use crate::membership::{SwarmMembership, SwarmNodeDependencies};
+use crate::membership::{AgentAndManagerDependencies, SwarmMembership};
 use crate::netd_adapter::NetdAdapter;
 use crate::netd_process::{NetdCommand, NetdProcess};
 use crate::optional_components;
@@ -52,7 +52,7 @@ pub(crate) struct RuntimeHandles {
 
 /// The reason for which a daemon is started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StartReason {
+pub(crate) enum DaemonRunMode {
     Serve,
     /// The daemon was started only to stop the containers, because the host is shutting down and no other daemon was
     /// running. It serves no API and exits afterwards.
@@ -61,7 +61,7 @@ pub(crate) enum StartReason {
 
 /// The state that determines when and how the daemon shuts down.
 struct ShutdownControl {
-    purpose: StartReason,
+    purpose: DaemonRunMode,
     signals: SignalHandlers,
     asked: ShutdownRequest,
     arguments: DaemonArgumentsFile,
@@ -75,7 +75,7 @@ pub(crate) async fn run_until_shutdown(
     config: Config,
     runtimes: RuntimeHandles,
     args: Vec<OsString>,
-    purpose: StartReason,
+    purpose: DaemonRunMode,
 ) -> Result<()> {
     let started = Instant::now();
     let asked = ShutdownRequest::install_signal_handler()?;
@@ -100,10 +100,10 @@ pub(crate) async fn run_until_shutdown(
     }
     let _pidfile = PidFile::create(&config.pidfile)?;
     let arguments = DaemonArgumentsFile::locate(&config.exec_root);
-    if purpose == StartReason::Serve {
+    if purpose == DaemonRunMode::Serve {
         arguments.write(&args);
     }
-    let hosts = if purpose == StartReason::Serve { config.hosts.clone() } else { Vec::new() };
+    let hosts = if purpose == DaemonRunMode::Serve { config.hosts.clone() } else { Vec::new() };
     // Bind on the API runtime, because a socket's readiness events go to the runtime that registered it.
     let listeners = runtimes.api.spawn(bind_api_listeners(hosts, config.tls.clone(), config.group.clone())).await??;
     let program = std::env::current_exe().context("cannot find the path of this program")?;
@@ -134,7 +134,7 @@ async fn serve_until_shutdown(
 ) -> Result<bool> {
     let proxy = https_proxy_command(config, program.clone());
     let network = Arc::new(NetdAdapter(netd.client(), proxy.clone()));
-    let serves = ending.purpose == StartReason::Serve;
+    let serves = ending.purpose == DaemonRunMode::Serve;
     let open = if serves { Engine::open } else { Engine::open_for_host_shutdown };
     let engine =
         open(build_engine_config(config, program.clone())?, network.clone()).await.context("cannot open the engine")?;
@@ -142,7 +142,7 @@ async fn serve_until_shutdown(
     // Do this after the engine has read the original limit, which containers inherit.
     raise_descriptor_limit();
     let (facts, system) = watch::channel(host_info::collect_system_info(config)?);
-    let roles = SwarmMembership::new(SwarmNodeDependencies {
+    let roles = SwarmMembership::new(AgentAndManagerDependencies {
         engine: engine.clone(),
         netd: netd.client(),
         system: system.clone(),
@@ -158,7 +158,7 @@ async fn serve_until_shutdown(
     let extras = serves
         .then(|| optional_components::start_enabled_components(config, program, &backend, &listeners))
         .transpose()?;
-    watchdog::spawn_watchdog_thread(watchdog_components(&runtimes.api, &engine, &roles))?;
+    watchdog::spawn_watchdog_thread(components_probed_by_watchdog(&runtimes.api, &engine, &roles))?;
     tracing::info!(after = ?started.elapsed(), "the daemon is ready");
     watchdog::notify_systemd(&[NotifyState::Ready]);
     let (end, ended) = oneshot::channel::<()>();
@@ -211,8 +211,8 @@ async fn shut_down(
     arguments: &DaemonArgumentsFile,
     deadline: Instant,
 ) -> bool {
-    stop_by_deadline(deadline, "the swarm's part", roles.shutdown()).await;
-    stop_by_deadline(deadline, "the engine", engine.shutdown()).await;
+    await_shutdown_until_deadline(deadline, "the swarm's part", roles.shutdown()).await;
+    await_shutdown_until_deadline(deadline, "the engine", engine.shutdown()).await;
     let runs = engine.list_containers().iter().any(|container| container.state.status.is_running());
     if !runs {
         arguments.remove();
@@ -246,7 +246,7 @@ async fn remove_bridges_and_rules(netd: &NetdClient) -> skep_model::Result<()> {
     netd.replace_local_state(LocalNetState::default()).await
 }
 
-async fn stop_by_deadline(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
+async fn await_shutdown_until_deadline(deadline: Instant, what: &str, end: impl Future<Output = ()>) {
     if tokio::time::timeout_at(deadline.into(), end).await.is_err() {
         tracing::warn!("{what} did not stop in time");
     }
@@ -357,8 +357,8 @@ fn remove_sockets(config: &Config) {
 }
 
 /// Returns the essential components that the watchdog probes.
-fn watchdog_components(api: &Handle, engine: &Engine, roles: &SwarmMembership) -> Vec<WatchedComponent> {
-    let acknowledge = |flag: watchdog::ProbeAnsweredFlag| flag.store(true, Ordering::Relaxed);
+fn components_probed_by_watchdog(api: &Handle, engine: &Engine, roles: &SwarmMembership) -> Vec<WatchedComponent> {
+    let acknowledge = |flag: watchdog::LivenessProbeAck| flag.store(true, Ordering::Relaxed);
     let api = api.clone();
     let containers = Handle::current();
     let engine = engine.clone();

@@ -27,7 +27,7 @@ pub(crate) struct SwarmSettings {
     /// The address flags that the user gave when the node joined: an address, an interface, or nothing. They are
     /// resolved again when the host's address changes.
     #[serde(default)]
-    pub(crate) named: AddressFlags,
+    pub(crate) named: AdvertiseAndDataPathFlags,
     /// Addresses of the managers to contact first.
     #[serde(default)]
     pub(crate) managers: Vec<String>,
@@ -51,7 +51,7 @@ impl SwarmSettings {
 /// The `--advertise-addr` and `--data-path-addr` values as the user gave them. A field is `None` if the node joined
 /// with an older skep version that did not store them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct AddressFlags {
+pub(crate) struct AdvertiseAndDataPathFlags {
     #[serde(default)]
     pub(crate) advertise: Option<String>,
     #[serde(default)]
@@ -143,7 +143,7 @@ mod tests {
             listen_addr: "0.0.0.0:2377".parse().unwrap(),
             advertise_addr: "10.0.0.1:2377".into(),
             data_path_addr: String::new(),
-            named: AddressFlags { advertise: Some("eth0".into()), data_path: None },
+            named: AdvertiseAndDataPathFlags { advertise: Some("eth0".into()), data_path: None },
             managers: vec!["10.0.0.2:2377".into()],
             moved_from: None,
             leaving: false,

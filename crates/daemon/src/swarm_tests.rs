@@ -131,7 +131,7 @@ pub(crate) fn config(dir: &Path) -> ManagerConfig {
         state_dir: dir.join("swarm"),
         listen_addr: "127.0.0.1:0".parse().unwrap(),
         advertise_addr: String::new(),
-        vault: ManagerConfig::data_key_store_in(&dir.join("swarm")),
+        vault: ManagerConfig::data_key_store_for_dir(&dir.join("swarm")),
     }
 }
 

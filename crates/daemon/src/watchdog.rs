@@ -22,13 +22,13 @@ const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 const TICKS_BETWEEN_PROBES: u32 = 5;
 
 /// A flag that a component sets when it has handled a liveness probe.
-pub(crate) type ProbeAnsweredFlag = Arc<AtomicBool>;
+pub(crate) type LivenessProbeAck = Arc<AtomicBool>;
 
 /// A component of the daemon and its liveness probe.
 pub(crate) struct WatchedComponent {
     name: &'static str,
-    ask: Box<dyn Fn(ProbeAnsweredFlag) + Send>,
-    responded: ProbeAnsweredFlag,
+    ask: Box<dyn Fn(LivenessProbeAck) + Send>,
+    responded: LivenessProbeAck,
     looks: u32,
 }
 
@@ -36,7 +36,7 @@ impl WatchedComponent {
     /// Creates a component for the watchdog to monitor. The watchdog calls `ask` with a flag to probe it. `ask` must
     /// return without blocking, and have one of the component's own threads set the flag to prove that it is
     /// responsive.
-    pub(crate) fn new(name: &'static str, ask: impl Fn(ProbeAnsweredFlag) + Send + 'static) -> Self {
+    pub(crate) fn new(name: &'static str, ask: impl Fn(LivenessProbeAck) + Send + 'static) -> Self {
         Self { name, ask: Box::new(ask), responded: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
     }
 

@@ -3,7 +3,7 @@
 use crate::common_dependencies::CommonDependencies;
 use crate::container::ContainerIndex;
 use crate::events::EventBus;
-use crate::image::{ContainersUsingImageFn, ImageRemovalItem, ImageStore};
+use crate::image::{ContainersUsingImageFn, ImageStore, UntaggedOrDeletedImage};
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use skep_model::image::ImageInfo;
@@ -33,7 +33,7 @@ impl ImageManager {
         Ok(())
     }
 
-    pub(crate) fn remove(&self, name: &str, force: bool) -> Result<Vec<ImageRemovalItem>> {
+    pub(crate) fn remove(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeletedImage>> {
         self.remove_and_emit_events(|images, in_use| images.remove(name, force, in_use))
     }
 
@@ -41,8 +41,8 @@ impl ImageManager {
     /// for each image that was untagged or deleted.
     pub(crate) fn remove_and_emit_events(
         &self,
-        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<ImageRemovalItem>>,
-    ) -> Result<Vec<ImageRemovalItem>> {
+        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeletedImage>>,
+    ) -> Result<Vec<UntaggedOrDeletedImage>> {
         let all = self.registry.list_infos();
         let mounts = |info: &ContainerInfo, image_id: &str| {
             info.mounts.iter().filter_map(|point| point.image.as_ref()).any(|image| image.id == image_id)
@@ -58,7 +58,7 @@ impl ImageManager {
         let removed = remove(&self.store, &in_use)?;
         for one in &removed {
             match one {
-                ImageRemovalItem::Untagged(name) => {
+                UntaggedOrDeletedImage::Untagged(name) => {
                     let has_it =
                         |image: &&ImageInfo| image.repo_tags.iter().chain(&image.repo_digests).any(|own| own == name);
                     if let Some(image) = before.iter().find(has_it) {
@@ -66,10 +66,10 @@ impl ImageManager {
                     }
                 }
                 // Deleted layers are reported the same way but get no event.
-                ImageRemovalItem::Deleted(id) if before.iter().any(|image| image.id == *id) => {
+                UntaggedOrDeletedImage::Deleted(id) if before.iter().any(|image| image.id == *id) => {
                     self.events.emit_image_event("delete", id, id)
                 }
-                ImageRemovalItem::Deleted(_) => {}
+                UntaggedOrDeletedImage::Deleted(_) => {}
             }
         }
         Ok(removed)

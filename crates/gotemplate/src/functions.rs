@@ -55,7 +55,7 @@ type BuiltinFunction = fn(&[Value]) -> CallResult;
 const GO: [(&str, BuiltinFunction); 18] = [
     ("and", |_| Ok(Value::Nil)),
     ("or", |_| Ok(Value::Nil)),
-    ("not", |arguments| single_argument("not", arguments).map(|value| Value::Bool(!value.is_truthy()))),
+    ("not", |arguments| require_one_argument("not", arguments).map(|value| Value::Bool(!value.is_truthy()))),
     ("len", builtin_len),
     ("index", builtin_index),
     ("slice", builtin_slice),
@@ -72,22 +72,22 @@ const GO: [(&str, BuiltinFunction); 18] = [
         [_, _] => builtin_eq(arguments).map(|same| Value::Bool(!same.is_truthy())),
         _ => Err(argument_count_message("ne", "2", arguments)),
     }),
-    ("lt", |arguments| compare_arguments("lt", arguments, Ordering::is_lt)),
-    ("le", |arguments| compare_arguments("le", arguments, Ordering::is_le)),
-    ("gt", |arguments| compare_arguments("gt", arguments, Ordering::is_gt)),
-    ("ge", |arguments| compare_arguments("ge", arguments, Ordering::is_ge)),
+    ("lt", |arguments| eval_ordering_builtin("lt", arguments, Ordering::is_lt)),
+    ("le", |arguments| eval_ordering_builtin("le", arguments, Ordering::is_le)),
+    ("gt", |arguments| eval_ordering_builtin("gt", arguments, Ordering::is_gt)),
+    ("ge", |arguments| eval_ordering_builtin("ge", arguments, Ordering::is_ge)),
 ];
 
 const DOCKER: [(&str, BuiltinFunction); 8] = [
-    ("json", |arguments| single_argument("json", arguments).map(|value| Value::from(value.to_json()))),
+    ("json", |arguments| require_one_argument("json", arguments).map(|value| Value::from(value.to_json()))),
     ("join", builtin_join),
     ("split", |arguments| match arguments {
         [Value::Text(text), Value::Text(separator)] => Ok(split_to_list(text, separator)),
         _ => Err(wrong_arguments_message("split", "a text and a separator", arguments)),
     }),
-    ("lower", |arguments| single_string_argument("lower", arguments).map(|text| Value::from(text.to_lowercase()))),
-    ("upper", |arguments| single_string_argument("upper", arguments).map(|text| Value::from(text.to_uppercase()))),
-    ("title", |arguments| single_string_argument("title", arguments).map(|text| Value::from(to_title_case(text)))),
+    ("lower", |arguments| require_one_string_argument("lower", arguments).map(|text| Value::from(text.to_lowercase()))),
+    ("upper", |arguments| require_one_string_argument("upper", arguments).map(|text| Value::from(text.to_uppercase()))),
+    ("title", |arguments| require_one_string_argument("title", arguments).map(|text| Value::from(to_title_case(text)))),
     ("pad", builtin_pad),
     ("truncate", |arguments| match arguments {
         [Value::Text(text), Value::Int(length)] => Ok(Value::from(truncate_text(text, *length))),
@@ -104,15 +104,15 @@ fn wrong_arguments_message(name: &str, wanted: &str, arguments: &[Value]) -> Str
     format!("{name} wants {wanted}; got {}", given.join(", "))
 }
 
-fn single_argument<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a Value, String> {
+fn require_one_argument<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a Value, String> {
     match arguments {
         [value] => Ok(value),
         _ => Err(argument_count_message(name, "1", arguments)),
     }
 }
 
-fn single_string_argument<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a str, String> {
-    match single_argument(name, arguments)? {
+fn require_one_string_argument<'a>(name: &str, arguments: &'a [Value]) -> Result<&'a str, String> {
+    match require_one_argument(name, arguments)? {
         Value::Text(text) => Ok(text),
         other => Err(format!("wrong type for value; expected string; got {}", other.type_name())),
     }
@@ -140,7 +140,7 @@ fn builtin_printf(arguments: &[Value]) -> CallResult {
 }
 
 fn builtin_len(arguments: &[Value]) -> CallResult {
-    let length = match single_argument("len", arguments)? {
+    let length = match require_one_argument("len", arguments)? {
         Value::Text(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
         Value::List(list) => list.len(),
@@ -241,7 +241,7 @@ fn builtin_eq(arguments: &[Value]) -> CallResult {
     Ok(Value::Bool(false))
 }
 
-fn compare_arguments(name: &str, arguments: &[Value], holds: fn(Ordering) -> bool) -> CallResult {
+fn eval_ordering_builtin(name: &str, arguments: &[Value], holds: fn(Ordering) -> bool) -> CallResult {
     match arguments {
         [Value::Bool(_), Value::Bool(_)] => Err("invalid type for comparison".into()),
         [a, b] => compare_values(a, b).map(|order| Value::Bool(order.is_some_and(holds))),

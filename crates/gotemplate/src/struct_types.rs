@@ -155,7 +155,7 @@ impl GoStructTypes {
                     || self.struct_from_json(name, &serde_json::Map::new()),
                     |json| self.json_to_typed_value(name, json),
                 );
-                self.with_display_text(name, value)
+                self.wrap_as_stringer_if_declared(name, value)
             }
             (_, Some(json)) => json.into(),
         }
@@ -166,7 +166,7 @@ impl GoStructTypes {
     }
 
     /// Makes a struct print as the value of one of its fields, if its declaration marks that field with `=`.
-    fn with_display_text(&self, name: &str, value: Value) -> Value {
+    fn wrap_as_stringer_if_declared(&self, name: &str, value: Value) -> Value {
         let declared = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
         match (declared, &value) {
             ([mark, shown, ..], Value::Struct(body)) if &*mark.name == PRINTED_AS => {

@@ -80,7 +80,7 @@ impl Value {
     }
 
     /// Creates a struct for a row of a listing, with fields that have the same name in templates and JSON.
-    pub fn new_row_struct(name: &str, fields: impl IntoIterator<Item = (String, Self)>) -> Self {
+    pub fn new_table_row_struct(name: &str, fields: impl IntoIterator<Item = (String, Self)>) -> Self {
         let field = |(name, value): (String, Self)| {
             let name: Arc<str> = name.into();
             let sent = !matches!(value, Self::Method(_));

@@ -5,7 +5,7 @@ use crate::cert_store::StoredIdentity;
 use crate::certificate_fields::{PeerIdentity, ValidityPeriod, certificate_validity};
 use crate::certificate_issuer::CertificateIssuer;
 use crate::error::{IdentityError, Result};
-use crate::tls::{self, CertifiedKeys};
+use crate::tls::{self, ServerAndClientCertifiedKeys};
 use rustls::{ClientConfig, ServerConfig};
 use skep_model::id::{ClusterId, NodeId};
 use skep_model::node::Role;
@@ -36,14 +36,14 @@ struct TlsCredentials {
     root_pem: Arc<str>,
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    keys: Arc<CertifiedKeys>,
+    keys: Arc<ServerAndClientCertifiedKeys>,
 }
 
 impl TlsCredentials {
     fn new(parts: &StoredIdentity) -> Result<(PeerIdentity, Self)> {
         let leaf = crate::pem::first_certificate(&parts.chain_pem)?;
         let peer = PeerIdentity::from_der(&leaf)?;
-        let keys = Arc::new(CertifiedKeys::new(&parts.root_pem, &parts.chain_pem, &parts.key_pem)?);
+        let keys = Arc::new(ServerAndClientCertifiedKeys::new(&parts.root_pem, &parts.chain_pem, &parts.key_pem)?);
         let live = Self {
             role: peer.role,
             validity: certificate_validity(&leaf)?,

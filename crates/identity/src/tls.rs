@@ -35,14 +35,14 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate and its key, in the forms used by the TLS server and client.
-pub(crate) struct CertifiedKeys {
+pub(crate) struct ServerAndClientCertifiedKeys {
     /// The server's certificate chain and key. The chain includes the root CA, so that a joining node can check it
     /// against its token.
     server: Arc<CertifiedKey>,
     client: Arc<CertifiedKey>,
 }
 
-impl CertifiedKeys {
+impl ServerAndClientCertifiedKeys {
     pub(crate) fn new(root_pem: &str, chain_pem: &str, key_pem: &str) -> Result<Self> {
         let client = build_certified_key(chain_pem, key_pem)?;
         let mut chain = client.cert.clone();
@@ -52,19 +52,19 @@ impl CertifiedKeys {
     }
 }
 
-impl fmt::Debug for CertifiedKeys {
+impl fmt::Debug for ServerAndClientCertifiedKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Keys { .. }")
     }
 }
 
-impl rustls::server::ResolvesServerCert for CertifiedKeys {
+impl rustls::server::ResolvesServerCert for ServerAndClientCertifiedKeys {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.server.clone())
     }
 }
 
-impl rustls::client::ResolvesClientCert for CertifiedKeys {
+impl rustls::client::ResolvesClientCert for ServerAndClientCertifiedKeys {
     fn resolve(&self, _roots: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.client.clone())
     }
@@ -74,7 +74,10 @@ impl rustls::client::ResolvesClientCert for CertifiedKeys {
     }
 }
 
-pub(crate) fn build_server_config(root_pem: &str, keys: Arc<CertifiedKeys>) -> Result<Arc<ServerConfig>> {
+pub(crate) fn build_server_config(
+    root_pem: &str,
+    keys: Arc<ServerAndClientCertifiedKeys>,
+) -> Result<Arc<ServerConfig>> {
     let verifier = WebPkiClientVerifier::builder_with_provider(parse_root_store(root_pem)?, crypto_provider())
         .allow_unauthenticated()
         .build()
@@ -89,7 +92,10 @@ pub(crate) fn build_server_config(root_pem: &str, keys: Arc<CertifiedKeys>) -> R
     Ok(Arc::new(config))
 }
 
-pub(crate) fn build_client_config(root_pem: &str, keys: Arc<CertifiedKeys>) -> Result<Arc<ClientConfig>> {
+pub(crate) fn build_client_config(
+    root_pem: &str,
+    keys: Arc<ServerAndClientCertifiedKeys>,
+) -> Result<Arc<ClientConfig>> {
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(parse_root_store(root_pem)?)
@@ -107,7 +113,10 @@ pub fn anonymous_https_config(root_pem: &str) -> Result<ClientConfig> {
     build_https_config(root_pem, None)
 }
 
-pub(crate) fn build_https_config(root_pem: &str, keys: Option<Arc<CertifiedKeys>>) -> Result<ClientConfig> {
+pub(crate) fn build_https_config(
+    root_pem: &str,
+    keys: Option<Arc<ServerAndClientCertifiedKeys>>,
+) -> Result<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
         .with_root_certificates(parse_root_store(root_pem)?);

@@ -1,6 +1,6 @@
 //! Deliberate bugs that the simulation injects to check that it detects them. Not part of the product.
 
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use skep_cluster::Command;
 use skep_cluster::id_source::IdSource;
 use std::sync::Arc;
@@ -51,6 +51,6 @@ impl InjectedBug {
         if !Self::ForgetIds.is_enabled() {
             return command.clone();
         }
-        Arc::new(Command { id: RandomIds.next_object_id(), ..Command::clone(command) })
+        Arc::new(Command { id: RandomIdSource.next_object_id(), ..Command::clone(command) })
     }
 }

@@ -19,7 +19,7 @@ pub struct ManagerConfig {
     /// The `host:port` at which other nodes reach this manager. If it is empty or has port 0, the listening address is
     /// used.
     pub advertise_addr: String,
-    /// Provides the key that encrypts the contents of `state_dir`; see [`ManagerConfig::data_key_store_in`].
+    /// Provides the key that encrypts the contents of `state_dir`; see [`ManagerConfig::data_key_store_for_dir`].
     pub vault: DataKeyStore,
 }
 
@@ -31,7 +31,7 @@ impl ManagerConfig {
 
     /// Creates the handle to the key that encrypts the files in `state_dir`. A process should create only one, because
     /// each handle has to be given the swarm's unlock key separately.
-    pub fn data_key_store_in(state_dir: &Path) -> DataKeyStore {
+    pub fn data_key_store_for_dir(state_dir: &Path) -> DataKeyStore {
         DataKeyStore::new(raft_dir(state_dir).join(DATA_KEY_FILE))
     }
 

@@ -30,7 +30,7 @@ pub(crate) async fn run_event_logger(replicator: RaftNode, stop: CancellationTok
     let mut changes = replicator.store().subscribe_to_changes();
     let mut leaders = LeaderChangeLogger::default();
     let mut managers = ReachabilityLogger::default();
-    let mut facts = NodeAndUpdateLogger::default();
+    let mut facts = NodeAndRollingUpdateLogger::default();
     loop {
         let leads = *leadership.borrow_and_update() == LeadershipState::Us;
         leaders.log_leader_change(&replicator);
@@ -156,7 +156,7 @@ impl ReachabilityLogger {
 /// Logs changes in the state of nodes and of service updates. All managers track these states, but only the leader logs
 /// the changes.
 #[derive(Default)]
-struct NodeAndUpdateLogger {
+struct NodeAndRollingUpdateLogger {
     /// Whether the first scan of the store is done. That scan logs nothing, because there are no earlier states to
     /// compare with.
     has_looked: bool,
@@ -166,7 +166,7 @@ struct NodeAndUpdateLogger {
     away: KeyedLogLimiter<NodeId>,
 }
 
-impl NodeAndUpdateLogger {
+impl NodeAndRollingUpdateLogger {
     /// Logs the events in each store change, until a node changes. It returns then because the node may have become a
     /// manager, which the caller needs to know.
     ///

@@ -3,7 +3,7 @@
 
 use crate::blocking_work::run_blocking;
 use crate::raft::{ProposeError, RaftNode};
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use crate::store_handle::StoreChangeEvent;
 use skep_cluster::plan::{ReconcilePlan, run_planners};
 use skep_cluster::store_command::{ObjectKey, WRITES_PER_COMMAND_MAX, Write};
@@ -77,7 +77,7 @@ pub(crate) async fn run_leader_loop(replicator: RaftNode, stop: CancellationToke
             if leader.cost > GATHER_MIN {
                 tokio::time::sleep(leader.cost.min(GATHER_MAX)).await;
             }
-            leader.dirty.mark_pending_changes(&mut changes);
+            leader.dirty.drain_store_change_events(&mut changes);
             let span = tracing::debug_span!("plan", index = *leader.replicator.store().watch_applied_index().borrow());
             leader.plan_and_propose().instrument(span).await?;
         }
@@ -120,7 +120,7 @@ impl LeaderLoop {
         let planned_all = dirty.is_empty();
         let changed_objects = (!planned_all).then_some(dirty.len());
         let started = Instant::now();
-        let planned = run_blocking(move || run_planners(&store, &dirty, now(), &mut RandomIds)).await;
+        let planned = run_blocking(move || run_planners(&store, &dirty, now(), &mut RandomIdSource)).await;
         let ReconcilePlan { writes, wake_at, report } =
             planned.map_err(|e| Error::internal(format!("planning failed: {e}")))?;
         self.cost = started.elapsed();
@@ -181,7 +181,7 @@ impl DirtyObjects {
     }
 
     /// Marks all pending changes as dirty, so that one plan covers them.
-    fn mark_pending_changes(&mut self, changes: &mut broadcast::Receiver<StoreChangeEvent>) {
+    fn drain_store_change_events(&mut self, changes: &mut broadcast::Receiver<StoreChangeEvent>) {
         loop {
             match changes.try_recv() {
                 Ok(change) => self.mark_dirty(&change),

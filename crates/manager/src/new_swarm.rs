@@ -6,7 +6,7 @@ use crate::ca::issue_certificate;
 use crate::ca::root_certificate::{RootCaCertificate, key_without_certificate_error, new_join_token};
 use crate::config::{SwarmInitOptions, host_without_port};
 use crate::raft::member_id::FIRST_RAFT_ID;
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use skep_cluster::edit::{SwarmInitParams, validate_cluster_spec};
 use skep_cluster::id_source::IdSource;
 use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};
@@ -34,7 +34,7 @@ impl NewSwarmCredentials {
         let root = load_or_create_root_ca(&mut init.spec)?;
         let root_pem = root.cert_pem().to_owned();
         let cluster = Cluster {
-            id: ClusterId(RandomIds.next_object_id()),
+            id: ClusterId(RandomIdSource.next_object_id()),
             spec: init.spec.clone(),
             root_ca: RootCa {
                 worker_token: new_join_token(&root_pem)?,
@@ -49,9 +49,9 @@ impl NewSwarmCredentials {
             data_path_port: init.data_path_port,
             ..Cluster::default()
         };
-        let node_id = NodeId(RandomIds.next_object_id());
+        let node_id = NodeId(RandomIdSource.next_object_id());
         let request = CertificateRequest::generate()?;
-        let signer = ExternalCaClient::without_certificate();
+        let signer = ExternalCaClient::without_client_certificate();
         let issued = issue_certificate(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
         let key_pem = request.key_pem().to_owned().into();
         let stored = StoredIdentity { root_pem, chain_pem: issued.chain_pem, key_pem };

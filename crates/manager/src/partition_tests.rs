@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 
 pub(crate) fn config(dir: &Path) -> ManagerConfig {
     let listen_addr = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-    let vault = ManagerConfig::data_key_store_in(dir);
+    let vault = ManagerConfig::data_key_store_for_dir(dir);
     ManagerConfig { state_dir: dir.to_owned(), listen_addr, advertise_addr: String::new(), vault }
 }
 

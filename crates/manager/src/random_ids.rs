@@ -5,9 +5,9 @@ use skep_cluster::id_source::IdSource;
 
 /// The manager's id source.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct RandomIds;
+pub(crate) struct RandomIdSource;
 
-impl IdSource for RandomIds {
+impl IdSource for RandomIdSource {
     fn next_u128(&mut self) -> u128 {
         let mut bytes = [0u8; 16];
         rand::rng().fill_bytes(&mut bytes);

@@ -59,13 +59,13 @@ impl StoreHandle {
 
     /// Subscribes to checkpoints. A checkpoint is a snapshot of the store that every manager takes at the same empty
     /// command, so that their stores can be compared.
-    pub(crate) fn watch_comparison_snapshots(&self) -> watch::Receiver<Option<Arc<Store>>> {
+    pub(crate) fn watch_divergence_check_snapshots(&self) -> watch::Receiver<Option<Arc<Store>>> {
         self.inner.checkpoint.subscribe()
     }
 
     /// Removes and returns the snapshot that was last taken for comparing the managers' stores. It is removed because
     /// holding a snapshot makes later changes to the store more expensive.
-    pub(crate) fn take_comparison_snapshot(&self) -> Option<Arc<Store>> {
+    pub(crate) fn take_divergence_check_snapshot(&self) -> Option<Arc<Store>> {
         let mut taken = None;
         self.inner.checkpoint.send_if_modified(|store| {
             taken = store.take();

@@ -32,7 +32,7 @@ pub(crate) fn add_swarm_metrics(page: &mut MetricsPage, control: &ControlApi) {
     if control.is_leader() {
         add_node_metrics(page, control);
         control.services().iter().for_each(|one| add_service_metrics(page, control, one));
-        add_certificate_metrics(page, control);
+        add_ca_and_https_expiry_metrics(page, control);
     }
 }
 
@@ -42,12 +42,12 @@ pub(crate) fn service_discovery_targets(control: &ControlApi, port: u16) -> Stri
         let address = SocketAddr::new(node.status.address.parse().ok()?, port);
         Some(json!({"targets": [address.to_string()], "labels": {"instance": name}}))
     };
-    serde_json::Value::Array(nodes_with_unique_names(control).into_iter().filter_map(target).collect()).to_string()
+    serde_json::Value::Array(assign_unique_node_names(control).into_iter().filter_map(target).collect()).to_string()
 }
 
 /// Pairs each node with its hostname, plus its ID if another node has the same hostname. The names must be unique
 /// because Prometheus drops duplicate series.
-fn nodes_with_unique_names(control: &ControlApi) -> Vec<(String, Arc<Node>)> {
+fn assign_unique_node_names(control: &ControlApi) -> Vec<(String, Arc<Node>)> {
     let nodes = control.nodes();
     let mut uses = BTreeMap::<String, usize>::new();
     nodes.iter().for_each(|node| *uses.entry(node.description.hostname.clone()).or_default() += 1);
@@ -65,7 +65,7 @@ fn add_certificate_expiry_metric(page: &mut MetricsPage, kind: &str, name: &str,
 
 fn add_node_metrics(page: &mut MetricsPage, control: &ControlApi) {
     let lags = control.replication_lag_by_member();
-    for (name, node) in nodes_with_unique_names(control) {
+    for (name, node) in assign_unique_node_names(control) {
         let member = ("member", name.as_str());
         let labels = [
             member,
@@ -126,7 +126,7 @@ fn add_service_metrics(page: &mut MetricsPage, control: &ControlApi, service: &S
     }
 }
 
-fn add_certificate_metrics(page: &mut MetricsPage, control: &ControlApi) {
+fn add_ca_and_https_expiry_metrics(page: &mut MetricsPage, control: &ControlApi) {
     let end = |pem: &[u8]| Some(leaf_certificate_validity(&String::from_utf8_lossy(pem)).ok()?.not_after);
     if let Some(end) = control.redacted_cluster().ok().and_then(|cluster| end(cluster.root_ca.cert_pem.as_bytes())) {
         add_certificate_expiry_metric(page, "root", "", end);

@@ -11,12 +11,12 @@ use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 pub use devices::{BlockIoRateKind, DeviceIoRateLimit, DeviceMapping, DeviceRequest};
 pub use injected_file::InjectedFile;
-pub use mount::{BindRecursion, ImageMountSource, Mount, MountKind, MountPoint, OverlayMountPoint};
+pub use mount::{BindRecursion, ImageMountSource, Mount, MountKind, MountPoint, OverlayfsMountPoint};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
-pub use unreadable_record::UnreadableRecord;
+pub use unreadable_record::UnreadableContainerRecord;
 
 /// The host-independent part of a container's configuration, which also appears in image configs.
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
@@ -77,7 +77,7 @@ pub struct HostConfig {
     pub mounts: Vec<Mount>,
     /// Overlayfs mounts built from host directories.
     #[stored(sparse)]
-    pub overlays: Vec<OverlayMountPoint>,
+    pub overlays: Vec<OverlayfsMountPoint>,
     /// Mount options of each tmpfs, by target path.
     pub tmpfs: BTreeMap<String, String>,
     /// `default`, `bridge`, `host`, `none`, `container:ID` or a network's name or id.
@@ -342,7 +342,7 @@ pub struct ContainerInfo {
     pub id: ContainerId,
     /// Set when the stored record cannot be read. The other fields then hold whatever could be recovered.
     #[stored(skip)]
-    pub unreadable: Option<UnreadableRecord>,
+    pub unreadable: Option<UnreadableContainerRecord>,
     /// The managed plugin that runs in this container. Empty for user containers.
     #[stored(sparse)]
     pub plugin: String,

@@ -72,7 +72,7 @@ impl DockerignoreRules {
         let mut excluded = false;
         for rule in &self.rules {
             // A rule only matters if it would flip the current result.
-            let may_turn = rule.exception == excluded && rule.pattern.may_match(path);
+            let may_turn = rule.exception == excluded && rule.pattern.may_match_path_or_ancestor(path);
             if may_turn && path_and_ancestors(path).any(|prefix| rule.pattern.matches(prefix)) {
                 excluded = !rule.exception;
             }

@@ -22,7 +22,7 @@ pub mod name_validation;
 pub mod network;
 pub mod network_state;
 pub mod node;
-pub mod node_inventory;
+pub mod node_images_and_volumes;
 pub mod packet_path_trace;
 pub mod resolv_conf;
 pub mod secret;

@@ -8,7 +8,7 @@ use crate::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use crate::job_schedule::{BackupStatus, JobSchedule};
 use crate::network::{NetworkSpec, Protocol};
 use crate::node::Platform;
-use crate::node_inventory::ExactImageRef;
+use crate::node_images_and_volumes::PinnedImageRef;
 use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use ipnet::IpNet;
@@ -312,7 +312,7 @@ pub struct TaskContainerSpec {
     /// Registry credentials with which nodes pull the image. They affect only the pull, not the container.
     pub pull_auth: PullCredentials,
     #[stored(sparse)]
-    pub image_pin: Option<ExactImageRef>,
+    pub image_pin: Option<PinnedImageRef>,
     #[stored(sparse)]
     pub host_access: HostPrivileges,
     pub unknown: UnknownFields,

@@ -12,11 +12,11 @@
 //! descriptor that can be passed without a fork hook in the parent), and the monitor's
 //! program as its standard output. The shim makes a session of its own. Over the socket pair, one JSON value a line:
 //!
-//! 1. shim: [`ShimStartReport::Ready`] with its pid, once the namespaces exist, the root is
+//! 1. shim: [`ShimToEngineStartupMessage::Ready`] with its pid, once the namespaces exist, the root is
 //!    mounted and `shim.sock` listens. Nothing of the container runs yet.
 //! 2. The engine attaches the network to `/proc/<pid>/ns/net`, and connects the waiting
-//!    clients to `shim.sock`; then it writes [`ShimStartCommand::Go`].
-//! 3. shim: [`ShimStartReport::Started`], or [`ShimStartReport::Failed`] and it exits.
+//!    clients to `shim.sock`; then it writes [`EngineToShimStartupMessage::Go`].
+//! 3. shim: [`ShimToEngineStartupMessage::Started`], or [`ShimToEngineStartupMessage::Failed`] and it exits.
 //!
 //! If the channel closes before `Go`, the shim exits and leaves nothing. After
 //! `Started` the channel is closed; the engine may come and go. The shim of a
@@ -208,7 +208,7 @@ pub fn supports_lowerdir_append(release: &str) -> bool {
 /// A message that the shim sends to the engine while starting a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum ShimStartReport {
+pub enum ShimToEngineStartupMessage {
     Ready { pid: u32 },
     Started(ProcessStartRecord),
     Failed(ExitRecord),
@@ -217,7 +217,7 @@ pub enum ShimStartReport {
 /// A message that the engine sends to the shim while starting a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-pub enum ShimStartCommand {
+pub enum EngineToShimStartupMessage {
     Go,
 }
 
@@ -239,7 +239,7 @@ pub struct ShimLogConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogForwardTarget {
     Syslog {
-        to: LogAddress,
+        to: LogServerAddress,
         format: SyslogFormat,
         /// Syslog facility, from 0 (kern) to 23 (local7).
         facility: u8,
@@ -253,7 +253,7 @@ pub enum LogForwardTarget {
 
 /// Destination of log datagrams.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LogAddress {
+pub enum LogServerAddress {
     Unix(PathBuf),
     /// A UDP address in the host's network namespace, even if the container has its own.
     Udp(std::net::SocketAddr),

@@ -26,7 +26,7 @@ impl ShimError {
 
 /// Logs any error and returns the shim's own exit status. The status is 0 even if the container's process failed,
 /// because the engine learns that from the records in the run directory.
-pub fn log_error_and_exit_code(outcome: Result<(), ShimError>) -> u8 {
+pub fn log_error_and_return_exit_code(outcome: Result<(), ShimError>) -> u8 {
     u8::from(outcome.inspect_err(|error| log_error(&error.to_string())).is_err())
 }
 

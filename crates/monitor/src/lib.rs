@@ -17,11 +17,11 @@ mod monitor;
 mod stdio;
 mod syscalls;
 
-pub use error::{ShimError, log_error_and_exit_code};
+pub use error::{ShimError, log_error_and_return_exit_code};
 pub use event_loop::ShimEventLoop;
 pub use json_file_log::LogFile;
 pub use json_files::{read_json, write_json_atomically};
 pub use log_forwarder::LogForwarder;
-pub use monitor::{ContainerCleanup, ProcessMonitor, reap_all_children, set_process_name};
+pub use monitor::{ContainerResourcesToCleanUp, ProcessMonitor, reap_all_children, set_process_name};
 pub use stdio::ShimStdioFds;
 pub use syscalls::set_window_size;

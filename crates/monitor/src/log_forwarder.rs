@@ -6,7 +6,7 @@ use crate::inherited_fd::InheritedFd;
 use crate::stdio::OutputStream;
 use serde::{Deserialize, Serialize};
 use skep_model::Timestamp;
-use skep_model::shim_protocol::{LogAddress, LogForwardTarget};
+use skep_model::shim_protocol::{LogForwardTarget, LogServerAddress};
 use skep_model::syslog::SyslogHeader;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixDatagram;
@@ -38,12 +38,12 @@ impl LogForwarder {
         let at = ShimError::for_failed_step::<std::io::Error>;
         let socket = match config {
             LogForwardTarget::Journal { socket: path, .. }
-            | LogForwardTarget::Syslog { to: LogAddress::Unix(path), .. } => {
+            | LogForwardTarget::Syslog { to: LogServerAddress::Unix(path), .. } => {
                 let socket = UnixDatagram::unbound().map_err(at("make a socket for the log"))?;
                 socket.set_nonblocking(true).map_err(at("make the log's socket non-blocking"))?;
                 DatagramSocket::Unix(InheritedFd(socket), path.clone())
             }
-            LogForwardTarget::Syslog { to: LogAddress::Udp(address), .. } => {
+            LogForwardTarget::Syslog { to: LogServerAddress::Udp(address), .. } => {
                 let any: IpAddr = match address {
                     SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
                     SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -108,7 +108,7 @@ mod tests {
 
     const AT: Timestamp = Timestamp(1_500_000_000_000_000_000);
 
-    fn syslog(to: LogAddress, format: SyslogFormat) -> LogForwardTarget {
+    fn syslog(to: LogServerAddress, format: SyslogFormat) -> LogForwardTarget {
         LogForwardTarget::Syslog { to, format, facility: 3, hostname: "host".into(), tag: "0123".into() }
     }
 
@@ -126,7 +126,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         let service = UnixDatagram::bind(&path).unwrap();
-        let forwarder = LogForwarder::open(&syslog(LogAddress::Unix(path.clone()), SyslogFormat::Local)).unwrap();
+        let forwarder = LogForwarder::open(&syslog(LogServerAddress::Unix(path.clone()), SyslogFormat::Local)).unwrap();
         forwarder.send_line(OutputStream::Stdout, b"one\n", AT);
         let mut buffer = [0; 100];
         let count = service.recv(&mut buffer).unwrap();
@@ -140,7 +140,7 @@ mod tests {
         assert!(buffer[..count].ends_with(b"two"));
 
         let service = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let to = LogAddress::Udp(service.local_addr().unwrap());
+        let to = LogServerAddress::Udp(service.local_addr().unwrap());
         LogForwarder::open(&syslog(to, SyslogFormat::Rfc5424)).unwrap().send_line(OutputStream::Stderr, b"three", AT);
         let count = service.recv(&mut buffer).unwrap();
         assert!(buffer[..count].ends_with(b"three"));

@@ -24,12 +24,12 @@ pub struct ProcessMonitor {
     pub run_dir: PathBuf,
     pub server: ShimEventLoop,
     /// The cleanup to do after a container exits; `None` for an exec.
-    pub clean_up: Option<ContainerCleanup>,
+    pub clean_up: Option<ContainerResourcesToCleanUp>,
 }
 
 /// The resources to clean up after a container exits.
 #[derive(Serialize, Deserialize)]
-pub struct ContainerCleanup {
+pub struct ContainerResourcesToCleanUp {
     /// The container's cgroup path, as in the OCI spec.
     pub groups: PathBuf,
     /// libcontainer's state directory for the container.
@@ -78,14 +78,14 @@ impl ProcessMonitor {
     /// A system call fails, or the run directory is gone.
     pub fn run_until_exit(mut self) -> Result<(), ShimError> {
         let (exit_code, at) = self.server.run_until_process_exits()?;
-        let oom_killed = self.clean_up.is_some_and(ContainerCleanup::remove_cgroups_and_state);
+        let oom_killed = self.clean_up.is_some_and(ContainerResourcesToCleanUp::remove_cgroups_and_state);
         let record = ExitRecord { exit_code, at, oom_killed, error: String::new(), started: true };
         write_json_atomically(&self.run_dir, "exit.json", &record)?;
         self.server.report_exit_to_clients(record)
     }
 }
 
-impl ContainerCleanup {
+impl ContainerResourcesToCleanUp {
     /// Removes the container's cgroups and libcontainer's state directory. Returns whether the container was
     /// OOM-killed.
     fn remove_cgroups_and_state(self) -> bool {

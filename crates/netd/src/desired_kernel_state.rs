@@ -39,7 +39,7 @@ pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
 
 /// Properties of the host, such as IPv6 support, that affect which kernel state netd must create.
-pub struct HostProperties<'a> {
+pub struct HostNetworkProperties<'a> {
     pub balancer: &'a dyn LoadBalancer,
     /// Whether bridged frames pass the IP netfilter hooks (`br_netfilter`).
     pub bridges_are_filtered: bool,
@@ -59,7 +59,7 @@ pub struct HostProperties<'a> {
     pub prepares_downgrade: bool,
 }
 
-impl HostProperties<'_> {
+impl HostNetworkProperties<'_> {
     /// Returns the address families that the host can receive packets in.
     fn enabled_ip_families(&self) -> &'static [IpFamily] {
         if self.has_ipv6 { &[IpFamily::V4, IpFamily::V6] } else { &[IpFamily::V4] }
@@ -97,7 +97,7 @@ impl UnderlayLink {
 }
 
 /// Computes the target state of all network namespaces on this node.
-pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostProperties<'_>) -> DesiredKernelState {
+pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>) -> DesiredKernelState {
     let mut wanted = DesiredKernelState::default();
     for network in desired.networks() {
         match &network.kind {
@@ -170,7 +170,7 @@ pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostProperti
 }
 
 /// Adds the IPsec state between tunnel endpoints, shared by all encrypted networks.
-fn add_ipsec_state(desired: &DesiredState, circumstances: &HostProperties<'_>, wanted: &mut DesiredKernelState) {
+fn add_ipsec_state(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>, wanted: &mut DesiredKernelState) {
     let mut encrypted = desired.cluster.networks.iter().filter(|network| network.encrypted);
     let port = encrypted.find_map(|network| match network.kind {
         NetworkKind::Overlay { vxlan_port, .. } => Some(vxlan_port),
@@ -198,7 +198,7 @@ pub struct HostNftAndIpvsRules {
 }
 
 /// Computes only the nftables tables and IPVS services that the host's namespace should have.
-pub fn compute_host_rules(desired: &DesiredState, circumstances: &HostProperties<'_>) -> HostNftAndIpvsRules {
+pub fn compute_host_rules(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>) -> HostNftAndIpvsRules {
     let mesh = RoutingMesh::from_desired_state(desired);
     let ingress =
         ingress_targets::compute_ingress_ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut Vec::new());
@@ -209,7 +209,7 @@ fn build_host_nft_and_ipvs_rules(
     desired: &DesiredState,
     mesh: Option<&RoutingMesh<'_>>,
     ingress: &[IngressPort],
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
 ) -> HostNftAndIpvsRules {
     let hops = mesh.map(RoutingMesh::peer_mesh_addresses).unwrap_or_default();
     // Without a published port, netd leaves the host's IPVS alone for other programs.
@@ -218,14 +218,14 @@ fn build_host_nft_and_ipvs_rules(
     } else {
         circumstances.balancer.routing_mesh_ipvs_services(ingress, &hops, circumstances.enabled_ip_families())
     };
-    let confined = internal_network_isolation::reply_only_endpoints(desired);
+    let confined = internal_network_isolation::egress_blocked_endpoints(desired);
     let facts = rules::host_table::HostTableInputs {
         ingress,
         mesh,
         tunnels: local_vxlan_endpoint(desired, circumstances),
         encrypted: desired.cluster.networks.iter().filter_map(tunnel_id_if_encrypted).collect(),
         marked: balanced.is_some(),
-        routed: [IpFamily::V4, IpFamily::V6].map(|family| desired.links_forwarding_before_netd(family)),
+        routed: [IpFamily::V4, IpFamily::V6].map(|family| desired.links_with_preexisting_forwarding(family)),
         confined: &confined,
         prepares_downgrade: circumstances.prepares_downgrade,
         asymmetric_routes: asymmetric_routing::find_asymmetric_routes(desired),
@@ -257,7 +257,7 @@ fn forwarded_udp_ports(desired: &DesiredState, ingress: &[IngressPort]) -> FlowD
 /// Returns this node's tunnel endpoint, or `None` if there are no tunnels or its address is not known yet.
 pub(crate) fn local_vxlan_endpoint(
     desired: &DesiredState,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
 ) -> Option<VxlanEndpoint> {
     let ids: Vec<TunnelId> = desired.cluster.networks.iter().filter_map(network_tunnel_id).collect();
     let address = circumstances.source.or(desired.cluster.data_path_address)?;
@@ -300,7 +300,7 @@ fn endpoints_with_published_ports(desired: &DesiredState) -> impl Iterator<Item 
 /// them. The nftables rules of other namespaces are not included.
 pub fn compute_container_kernel_state(
     desired: &DesiredState,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     namespaces: &BTreeSet<PathBuf>,
 ) -> DesiredKernelState {
     let mut wanted = DesiredKernelState::default();
@@ -327,7 +327,7 @@ fn remove_isolated_default_routes(desired: &DesiredState, wanted: &mut DesiredKe
 fn add_bridge(
     network: &DesiredNetwork,
     bridge: &str,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
     let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
@@ -375,7 +375,7 @@ fn add_link_ipv6_sysctls(link: &str, netns: &mut DesiredNamespace) {
     }
 }
 
-fn bridge_link_config(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> LinkConfig {
+fn bridge_link_config(network: &DesiredNetwork, circumstances: &HostNetworkProperties<'_>) -> LinkConfig {
     let gateway = network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = gateway.map_or([0x02, 0x42, 0, 0, 0, 1], mac_from_ip);
     LinkConfig {
@@ -386,7 +386,7 @@ fn bridge_link_config(network: &DesiredNetwork, circumstances: &HostProperties<'
     }
 }
 
-fn network_mtu(network: &DesiredNetwork, circumstances: &HostProperties<'_>) -> u32 {
+fn network_mtu(network: &DesiredNetwork, circumstances: &HostNetworkProperties<'_>) -> u32 {
     match (network.mtu, &network.kind) {
         (0, NetworkKind::Bridge { .. }) => BRIDGE_MTU,
         // Inherit the parent link's MTU.
@@ -423,7 +423,7 @@ fn add_endpoint(
     desired: &DesiredState,
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
     // With `br_netfilter`, skep's rules already isolate containers. Isolating the bridge ports too would block one
@@ -464,7 +464,7 @@ fn add_container_link(
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
     kind: LinkKind,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     container: &mut DesiredNamespace,
 ) {
     container.links.insert(LOOPBACK.into(), preexisting_link_config());

@@ -71,7 +71,7 @@ impl DesiredState {
     /// Returns the host interfaces that already had IP forwarding enabled before netd enabled it globally. Returns
     /// `None` if forwarding between all interfaces is allowed, because the host was already a router or is configured
     /// to be one.
-    pub fn links_forwarding_before_netd(&self, family: IpFamily) -> Option<BTreeSet<&str>> {
+    pub fn links_with_preexisting_forwarding(&self, family: IpFamily) -> Option<BTreeSet<&str>> {
         if self.local.forwards_all {
             return None;
         }

@@ -1,6 +1,6 @@
 //! Finds conflicts between the host's own network setup and skep's, for `skep doctor`. Does no IO.
 
-use crate::desired_kernel_state::{self, HostProperties};
+use crate::desired_kernel_state::{self, HostNetworkProperties};
 use crate::desired_state::DesiredState;
 use crate::host_firewall::ruleset_evaluator::{self, DroppingRule, HostRuleset};
 use crate::host_firewall::simulated_packet::{InterfaceId, SimulatedPacket};
@@ -8,7 +8,7 @@ use crate::kernel_state::{MESH_TUNNEL, ObservedNamespace};
 use crate::nft::expression::{CT_ESTABLISHED, CT_NEW, CT_UNTRACKED, IpFamily, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::nft::table::{HOOK_FORWARD, HOOK_INPUT, HOOK_OUTPUT, HOOK_PREROUTING, RECENT_MINUTES};
 use crate::routing_mesh::{RoutingMesh, node_number_to_mesh_address};
-use crate::rules::{open_router_prevention, protocol_number};
+use crate::rules::{host_forwarding_filter, protocol_number};
 use skep_model::network_state::{ConflictSeverity, GATEWAY_NETWORK, HostNetworkConflict, NetworkKind};
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ const PAIRS_MAX: usize = 8;
 
 pub(crate) fn diagnose_host_network(
     desired: &DesiredState,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     host: &ObservedNamespace,
     ruleset: &HostRuleset,
 ) -> Vec<HostNetworkConflict> {
@@ -36,7 +36,7 @@ pub(crate) fn diagnose_host_network(
 
 fn diagnose_vxlan_port(
     desired: &DesiredState,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     host: &ObservedNamespace,
     ruleset: &HostRuleset,
 ) -> Option<HostNetworkConflict> {
@@ -144,7 +144,7 @@ fn diagnose_blocked_mesh_traffic(
     })
 }
 
-fn find_vni_conflicts(desired: &DesiredState, circumstances: &HostProperties<'_>) -> Vec<HostNetworkConflict> {
+fn find_vni_conflicts(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>) -> Vec<HostNetworkConflict> {
     let conflicts = desired.cluster.networks.iter().filter_map(|network| {
         let id = desired_kernel_state::network_tunnel_id(network)?;
         let (link, _) = circumstances.foreign_tunnels.iter().find(|(_, foreign)| **foreign == id)?;
@@ -166,14 +166,15 @@ fn diagnose_blocked_forwarding(desired: &DesiredState, host: &ObservedNamespace)
         let is_it = |kind: &NetworkKind| matches!(kind, NetworkKind::Bridge { bridge, .. } if bridge == name);
         name == MESH_TUNNEL || desired.networks().any(|network| is_it(&network.kind))
     };
-    let is_guarded =
-        |name: &str, family| desired.links_forwarding_before_netd(family).is_some_and(|routed| !routed.contains(name));
+    let is_guarded = |name: &str, family| {
+        desired.links_with_preexisting_forwarding(family).is_some_and(|routed| !routed.contains(name))
+    };
     let addresses = host.addresses.iter().filter(|(name, address)| {
         let is_local = matches!(address.addr(), std::net::IpAddr::V6(address) if address.is_unicast_link_local());
         name != "lo" && !is_local && !is_ours(name) && is_guarded(name, IpFamily::from_address(address.addr()))
     });
     let links: BTreeSet<&str> = addresses.map(|(name, _)| name.as_str()).collect();
-    let pairs = host.table.as_ref().map(open_router_prevention::blocked_link_pairs).unwrap_or_default();
+    let pairs = host.table.as_ref().map(host_forwarding_filter::recently_blocked_iif_oif_pairs).unwrap_or_default();
     let (is_likely_needed, found) = if !pairs.is_empty() {
         let pairs: Vec<String> =
             pairs.iter().take(PAIRS_MAX).map(|(from, to)| format!("from {from} to {to}")).collect();

@@ -18,7 +18,7 @@ pub struct EgressBlockedEndpoint<'a> {
 
 /// Returns the gateway bridge endpoints of containers whose other networks are all internal. They may reply, but not
 /// open connections.
-pub fn reply_only_endpoints(desired: &DesiredState) -> Vec<EgressBlockedEndpoint<'_>> {
+pub fn egress_blocked_endpoints(desired: &DesiredState) -> Vec<EgressBlockedEndpoint<'_>> {
     let gateway = desired.local.networks.iter().find_map(|network| match &network.kind {
         NetworkKind::Bridge { bridge, .. } if network.name == GATEWAY_NETWORK => Some((&network.id, bridge.as_str())),
         _ => None,
@@ -42,6 +42,6 @@ pub fn endpoints_without_default_route(desired: &DesiredState) -> BTreeSet<Endpo
     let is_published = |endpoint: &DesiredEndpoint| {
         desired.cluster.ingress.iter().any(|port| Some(&port.service) == endpoint.service.as_ref())
     };
-    let endpoints = reply_only_endpoints(desired).into_iter().map(|confined| confined.endpoint);
+    let endpoints = egress_blocked_endpoints(desired).into_iter().map(|confined| confined.endpoint);
     endpoints.filter(|endpoint| !is_published(endpoint)).map(|endpoint| endpoint.id.clone()).collect()
 }

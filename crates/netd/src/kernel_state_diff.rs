@@ -194,7 +194,7 @@ pub fn diff_desired_states(before: &DesiredKernelState, after: &DesiredKernelSta
 /// Returns the operations that connect containers: they create a veth pair for each missing interface and configure the
 /// containers' namespaces. The observed state `seen` needs to cover only the containers' namespaces, not those that
 /// hold the bridges.
-pub fn container_connect_ops(wanted: &DesiredKernelState, seen: &ObservedKernelState) -> Vec<KernelOp> {
+pub fn ops_to_connect_containers(wanted: &DesiredKernelState, seen: &ObservedKernelState) -> Vec<KernelOp> {
     let mut ops = Vec::new();
     for (netns, want) in &wanted.namespaces {
         if let (NamespaceId::Container(_), Some(have)) = (netns, seen.namespaces.get(netns)) {
@@ -357,7 +357,7 @@ fn diff_ipsec(want: &DesiredNamespace, have: &ObservedNamespace, ops: &mut Vec<K
 }
 
 /// Returns the operations that bring a namespace's IPVS table to the desired state, and no others.
-pub fn ipvs_ops(netns: &NamespaceId, want: &DesiredNamespace, have: &ObservedNamespace) -> Vec<KernelOp> {
+pub fn ops_to_reconcile_ipvs(netns: &NamespaceId, want: &DesiredNamespace, have: &ObservedNamespace) -> Vec<KernelOp> {
     let mut ops = Vec::new();
     diff_ipvs(netns, want, have, &mut ops, |_| true);
     ops

@@ -42,7 +42,7 @@ use std::str::FromStr;
 
 /// Which kernel load balancer netd uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum BalancerChoice {
+pub enum LoadBalancerSetting {
     /// IPVS where the kernel has it and netd can use it, else nftables.
     #[default]
     Auto,
@@ -50,7 +50,7 @@ pub enum BalancerChoice {
     Nftables,
 }
 
-impl BalancerChoice {
+impl LoadBalancerSetting {
     /// Returns the value as written in the `--balancer` option.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -66,7 +66,7 @@ impl BalancerChoice {
     }
 }
 
-impl FromStr for BalancerChoice {
+impl FromStr for LoadBalancerSetting {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
@@ -87,7 +87,7 @@ pub struct NetdConfig {
     /// The file that stores the desired state. Overlay namespaces are mounted in a directory next to it. Should be on a
     /// file system that is cleared on reboot.
     pub state: PathBuf,
-    pub balancer: BalancerChoice,
+    pub balancer: LoadBalancerSetting,
 }
 
 impl NetdConfig {

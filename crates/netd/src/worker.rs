@@ -1,11 +1,11 @@
 //! The worker thread, sole owner of the desired state and of kernel access. It handles commands, reconciles the kernel,
 //! repairs external changes and retries failed operations.
 
-use crate::desired_kernel_state::{HostProperties, UnderlayLink};
+use crate::desired_kernel_state::{HostNetworkProperties, UnderlayLink};
 use crate::desired_state::DesiredState;
 use crate::desired_state::state_files::StateFiles;
 use crate::dns::DnsResolvers;
-use crate::kernel::apply_ops::KernelNetwork;
+use crate::kernel::apply_ops::KernelNetworkHandle;
 use crate::kernel::{sysctl, xfrm};
 use crate::kernel_state::{DesiredKernelState, FlowDestinations, NamespaceId, ObservedKernelState};
 use crate::kernel_state_diff::{self, KernelOp};
@@ -73,13 +73,13 @@ pub struct ReconcileWorker {
     overlay_directory: PathBuf,
     /// The desired state. Only the worker writes it; the DNS resolvers read it.
     desired: Arc<RwLock<DesiredState>>,
-    kernel: KernelNetwork,
+    kernel: KernelNetworkHandle,
     ports: ReservedPorts,
     resolvers: DnsResolvers,
     balancer: Box<dyn LoadBalancer>,
     /// The link that carries the tunnels, as of the last reconciliation.
     underlay: Option<UnderlayLink>,
-    /// The local source address of tunnel packets; see [`HostProperties::source`].
+    /// The local source address of tunnel packets; see [`HostNetworkProperties::source`].
     source: Option<IpAddr>,
     /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
@@ -127,7 +127,7 @@ impl ReconcileWorker {
             files,
             names_directory: config.named_netns_directory(),
             overlay_directory: config.overlay_netns_directory(),
-            kernel: KernelNetwork::open(config.overlay_netns_directory())?,
+            kernel: KernelNetworkHandle::open(config.overlay_netns_directory())?,
             ports: ReservedPorts::new(runtime.clone()),
             resolvers: DnsResolvers::new(runtime.clone(), desired.clone()),
             desired,
@@ -323,10 +323,10 @@ impl ReconcileWorker {
             self.check_deadline = None;
             return Vec::new();
         }
-        let needs_route = self.refresh_default_route_exclusions();
+        let needs_route = self.refresh_no_default_route_endpoints();
         let scope = if was_held || needs_route { ReconcileScope::Everything } else { scope };
         let mut wanted = self.compute_desired_kernel_state();
-        if self.save_and_restore_sysctls(&wanted) {
+        if self.save_or_restore_original_sysctls(&wanted) {
             wanted = self.compute_desired_kernel_state();
         }
         self.failing.impossible = std::mem::take(&mut wanted.impossible);
@@ -364,7 +364,7 @@ impl ReconcileWorker {
 
     /// Recomputes which endpoints get no default route because their container's networks are all internal. Returns
     /// whether any endpoint that had no default route must now get it.
-    fn refresh_default_route_exclusions(&mut self) -> bool {
+    fn refresh_no_default_route_endpoints(&mut self) -> bool {
         let now = self.with_desired_state(internal_network_isolation::endpoints_without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);
         let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
@@ -464,8 +464,8 @@ impl ReconcileWorker {
         Ok(())
     }
 
-    fn host_properties(&self) -> HostProperties<'_> {
-        HostProperties {
+    fn host_properties(&self) -> HostNetworkProperties<'_> {
+        HostNetworkProperties {
             balancer: self.balancer.as_ref(),
             bridges_are_filtered: is_br_netfilter_enabled(),
             underlay: self.underlay,

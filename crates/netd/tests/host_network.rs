@@ -11,7 +11,7 @@ use skep_model::network::Protocol;
 use skep_model::network_state::{
     ClusterNetState, ConflictSeverity, HostNetworkConflict, LocalNetState, NetworkKind, Subnet,
 };
-use skep_netd::desired_kernel_state::{HostProperties, compute_host_rules};
+use skep_netd::desired_kernel_state::{HostNetworkProperties, compute_host_rules};
 use skep_netd::desired_state::DesiredState;
 use skep_netd::kernel::{netlink::NetlinkSocket, nft};
 use skep_netd::load_balancer::{LoadBalancer, ipvs::IpvsBalancer, nftables::NftablesBalancer};
@@ -78,7 +78,7 @@ fn everything() -> DesiredState {
 #[test]
 fn every_rule_is_listed_in_a_form_that_loads_again() {
     for (balancer, address) in [(&NftablesBalancer as &dyn LoadBalancer, HOST), (&IpvsBalancer, "fd99::1")] {
-        let circumstances = HostProperties {
+        let circumstances = HostNetworkProperties {
             balancer,
             bridges_are_filtered: true,
             underlay: None,

@@ -14,7 +14,7 @@ use skep_model::network::Protocol;
 use skep_model::network_state::{
     ClusterNetState, DesiredIngressPort, DesiredService, IngressBackend, LocalNetState, ServiceBackend, Subnet,
 };
-use skep_netd::BalancerChoice;
+use skep_netd::LoadBalancerSetting;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
@@ -124,7 +124,7 @@ async fn a_virtual_address_spreads_evenly_drains_and_forgets() {
         stream.read_exact(&mut [0; 2]).unwrap();
     }
     // UDP flows of a draining backend move at once, except with IPVS, which uses one service for TCP and UDP.
-    if common::balancer() != BalancerChoice::Ipvs {
+    if common::balancer() != LoadBalancerSetting::Ipvs {
         wait_for("a backend that stays", || ask_udp(&socket, service).is_ok_and(|response| response != first));
     }
 
@@ -298,7 +298,7 @@ async fn a_backend_on_an_unknown_node_is_said_to_be_so() {
     let failing = lab.client.status().await.unwrap().failing;
     assert_eq!(failing, ["ingress 8080: task far is on a node that this one does not know as 10.99.0.9"]);
     let status = lab.client.status().await.unwrap();
-    let expect = if common::balancer() == BalancerChoice::Ipvs { "ipvs" } else { "nftables" };
+    let expect = if common::balancer() == LoadBalancerSetting::Ipvs { "ipvs" } else { "nftables" };
     assert_eq!(status.balancer, expect);
     assert_ne!(status.pid, 0);
 }

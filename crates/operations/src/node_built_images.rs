@@ -13,8 +13,8 @@ use skep_manager::ControlApi;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeState, Role};
-use skep_model::node_inventory::{
-    ExactImageRef, ImagesByNode, InventoryImage, find_most_recently_tagged, has_registry_host,
+use skep_model::node_images_and_volumes::{
+    ImageOnNode, ImagesByNode, PinnedImageRef, find_most_recently_tagged, has_registry_host,
 };
 use skep_model::service::{PullCredentials, Service, ServiceSpec};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason for looking up which node-built image a service should run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ImageLookupReason {
+pub enum ImageLookupTrigger {
     /// A user is creating or updating the service and will see the response.
     Request,
     /// The leader is checking for a newer image, because the service is configured to update whenever its tag points to
@@ -41,9 +41,9 @@ pub enum ImageLookupReason {
 pub enum NodeBuiltImageLookupResult {
     /// The service should run exactly the image `pin`. `worker` is the hostname of the worker that built it, or `None`
     /// if a manager did.
-    To { pin: ExactImageRef, worker: Option<String> },
+    To { pin: PinnedImageRef, worker: Option<String> },
     /// A node has an image with the requested name (`pin`), but the service must not run it, for the given `reason`.
-    Refused { pin: ExactImageRef, reason: String },
+    Refused { pin: PinnedImageRef, reason: String },
     /// The service need not be tied to a node-built image, because its image is in a registry or is referenced by
     /// digest.
     Needless,
@@ -60,7 +60,7 @@ pub async fn resolve_node_built_image(
     control: &ControlApi,
     spec: &ServiceSpec,
     present: Option<&Service>,
-    trigger: ImageLookupReason,
+    trigger: ImageLookupTrigger,
 ) -> NodeBuiltImageLookupResult {
     let container = &spec.task.container;
     let image = container.image.as_str();
@@ -77,7 +77,7 @@ pub async fn resolve_node_built_image(
         }
     };
     // A build that just finished on this node may not have been reported yet.
-    images_by_node.insert(control.node_id().clone(), engine.images().inventory_entry_for_image(image));
+    images_by_node.insert(control.node_id().clone(), engine.images().describe_image_for_leader(image));
     let find = |node: &NodeId| control.node(node.as_str()).ok();
     let Some((node, held)) = find_preferred_image_build(&images_by_node, spec, find) else {
         return NodeBuiltImageLookupResult::Nowhere;
@@ -86,8 +86,7 @@ pub async fn resolve_node_built_image(
         return NodeBuiltImageLookupResult::Needless;
     }
     // Prefer this node's image, which is the one the user sees. A tag on another node must not override the registry.
-    let is_same =
-        |own: &InventoryImage| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
+    let is_same = |own: &ImageOnNode| own.id == held.id || (own.content == held.content && node.role == Role::Manager);
     let mut own = images_by_node.get(control.node_id()).into_iter().flatten();
     let is_own = node.id == *control.node_id() || own.any(|own| is_same(own) && own.matches_task_image(image, None));
     let refusal = reason_to_reject_image_from_node(&node, spec, trigger).filter(|_| node.id != *control.node_id());
@@ -98,7 +97,7 @@ pub async fn resolve_node_built_image(
         }
     }
     // A node whose clock is ahead must not keep later builds from being rolled out.
-    let pin = ExactImageRef { named_at: held.time_tagged_as(image).min(skep_os::now()), ..held.to_exact_image_ref() };
+    let pin = PinnedImageRef { named_at: held.tag_timestamp(image).min(skep_os::now()), ..held.to_pinned_image_ref() };
     if let Some(reason) = refusal {
         return NodeBuiltImageLookupResult::Refused { pin, reason };
     }
@@ -133,7 +132,7 @@ fn find_preferred_image_build<'a>(
     images_by_node: &'a ImagesByNode,
     spec: &ServiceSpec,
     find: impl Fn(&NodeId) -> Option<Arc<Node>>,
-) -> Option<(Arc<Node>, &'a InventoryImage)> {
+) -> Option<(Arc<Node>, &'a ImageOnNode)> {
     let rank =
         |id: &NodeId| find(id).map(|node| (is_trusted_build_node(&node, spec), node.status.state != NodeState::Down));
     let (node, held) = find_most_recently_tagged(images_by_node, &spec.task.container.image, rank)?;
@@ -146,7 +145,7 @@ fn is_trusted_build_node(node: &Node, spec: &ServiceSpec) -> bool {
 }
 
 /// Returns the reason why the service must not run an image built on `node`, or `None` if it may.
-fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: ImageLookupReason) -> Option<String> {
+fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: ImageLookupTrigger) -> Option<String> {
     let image = &spec.task.container.image;
     let name = &node.description.hostname;
     if node.status.state == NodeState::Down {
@@ -159,7 +158,7 @@ fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: Im
              push it, or build it on a manager"
         ))
     } else {
-        (trigger == ImageLookupReason::Following).then(|| {
+        (trigger == ImageLookupTrigger::Following).then(|| {
             format!(
                 "image {image} was built on worker {name}, which is not followed: roll it out with service update \
                  --force, or follow that node with --follow-tag-nodes {}",
@@ -173,7 +172,7 @@ impl NodeBuiltImageLookupResult {
     /// Returns the exact image to record in the service's spec after this lookup, or `None` if none is needed. `before`
     /// is the image recorded so far under the same name. It is kept if the lookup found the same content or no usable
     /// image.
-    pub fn into_exact_image_for_spec(self, before: Option<&ExactImageRef>) -> Option<ExactImageRef> {
+    pub fn into_exact_image_for_spec(self, before: Option<&PinnedImageRef>) -> Option<PinnedImageRef> {
         match self {
             Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),
             Self::To { .. } | Self::Refused { .. } | Self::Nowhere | Self::Unknown { .. } => before.cloned(),
@@ -182,7 +181,7 @@ impl NodeBuiltImageLookupResult {
     }
 
     /// Returns the hostname of the worker that built the chosen image, or `None` if no worker's image was chosen.
-    pub fn building_worker_hostname(&self) -> Option<&str> {
+    pub fn hostname_of_worker_that_built_image(&self) -> Option<&str> {
         match self {
             Self::To { worker, .. } => worker.as_deref(),
             Self::Refused { .. } | Self::Needless | Self::Nowhere | Self::Unknown { .. } => None,
@@ -215,17 +214,17 @@ pub fn pull_credentials_to_registry_auth(auth: &PullCredentials) -> Option<Regis
 mod tests {
     use super::*;
     use skep_model::Timestamp;
-    use skep_model::node_inventory::normalise_image_name;
+    use skep_model::node_images_and_volumes::normalise_image_name;
 
     /// Returns the node whose build is used. `builders` built the image in the given order, and `ci` is a followed
     /// worker.
-    fn used(image: &str, builders: &[&str], trigger: ImageLookupReason) -> Option<String> {
+    fn used(image: &str, builders: &[&str], trigger: ImageLookupTrigger) -> Option<String> {
         let mut spec = ServiceSpec { followed_nodes: [("ci".into(), "ci".into())].into(), ..ServiceSpec::default() };
         spec.task.container.image = image.into();
-        let build = |at| InventoryImage {
+        let build = |at| ImageOnNode {
             names: vec![normalise_image_name(image).unwrap()],
             named_at: Timestamp(at),
-            ..InventoryImage::default()
+            ..ImageOnNode::default()
         };
         let images_by_node =
             builders.iter().zip(1..).map(|(node, at)| (NodeId::from(*node), vec![build(at)])).collect();
@@ -241,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_workers_build_counts_only_for_a_request_without_a_host_and_without_a_managers_build() {
-        let requested = |image, builders| used(image, builders, ImageLookupReason::Request);
+        let requested = |image, builders| used(image, builders, ImageLookupTrigger::Request);
         assert_eq!(requested("web", &["worker"]).as_deref(), Some("worker"));
         assert_eq!(requested("web", &["manager", "worker"]).as_deref(), Some("manager"));
         assert_eq!(requested("web", &["manager-down", "worker"]), None);
@@ -252,7 +251,7 @@ mod tests {
 
     #[test]
     fn only_managers_and_named_nodes_are_followed() {
-        let followed = |builders| used("web", builders, ImageLookupReason::Following);
+        let followed = |builders| used("web", builders, ImageLookupTrigger::Following);
         assert_eq!(followed(&["worker"]), None);
         assert_eq!(followed(&["manager", "ci", "worker"]).as_deref(), Some("ci"));
         assert_eq!(followed(&["ci", "manager"]).as_deref(), Some("manager"));

@@ -25,7 +25,7 @@ pub fn new_duplex_pipe() -> (DuplexStream, DuplexStream) {
 }
 
 /// Returns the first message of a tunnel, which names its `target`.
-pub fn opening_message(target: impl Into<String>) -> TunnelPiece {
+pub fn build_tunnel_open_message(target: impl Into<String>) -> TunnelPiece {
     TunnelPiece { target: target.into(), ..TunnelPiece::default() }
 }
 

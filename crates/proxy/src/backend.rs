@@ -37,7 +37,7 @@ const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 
 /// Counts the live [`Backend`] values of each swarm task. Routing tables and in-flight requests keep those values
 /// alive, so a task with none is no longer used by the proxy.
-pub(crate) type BackendUseCounts = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
+pub(crate) type BackendRefCountsByTask = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BackendAddress {
@@ -50,7 +50,7 @@ pub(crate) struct Backend {
     pub(crate) process: ProcessWatch,
     /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
     tls: [Arc<ClientConfig>; 2],
-    in_use: BackendUseCounts,
+    in_use: BackendRefCountsByTask,
     /// One connection pool per worker thread.
     pools: Vec<Mutex<ConnectionPool>>,
     failed_at: RwLock<Option<Instant>>,
@@ -97,7 +97,7 @@ impl Backend {
         place: BackendAddress,
         process: ProcessWatch,
         tls: [Arc<ClientConfig>; 2],
-        in_use: BackendUseCounts,
+        in_use: BackendRefCountsByTask,
     ) -> Self {
         if let BackendAddress::Task(task, _) = &place {
             in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);

@@ -36,10 +36,10 @@ pub(crate) fn resolve_route<'a, 'p>(
     }
     let chosen = position(&normal).ok_or(RouteError::NoRoute)?;
     if normal.contains(['%', '\\', ';']) {
-        let lenient = normalize_like_lenient_server(&normal).filter(|read| !read.split('/').any(is_dot_segment));
+        let lenient = fully_decode_and_normalize_path(&normal).filter(|read| !read.split('/').any(is_dot_segment));
         let lenient = lenient.ok_or(RouteError::Ambiguous)?;
         let covers = |route: &HttpsRoute| {
-            normalize_like_lenient_server(&route.path)
+            fully_decode_and_normalize_path(&route.path)
                 .is_some_and(|path| HttpsRoute { path, ..HttpsRoute::default() }.matches_path(&lenient))
         };
         if routes.clone().position(covers) != Some(chosen) {
@@ -67,7 +67,7 @@ fn remove_dot_segments(path: &str) -> String {
 
 /// Returns a path as the most lenient servers interpret it: fully decoded, with backslashes as separators, and without
 /// segment parameters (`..;x`) or trailing whitespace. Returns `None` if it has too many layers of encoding.
-fn normalize_like_lenient_server(path: &str) -> Option<String> {
+fn fully_decode_and_normalize_path(path: &str) -> Option<String> {
     let mut bytes = path.as_bytes().to_vec();
     for _ in 0..=DECODINGS_MAX {
         let decoded = percent_decode(&bytes);

@@ -1,6 +1,6 @@
 //! The proxy's routing table: routes and certificates, indexed for lookup by requests.
 
-use crate::backend::{Backend, BackendAddress, BackendUseCounts};
+use crate::backend::{Backend, BackendAddress, BackendRefCountsByTask};
 use crate::path_routing::{self, RouteError};
 use crate::process_watch::ProcessWatch;
 use crate::request_counters::RequestCounters;
@@ -82,7 +82,11 @@ impl PeerTlsConfigs {
 
 impl RoutingTable {
     /// Builds a table, reusing the connections and TLS sessions of the previous table `before`.
-    pub(crate) fn new(given: ProxyRoutingTable, before: Option<&Self>, in_use: &BackendUseCounts) -> Result<Self> {
+    pub(crate) fn new(
+        given: ProxyRoutingTable,
+        before: Option<&Self>,
+        in_use: &BackendRefCountsByTask,
+    ) -> Result<Self> {
         let same_peers = before.filter(|before| before.peers.pem == given.peer);
         let peers = match same_peers {
             Some(before) => before.peers.clone(),

@@ -140,7 +140,7 @@ impl KeyValueStore {
     }
 
     /// Queues a crash recovery write, to run before any other request.
-    pub fn queue_recovery_write(
+    pub fn queue_crash_recovery_write(
         &self,
         plan: impl FnOnce(&DatabaseReader<'_>) -> io::Result<Vec<KeyValueChange>> + Send + 'static,
     ) {

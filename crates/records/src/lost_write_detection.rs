@@ -31,12 +31,15 @@ impl WriteBatchCounter {
     pub(crate) fn open(path: &Path, table: sled::Tree) -> io::Result<Option<Self>> {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(MODE).open(path.join(FILE))?;
-        let inside = table.get(KEY)?.and_then(|bytes| decode_sequence(&bytes)).unwrap_or(0);
+        let inside = table.get(KEY)?.and_then(|bytes| decode_batch_number(&bytes)).unwrap_or(0);
         let mut bytes = [0; 16];
         // The file has no valid number if an older version created the database, or if power failed before it was
         // written.
-        let beside =
-            file.read_exact_at(&mut bytes, 0).ok().and_then(|()| decode_sequence_with_checksum(&bytes)).unwrap_or(0);
+        let beside = file
+            .read_exact_at(&mut bytes, 0)
+            .ok()
+            .and_then(|()| decode_batch_number_with_checksum(&bytes))
+            .unwrap_or(0);
         Ok((inside >= beside).then_some(Self { file, table, newest: inside }))
     }
 
@@ -54,13 +57,13 @@ impl WriteBatchCounter {
     }
 }
 
-fn decode_sequence(bytes: &[u8]) -> Option<u64> {
+fn decode_batch_number(bytes: &[u8]) -> Option<u64> {
     bytes.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// Decodes a number followed by its bitwise complement, or returns `None` if they do not match.
-fn decode_sequence_with_checksum(bytes: &[u8; 16]) -> Option<u64> {
+fn decode_batch_number_with_checksum(bytes: &[u8; 16]) -> Option<u64> {
     let (first, second) = bytes.split_at(8);
-    let value = decode_sequence(first)?;
-    (decode_sequence(second)? == !value).then_some(value)
+    let value = decode_batch_number(first)?;
+    (decode_batch_number(second)? == !value).then_some(value)
 }

@@ -44,7 +44,7 @@ impl From<Error> for RegistryError {
 
 impl From<RegistryError> for Error {
     fn from(failure: RegistryError) -> Self {
-        failure.into_generic_error()
+        failure.into_error_without_image_name()
     }
 }
 
@@ -119,12 +119,12 @@ impl RegistryError {
             Self::NotFound { text, .. } => {
                 Error::not_found(format!("manifest for {} not found: {text}", reference.to_familiar_string()))
             }
-            other => other.into_generic_error(),
+            other => other.into_error_without_image_name(),
         }
     }
 
     /// Converts the failure to an error that mentions no particular image.
-    pub fn into_generic_error(self) -> Error {
+    pub fn into_error_without_image_name(self) -> Error {
         match self {
             Self::Denied(cause) => Error::forbidden(cause),
             Self::BadCredentials(cause) => Error::unauthenticated(cause),

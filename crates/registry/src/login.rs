@@ -23,7 +23,7 @@ pub async fn verify_credentials(registries: &RegistrySettings, server: &str, aut
             "login attempt to {}/v2/ failed with status: 401 Unauthorized",
             client.base_url()
         )),
-        other => other.into_generic_error(),
+        other => other.into_error_without_image_name(),
     })
 }
 

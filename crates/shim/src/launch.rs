@@ -53,7 +53,7 @@ pub(crate) fn create_container(
     let init = config.init.then(container_init::open_init_binary).transpose()?;
     let status = status_write.as_raw_fd();
     let init_program = init.as_ref().map(AsRawFd::as_raw_fd);
-    let executor = ContainerExecutor { status, init: init_program, confinement, covered };
+    let executor = LibcontainerExecutor { status, init: init_program, confinement, covered };
     let builder = ContainerBuilder::new(config.container_id.clone(), SyscallType::default())
         .with_executor(executor)
         .with_root_path(&config.runtime_root)
@@ -154,8 +154,8 @@ fn build_libcontainer_container(
 }
 
 /// Converts a libcontainer error to a [`LaunchError`]. If its message embeds an error from
-/// [`ContainerExecutor::validate`] between two `MARK` characters, that error is extracted. Otherwise the result lists
-/// libcontainer's causes from outermost to innermost.
+/// [`LibcontainerExecutor::validate`] between two `MARK` characters, that error is extracted. Otherwise the result
+/// lists libcontainer's causes from outermost to innermost.
 fn to_launch_error(error: &dyn std::error::Error) -> LaunchError {
     let mut texts = vec![error.to_string()];
     let mut cause = error.source();
@@ -179,7 +179,7 @@ const MARK: char = '\u{1}';
 
 /// The libcontainer executor that runs the container's process.
 #[derive(Clone)]
-struct ContainerExecutor {
+struct LibcontainerExecutor {
     /// The pipe that tells the shim whether the command started. A successful `execve` closes it; otherwise the error
     /// is written to it.
     status: RawFd,
@@ -193,7 +193,7 @@ struct ContainerExecutor {
     covered: Option<PathBuf>,
 }
 
-impl Executor for ContainerExecutor {
+impl Executor for LibcontainerExecutor {
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let (args, env) = args_and_env_from_spec(spec);
         let uncovered = self

@@ -38,5 +38,5 @@ pub static MONITOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skep-monit
 pub fn main(run_dir: &Path) -> u8 {
     #[cfg(target_arch = "x86_64")]
     mount_setattr_fallback::enable_mount_setattr_fallback();
-    skep_monitor::log_error_and_exit_code(start::run_shim(run_dir))
+    skep_monitor::log_error_and_return_exit_code(start::run_shim(run_dir))
 }

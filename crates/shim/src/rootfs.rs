@@ -85,11 +85,11 @@ fn mount_layers(lower: &[PathBuf], writable: Option<(&Path, &Path)>, target: &Pa
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
             mount_overlay_with_legacy_api(lower, writable, target)
         }
-        other => other.map_err(ShimError::for_failed_step(mount_step_name_for_error(writable))),
+        other => other.map_err(ShimError::for_failed_step(mount_error_context(writable))),
     }
 }
 
-fn mount_step_name_for_error(writable: Option<(&Path, &Path)>) -> &'static str {
+fn mount_error_context(writable: Option<(&Path, &Path)>) -> &'static str {
     if writable.is_some() { "mount root filesystem" } else { "mount an image" }
 }
 
@@ -156,8 +156,7 @@ fn mount_overlay_with_legacy_api(
     std::env::set_current_dir("/proc/self/fd").map_err(ShimError::for_failed_step("enter /proc/self/fd"))?;
     let mounted = mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
     std::env::set_current_dir("/").map_err(ShimError::for_failed_step("leave /proc/self/fd"))?;
-    mounted
-        .map_err(|errno: Errno| ShimError::System { step: mount_step_name_for_error(writable), source: errno.into() })
+    mounted.map_err(|errno: Errno| ShimError::System { step: mount_error_context(writable), source: errno.into() })
 }
 
 fn open_directory(path: &Path) -> rustix::io::Result<OwnedFd> {

@@ -98,7 +98,7 @@ impl SeccompFilter {
             profile.flags().iter().flatten().map(|&flag| seccomp_flag_bit(flag)).fold(0, |bits, bit| bits | bit);
         let mut instructions = decode_instructions(&export_bpf(&context)?);
         if matches!(default, ScmpAction::Errno(_)) {
-            instructions.splice(0..0, enosys_for_unknown_syscalls());
+            instructions.splice(0..0, build_enosys_stub_filter());
         }
         Ok(Self { flags, instructions })
     }
@@ -136,7 +136,7 @@ fn export_bpf(context: &ScmpFilterContext) -> Result<Vec<u8>, SeccompFilterError
 /// Returns BPF instructions that make system calls unknown to libseccomp fail with `ENOSYS`, since a profile cannot
 /// allow those by name. `ENOSYS` is used because it makes C libraries fall back to an older call, whereas they treat
 /// any other error as final.
-fn enosys_for_unknown_syscalls() -> [libc::sock_filter; 4] {
+fn build_enosys_stub_filter() -> [libc::sock_filter; 4] {
     let is_known = |number: &i32| ScmpSyscall::from(*number).get_name().is_ok();
     let last = (FIRST_COMMON_CALL..).take_while(is_known).last().unwrap_or(FIRST_COMMON_CALL).unsigned_abs();
     let instruction = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
@@ -322,7 +322,7 @@ mod tests {
         let filter = SeccompFilter::compile(&profile(&text.to_string())).unwrap();
         let errors = std::thread::spawn(move || {
             filter.install().unwrap();
-            [libc::SYS_getcwd, 60_000].map(syscalls::syscall_errno)
+            [libc::SYS_getcwd, 60_000].map(syscalls::invoke_syscall_and_get_errno)
         });
         assert_eq!(errors.join().unwrap(), [libc::EPERM, libc::ENOSYS]);
     }

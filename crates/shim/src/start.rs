@@ -9,11 +9,11 @@ use nix::sched::CloneFlags;
 use nix::unistd::Pid;
 use skep_cgroup::CgroupDirs;
 use skep_model::shim_protocol::{
-    ExitRecord, ProcessStartRecord, ShimConfig, ShimProcessKind, ShimStartCommand, ShimStartReport,
+    EngineToShimStartupMessage, ExitRecord, ProcessStartRecord, ShimConfig, ShimProcessKind, ShimToEngineStartupMessage,
 };
 use skep_monitor::{
-    ContainerCleanup, LogFile, LogForwarder, ProcessMonitor, ShimEventLoop, ShimStdioFds, read_json, reap_all_children,
-    write_json_atomically,
+    ContainerResourcesToCleanUp, LogFile, LogForwarder, ProcessMonitor, ShimEventLoop, ShimStdioFds, read_json,
+    reap_all_children, write_json_atomically,
 };
 use skep_os::now;
 use std::io::{Read, Write};
@@ -53,7 +53,7 @@ pub(crate) fn run_shim(run_dir: &Path) -> Result<(), ShimError> {
         UnixListener::bind(run_dir.join("shim.sock")).map_err(ShimError::for_failed_step("listen on shim.sock"))?;
     let log = config.log.as_ref().map(|log| LogFile::open(log, forwarder)).transpose()?;
     let mut server = ShimEventLoop::new(listener, log, config.terminal, config.stdin_once)?;
-    send_start_report(&channel, &ShimStartReport::Ready { pid: std::process::id() })?;
+    send_start_report(&channel, &ShimToEngineStartupMessage::Ready { pid: std::process::id() })?;
     wait_for_start_command(&mut server, &channel)?;
     match start_container_or_exec(&config, run_dir, &work, users.as_ref()) {
         Ok((pid, ends)) => {
@@ -66,16 +66,16 @@ pub(crate) fn run_shim(run_dir: &Path) -> Result<(), ShimError> {
                 return Err(error);
             }
             // If the engine has died meanwhile, it finds the file after its restart.
-            let _ = send_start_report(&channel, &ShimStartReport::Started(started));
+            let _ = send_start_report(&channel, &ShimToEngineStartupMessage::Started(started));
         }
         Err(failure) => {
-            let record = failure_exit_record(failure);
+            let record = launch_error_to_exit_record(failure);
             write_json_atomically(run_dir, "exit.json", &record)?;
             if let ProcessToStart::Init { spec } = &work {
                 cgroup_dirs_from_spec(spec).remove();
             }
             // Fails if the engine is gone, which then finds the failure in `exit.json`.
-            let _ = send_start_report(&channel, &ShimStartReport::Failed(record));
+            let _ = send_start_report(&channel, &ShimToEngineStartupMessage::Failed(record));
             return Ok(());
         }
     }
@@ -143,7 +143,7 @@ fn prepare_namespaces(config: &ShimConfig, run_dir: &Path) -> Result<Option<User
     Ok(None)
 }
 
-fn send_start_report(mut channel: &UnixStream, report: &ShimStartReport) -> Result<(), ShimError> {
+fn send_start_report(mut channel: &UnixStream, report: &ShimToEngineStartupMessage) -> Result<(), ShimError> {
     let mut line = serde_json::to_vec(report).map_err(|source| ShimError::Json { path: PathBuf::new(), source })?;
     line.push(b'\n');
     channel.write_all(&line).map_err(ShimError::for_failed_step("report to the engine"))
@@ -162,7 +162,7 @@ fn wait_for_start_command(server: &mut ShimEventLoop, mut channel: &UnixStream) 
         line.extend_from_slice(&buffer[..count]);
         if line.ends_with(b"\n") {
             return match serde_json::from_slice(&line) {
-                Ok(ShimStartCommand::Go) => Ok(()),
+                Ok(EngineToShimStartupMessage::Go) => Ok(()),
                 Err(source) => Err(ShimError::Json { path: "start command".into(), source }),
             };
         }
@@ -231,7 +231,7 @@ fn process_start_record(pid: Pid) -> ProcessStartRecord {
     }
 }
 
-fn failure_exit_record(failure: LaunchError) -> ExitRecord {
+fn launch_error_to_exit_record(failure: LaunchError) -> ExitRecord {
     ExitRecord { exit_code: failure.exit_code, at: now(), oom_killed: false, error: failure.text, started: false }
 }
 
@@ -245,9 +245,9 @@ fn cgroup_path(spec: &Spec) -> PathBuf {
 
 /// Extracts from a container's OCI spec what is needed to clean up after it exits, such as its cgroup path. Returns
 /// `None` for an exec.
-fn resources_to_clean_up(config: &ShimConfig, work: ProcessToStart) -> Option<ContainerCleanup> {
+fn resources_to_clean_up(config: &ShimConfig, work: ProcessToStart) -> Option<ContainerResourcesToCleanUp> {
     let ProcessToStart::Init { spec } = work else { return None };
-    Some(ContainerCleanup {
+    Some(ContainerResourcesToCleanUp {
         groups: cgroup_path(&spec),
         state_dir: config.runtime_root.join(&config.container_id),
         kill_rest: config.shared_process_namespace,

@@ -160,7 +160,7 @@ pub(crate) fn install_seccomp_filter(flags: u32, instructions: &[libc::sock_filt
 
 /// Makes a system call without arguments and returns its errno, or 0 on success.
 #[cfg(test)]
-pub(crate) fn syscall_errno(number: libc::c_long) -> i32 {
+pub(crate) fn invoke_syscall_and_get_errno(number: libc::c_long) -> i32 {
     // SAFETY: tests name calls that do not write to memory, or that do not exist.
     let result = unsafe { libc::syscall(number, 0, 0) };
     if result < 0 { std::io::Error::last_os_error().raw_os_error().unwrap_or_default() } else { 0 }

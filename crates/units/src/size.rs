@@ -19,7 +19,7 @@ pub fn format_decimal(bytes: f64) -> String {
 }
 
 /// Formats a size in decimal units with four significant digits: `4.862MB`.
-pub fn format_decimal_precise(bytes: f64) -> String {
+pub fn format_decimal_four_digits(bytes: f64) -> String {
     format_with_units(bytes, 1000.0, DECIMAL, 4)
 }
 
@@ -58,7 +58,7 @@ mod tests {
     #[test]
     fn significant_digits_are_kept_and_zeros_dropped() {
         assert_eq!([0.0, 100.0, 1e3, 9_760e3, 9_999e3].map(format_decimal), ["0B", "100B", "1kB", "9.76MB", "10MB"]);
-        assert_eq!(format_decimal_precise(1_984_400.0), "1.984MB");
+        assert_eq!(format_decimal_four_digits(1_984_400.0), "1.984MB");
         assert_eq!(format_binary(1023.0 * 1024.0), "1023KiB");
     }
 }

@@ -115,7 +115,7 @@ async fn renew_certificate(context: &JobContext, host: &str, name: &str) -> Resu
 }
 
 /// Reports a problem on the service if its user-provided certificate is unusable or about to expire.
-pub(crate) async fn watch_user_certificate(context: &JobContext, id: &ServiceId) {
+pub(crate) async fn report_user_certificate_problems(context: &JobContext, id: &ServiceId) {
     while let Ok(service) = context.control.service(id.as_str()) {
         let name = service.spec.labels.get(SECRET_LABEL).map_or("", |name| name.trim());
         let check = || {

@@ -1,7 +1,7 @@
 //! Removes unused images while the disk usage of the data root is above the configured threshold.
 
 use skep_engine::Engine;
-use skep_engine::image::ImageRemovalItem;
+use skep_engine::image::UntaggedOrDeletedImage;
 use skep_model::Timestamp;
 use skep_model::image::ImageInfo;
 use std::convert::Infallible;
@@ -25,7 +25,7 @@ pub async fn auto_prune_images(engine: Engine, data_root: &Path, percent: u8, ma
     };
     let mut logged = Vec::new();
     loop {
-        let round = prune_images_while(&engine, percent, || may() && is_full()).await;
+        let round = prune_images_while_disk_full(&engine, percent, || may() && is_full()).await;
         let spared = if is_full() { round.spared } else { Vec::new() };
         if !spared.is_empty() && spared != logged {
             tracing::warn!(
@@ -49,7 +49,7 @@ struct PruneResult {
     spared: Vec<String>,
 }
 
-async fn prune_images_while(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) -> PruneResult {
+async fn prune_images_while_disk_full(engine: &Engine, percent: u8, is_due: impl Fn() -> bool) -> PruneResult {
     let mut round = PruneResult::default();
     for image in if is_due() { unused_images(engine) } else { Vec::new() } {
         round.has_tried = true;
@@ -63,7 +63,7 @@ async fn prune_images_while(engine: &Engine, percent: u8, is_due: impl Fn() -> b
         }
         let names = if image.repo_tags.is_empty() { vec![image.id] } else { image.repo_tags };
         match engine.image_prune(names.clone()).await {
-            Ok(removed) if removed.iter().any(|one| matches!(one, ImageRemovalItem::Deleted(_))) => {
+            Ok(removed) if removed.iter().any(|one| matches!(one, UntaggedOrDeletedImage::Deleted(_))) => {
                 tracing::info!(?names, "removed an unused image, because the disk is {percent} % full");
                 round.has_removed = true;
             }

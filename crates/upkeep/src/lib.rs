@@ -151,7 +151,7 @@ fn run_job(context: Arc<JobContext>, job: UpkeepJob) -> BoxFuture<'static, ()> {
             async move { certificates::keep_certificate_renewed(&context, &host).await }.boxed()
         }
         UpkeepJob::UserCertificate(service) => {
-            async move { certificates::watch_user_certificate(&context, &service).await }.boxed()
+            async move { certificates::report_user_certificate_problems(&context, &service).await }.boxed()
         }
         UpkeepJob::Tag(service) => async move { follow_image_tags::follow_image_tag(&context, &service).await }.boxed(),
         UpkeepJob::Backups(service) => async move { backups::run_backup_schedule(&context, &service).await }.boxed(),

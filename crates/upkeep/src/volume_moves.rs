@@ -174,12 +174,12 @@ async fn copy_volumes(control: &ControlApi, from: &NodeId, moving: &VolumeMove, 
     ];
     for volume in &moving.volumes {
         let path = path_with_query(&format!("/skep/volumes/{volume}/pass"), &query);
-        with_retries(|| run_copy_pass(control, from, &moving.to, &path)).await?;
+        with_retries(|| stream_volume_between_nodes(control, from, &moving.to, &path)).await?;
     }
     Ok(())
 }
 
-async fn run_copy_pass(control: &ControlApi, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
+async fn stream_volume_between_nodes(control: &ControlApi, from: &NodeId, to: &NodeId, path: &str) -> Result<()> {
     let content = node_requests::send_request(control, from, Method::GET, path, Body::empty()).await?;
     node_requests::send_ignoring_response_body(control, to, Method::PUT, path, content).await
 }

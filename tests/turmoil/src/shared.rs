@@ -107,7 +107,7 @@ impl Shared {
     pub(crate) fn config(&self, manager: usize) -> ManagerConfig {
         let state_dir = self.state_dir(manager);
         ManagerConfig {
-            vault: ManagerConfig::data_key_store_in(&state_dir),
+            vault: ManagerConfig::data_key_store_for_dir(&state_dir),
             state_dir,
             listen_addr: (Ipv4Addr::UNSPECIFIED, PORT).into(),
             advertise_addr: self.addresses[manager].clone(),

@@ -1,8 +1,8 @@
 //! Fetches an image from another node. The leader chooses the sending node, and chooses another if the transfer fails.
 
 use super::{ImageSharing, with_call_timeout};
-use skep_engine::image::{ImageMetadata, ImageOfferedByPeer, PeerConnection};
-use skep_model::node_inventory::{ExactImageRef, ImageRequest, ImageSource, normalise_image_name};
+use skep_engine::image::{ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection};
+use skep_model::node_images_and_volumes::{ImageRequest, ImageSource, PinnedImageRef, normalise_image_name};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
@@ -46,7 +46,7 @@ impl ImageSharing {
         &self,
         task: &Task,
         name: &str,
-        pin: Option<&ExactImageRef>,
+        pin: Option<&PinnedImageRef>,
         may_pull: bool,
         is_here: &(dyn Fn() -> bool + Sync),
     ) -> ImageFetchOutcome {
@@ -153,7 +153,7 @@ impl ImageSharing {
         &self,
         source: &ImageSource,
         name: &str,
-        pulled: Option<&ImageMetadata>,
+        pulled: Option<&ImageConfigAndManifests>,
         ImageFetchStream { incoming, outgoing }: ImageFetchStream,
     ) -> Result<()> {
         let (mut tunnel, far_end) = new_duplex_pipe();

@@ -3,8 +3,8 @@
 use super::ImageSharing;
 use super::fetch_image::{ImageFetchStream, SENDERS_MAX};
 use async_trait::async_trait;
-use skep_engine::image::{ImageMetadata, PeerLayerSource};
-use skep_model::node_inventory::ImageRequest;
+use skep_engine::image::{ImageConfigAndManifests, PeerLayerSource};
+use skep_model::node_images_and_volumes::ImageRequest;
 use skep_model::task::Task;
 use tokio::sync::Mutex;
 
@@ -28,7 +28,7 @@ impl<'a> SwarmLayerSource<'a> {
 
 #[async_trait]
 impl PeerLayerSource for SwarmLayerSource<'_> {
-    async fn fetch_layers(&self, image: &ImageMetadata) {
+    async fn fetch_layers(&self, image: &ImageConfigAndManifests) {
         let mut image_request = self.image_request.clone();
         let mut turn = self.turn.lock().await;
         // A mirror failed midway. Release the turn, since its holder must never wait for another node.

@@ -16,7 +16,7 @@ use skep_engine::{Engine, ImageRetentionPolicy, VolumeWatcher};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
 use skep_model::image::ImageInfo;
-use skep_model::node_inventory::NodeInventory;
+use skep_model::node_images_and_volumes::NodeInventory;
 use skep_proto::codec::{decode, encode};
 use skep_proto::dispatcher::Encoded;
 use skep_proto::dispatcher::inventories_client::InventoriesClient;
@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use volume_inventory::VolumeUsageMeter;
-pub(crate) use volume_inventory::verify_assigned_volumes;
+pub(crate) use volume_inventory::verify_volumes_match_assignment;
 
 /// Timeout for one call to the leader, including connecting.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -151,7 +151,7 @@ impl ImageSharing {
         images.truncate(IMAGES_MAX);
         let (copies, volume_space_bytes) = self.meter.describe_volumes(&self.engine);
         let volumes = copies.keys().cloned().collect();
-        let layers = self.engine.images().layer_chain_id_prefixes().into_iter().take(LAYERS_MAX).collect();
+        let layers = self.engine.images().list_short_layer_chain_ids().into_iter().take(LAYERS_MAX).collect();
         let present = (session, NodeInventory { images, volumes, copies, volume_space_bytes, layers });
         if reported.as_ref() == Some(&present) {
             return Ok(());

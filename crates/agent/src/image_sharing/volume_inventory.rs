@@ -123,7 +123,7 @@ fn ignore_small_size_change(before: Option<u64>, measured: u64) -> u64 {
 
 /// Rejects a task if a local volume is not the one that the leader chose for the task. This can happen because the
 /// leader relies on this node's last report, and the volume may have been removed or recreated since.
-pub(crate) fn verify_assigned_volumes(task: &Task, find: impl Fn(&str) -> Option<VolumeInfo>) -> Result<()> {
+pub(crate) fn verify_volumes_match_assignment(task: &Task, find: impl Fn(&str) -> Option<VolumeInfo>) -> Result<()> {
     for (name, chosen) in &task.volumes {
         let problem = match find(name) {
             Some(volume) if volume.stale_since.is_set() => "is stale",
@@ -151,7 +151,10 @@ mod tests {
                 stale_since: Timestamp(stale_since),
                 ..VolumeInfo::default()
             });
-            verify_assigned_volumes(&task, |_| volume.clone()).err().map(|error| error.message).unwrap_or_default()
+            verify_volumes_match_assignment(&task, |_| volume.clone())
+                .err()
+                .map(|error| error.message)
+                .unwrap_or_default()
         };
         assert_eq!([check(7, Some((7, 0))), check(0, None), check(0, Some((8, 0)))], ["", "", ""]);
         assert!(check(7, None).contains("is gone"));

@@ -3,7 +3,7 @@
 pub(crate) use skep_api_types::container::ContainerCreated as Created;
 
 use super::container_config::Config;
-use super::host_config::{HostConfig, listen_addresses};
+use super::host_config::{HostConfig, published_port_host_ips};
 use super::wire;
 use super::{FromModel, IntoModel};
 use crate::version::ApiVersion;
@@ -367,7 +367,8 @@ fn port_map(info: &ContainerInfo) -> BTreeMap<String, Option<Vec<PortBinding>>> 
     let exposed = info.config.exposed_ports.iter().map(|port: &PortAndProtocol| (port.to_string(), None));
     let at = |binding: &ModelBinding| {
         let host_port = binding.host_port.to_string();
-        listen_addresses(binding).map(move |ip| PortBinding { host_ip: ip.to_string(), host_port: host_port.clone() })
+        published_port_host_ips(binding)
+            .map(move |ip| PortBinding { host_ip: ip.to_string(), host_port: host_port.clone() })
     };
     let bound = info.ports.iter().map(|(port, list)| (port.to_string(), Some(list.iter().flat_map(at).collect())));
     exposed.chain(bound).collect()

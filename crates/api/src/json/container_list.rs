@@ -1,7 +1,7 @@
 //! Filtering and response types for `GET /containers/json`.
 
 use super::container::health_status_name;
-use super::host_config::listen_addresses;
+use super::host_config::published_port_host_ips;
 use super::{FromModel, wrapper};
 use crate::filters::Filters;
 use skep_api_types::container::{ContainerSummary, PortSummary, SummaryHostConfig, SummaryNetworks};
@@ -90,7 +90,7 @@ fn list_ports(info: &ContainerInfo) -> Vec<PortSummary> {
     };
     let bound = |key: PortAndProtocol, binding: &PortBinding| {
         let public_port = binding.host_port;
-        listen_addresses(binding).map(move |ip| PortSummary { ip: ip.to_string(), public_port, ..exposed(&key) })
+        published_port_host_ips(binding).map(move |ip| PortSummary { ip: ip.to_string(), public_port, ..exposed(&key) })
     };
     let only_exposed = info.config.exposed_ports.iter().filter(|key| !info.ports.contains_key(key)).map(exposed);
     let published = info.ports.iter().flat_map(|(key, list)| list.iter().flat_map(|binding| bound(*key, binding)));
@@ -101,11 +101,11 @@ fn list_ports(info: &ContainerInfo) -> Vec<PortSummary> {
 
 /// Formats a container's status, such as `Up 2 minutes (healthy)` or `Exited (0) 3 hours ago`.
 pub(crate) fn format_status_column(info: &ContainerInfo, now: Timestamp) -> String {
-    let text = format_state(info, now);
+    let text = format_human_readable_status(info, now);
     if info.unreadable.is_some() { format!("{text} (its record cannot be read)") } else { text }
 }
 
-fn format_state(info: &ContainerInfo, now: Timestamp) -> String {
+fn format_human_readable_status(info: &ContainerInfo, now: Timestamp) -> String {
     let state = &info.state;
     let since = |at: Timestamp| duration::format_human_readable(now.duration_since(at));
     match state.status {

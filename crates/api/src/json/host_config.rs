@@ -342,7 +342,7 @@ fn port_bindings_json(bindings: &BTreeMap<PortAndProtocol, Vec<ModelBinding>>) -
 
 /// Returns the addresses that a published port listens on. Without a host IP, these are the wildcard addresses of each
 /// IP family the host has.
-pub(crate) fn listen_addresses(binding: &ModelBinding) -> impl Iterator<Item = IpAddr> + use<> {
+pub(crate) fn published_port_host_ips(binding: &ModelBinding) -> impl Iterator<Item = IpAddr> + use<> {
     let every: &[IpAddr] = match host_has_ipv6() {
         true => &[IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)],
         false => &[IpAddr::V4(Ipv4Addr::UNSPECIFIED)],

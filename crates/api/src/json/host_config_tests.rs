@@ -107,7 +107,7 @@ fn port_ranges() {
 fn a_port_without_an_address_listens_at_all_that_there_are() {
     let at = |host_ip: Option<&str>| {
         let host_ip = host_ip.map(|ip| ip.parse().unwrap());
-        listen_addresses(&ModelBinding { host_ip, ..ModelBinding::default() })
+        published_port_host_ips(&ModelBinding { host_ip, ..ModelBinding::default() })
             .map(|ip| ip.to_string())
             .collect::<Vec<_>>()
     };

@@ -9,7 +9,7 @@ use regex::Regex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_api_types::image as shared;
-use skep_engine::image::{ImageRemovalItem, RemoteDescriptor};
+use skep_engine::image::{RemoteDescriptor, UntaggedOrDeletedImage};
 use skep_model::image::{HistoryEntry, ImageInfo, ImageReference};
 use skep_model::{Error, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -203,10 +203,10 @@ impl History {
 }
 
 /// Builds the image removal response, with one entry per untagged or deleted image.
-pub(crate) fn removal_response(done: &[ImageRemovalItem]) -> Vec<Value> {
-    let line = |one: &ImageRemovalItem| match one {
-        ImageRemovalItem::Untagged(name) => json!({ "Untagged": name }),
-        ImageRemovalItem::Deleted(id) => json!({ "Deleted": id }),
+pub(crate) fn image_delete_response_json(done: &[UntaggedOrDeletedImage]) -> Vec<Value> {
+    let line = |one: &UntaggedOrDeletedImage| match one {
+        UntaggedOrDeletedImage::Untagged(name) => json!({ "Untagged": name }),
+        UntaggedOrDeletedImage::Deleted(id) => json!({ "Deleted": id }),
     };
     done.iter().map(line).collect()
 }

@@ -21,7 +21,7 @@ pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod service_from_model;
 mod service_omitted_fields;
-mod service_skep_field;
+mod service_skep_extensions;
 pub(crate) mod service_to_model;
 pub(crate) mod stats;
 pub(crate) mod swarm;

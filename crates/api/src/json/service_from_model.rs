@@ -42,7 +42,7 @@ impl Service {
                 .as_ref()
                 .map(JobStatus::from_model)
                 .filter(|_| !service.spec.left_out.contains(SENT_AS_SERVICE)),
-            extensions: super::service_skep_field::build_service_extensions(service),
+            extensions: super::service_skep_extensions::build_service_extensions(service),
         })
     }
 }
@@ -97,13 +97,13 @@ impl FromModel for ServiceSpec {
     type Model = model::ServiceSpec;
 
     fn from_model(spec: &model::ServiceSpec) -> Self {
-        let mut sent = spec_with_all_fields(spec);
+        let mut sent = to_full_api_service_spec(spec);
         remove_spec_fields(&mut sent, &spec.left_out);
         sent
     }
 }
 
-fn spec_with_all_fields(spec: &model::ServiceSpec) -> ServiceSpec {
+fn to_full_api_service_spec(spec: &model::ServiceSpec) -> ServiceSpec {
     ServiceSpec {
         name: spec.name.clone(),
         labels: spec.labels.clone(),
@@ -120,7 +120,7 @@ fn spec_with_all_fields(spec: &model::ServiceSpec) -> ServiceSpec {
 }
 
 fn spec_with_defaults(spec: &model::ServiceSpec) -> ServiceSpec {
-    let mut with_all_parts = spec_with_all_fields(spec);
+    let mut with_all_parts = to_full_api_service_spec(spec);
     insert_defaults(&mut with_all_parts);
     with_all_parts
 }

@@ -15,7 +15,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use forwardable_call::ForwardableCall;
+use forwardable_call::ContainerOrExecApiCall;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use skep_manager::ControlApi;
@@ -78,18 +78,24 @@ impl TaskRequestForwarder {
     async fn handle_request(self, request: Request) -> Result<Response, ApiError> {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
-        let Some(call) = ForwardableCall::parse(&method, &path) else { return self.serve_locally(request).await };
+        let Some(call) = ContainerOrExecApiCall::parse(&method, &path) else {
+            return self.serve_locally(request).await;
+        };
         match self.resolve_destination(call)? {
             RequestDestination::Here => self.serve_locally(request).await,
             RequestDestination::HereAs(container) => {
-                let ForwardableCall::Container { verb, .. } = call else { return self.serve_locally(request).await };
+                let ContainerOrExecApiCall::Container { verb, .. } = call else {
+                    return self.serve_locally(request).await;
+                };
                 self.serve_locally(rewrite_path_to_container_id(request, &container, verb)?).await
             }
             RequestDestination::Exec(node) => {
                 Ok(forward_request_to_node(&self.backend.swarm.manager_handle()?, &node, request).await?)
             }
             RequestDestination::Task(found) => {
-                let ForwardableCall::Container { verb, .. } = call else { return self.serve_locally(request).await };
+                let ContainerOrExecApiCall::Container { verb, .. } = call else {
+                    return self.serve_locally(request).await;
+                };
                 self.serve_task_container_request(*found, verb, request).await
             }
         }
@@ -102,10 +108,10 @@ impl TaskRequestForwarder {
         }
     }
 
-    fn resolve_destination(&self, call: ForwardableCall<'_>) -> Result<RequestDestination> {
+    fn resolve_destination(&self, call: ContainerOrExecApiCall<'_>) -> Result<RequestDestination> {
         match call {
-            ForwardableCall::Container { name, .. } => self.locate_container(name),
-            ForwardableCall::Exec { id, .. } => {
+            ContainerOrExecApiCall::Container { name, .. } => self.locate_container(name),
+            ContainerOrExecApiCall::Exec { id, .. } => {
                 let here = self.backend.engine.exec_inspect(id).is_ok();
                 let execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
                 let there = execs.iter().find(|(known, _)| known == id).filter(|_| !here);
@@ -169,7 +175,7 @@ impl TaskRequestForwarder {
         };
         match (method.as_str(), verb) {
             ("POST", "exec") if !here && response.status() == StatusCode::CREATED => {
-                self.remember_node_running_exec(node.clone(), response).await
+                self.record_node_for_exec_id(node.clone(), response).await
             }
             ("GET", "json") if found.by_task_id && response.status() == StatusCode::OK => {
                 add_task_fields_to_inspect(&found, response).await
@@ -180,7 +186,7 @@ impl TaskRequestForwarder {
 
     /// Reads the exec ID from another node's `response` to exec create, and remembers that node, so that later requests
     /// for the exec can be forwarded to it.
-    async fn remember_node_running_exec(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
+    async fn record_node_for_exec_id(&self, node: NodeId, response: Response) -> Result<Response, ApiError> {
         let (parts, body) = response.into_parts();
         let body = read_body(body).await?;
         let created: serde_json::Value = serde_json::from_slice(&body).map_err(|_| malformed_response_error())?;

@@ -2,7 +2,7 @@
 
 use crate::extractors::QueryParams;
 use serde::de::DeserializeOwned;
-use skep_engine::build::{BuildOptions, BuilderCompatMode, OutputStyle, validate_platforms};
+use skep_engine::build::{BuildOptions, DockerfileDialect, OutputStyle, validate_platforms};
 use skep_model::{Error, Result};
 
 /// The query parameter with which a classic build request can ask, with the value `buildkit`, for the Dockerfile to be
@@ -30,9 +30,9 @@ pub(super) fn parse_build_options(query: &QueryParams) -> Result<(BuildOptions, 
     let shm_size = query.get_integer("shmsize")?.unwrap_or_default();
     let options = BuildOptions {
         rules: if query.get(RULES_PARAMETER) == "buildkit" {
-            BuilderCompatMode::BuildKit
+            DockerfileDialect::BuildKit
         } else {
-            BuilderCompatMode::Classic
+            DockerfileDialect::Classic
         },
         dockerfile: query.get("dockerfile").to_owned(),
         tags: tags.collect::<Result<_>>()?,

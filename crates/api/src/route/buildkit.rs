@@ -19,7 +19,7 @@ use skep_buildkit::session::SessionIdAndMethods;
 use skep_buildkit::status_encoder::StatusEncoder;
 use skep_buildkit::{BuildKitRequest, BuildKitServer, CancellableBuildGuard};
 use skep_engine::build::{
-    BuildInput, BuildOptions, BuilderCompatMode, BuiltImages, OutputStyle, PreloadedBuildClient,
+    BuildInput, BuildOptions, BuiltImages, DockerfileDialect, OutputStyle, PreloadedBuildClient,
     build_image as run_build,
 };
 use skep_engine::progress::{Progress, ProgressSender};
@@ -118,7 +118,7 @@ pub(crate) async fn run_buildkit_build(
                 run_build(
                     &engine,
                     input,
-                    BuildOptions { style: OutputStyle::Events, rules: BuilderCompatMode::BuildKit, ..options },
+                    BuildOptions { style: OutputStyle::Events, rules: DockerfileDialect::BuildKit, ..options },
                     progress,
                 )
                 .await

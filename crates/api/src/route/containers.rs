@@ -181,7 +181,7 @@ pub(crate) async fn update(
 }
 
 /// `DELETE /containers/NAME/ALIAS?link=1`: removes the link, not the linked container.
-pub(crate) async fn remove_link(
+pub(crate) async fn remove_legacy_link(
     State(backend): State<ApiBackend>,
     Path((name, alias)): Path<(String, String)>,
     query: QueryParams,

@@ -3,7 +3,7 @@
 use crate::backend::ApiBackend;
 use skep_manager::ControlApi;
 use skep_model::container::{Mount, MountKind};
-use skep_model::node_inventory::has_registry_host;
+use skep_model::node_images_and_volumes::has_registry_host;
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
 use skep_operations::node_built_images::pull_credentials_to_registry_auth;
 use std::collections::{BTreeMap, BTreeSet};

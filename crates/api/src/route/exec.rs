@@ -58,8 +58,8 @@ pub(crate) async fn start(
     let process = async move {
         let mut attached = match backend.engine.exec_start(&id, false, size).await {
             Ok(Some(attached)) => attached,
-            Ok(None) => start_failure_output_stream(exec_config.tty, ""),
-            Err(error) => start_failure_output_stream(exec_config.tty, &format!("{error}\r\n")),
+            Ok(None) => start_error_to_output_stream(exec_config.tty, ""),
+            Err(error) => start_error_to_output_stream(exec_config.tty, &format!("{error}\r\n")),
         };
         attached.tty = exec_config.tty;
         if !upgrading {
@@ -73,7 +73,7 @@ pub(crate) async fn start(
 
 /// Returns an output stream that contains only `text`, the message that an exec failed to start. The failure is
 /// reported this way because clients expect a stream even then: they print it and read the exit code from `inspect`.
-fn start_failure_output_stream(tty: bool, text: &str) -> AttachedStreams {
+fn start_error_to_output_stream(tty: bool, text: &str) -> AttachedStreams {
     let (sender, output) = mpsc::channel(1);
     // The channel has capacity for this single chunk.
     let _ = sender

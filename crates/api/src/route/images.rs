@@ -8,7 +8,7 @@ use crate::extractors::{NameParam, OptionalJsonBody, QueryParams, parse_registry
 use crate::json::container_config::Config;
 use crate::json::image::{
     FILTERS, History, ImageInspect, Summary, compute_layer_disk_usage, distribution_inspect_json, filter_images,
-    layer_sizes, removal_response,
+    image_delete_response_json, layer_sizes,
 };
 use crate::route::containers::parse_until_filter;
 use crate::streaming_responses::{encode_error_line, encode_json_line, run_and_stream_progress, streaming_response};
@@ -73,7 +73,7 @@ pub(crate) async fn dispatch_get_request(
         }
         "history" => ok_json(&images.history(name)?.iter().map(History::from_model).collect::<Vec<_>>()),
         "get" => save(&backend, &[name.to_owned()]).await,
-        _ => Ok(crate::version::page_not_found().await),
+        _ => Ok(crate::version::page_not_found_response().await),
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn dispatch_post_request(
             backend.engine.image_tag(name, &target)?;
             Ok(StatusCode::CREATED.into_response())
         }
-        _ => Ok(crate::version::page_not_found().await),
+        _ => Ok(crate::version::page_not_found_response().await),
     }
 }
 
@@ -233,7 +233,7 @@ pub(crate) async fn remove(
     query: QueryParams,
 ) -> HandlerResult {
     let force = query.get_bool("force");
-    ok_json(&removal_response(&match query.get_bool("noprune") {
+    ok_json(&image_delete_response_json(&match query.get_bool("noprune") {
         true => backend.engine.image_remove_keep_parents(&name, force).await?,
         false => backend.engine.image_remove(&name, force).await?,
     }))
@@ -272,7 +272,7 @@ pub(crate) async fn prune(State(backend): State<ApiBackend>, query: QueryParams)
     let done = backend.engine.image_prune(names).await?;
     let reclaimed = before.saturating_sub(total_layer_bytes(&backend));
     ok_json(
-        &json!({ "ImagesDeleted": crate::json::none_if_empty_list(removal_response(&done)), "SpaceReclaimed": reclaimed }),
+        &json!({ "ImagesDeleted": crate::json::none_if_empty_list(image_delete_response_json(&done)), "SpaceReclaimed": reclaimed }),
     )
 }
 
@@ -301,8 +301,10 @@ pub(crate) async fn save_multiple_images(State(backend): State<ApiBackend>, quer
             let files = tokio::task::spawn_blocking(move || images.mount_images(&names)?.into_tar_stream()).await;
             Ok(tar_response(files.map_err(|e| Error::internal(e.to_string()))??))
         }
-        ("platforms", _) => Ok(tar_response(images.save_with_names(&names, &other_names).await?)),
-        (_, [_]) if !other_names.is_empty() => Ok(tar_response(images.save_with_names(&names, &other_names).await?)),
+        ("platforms", _) => Ok(tar_response(images.save_with_tag_overrides(&names, &other_names).await?)),
+        (_, [_]) if !other_names.is_empty() => {
+            Ok(tar_response(images.save_with_tag_overrides(&names, &other_names).await?))
+        }
         _ => save(&backend, &names).await,
     }
 }
@@ -348,7 +350,7 @@ pub(crate) async fn inspect_distribution(
 ) -> HandlerResult {
     let (name, what) = split_name_and_action(&path)?;
     if what != "json" {
-        return Ok(crate::version::page_not_found().await);
+        return Ok(crate::version::page_not_found_response().await);
     }
     let reference = ImageReference::parse(name)?.with_default_tag().to_familiar_string();
     ok_json(&distribution_inspect_json(

@@ -1,6 +1,6 @@
 //! skep extension that traces the path of a service's packets on this node or on all nodes.
 
-use super::networks_verify::query_all_nodes;
+use super::verify_kernel_network_state::get_json_from_all_nodes;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::QueryParams;
@@ -28,7 +28,7 @@ pub(crate) async fn trace_service(State(backend): State<ApiBackend>, query: Quer
         Err(_) => (named.to_owned(), named.to_owned()),
     };
     if query.get_bool("all") {
-        let nodes = query_all_nodes(&backend.swarm.manager_handle()?, &format!("{PATH}?service={id}")).await;
+        let nodes = get_json_from_all_nodes(&backend.swarm.manager_handle()?, &format!("{PATH}?service={id}")).await;
         return ok_json(&json!({ "ID": id, "Name": name, "Nodes": nodes }));
     }
     let traced = backend.network.trace_service(&id).await?;

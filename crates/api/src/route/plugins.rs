@@ -41,7 +41,7 @@ pub(crate) async fn dispatch_get_request(
     }
     match path.strip_suffix("/json") {
         Some(name) => ok_json(&plugin_json(&backend.engine.plugin_inspect(name)?)),
-        None => Ok(crate::version::page_not_found().await),
+        None => Ok(crate::version::page_not_found_response().await),
     }
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn dispatch_post_request(
             };
             run_and_stream_progress(work, false, |()| vec![]).await
         }
-        _ => Ok(crate::version::page_not_found().await),
+        _ => Ok(crate::version::page_not_found_response().await),
     }
 }
 

@@ -18,12 +18,12 @@ use serde_json::json;
 use skep_engine::image::RegistryAuth;
 use skep_manager::ControlApi;
 use skep_model::container::MountKind;
-use skep_model::node_inventory::normalise_image_name;
+use skep_model::node_images_and_volumes::normalise_image_name;
 use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
 use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
-use skep_operations::node_built_images::{ImageLookupReason, NodeBuiltImageLookupResult, resolve_node_built_image};
+use skep_operations::node_built_images::{ImageLookupTrigger, NodeBuiltImageLookupResult, resolve_node_built_image};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -137,7 +137,7 @@ async fn resolve_service_image_id(
     if unforced.is_some() && !should_resolve {
         return NodeBuiltImageLookupResult::Nowhere;
     }
-    match resolve_node_built_image(&backend.engine, control, spec, same, ImageLookupReason::Request).await {
+    match resolve_node_built_image(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
         NodeBuiltImageLookupResult::To { worker: None, .. }
             if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) =>
@@ -166,13 +166,15 @@ async fn image_mount_warnings(
         let image = &mount.source;
         mounted.task.container.image.clone_from(image);
         let pinned =
-            resolve_node_built_image(&backend.engine, control, &mounted, None, ImageLookupReason::Request).await;
+            resolve_node_built_image(&backend.engine, control, &mounted, None, ImageLookupTrigger::Request).await;
         let of_worker = |worker| {
             format!(
                 "image {image} was built on worker {worker}, and other nodes cannot mount it: build it on a manager, or push it."
             )
         };
-        warnings.extend(pinned.building_worker_hostname().map(of_worker).or_else(|| pinned.warning_for_user(image)));
+        warnings.extend(
+            pinned.hostname_of_worker_that_built_image().map(of_worker).or_else(|| pinned.warning_for_user(image)),
+        );
     }
     warnings
 }

@@ -30,7 +30,7 @@ pub(crate) fn public_routes() -> Router<ApiBackend> {
 }
 
 /// Returns the routes that only the leader calls.
-pub(crate) fn leader_only_routes() -> Router<ApiBackend> {
+pub(crate) fn routes_called_by_leader() -> Router<ApiBackend> {
     Router::new()
         .route("/skep/volumes/{name}/size", get(volume_size))
         .route("/skep/volumes/{name}/space", get(get_available_space))

@@ -38,7 +38,7 @@ pub(super) fn current_exe_command(parsed: &SkepCli) -> CliRunner {
 
 pub(super) async fn dispatch(client: &Client, program: CliRunner, flags: ConsoleFlags) -> CommandResult {
     if let Some(verb) = flags.verb {
-        return Ok(run_user_command(verb)?);
+        return Ok(manage_console_users(verb)?);
     }
     let access = match flags.listen.zip(flags.cert) {
         Some((address, certificate)) => LoginMode::Users { address, certificate, users: flags.file.users },
@@ -65,7 +65,7 @@ pub(super) async fn dispatch(client: &Client, program: CliRunner, flags: Console
     }
 }
 
-fn run_user_command(verb: ConsoleUserCommand) -> anyhow::Result<()> {
+fn manage_console_users(verb: ConsoleUserCommand) -> anyhow::Result<()> {
     match verb {
         ConsoleUserCommand::Adduser { role, name, file } => {
             let mut all = users::read_users_file(&file.users)?;

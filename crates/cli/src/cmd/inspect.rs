@@ -14,21 +14,22 @@ pub(crate) struct ObjectKind {
     shape: &'static str,
 }
 
-pub(crate) const CONTAINER: ObjectKind = object_kind("container", "/containers/{}/json", "container.InspectResponse");
-pub(crate) const IMAGE: ObjectKind = object_kind("image", "/images/{}/json", "image.InspectResponse");
-pub(crate) const NETWORK: ObjectKind = object_kind("network", "/networks/{}", "network.Inspect");
-pub(crate) const VOLUME: ObjectKind = object_kind("volume", "/volumes/{}", "volume.Volume");
-pub(crate) const SERVICE: ObjectKind = object_kind("service", "/services/{}?insertDefaults=true", "swarm.Service");
-pub(crate) const TASK: ObjectKind = object_kind("task", "/tasks/{}", "swarm.Task");
-pub(crate) const NODE: ObjectKind = object_kind("node", "/nodes/{}", "swarm.Node");
-pub(crate) const SECRET: ObjectKind = object_kind("secret", "/secrets/{}", "swarm.Secret");
-pub(crate) const CONFIG: ObjectKind = object_kind("config", "/configs/{}", "swarm.Config");
-pub(crate) const PLUGIN: ObjectKind = object_kind("plugin", "/plugins/{}/json", "types.Plugin");
+pub(crate) const CONTAINER: ObjectKind =
+    inspectable_kind("container", "/containers/{}/json", "container.InspectResponse");
+pub(crate) const IMAGE: ObjectKind = inspectable_kind("image", "/images/{}/json", "image.InspectResponse");
+pub(crate) const NETWORK: ObjectKind = inspectable_kind("network", "/networks/{}", "network.Inspect");
+pub(crate) const VOLUME: ObjectKind = inspectable_kind("volume", "/volumes/{}", "volume.Volume");
+pub(crate) const SERVICE: ObjectKind = inspectable_kind("service", "/services/{}?insertDefaults=true", "swarm.Service");
+pub(crate) const TASK: ObjectKind = inspectable_kind("task", "/tasks/{}", "swarm.Task");
+pub(crate) const NODE: ObjectKind = inspectable_kind("node", "/nodes/{}", "swarm.Node");
+pub(crate) const SECRET: ObjectKind = inspectable_kind("secret", "/secrets/{}", "swarm.Secret");
+pub(crate) const CONFIG: ObjectKind = inspectable_kind("config", "/configs/{}", "swarm.Config");
+pub(crate) const PLUGIN: ObjectKind = inspectable_kind("plugin", "/plugins/{}/json", "types.Plugin");
 
 /// All object types, in the order in which Docker looks up a name.
 const KINDS: [ObjectKind; 10] = [CONTAINER, IMAGE, NETWORK, VOLUME, SERVICE, TASK, NODE, SECRET, CONFIG, PLUGIN];
 
-const fn object_kind(name: &'static str, path: &'static str, shape: &'static str) -> ObjectKind {
+const fn inspectable_kind(name: &'static str, path: &'static str, shape: &'static str) -> ObjectKind {
     ObjectKind { name, path, shape }
 }
 
@@ -43,7 +44,7 @@ pub(crate) async fn inspect_objects_of_kind(
 }
 
 /// Like [`inspect_objects_of_kind`], with an extra query parameter such as `size=1`.
-pub(crate) async fn inspect_with_query(
+pub(crate) async fn inspect_with_query_parameter(
     client: &Client,
     flags: &InspectFlags,
     kind: &ObjectKind,

@@ -1,7 +1,7 @@
 //! `login` and `logout`: manage registry credentials in Docker's config.
 
 use super::passphrase_file::strip_bom_and_newlines;
-use crate::docker_config::{DockerConfig, LoginStorage, normalize_registry_address};
+use crate::docker_config::{CredentialsLocation, DockerConfig, normalize_registry_address};
 use crate::flags::image::{LoginFlags, LogoutFlags};
 use crate::table_cell::format_cell;
 use crate::{Client, CommandResult};
@@ -26,7 +26,7 @@ pub(crate) async fn login(client: &Client, flags: &LoginFlags) -> CommandResult 
     let mut config = DockerConfig::read()?;
     let body = json!({"username": username, "password": password, "serveraddress": server});
     let response = client.post("/auth", body).await?;
-    if let LoginStorage::InFile(path) = config.log_in(&server, &username, &password)? {
+    if let CredentialsLocation::InFile(path) = config.log_in(&server, &username, &password)? {
         eprintln!(
             "WARNING! Your credentials are stored unencrypted in '{}'.\n\
              Configure a credential helper (\"credsStore\" there) to remove this warning.\n",

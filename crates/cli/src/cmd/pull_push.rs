@@ -161,7 +161,7 @@ impl TransferProgress {
     /// # Errors
     /// The message reports an error.
     pub(crate) fn show_message(&mut self, line: &Value) -> CommandResult {
-        stream::check_progress_error(line)?;
+        stream::fail_if_progress_reports_error(line)?;
         if self.quiet {
             return Ok(());
         }

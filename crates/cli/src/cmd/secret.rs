@@ -141,13 +141,13 @@ async fn inspect(client: &Client, flags: &PrettyInspectFlags, kind: &str) -> Com
     }
     for name in &flags.names {
         let object: SecretOrConfig = client.get_decoded(&format!("/{kind}/{}", encode_path_segment(name))).await?;
-        print!("{}", format_pretty(&object, kind)?);
+        print!("{}", format_pretty_secret_or_config(&object, kind)?);
     }
     Ok(())
 }
 
 /// Formats a secret or config in Docker's `--pretty` layout, which differs between the two.
-fn format_pretty(object: &SecretOrConfig, kind: &str) -> anyhow::Result<String> {
+fn format_pretty_secret_or_config(object: &SecretOrConfig, kind: &str) -> anyhow::Result<String> {
     let spec = &object.spec;
     let id = &object.id;
     let name = &spec.name;
@@ -187,9 +187,9 @@ mod tests {
         let object = decode_test_json(json!({"ID": "i", "CreatedAt": at, "UpdatedAt": at,
             "Spec": {"Name": "n", "Labels": {"a": "b", "c": ""}, "Data": "aGVsbG8K"}}));
         assert_eq!(
-            format_pretty(&object, "secrets").unwrap(),
+            format_pretty_secret_or_config(&object, "secrets").unwrap(),
             "ID:              i\nName:              n\nLabels:\n - a=b\n - c\nDriver:            \nCreated at:        2026-11-24 04:05:32.043089871 +0000 utc\nUpdated at:        2026-11-24 04:05:32.043089871 +0000 utc\n"
         );
-        assert!(format_pretty(&object, "configs").unwrap().ends_with("Data:\nhello\n\n"));
+        assert!(format_pretty_secret_or_config(&object, "configs").unwrap().ends_with("Data:\nhello\n\n"));
     }
 }

@@ -18,14 +18,15 @@ const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
 pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {
     let warnings = facts.daemon.iter().filter_map(|info| info["Warnings"].as_array()).flatten();
-    let failures =
-        warnings.filter_map(|warning| warning.as_str()?.strip_prefix(NETD_WARNING_PREFIX)).map(failure_to_finding);
+    let failures = warnings
+        .filter_map(|warning| warning.as_str()?.strip_prefix(NETD_WARNING_PREFIX))
+        .map(network_error_line_to_finding);
     let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
     let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict_to_finding);
     failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_nic_finding(card))).collect()
 }
 
-fn failure_to_finding(line: &str) -> Finding {
+fn network_error_line_to_finding(line: &str) -> Finding {
     let (found, remedy) = match line.split_once(OWNED_TABLE_SEPARATOR) {
         Some((_, remedy)) => (line[..line.len() - remedy.len()].trim_end_matches([':', ' ']), remedy),
         None => line.split_once(REMEDY_SEPARATOR).unwrap_or((line, "skep network verify")),

@@ -1,7 +1,7 @@
 //! Flags of the `container` subcommands.
 
-use super::container_advanced::AdvancedContainerFlags;
 use super::container_limits::ResourceLimitFlags;
+use super::container_rarely_used::RarelyUsedContainerFlags;
 use super::{InspectFlags, ListFlags, ObjectNamesFlags, PruneFlags};
 use clap::{Args, Subcommand};
 
@@ -48,7 +48,7 @@ pub(crate) enum ContainerCommand {
     /// Start stopped containers
     Start(StartFlags),
     /// Show live resource usage of containers
-    Stats(super::container_resources::StatsFlags),
+    Stats(super::container_stats_and_update::StatsFlags),
     /// Stop running containers
     Stop(StopFlags),
     /// Show the processes of a container
@@ -56,7 +56,7 @@ pub(crate) enum ContainerCommand {
     /// Unpause all processes of containers
     Unpause(ObjectNamesFlags),
     /// Update the resource limits of containers
-    Update(Box<super::container_resources::UpdateFlags>),
+    Update(Box<super::container_stats_and_update::UpdateFlags>),
     /// Wait until containers stop and print their exit codes
     Wait(ObjectNamesFlags),
 }
@@ -276,7 +276,7 @@ pub(crate) struct ContainerConfigFlags {
     pub(crate) runtime: String,
 
     #[command(flatten)]
-    pub(crate) rare: AdvancedContainerFlags,
+    pub(crate) rare: RarelyUsedContainerFlags,
     #[command(flatten)]
     pub(crate) health: HealthFlags,
     /// Logging driver for the container

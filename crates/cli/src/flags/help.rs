@@ -11,7 +11,7 @@ use filters::FILTERS;
 const NO_VALUES: [&str; 3] = ["", "0", "-1"];
 
 /// Adds examples and `--filter` keys to the help of a command and all its subcommands, and hides empty defaults.
-pub(super) fn extend_help(command: Command) -> Command {
+pub(super) fn add_examples_and_filters_to_help(command: Command) -> Command {
     extend_help_recursively(command, "")
 }
 
@@ -19,7 +19,7 @@ pub(super) fn extend_help(command: Command) -> Command {
 /// `service ls`.
 fn extend_help_recursively(command: Command, path: &str) -> Command {
     let command = command.mut_args(|arg| extend_argument_help(arg, path));
-    let command = match find_command_entry(EXAMPLES, path) {
+    let command = match find_help_text_for_command(EXAMPLES, path) {
         Some(words) => command.after_help(format!("Example:\n  {}", format_example(path, words))),
         None => command,
     };
@@ -29,7 +29,7 @@ fn extend_help_recursively(command: Command, path: &str) -> Command {
     })
 }
 
-fn find_command_entry(table: &[(&[&str], &'static str)], path: &str) -> Option<&'static str> {
+fn find_help_text_for_command(table: &[(&[&str], &'static str)], path: &str) -> Option<&'static str> {
     table.iter().find(|(paths, _)| paths.contains(&path)).map(|(_, text)| *text)
 }
 
@@ -52,7 +52,7 @@ fn extend_argument_help(arg: Arg, path: &str) -> Arg {
         ("container prune" | "network prune", "all") => arg.hide(true),
         _ => arg,
     };
-    match find_command_entry(FILTERS, path) {
+    match find_help_text_for_command(FILTERS, path) {
         Some(keys) if arg.get_id() == "filter" => {
             arg.value_name("KEY=VALUE").help(format!("Filter by: {keys} (repeatable)"))
         }
@@ -83,11 +83,11 @@ mod tests {
             if takes_value && shows_default && (help.contains("default") || arg.get_default_values()[0].is_empty()) {
                 faults.push(format!("{path}: the default of {id} is none, or is said twice"));
             }
-            if id == "filter" && find_command_entry(FILTERS, path).is_none() {
+            if id == "filter" && find_help_text_for_command(FILTERS, path).is_none() {
                 faults.push(format!("{path}: --filter does not name its keys"));
             }
         }
-        if command.get_subcommands().next().is_none() && find_command_entry(EXAMPLES, path).is_none() {
+        if command.get_subcommands().next().is_none() && find_help_text_for_command(EXAMPLES, path).is_none() {
             faults.push(format!("{path}: there is no example"));
         }
         faults

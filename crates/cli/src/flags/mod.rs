@@ -6,11 +6,12 @@ mod choice_parser;
 pub(crate) mod compose;
 pub(crate) mod console;
 pub(crate) mod container;
-pub(crate) mod container_advanced;
 pub(crate) mod container_files;
 pub(crate) mod container_limits;
-pub(crate) mod container_resources;
+pub(crate) mod container_rarely_used;
+pub(crate) mod container_stats_and_update;
 pub(crate) mod context;
+mod docker_flag_syntax;
 mod flag_hints;
 mod help;
 pub(crate) mod image;
@@ -18,13 +19,12 @@ pub(crate) mod manifest;
 pub(crate) mod network;
 pub(crate) mod plugin;
 pub(crate) mod service;
-pub(crate) mod service_extensions;
 pub(crate) mod service_settings;
+pub(crate) mod service_skep_labels;
 pub(crate) mod service_update;
 pub(crate) mod stack;
 pub(crate) mod swarm;
 pub(crate) mod system;
-mod value_syntax;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -54,7 +54,7 @@ pub(crate) struct SkepCli {
     #[command(flatten)]
     pub(crate) tls: TlsFlags,
     #[command(flatten)]
-    pub(crate) accepted: IgnoredFlags,
+    pub(crate) accepted: IgnoredDockerGlobalFlags,
     #[command(subcommand)]
     pub(crate) verb: TopLevelCommand,
 }
@@ -81,7 +81,7 @@ pub(crate) struct TlsFlags {
 
 /// Global flags of docker's client that are accepted and ignored.
 #[derive(Args, Debug)]
-pub(crate) struct IgnoredFlags {
+pub(crate) struct IgnoredDockerGlobalFlags {
     /// Enable client debug output (no effect)
     #[arg(short = 'D', long)]
     pub(crate) debug: bool,
@@ -102,8 +102,9 @@ impl SkepCli {
         let is_help = |error: &clap::Error| {
             matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand)
         };
-        let matches =
-            value_syntax::enable_docker_flag_syntax(Self::command()).try_get_matches_from(&words).map_err(|error| {
+        let matches = docker_flag_syntax::enable_docker_flag_syntax(Self::command())
+            .try_get_matches_from(&words)
+            .map_err(|error| {
                 let shown =
                     if is_help(&error) { Self::command_for_help().try_get_matches_from(&words).err() } else { None };
                 let error_with_hint = || flag_hints::error_with_hint(&error, subcommand_name(&words).as_deref());
@@ -114,13 +115,13 @@ impl SkepCli {
 
     /// Returns the command definition as shown in help, completion scripts and man pages.
     pub(crate) fn command_for_help() -> clap::Command {
-        help::extend_help(value_syntax::hide_bool_values_in_help(Self::command()))
+        help::add_examples_and_filters_to_help(docker_flag_syntax::hide_bool_values_in_help(Self::command()))
     }
 }
 
 /// Extracts the subcommand name from a command line that may be invalid.
 fn subcommand_name(words: &[OsString]) -> Option<String> {
-    let matches = value_syntax::enable_docker_flag_syntax(SkepCli::command())
+    let matches = docker_flag_syntax::enable_docker_flag_syntax(SkepCli::command())
         .ignore_errors(true)
         .try_get_matches_from(words)
         .ok()?;
@@ -265,7 +266,7 @@ pub(crate) enum TopLevelCommand {
     /// Start stopped containers
     Start(container::StartFlags),
     /// Show live resource usage of containers
-    Stats(container_resources::StatsFlags),
+    Stats(container_stats_and_update::StatsFlags),
     /// Stop running containers
     Stop(container::StopFlags),
     /// Add a tag to an image
@@ -275,7 +276,7 @@ pub(crate) enum TopLevelCommand {
     /// Unpause all processes of containers
     Unpause(ObjectNamesFlags),
     /// Update the resource limits of containers
-    Update(Box<container_resources::UpdateFlags>),
+    Update(Box<container_stats_and_update::UpdateFlags>),
     /// Wait until containers stop and print their exit codes
     Wait(ObjectNamesFlags),
     /// Import from a Docker host: images, volumes with their data, networks, containers and compose projects

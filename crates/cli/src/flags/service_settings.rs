@@ -126,5 +126,5 @@ pub(crate) struct CommonServiceFlags {
     #[command(flatten)]
     pub(crate) health: HealthFlags,
     #[command(flatten)]
-    pub(crate) own: super::service_extensions::SkepServiceFlags,
+    pub(crate) own: super::service_skep_labels::SkepLabelFlags,
 }

@@ -27,13 +27,13 @@ const FIELDS: [CronField; 6] = [
 /// Rewrites robfig/cron syntax into plain cron: quotes, `?`, steps from a single value, and days or weeks in `@every`.
 pub(super) fn rewrite_to_plain_cron(pattern: &str) -> String {
     let (prefix, mut words) = split_zone_and_fields(pattern);
-    if let Some(span) = extract_every_duration(&words) {
+    if let Some(span) = extract_fixed_interval(&words) {
         let whole = parse_ns_with_days(&span).filter(|ns| *ns > 0 && ns % SECOND_NS == 0);
         words = vec!["@every".to_owned(), whole.map_or(span, |ns| format!("{}s", ns / SECOND_NS))];
     } else {
         let fields = cron_fields(&words);
         for (word, field) in words.iter_mut().zip(fields) {
-            *word = rewrite_field(word, field);
+            *word = expand_cron_field_shorthand(word, field);
         }
     }
     prefix.into_iter().chain(words).collect::<Vec<_>>().join(" ")
@@ -45,7 +45,7 @@ pub(super) fn rewrite_to_plain_cron(pattern: &str) -> String {
 /// The pattern is misleading. The message tells the user why and what to write instead.
 pub(super) fn reject_misleading_pattern(pattern: &str) -> Result<(), String> {
     let (_, words) = split_zone_and_fields(pattern);
-    if extract_every_duration(&words).and_then(|span| parse_ns_with_days(&span)).is_some_and(|ns| ns % SECOND_NS != 0) {
+    if extract_fixed_interval(&words).and_then(|span| parse_ns_with_days(&span)).is_some_and(|ns| ns % SECOND_NS != 0) {
         return Err(format!("{pattern:?} has a fraction of a second: give whole seconds"));
     }
     for (word, CronField { name, count, unit, .. }) in words.iter().zip(cron_fields(&words)) {
@@ -73,7 +73,7 @@ fn split_zone_and_fields(pattern: &str) -> (Option<String>, Vec<String>) {
 }
 
 /// Returns the duration after `@every`.
-fn extract_every_duration(words: &[String]) -> Option<String> {
+fn extract_fixed_interval(words: &[String]) -> Option<String> {
     let (first, rest) = words.split_first()?;
     // `1 5m` must not become `15m`.
     let separator = if rest.iter().all(|word| parse_ns_with_days(word).is_some()) { "" } else { " " };
@@ -89,7 +89,7 @@ fn cron_fields(words: &[String]) -> &'static [CronField] {
     }
 }
 
-fn rewrite_field(word: &str, field: &CronField) -> String {
+fn expand_cron_field_shorthand(word: &str, field: &CronField) -> String {
     let word = word.replace('?', "*");
     let rewrite_item = |item: &str| match item.split_once('/') {
         Some((first, step)) if !first.is_empty() && !first.contains(['*', '-']) => {

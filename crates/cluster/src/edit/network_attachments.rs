@@ -41,7 +41,7 @@ pub fn replace_node_attachments(
     }
     let mut draft = AttachmentAllocator { store: store.clone(), node: (**present).clone(), networks: BTreeSet::new() };
     draft.node.container_attachments.retain(|id, _| requests.contains_key(id));
-    draft.store.put_unchecked(Object::Node(Arc::new(draft.node.clone())));
+    draft.store.put_in_working_copy(Object::Node(Arc::new(draft.node.clone())));
     let mut refused = BTreeMap::new();
     for (id, request) in requests {
         match draft.grant_attachment(draft.node.container_attachments.get(id), request) {
@@ -138,10 +138,10 @@ impl AttachmentAllocator {
         {
             attachment.addresses.iter().for_each(|net| record_last_allocated_address(&mut network, net.addr()));
             self.networks.insert(network.id.clone());
-            self.store.put_unchecked(Object::Network(network.into()));
+            self.store.put_in_working_copy(Object::Network(network.into()));
         }
         self.node.container_attachments.insert(id, attachment);
-        self.store.put_unchecked(Object::Node(Arc::new(self.node.clone())));
+        self.store.put_in_working_copy(Object::Node(Arc::new(self.node.clone())));
     }
 
     /// Returns the resulting writes, or none if nothing changed.

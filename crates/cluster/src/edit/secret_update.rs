@@ -4,7 +4,7 @@
 use super::secret::{CONFIG_BYTES_LIMIT, SECRET_BYTES_LIMIT, validate_data_size};
 use super::{invalid_argument_error, not_found_error, require_current_version};
 use crate::secret_config_history::{
-    SecretOrConfigKind, archive_config_version, archive_secret_version, update_dependent_services,
+    SecretOrConfigKind, archive_config_version, archive_secret_version, force_update_referencing_services,
 };
 use crate::store::Store;
 use crate::store_command::{Object, Write};
@@ -32,8 +32,12 @@ pub fn update_secret(store: &Store, id: &SecretId, version: u64, spec: SecretSpe
     let mut writes = vec![Write::put(Object::Secret(secret.into()))];
     if renewed {
         let previous_version = archive_secret_version(present);
-        let users =
-            update_dependent_services(store, SecretOrConfigKind::Secret, id.as_str(), previous_version.id.as_str());
+        let users = force_update_referencing_services(
+            store,
+            SecretOrConfigKind::Secret,
+            id.as_str(),
+            previous_version.id.as_str(),
+        );
         if !users.is_empty() {
             writes.push(Write::put(Object::Secret(previous_version.into())));
         }
@@ -62,8 +66,12 @@ pub fn update_config(store: &Store, id: &ConfigId, version: u64, spec: ConfigSpe
     let mut writes = vec![Write::put(Object::Config(config.into()))];
     if renewed {
         let previous_version = archive_config_version(present);
-        let users =
-            update_dependent_services(store, SecretOrConfigKind::Config, id.as_str(), previous_version.id.as_str());
+        let users = force_update_referencing_services(
+            store,
+            SecretOrConfigKind::Config,
+            id.as_str(),
+            previous_version.id.as_str(),
+        );
         if !users.is_empty() {
             writes.push(Write::put(Object::Config(previous_version.into())));
         }

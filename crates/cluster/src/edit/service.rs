@@ -47,8 +47,8 @@ pub fn create_service(
         spec.mode.is_job().then_some(JobStatus { iteration: 0, last_execution: now, unknown: UnknownFields::NONE });
     let mut service = Service { id: id.clone(), meta, spec, job_status, ..Service::default() };
     service.has_single_writer = volumes::has_single_writer(store, &service.spec, None);
-    apply_service_labels(store, &mut service, None, now)?;
-    Ok((id, version_checked_service_writes(store, service)?))
+    validate_and_apply_label_settings(store, &mut service, None, now)?;
+    Ok((id, put_service_with_feature_level(store, service)?))
 }
 
 /// Updates a service to `spec`. With `rollback`, restores the previous spec and ignores `spec`.
@@ -100,7 +100,7 @@ pub fn update_service(
         service.restarts.clear();
     }
     service.has_single_writer = volumes::has_single_writer(store, &service.spec, Some(present));
-    apply_service_labels(store, &mut service, Some(&before), now)?;
+    validate_and_apply_label_settings(store, &mut service, Some(&before), now)?;
     if service.schedule.is_some() {
         // `--force` is the stock client's only way to ask for a run now.
         let is_forced = service.spec.task.force_update > before.task.force_update && !rollback;
@@ -115,7 +115,7 @@ pub fn update_service(
         job.last_execution = now;
     }
     service.previous_spec = Some(Box::new(if rollback { before } else { spec_for_rollback(store, present, before) }));
-    version_checked_service_writes(store, service)
+    put_service_with_feature_level(store, service)
 }
 
 /// Runs a job now, independently of its schedule.
@@ -154,7 +154,7 @@ pub fn run_job_now(store: &Store, id: &ServiceId, now: Timestamp) -> Result<Vec<
     Ok(vec![Write::put(Object::Service(Arc::new(service)))])
 }
 
-fn apply_service_labels(
+fn validate_and_apply_label_settings(
     store: &Store,
     service: &mut Service,
     before: Option<&ServiceSpec>,
@@ -165,7 +165,7 @@ fn apply_service_labels(
     service_labels::set_schedule_from_labels(service, now)
 }
 
-fn version_checked_service_writes(store: &Store, mut service: Service) -> Result<Vec<Write>> {
+fn put_service_with_feature_level(store: &Store, mut service: Service) -> Result<Vec<Write>> {
     let first_use =
         version_compatibility::set_required_feature_level(store, &mut service).map_err(precondition_error)?;
     Ok([Write::put(Object::Service(Arc::new(service)))].into_iter().chain(first_use).collect())

@@ -8,14 +8,15 @@ use crate::store::Store;
 use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
 use crate::volumes::{
-    VolumeAvailability, apply_node_report, find_volume_move, find_volume_record_on_node, has_incoming_volume_move,
-    has_pinned_user, has_volume_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume,
-    set_current_copy, slots_mounting_volume, task_volumes_on_node, volume_availability, volumes_used_together,
+    VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
+    is_used_by_service_with_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, set_current_copy,
+    slots_mounting_volume, task_volumes_on_node, update_record_from_node_report, volume_availability,
+    volumes_used_together,
 };
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::node::{Node, NodeState};
-use skep_model::node_inventory::NodeInventory;
+use skep_model::node_images_and_volumes::NodeInventory;
 use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase, VolumeState};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, Result, Timestamp};
@@ -68,7 +69,7 @@ pub fn record_node_volumes(store: &Store, id: &NodeId, report: &NodeInventory) -
             writes.push(remove_volume_record(record));
         } else if record.state == VolumeState::Reserved && node_has_current_copy(record, &node) {
             let mut created = Volume::clone(record);
-            apply_node_report(&mut created, &node);
+            update_record_from_node_report(&mut created, &node);
             writes.push(put_volume_record(created));
         }
     }
@@ -156,7 +157,7 @@ pub fn advance_volume_move(
     let at = at.ok_or_else(|| Error::conflict("the move has advanced in the meantime"))?;
     let mut writes = Vec::new();
     let outcome = match next {
-        Some(VolumeMovePhase::Removing) => match switch_to_moved_copies(store, &node, seen, now) {
+        Some(VolumeMovePhase::Removing) => match make_moved_volume_copies_current(store, &node, seen, now) {
             Ok(switched) => {
                 writes = switched;
                 Some((VolumeMovePhase::Removing, String::new()))
@@ -175,7 +176,7 @@ pub fn advance_volume_move(
 
 /// Returns the writes that switch services to the volume copies on a move's target node, or the reason why they must
 /// keep using the old copies.
-fn switch_to_moved_copies(
+fn make_moved_volume_copies_current(
     store: &Store,
     from: &Node,
     moving: &VolumeMove,
@@ -223,7 +224,8 @@ pub fn set_current_volume_copy(
     let here = find_volume_record_on_node(store, &node, volume).filter(|record| record.is_binding);
     // A copy that a removed service or replica left behind may replace the volume that services use now.
     let is_left_behind = |record: &Volume| {
-        volume_availability(store, record) == VolumeAvailability::Present && !has_pinned_user(store, record)
+        volume_availability(store, record) == VolumeAvailability::Present
+            && !is_used_by_service_with_affinity(store, record)
     };
     let chosen = match here {
         Some(record) if from.is_none() && is_left_behind(record) => find_volume_record_in_use(store, volume)?.or(here),
@@ -340,7 +342,7 @@ fn find_volume_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) ->
 /// Finds the swarm's record of the volume with this name, considering only volumes used by a service whose tasks must
 /// run on their volumes' node. Fails if there are several.
 fn find_volume_record_in_use<'a>(store: &'a Store, volume: &str) -> Result<Option<&'a Arc<Volume>>> {
-    let mut in_use = store.volumes_by_name(volume).filter(|record| has_pinned_user(store, record));
+    let mut in_use = store.volumes_by_name(volume).filter(|record| is_used_by_service_with_affinity(store, record));
     let first = in_use.next();
     if in_use.next().is_some() {
         return Err(invalid_argument_error(format!(

@@ -133,23 +133,24 @@ impl<'a> DraftPlan<'a> {
         // The id is new, so the key cannot have been touched before.
         self.changes += 1;
         self.touched.push(ObjectKey::new(ObjectKind::Task, task.id.as_str()));
-        self.store.insert_task_unchecked(task);
+        self.store.insert_task_in_working_copy(task);
     }
 
     /// Applies the closure `change` to a task in place, and assumes without comparing that the task is different
     /// afterwards. Does nothing if the task is gone.
-    pub(crate) fn change_task(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
-        self.change_task_without_dirtying_node(id, change);
+    pub(crate) fn edit_task_in_place(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
+        self.edit_task_without_dirtying_node(id, change);
         let Some(task) = self.store.task(id) else { return };
         if !task.node_id.is_empty() && !self.touched_nodes.contains(task.node_id.as_str()) {
             self.touched_nodes.insert(task.node_id.0.clone());
         }
     }
 
-    /// Like [`Self::change_task`], but does not record that the tasks of the task's node have changed. The caller must
-    /// do that with [`Self::mark_node_tasks_changed`], so that the node's load balancer addresses are updated.
-    pub(crate) fn change_task_without_dirtying_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
-        let Some(task) = self.store.change_task_unchecked(id, change) else { return };
+    /// Like [`Self::edit_task_in_place`], but does not record that the tasks of the task's node have changed. The
+    /// caller must do that with [`Self::mark_node_tasks_changed`], so that the node's load balancer addresses are
+    /// updated.
+    pub(crate) fn edit_task_without_dirtying_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
+        let Some(task) = self.store.edit_task_in_working_copy(id, change) else { return };
         if task.created_index == 0 {
             // A task created in this plan is already marked as touched.
             self.changes += 1;
@@ -172,14 +173,14 @@ impl<'a> DraftPlan<'a> {
     /// Advances a task's desired state to `state`, unless it is already at that state or a later one.
     pub(crate) fn advance_desired_state(&mut self, id: &str, state: TaskState) {
         if self.store.task(id).is_some_and(|task| task.desired_state < state) {
-            self.change_task(id, |task| task.desired_state = state);
+            self.edit_task_in_place(id, |task| task.desired_state = state);
         }
     }
 
     /// Sets a task's error text to the reason why it is waiting or was stopped.
     pub(crate) fn set_task_error_message(&mut self, id: &str, reason: &str) {
         if self.store.task(id).is_some_and(|task| task.status.err != reason) {
-            self.change_task(id, |task| task.status.err = reason.to_owned());
+            self.edit_task_in_place(id, |task| task.status.err = reason.to_owned());
         }
     }
 
@@ -248,13 +249,13 @@ impl<'a> DraftPlan<'a> {
     }
 
     pub(crate) fn remove_object(&mut self, key: ObjectKey) {
-        self.store.remove_unchecked(&key);
+        self.store.remove_from_working_copy(&key);
         self.mark_object_changed(key);
     }
 
     fn put_object(&mut self, object: Object) {
         let key = object.key();
-        self.store.put_unchecked(object);
+        self.store.put_in_working_copy(object);
         self.mark_object_changed(key);
     }
 
@@ -292,7 +293,7 @@ impl<'a> DraftPlan<'a> {
             let (before, after) = match key.kind {
                 // There are many tasks, so move them out of the working copy instead of cloning.
                 ObjectKind::Task => {
-                    let task = self.store.take_task_unchecked(&key.id);
+                    let task = self.store.take_task_without_reindexing(&key.id);
                     // A task that was never stored need not be looked up.
                     let is_new = task.as_ref().is_some_and(|task| task.created_index == 0);
                     let before = if is_new { None } else { self.base.task(&key.id) };
@@ -319,7 +320,7 @@ impl<'a> DraftPlan<'a> {
             }
         }
         let writes: Vec<Write> = removes.into_iter().chain(changes).chain(creates).collect();
-        let writes = if self.base.has_resource_conflict(&writes) {
+        let writes = if self.base.any_write_has_allocation_conflict(&writes) {
             order_writes_by_dependency(self.base.clone(), writes, self.now)
         } else {
             writes

@@ -3,7 +3,7 @@
 
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
-    SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, decide_restart_after_task,
+    SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, evaluate_restart_policy,
     placement_allows_node, slot_key_of_task, task_age_sort_key,
 };
 use super::volume_affinity::{self, RelocationOutcome};
@@ -227,7 +227,7 @@ fn try_keep_task_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool 
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
     let running = task.status.state == TaskState::Running;
     let key = slot_key_of_task(task);
-    let goes_on = decide_restart_after_task(&service, &key, task, draft.now) == SlotRestartDecision::Fill;
+    let goes_on = evaluate_restart_policy(&service, &key, task, draft.now) == SlotRestartDecision::Fill;
     // A successor could not run elsewhere without the volumes.
     if service.pending_delete || !running || !volumes::volumes_pinning_task_to_node(&draft.store, task).is_empty() {
         return false;
@@ -267,7 +267,7 @@ fn evict_task(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) {
     let key: SlotKey = slot_key_of_task(task);
     // A volume move is not a task exit, so the restart policy does not apply.
     if reason == EvictionReason::VolumesMove
-        || decide_restart_after_task(&service, &key, task, draft.now) == SlotRestartDecision::Fill
+        || evaluate_restart_policy(&service, &key, task, draft.now) == SlotRestartDecision::Fill
     {
         create_task_in_slot(draft, &service, &key, Some(task));
     }
@@ -290,7 +290,7 @@ fn mark_orphaned(draft: &mut DraftPlan<'_>, node: Option<&Node>, task: &Task) {
         return;
     }
     let now = draft.now;
-    draft.change_task(task.id.as_str(), |task| {
+    draft.edit_task_in_place(task.id.as_str(), |task| {
         task.status.state = TaskState::Orphaned;
         task.status.timestamp = now;
         task.status.message = "node is gone".into();

@@ -16,14 +16,20 @@ pub(super) fn reconcile_global_service(draft: &mut DraftPlan<'_>, service: &Arc<
     for node in &nodes {
         let key = SlotKey::Node(node.id.0.clone());
         let slot = slots.get(&key).cloned().unwrap_or_default();
-        reconcile_node_slot(draft, service, node, &key, &slot);
+        reconcile_global_service_on_node(draft, service, node, &key, &slot);
     }
     let gone = slots.iter().filter(|(key, _)| matches!(key, SlotKey::Node(id) if draft.store.node(id).is_none()));
     let tasks: Vec<Arc<Task>> = gone.flat_map(|(_, slot)| slot.iter().cloned()).collect();
     tasks.iter().for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Remove));
 }
 
-fn reconcile_node_slot(draft: &mut DraftPlan<'_>, service: &Service, node: &Node, key: &SlotKey, slot: &SlotTasks) {
+fn reconcile_global_service_on_node(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    node: &Node,
+    key: &SlotKey,
+    slot: &SlotTasks,
+) {
     let present = active_tasks(slot).next().is_some();
     if !is_eligible_for_global_task(service, node) {
         // Changed constraints take effect here immediately, regardless of the update config, since the node is no

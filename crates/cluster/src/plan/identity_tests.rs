@@ -35,7 +35,7 @@ fn join_again(world: &mut TestCluster, old: &Node) {
         .apply_writes(edit::add_joining_node(&world.store, Node { id: id.as_str().into(), ..Node::default() }).unwrap())
         .unwrap();
     world.change_node_description(&id, |description| *description = old.description.clone());
-    world.report_changed_inventory(&id, |disk| disk.copies = old.copies.clone());
+    world.simulate_inventory_report(&id, |disk| disk.copies = old.copies.clone());
 }
 
 /// Removes everything from the store that version 0.3 does not know.
@@ -133,7 +133,7 @@ fn a_restore_begins_a_new_series_of_backups() {
     let (mut world, _) = cluster_with_database();
     world.advance_clock(100);
     let now = world.now;
-    world.report_changed_inventory("n2", |disk| disk.copies.get_mut("data").unwrap().restored_at = now);
+    world.simulate_inventory_report("n2", |disk| disk.copies.get_mut("data").unwrap().restored_at = now);
     world.plan_until_idle();
     assert_eq!(world.store.volumes_by_name("data").next().unwrap().backups_since, now);
 }
@@ -165,7 +165,7 @@ fn a_swarm_from_an_older_backup_does_not_use_a_copy_that_was_replaced_since() {
     remove_node(&mut world, "n2");
     join_again(&mut world, &stale);
     assert!(world.waiting_reason(&id).contains("is stale"));
-    world.report_changed_inventory("n3", |disk| disk.copies = newer.copies.clone());
+    world.simulate_inventory_report("n3", |disk| disk.copies = newer.copies.clone());
     assert!(world.diagnose_service(&id).contains("skep volume use data n3"));
     world.set_current_volume_copy("data", "n3").unwrap();
     world.set_current_volume_copy("wal", "n3").unwrap();
@@ -189,7 +189,7 @@ fn of_several_unknown_copies_with_data_the_user_chooses() {
     let mut world = TestCluster::with_current_version_nodes(3);
     for node in ["n1", "n2", "n3"] {
         world.create_volumes(node, &["data", "seeded"]);
-        world.report_changed_inventory(node, |disk| disk.copies.get_mut("seeded").unwrap().has_content = node == "n2");
+        world.simulate_inventory_report(node, |disk| disk.copies.get_mut("seeded").unwrap().has_content = node == "n2");
     }
     let seeded = world.create_service(spec_with_volumes("web", 1, &["seeded"]));
     assert_eq!(world.run_and_get_slot_nodes(&seeded), ["n2"]);

@@ -26,7 +26,7 @@ pub(crate) fn parse_constraints(expressions: &[String]) -> Result<Vec<Constraint
 
 /// Whether a node satisfies all constraints of a placement. A malformed one matches nothing.
 pub(crate) fn node_satisfies_placement(placement: &Placement, node: &Node) -> bool {
-    parse_constraints(&placement.constraints).is_ok_and(|constraints| node_satisfies_all(&constraints, node))
+    parse_constraints(&placement.constraints).is_ok_and(|constraints| node_satisfies_constraints(&constraints, node))
 }
 
 /// Whether a placement has constraints, and they leave at most one of the swarm's nodes.
@@ -35,7 +35,7 @@ pub fn is_constrained_to_one_node(store: &crate::Store, placement: &Placement) -
         && store.nodes().filter(|node| node_satisfies_placement(placement, node)).count() <= 1
 }
 
-pub(crate) fn node_satisfies_all(constraints: &[Constraint], node: &Node) -> bool {
+pub(crate) fn node_satisfies_constraints(constraints: &[Constraint], node: &Node) -> bool {
     constraints.iter().all(|constraint| constraint.matches_node(node))
 }
 
@@ -123,8 +123,8 @@ impl Constraint {
             "node.platform.arch" => {
                 normalise_architecture(&self.value) == normalise_architecture(&description.platform.architecture)
             }
-            _ if key.starts_with(NODE_LABELS) => self.label_equals_value(&node.spec.labels, NODE_LABELS),
-            _ if key.starts_with(ENGINE_LABELS) => self.label_equals_value(&description.engine_labels, ENGINE_LABELS),
+            _ if key.starts_with(NODE_LABELS) => self.matches_label_value(&node.spec.labels, NODE_LABELS),
+            _ if key.starts_with(ENGINE_LABELS) => self.matches_label_value(&description.engine_labels, ENGINE_LABELS),
             _ => return false,
         };
         found == self.equal
@@ -135,7 +135,7 @@ impl Constraint {
     }
 
     /// Whether a label equals the constraint's value. Keys are case-sensitive, and a missing label counts as empty.
-    fn label_equals_value(&self, labels: &std::collections::BTreeMap<String, String>, prefix: &str) -> bool {
+    fn matches_label_value(&self, labels: &std::collections::BTreeMap<String, String>, prefix: &str) -> bool {
         self.value_equals(labels.get(&self.key[prefix.len()..]).map_or("", String::as_str))
     }
 

@@ -4,7 +4,7 @@
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
     SlotKey, SlotRestartDecision, SlotTasks, active_tasks, completed_in_current_iteration, create_task_in_slot,
-    current_job_iteration, decide_restart_after_task, final_desired_state, is_eligible_for_global_task,
+    current_job_iteration, desired_state_for_service_mode, evaluate_restart_policy, is_eligible_for_global_task,
     is_task_stopping, may_still_be_running, record_restart, tasks_by_slot,
 };
 use crate::volumes::find_stopping_writer;
@@ -45,7 +45,7 @@ fn has_unhandled_exit(task: &Task) -> bool {
 /// Whether it is too early to replace the terminated task `ended`, because the delay before its slot's next attempt has
 /// not passed.
 fn is_restart_delayed(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
-    let SlotRestartDecision::Held { until } = decide_restart_after_task(service, key, ended, draft.now) else {
+    let SlotRestartDecision::Held { until } = evaluate_restart_policy(service, key, ended, draft.now) else {
         return false;
     };
     draft.schedule_replan(until);
@@ -69,7 +69,7 @@ fn try_restart_slot(draft: &mut DraftPlan<'_>, service: &Arc<Service>, key: &Slo
     {
         return false;
     }
-    match decide_restart_after_task(service, key, ended, draft.now) {
+    match evaluate_restart_policy(service, key, ended, draft.now) {
         SlotRestartDecision::Fill => {
             record_restart(draft, service, key);
             create_task_in_slot(draft, service, key, Some(ended));
@@ -110,7 +110,7 @@ pub(super) fn start_tasks_held_in_ready(draft: &mut DraftPlan<'_>, service: &Ser
             continue;
         }
         match start_delayed_until(draft, &slot, task) {
-            None => draft.advance_desired_state(task.id.as_str(), final_desired_state(service)),
+            None => draft.advance_desired_state(task.id.as_str(), desired_state_for_service_mode(service)),
             Some(at) => {
                 draft.schedule_replan(at);
                 draft.record_wait_reason(|| format!("task {} is held until {}", task.id, at.to_rfc3339()));

@@ -205,7 +205,7 @@ fn advance_update(
     config: &UpdateConfig,
     progress: &UpdateProgress<'_>,
 ) {
-    if let Some(failed) = latest_failure_if_ratio_exceeded(config, progress)
+    if let Some(failed) = task_triggering_failure_action(config, progress)
         && apply_failure_action(draft, service, config, failed)
     {
         return;
@@ -270,7 +270,7 @@ fn set_update_blocked_reason(draft: &mut DraftPlan<'_>, service: &Service, obsta
     });
 }
 
-fn latest_failure_if_ratio_exceeded<'a>(config: &UpdateConfig, progress: &UpdateProgress<'a>) -> Option<&'a Task> {
+fn task_triggering_failure_action<'a>(config: &UpdateConfig, progress: &UpdateProgress<'a>) -> Option<&'a Task> {
     let total = (progress.done + progress.unsettled + progress.outdated.len()).max(1);
     let ratio = progress.failed.len() as f32 / total as f32;
     progress
@@ -329,7 +329,7 @@ fn replace_slot_task(
         let stored = slot.iter().filter_map(|task| draft.original_task(task.id.as_str()));
         if stored.filter(|task| task.is_active()).count() == 1 {
             draft.require_task_unchanged(&running.id);
-            start_new_task_first(draft, service, key, slot);
+            begin_start_first_replacement(draft, service, key, slot);
         }
         return;
     }
@@ -339,7 +339,7 @@ fn replace_slot_task(
 
 /// Starts a slot's new task while the old task keeps running. If an earlier new task failed, this one waits for the
 /// restart delay.
-fn start_new_task_first(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) {
+fn begin_start_first_replacement(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) {
     let mut task = new_task(draft, service, key);
     if let Some(failed) = last_failed_replacement(service, slot) {
         apply_restart_delay(draft, service, &mut task, failed);

@@ -44,9 +44,9 @@ pub struct ServiceDiagnosis {
 }
 
 /// An id source for dry-run plans.
-struct DryRunIds(u128);
+struct DryRunIdSource(u128);
 
-impl IdSource for DryRunIds {
+impl IdSource for DryRunIdSource {
     fn next_u128(&mut self) -> u128 {
         self.0 += 1;
         self.0
@@ -57,7 +57,7 @@ impl IdSource for DryRunIds {
 /// not their writes, so it works on any manager.
 pub fn diagnose_service(store: &Store, service: &Service, now: Timestamp) -> ServiceDiagnosis {
     let dirty = BTreeSet::from([ObjectKey::new(ObjectKind::Service, service.id.as_str())]);
-    let ReconcilePlan { report, .. } = run_planners(store, &dirty, now, &mut DryRunIds(0));
+    let ReconcilePlan { report, .. } = run_planners(store, &dirty, now, &mut DryRunIdSource(0));
     let tasks: Vec<&Arc<Task>> = store.tasks_of_service(service.id.as_str()).collect();
     let named = [format!("service {}:", service.spec.name), format!("service {} ", service.spec.name)];
     let about = |line: &&String| {

@@ -2,7 +2,7 @@
 
 use super::draft_plan::DraftPlan;
 use super::placement_constraint;
-use crate::secret_config_history::task_already_matches_rollback;
+use crate::secret_config_history::task_has_rollback_secrets_and_configs;
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::node::{Availability, Node, NodeState};
@@ -109,11 +109,11 @@ pub(crate) fn decide_slot_restart(
     now: Timestamp,
 ) -> SlotRestartDecision {
     let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
-    last.map_or(SlotRestartDecision::Fill, |last| decide_restart_after_task(service, key, last, now))
+    last.map_or(SlotRestartDecision::Fill, |last| evaluate_restart_policy(service, key, last, now))
 }
 
 /// Applies the restart policy to decide whether a terminated or evicted task gets a successor.
-pub(crate) fn decide_restart_after_task(
+pub(crate) fn evaluate_restart_policy(
     service: &Service,
     key: &SlotKey,
     last: &Task,
@@ -272,7 +272,7 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
         spec: draft.shared.intern_spec(&service.spec.task),
         spec_version: service.spec_version,
         job_iteration: current_job_iteration(service),
-        desired_state: final_desired_state(service),
+        desired_state: desired_state_for_service_mode(service),
         shares_volumes: crate::volumes::allows_concurrent_writers(&service.spec),
         status: TaskStatus { timestamp: draft.now, message: "created".into(), ..TaskStatus::default() },
         ..Task::default()
@@ -328,7 +328,7 @@ pub fn is_task_up_to_date(store: &Store, service: &Service, task: &Task) -> bool
     let mut moved = TaskSpec::clone(&task.spec);
     moved.placement = wanted.clone();
     let container = &service.spec.task.container;
-    if moved.container != *container && task_already_matches_rollback(store, container, task) {
+    if moved.container != *container && task_has_rollback_secrets_and_configs(store, container, task) {
         moved.container = container.clone();
     }
     moved == service.spec.task
@@ -342,7 +342,7 @@ pub(crate) fn node_accepts_new_tasks(node: &Node) -> bool {
 }
 
 /// Returns the final desired state of a service's tasks: COMPLETE for jobs, otherwise RUNNING.
-pub(crate) fn final_desired_state(service: &Service) -> TaskState {
+pub(crate) fn desired_state_for_service_mode(service: &Service) -> TaskState {
     if service.spec.mode.is_job() { TaskState::Complete } else { TaskState::Running }
 }
 

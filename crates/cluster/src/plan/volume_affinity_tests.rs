@@ -140,7 +140,7 @@ fn a_drain_copies_first_then_stops_and_starts_at_the_new_home() {
 fn a_drain_takes_a_node_with_room_and_keeps_the_database_running_without_one() {
     let (mut world, id) = cluster_with_database();
     for node in ["n1", "n3"] {
-        world.report_changed_inventory(node, |disk| disk.volume_space_bytes = Some(VOLUME_BYTES));
+        world.simulate_inventory_report(node, |disk| disk.volume_space_bytes = Some(VOLUME_BYTES));
     }
     world.set_availability("n2", Availability::Drain);
     assert_eq!(
@@ -154,7 +154,7 @@ fn a_drain_takes_a_node_with_room_and_keeps_the_database_running_without_one() {
     );
     world.update_service(&id, |spec| spec.task.force_update += 1);
     assert_eq!(world.run_and_get_slot_nodes(&id), ["n2"]);
-    world.report_changed_inventory("n3", |disk| disk.volume_space_bytes = Some(10 * VOLUME_BYTES));
+    world.simulate_inventory_report("n3", |disk| disk.volume_space_bytes = Some(10 * VOLUME_BYTES));
     world.finish_volume_move("n2");
     assert_eq!(world.run_and_get_slot_nodes(&id), ["n3"]);
 }

@@ -4,17 +4,17 @@
 //! hundred small buckets. A write after a clone copies one bucket, not the table:
 //! with 10,000 tasks that is about twenty entries instead of ten thousand.
 
-use super::inline_id::InlineId;
+use super::table_key::TableKey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type BucketPrefix = [u8; 2];
-type Bucket<T> = BTreeMap<InlineId, Arc<T>>;
+type TwoByteIdPrefix = [u8; 2];
+type Bucket<T> = BTreeMap<TableKey, Arc<T>>;
 
 /// Objects by id, iterated in the order of ids.
 #[derive(Debug)]
 pub(super) struct CowTable<T: ?Sized> {
-    buckets: Arc<BTreeMap<BucketPrefix, Arc<Bucket<T>>>>,
+    buckets: Arc<BTreeMap<TwoByteIdPrefix, Arc<Bucket<T>>>>,
     len: usize,
 }
 
@@ -38,10 +38,10 @@ impl<T: ?Sized + PartialEq> PartialEq for CowTable<T> {
 
 impl<T: ?Sized> CowTable<T> {
     pub(super) fn get(&self, id: &str) -> Option<&Arc<T>> {
-        self.get_by_inline_id(&InlineId::new(id))
+        self.get_by_key(&TableKey::new(id))
     }
 
-    pub(super) fn get_by_inline_id(&self, id: &InlineId) -> Option<&Arc<T>> {
+    pub(super) fn get_by_key(&self, id: &TableKey) -> Option<&Arc<T>> {
         self.buckets.get(&id.bucket_prefix())?.get(id)
     }
 
@@ -53,7 +53,7 @@ impl<T: ?Sized> CowTable<T> {
         self.buckets.values().flat_map(|bucket| bucket.values())
     }
 
-    pub(super) fn insert(&mut self, id: InlineId, object: Arc<T>) {
+    pub(super) fn insert(&mut self, id: TableKey, object: Arc<T>) {
         let buckets = Arc::make_mut(&mut self.buckets);
         let bucket = Arc::make_mut(buckets.entry(id.bucket_prefix()).or_default());
         if bucket.insert(id, object).is_none() {
@@ -62,7 +62,7 @@ impl<T: ?Sized> CowTable<T> {
     }
 
     /// Returns the object for a change in place, inserting `new` if there is none.
-    pub(super) fn get_or_insert_with(&mut self, id: &InlineId, new: impl FnOnce() -> Arc<T>) -> &mut Arc<T> {
+    pub(super) fn get_or_insert_with(&mut self, id: &TableKey, new: impl FnOnce() -> Arc<T>) -> &mut Arc<T> {
         let buckets = Arc::make_mut(&mut self.buckets);
         let bucket = Arc::make_mut(buckets.entry(id.bucket_prefix()).or_default());
         bucket.entry(id.clone()).or_insert_with(|| {
@@ -77,10 +77,10 @@ impl<T: ?Sized> CowTable<T> {
 
     /// Removes an object and returns it.
     pub(super) fn take(&mut self, id: &str) -> Option<Arc<T>> {
-        self.take_by_inline_id(&InlineId::new(id))
+        self.take_by_key(&TableKey::new(id))
     }
 
-    pub(super) fn take_by_inline_id(&mut self, id: &InlineId) -> Option<Arc<T>> {
+    pub(super) fn take_by_key(&mut self, id: &TableKey) -> Option<Arc<T>> {
         let bucket = self.bucket_containing_mut(id)?;
         let object = bucket.remove(id);
         if bucket.is_empty() {
@@ -92,20 +92,20 @@ impl<T: ?Sized> CowTable<T> {
 
     /// Returns an object for modification in place.
     pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Arc<T>> {
-        self.get_mut_by_inline_id(&InlineId::new(id))
+        self.get_mut_by_key(&TableKey::new(id))
     }
 
-    pub(super) fn get_mut_by_inline_id(&mut self, id: &InlineId) -> Option<&mut Arc<T>> {
+    pub(super) fn get_mut_by_key(&mut self, id: &TableKey) -> Option<&mut Arc<T>> {
         self.bucket_containing_mut(id)?.get_mut(id)
     }
 
     /// Returns an object's bucket for writing, copying it if it is shared with a clone. A bucket that does not contain
     /// the object is never copied.
-    fn bucket_containing_mut(&mut self, id: &InlineId) -> Option<&mut Bucket<T>> {
+    fn bucket_containing_mut(&mut self, id: &TableKey) -> Option<&mut Bucket<T>> {
         let shared = Arc::strong_count(&self.buckets) > 1
             || self.buckets.get(&id.bucket_prefix()).is_some_and(|bucket| Arc::strong_count(bucket) > 1);
         if shared {
-            self.get_by_inline_id(id)?;
+            self.get_by_key(id)?;
         }
         Arc::make_mut(&mut self.buckets).get_mut(&id.bucket_prefix()).map(Arc::make_mut)
     }
@@ -115,7 +115,7 @@ impl<T> FromIterator<(String, Arc<T>)> for CowTable<T> {
     fn from_iter<I: IntoIterator<Item = (String, Arc<T>)>>(objects: I) -> Self {
         let mut table = Self::default();
         for (id, object) in objects {
-            table.insert(InlineId::new(&id), object);
+            table.insert(TableKey::new(&id), object);
         }
         table
     }
@@ -138,10 +138,10 @@ mod tests {
     #[test]
     fn a_clone_does_not_see_later_writes() {
         let mut table = CowTable::default();
-        table.insert(InlineId::new("a"), Arc::new(1));
+        table.insert(TableKey::new("a"), Arc::new(1));
         let before = table.clone();
-        table.insert(InlineId::new("a"), Arc::new(2));
-        table.insert(InlineId::new("b"), Arc::new(3));
+        table.insert(TableKey::new("a"), Arc::new(2));
+        table.insert(TableKey::new("b"), Arc::new(3));
         table.remove("nothing");
         assert_eq!((before.len(), before.get("a").map(|v| **v)), (1, Some(1)));
         table.remove("a");

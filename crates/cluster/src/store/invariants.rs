@@ -10,10 +10,10 @@ use skep_model::service::{ClusterNetwork, Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::net::IpAddr;
 
-type InvariantResult = Result<(), String>;
+type InvariantCheckResult = Result<(), String>;
 
 impl Store {
-    pub(super) fn validate_put(&self, old: Option<&Object>, new: &Object) -> InvariantResult {
+    pub(super) fn validate_put(&self, old: Option<&Object>, new: &Object) -> InvariantCheckResult {
         match new {
             Object::Cluster(cluster) => {
                 let other = self.cluster().is_some_and(|present| present.id != cluster.id);
@@ -71,7 +71,7 @@ impl Store {
     }
 
     /// Rejects removing a task that may still be running, or an object that a service uses.
-    pub(super) fn validate_removal(&self, old: &Object) -> InvariantResult {
+    pub(super) fn validate_removal(&self, old: &Object) -> InvariantCheckResult {
         match old {
             Object::Task(task) => self.require_task_stopped(task),
             Object::Network(network) if !network.pending_delete => self.require_network_unused(network),
@@ -96,7 +96,7 @@ impl Store {
 
     /// Rejects a node certificate signed by a root CA that a rotation has replaced as the signer. A manager with a
     /// lagging store could issue such a certificate, and this check stops it from being handed out.
-    fn validate_certificate_issuer(&self, old: Option<&Object>, new: &Node) -> InvariantResult {
+    fn validate_certificate_issuer(&self, old: Option<&Object>, new: &Node) -> InvariantCheckResult {
         let before = if let Some(Object::Node(old)) = old { old.certificate.issuer.as_str() } else { "" };
         let issuer = new.certificate.issuer.as_str();
         let signing = self.cluster().map_or("", |cluster| cluster.root_ca.signing_cert_digest());
@@ -107,7 +107,7 @@ impl Store {
     /// Checks that the networks, secrets and configs that a service refers to exist. The user's request was already
     /// validated, but one of them may have been removed since. A rollback is not checked; its tasks instead wait and
     /// report the missing object.
-    fn validate_service_references(&self, old: Option<&Service>, new: &Service) -> InvariantResult {
+    fn validate_service_references(&self, old: Option<&Service>, new: &Service) -> InvariantCheckResult {
         let status = new.update_status.as_ref().map(|status| status.state);
         let same = old.is_some_and(|old| old.spec.task == new.spec.task);
         if same || new.pending_delete || status == Some(UpdateState::RollbackStarted) {
@@ -124,7 +124,7 @@ impl Store {
         fail_if(config.is_some(), || format!("config not found: {}", config.map_or("", |c| &c.config_name)))
     }
 
-    fn require_network_unused(&self, network: &ClusterNetwork) -> InvariantResult {
+    fn require_network_unused(&self, network: &ClusterNetwork) -> InvariantCheckResult {
         let id = network.id.as_str();
         let users =
             self.service_names_where(|service| service.spec.task.networks.iter().any(|config| config.target == id));
@@ -133,14 +133,14 @@ impl Store {
         fail_if(container.is_some(), || format!("network {id} is in use by {}", container.unwrap_or_default()))
     }
 
-    fn require_task_stopped(&self, task: &Task) -> InvariantResult {
+    fn require_task_stopped(&self, task: &Task) -> InvariantCheckResult {
         let state = task.status.state;
         let may_run = state >= TaskState::Assigned && !state.is_terminal();
         let reachable = self.node(task.node_id.as_str()).is_some();
         fail_if(may_run && reachable, || format!("task {} may still run on its node", task.id))
     }
 
-    fn reject_network_conflicts(&self, network: &ClusterNetwork) -> InvariantResult {
+    fn reject_network_conflicts(&self, network: &ClusterNetwork) -> InvariantCheckResult {
         let id = network.id.as_str();
         if let Some(name) = name_reserved_by_network(network) {
             let named = self.network_by_name(name);
@@ -150,7 +150,7 @@ impl Store {
         fail_if(holder.is_some(), || format!("VNI {} is taken", network.vni))
     }
 
-    fn reject_address_conflicts(&self, wanted: &[(String, IpAddr)], holder: &AddressOwner) -> InvariantResult {
+    fn reject_address_conflicts(&self, wanted: &[(String, IpAddr)], holder: &AddressOwner) -> InvariantCheckResult {
         for (network, address) in wanted {
             let present = self.allocated_addresses(network).and_then(|used| used.get(address));
             if let Some(present) = present.filter(|present| *present != holder) {
@@ -162,7 +162,7 @@ impl Store {
 }
 
 /// Checks that a task's node, spec and addresses never change, and that its states only advance.
-fn validate_task_change(old: &Task, new: &Task) -> InvariantResult {
+fn validate_task_change(old: &Task, new: &Task) -> InvariantCheckResult {
     let id = &old.id;
     let moved = !old.node_id.is_empty() && old.node_id != new.node_id;
     fail_if(moved, || format!("task {id} must not change its node"))?;
@@ -174,7 +174,7 @@ fn validate_task_change(old: &Task, new: &Task) -> InvariantResult {
     fail_if(readdressed, || format!("task {id} must not change its addresses"))
 }
 
-fn fail_if(broken: bool, text: impl FnOnce() -> String) -> InvariantResult {
+fn fail_if(broken: bool, text: impl FnOnce() -> String) -> InvariantCheckResult {
     if broken { Err(text()) } else { Ok(()) }
 }
 

@@ -4,7 +4,7 @@
 //! conflict for a user's update.
 
 use super::cow_table::CowTable;
-use super::inline_id::InlineId;
+use super::table_key::TableKey;
 use crate::store_command::Object;
 use skep_model::service::Service;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ impl LastUserEditVersions {
     pub(super) fn record_change(&mut self, old: Option<&Object>, new: &Object) {
         let Some(id) = node_or_service_id(new) else { return };
         let unchanged_since = match old.filter(|old| has_same_user_editable_fields(old, new)) {
-            Some(_) if self.0.get_by_inline_id(&id).is_some() => return,
+            Some(_) if self.0.get_by_key(&id).is_some() => return,
             Some(old) => old.version(),
             None => new.version(),
         };
@@ -36,7 +36,7 @@ impl LastUserEditVersions {
     /// Forgets an object that is removed.
     pub(super) fn remove_object(&mut self, old: &Object) {
         if let Some(id) = node_or_service_id(old) {
-            self.0.take_by_inline_id(&id);
+            self.0.take_by_key(&id);
         }
     }
 
@@ -47,10 +47,10 @@ impl LastUserEditVersions {
 }
 
 /// Returns the id of a node or service, the kinds that both users and managers write.
-fn node_or_service_id(object: &Object) -> Option<InlineId> {
+fn node_or_service_id(object: &Object) -> Option<TableKey> {
     match object {
-        Object::Node(node) => Some(InlineId::new(node.id.as_str())),
-        Object::Service(service) => Some(InlineId::new(service.id.as_str())),
+        Object::Node(node) => Some(TableKey::new(node.id.as_str())),
+        Object::Service(service) => Some(TableKey::new(service.id.as_str())),
         _ => None,
     }
 }

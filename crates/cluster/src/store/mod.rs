@@ -2,15 +2,15 @@
 //! cheap (tables are shared and copied on write), so a clone is a snapshot.
 
 mod cow_table;
-mod inline_id;
 mod invariants;
 mod last_user_edits;
 mod name_index;
 mod object_tables;
+mod planner_working_copy;
 mod recent_commands;
 mod secondary_indices;
 mod snapshot;
-mod unchecked_mutations;
+mod table_key;
 
 pub use secondary_indices::AddressOwner;
 
@@ -163,13 +163,13 @@ impl Store {
     }
 
     /// Stores an object without checking versions or invariants. Only for a planner's working copy of the store.
-    pub(crate) fn put_unchecked(&mut self, object: Object) {
+    pub(crate) fn put_in_working_copy(&mut self, object: Object) {
         let old = self.get(&object.key());
         self.replace_object(old.as_ref(), object);
     }
 
     /// Removes an object without checking versions or invariants. Only for a planner's working copy of the store.
-    pub(crate) fn remove_unchecked(&mut self, key: &ObjectKey) {
+    pub(crate) fn remove_from_working_copy(&mut self, key: &ObjectKey) {
         if let Some(old) = self.get(key) {
             self.remove_object(&old);
         }
@@ -280,7 +280,7 @@ impl Store {
 
     pub fn tasks_of_service(&self, service: &str) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.indices.tasks_of_service.get(service);
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.get_by_inline_id(id))
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.get_by_key(id))
     }
 
     /// Counts a service's tasks, including terminated ones.
@@ -291,7 +291,7 @@ impl Store {
     /// Iterates over the tasks assigned to a node, including terminated ones.
     pub fn tasks_of_node(&self, node: &str) -> impl Iterator<Item = &Arc<Task>> {
         let ids = self.indices.tasks_of_node.get(node);
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.get_by_inline_id(id))
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.get_by_key(id))
     }
 
     /// Tasks that wait for addresses or a node.
@@ -368,14 +368,14 @@ impl Store {
     ) -> impl Iterator<Item = &Arc<Volume>> + use<'_> {
         let groups = self.indices.volumes_of_node.get(node).zip(self.indices.volumes_named.get(name));
         let ids = groups.into_iter().flat_map(|(of_node, named)| of_node.intersection(named));
-        ids.filter_map(|id| self.tables.volumes.get_by_inline_id(id))
+        ids.filter_map(|id| self.tables.volumes.get_by_key(id))
     }
 
     fn volumes_by_ids<'a>(
         &'a self,
-        ids: Option<&'a Arc<BTreeSet<inline_id::InlineId>>>,
+        ids: Option<&'a Arc<BTreeSet<table_key::TableKey>>>,
     ) -> impl Iterator<Item = &'a Arc<Volume>> {
-        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.volumes.get_by_inline_id(id))
+        ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.volumes.get_by_key(id))
     }
 
     /// Returns the addresses in use on a network with their holders, or `None` if there are none.

@@ -1,7 +1,7 @@
 //! An index from names to ids. Names often share a prefix, so they are spread across the table's buckets by a hash.
 
 use super::cow_table::CowTable;
-use super::inline_id::InlineId;
+use super::table_key::TableKey;
 use skep_model::fnv_hash::fnv1a;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ impl NameIndex {
     pub(super) fn insert_or_remove(&mut self, name: &str, id: &Arc<str>, add: bool) {
         let key = name_to_table_key(name);
         if add {
-            self.0.insert(InlineId::new(&key), Arc::clone(id));
+            self.0.insert(TableKey::new(&key), Arc::clone(id));
         } else if self.0.get(&key) == Some(id) {
             self.0.remove(&key);
         }

@@ -1,7 +1,7 @@
 //! One table for each kind of object.
 
 use super::cow_table::CowTable;
-use super::inline_id::InlineId;
+use super::table_key::TableKey;
 use crate::stored_object::{Object, ObjectKey, ObjectKind, UnknownObject, with_kinds};
 use serde::de::MapAccess;
 use serde::ser::SerializeMap;
@@ -36,9 +36,9 @@ macro_rules! tables {
 
             pub(super) fn insert(&mut self, object: Object) {
                 match object {
-                    $(Object::$kind(object) => self.$table.insert(InlineId::new(object.id.as_str()), object),)*
+                    $(Object::$kind(object) => self.$table.insert(TableKey::new(object.id.as_str()), object),)*
                     Object::Unknown(object) => {
-                        self.unknown.insert(InlineId::new(&ObjectKey::for_unknown_kind(&object.kind, &object.id).id), object);
+                        self.unknown.insert(TableKey::new(&ObjectKey::for_unknown_kind(&object.kind, &object.id).id), object);
                     }
                 }
             }

@@ -1,8 +1,8 @@
 //! Indices of the tables: tasks by owner, objects by name, and holders of addresses, ports and VNIs. Never stored.
 
 use super::cow_table::CowTable;
-use super::inline_id::InlineId;
 use super::name_index::NameIndex;
+use super::table_key::TableKey;
 use crate::store_command::Object;
 use skep_model::network::Protocol;
 use skep_model::node::Node;
@@ -38,7 +38,7 @@ impl std::fmt::Display for AddressOwner {
     }
 }
 
-type IdSetTable = CowTable<BTreeSet<InlineId>>;
+type IdSetTable = CowTable<BTreeSet<TableKey>>;
 type AddressIndex = Arc<BTreeMap<Arc<str>, Arc<BTreeMap<IpAddr, AddressOwner>>>>;
 
 /// All indices. Every part is shared between clones and copied on write.
@@ -85,10 +85,10 @@ impl SecondaryIndices {
     /// fields.
     pub(super) fn reindex_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let Some(any) = old.or(new) else { return };
-        let id = InlineId::new(any.id.as_str());
-        let owner = |task: &'_ Task| InlineId::new(task.service_id.as_str());
+        let id = TableKey::new(any.id.as_str());
+        let owner = |task: &'_ Task| TableKey::new(task.service_id.as_str());
         move_id_between_sets(&mut self.tasks_of_service, &id, old.map(owner), new.map(owner));
-        let node = |task: &'_ Task| InlineId::new(indexed_node_id(task));
+        let node = |task: &'_ Task| TableKey::new(assigned_node_id_or_empty(task));
         move_id_between_sets(&mut self.tasks_of_node, &id, old.map(node), new.map(node));
         let before = old.map(task_addresses).unwrap_or_default();
         let after = new.map(task_addresses).unwrap_or_default();
@@ -100,9 +100,9 @@ impl SecondaryIndices {
 
     /// Updates the indices after a task was assigned to a node.
     pub(super) fn index_task_assignment(&mut self, task: &Task) {
-        let id = InlineId::new(task.id.as_str());
-        let node = InlineId::new(indexed_node_id(task));
-        move_id_between_sets(&mut self.tasks_of_node, &id, Some(InlineId::new("")), Some(node));
+        let id = TableKey::new(task.id.as_str());
+        let node = TableKey::new(assigned_node_id_or_empty(task));
+        move_id_between_sets(&mut self.tasks_of_node, &id, Some(TableKey::new("")), Some(node));
     }
 
     /// Updates the indices after a task's addresses changed from `before`.
@@ -146,15 +146,15 @@ impl SecondaryIndices {
                 self.secret_names.insert_or_remove(&secret.spec.name, &secret.id.as_str().into(), add);
             }
             Object::Volume(volume) => {
-                let id = InlineId::new(volume.id.as_str());
+                let id = TableKey::new(volume.id.as_str());
                 for (group, key) in
                     [(&mut self.volumes_named, volume.name.as_str()), (&mut self.volumes_of_node, volume.node.as_str())]
                 {
                     move_id_between_sets(
                         group,
                         &id,
-                        (!add).then(|| InlineId::new(key)),
-                        add.then(|| InlineId::new(key)),
+                        (!add).then(|| TableKey::new(key)),
+                        add.then(|| TableKey::new(key)),
                     );
                 }
             }
@@ -242,20 +242,20 @@ pub(super) fn service_ingress_ports(service: &Service) -> Vec<(Protocol, u16)> {
 
 /// Returns the node id under which a task is indexed. It is empty until the scheduler has assigned the task, even if
 /// the task was created for a specific node.
-pub(super) fn indexed_node_id(task: &Task) -> &str {
+pub(super) fn assigned_node_id_or_empty(task: &Task) -> &str {
     if task.status.state < TaskState::Assigned { "" } else { task.node_id.as_str() }
 }
 
-fn move_id_between_sets(group: &mut IdSetTable, id: &InlineId, old: Option<InlineId>, new: Option<InlineId>) {
+fn move_id_between_sets(group: &mut IdSetTable, id: &TableKey, old: Option<TableKey>, new: Option<TableKey>) {
     if old == new {
         return;
     }
     if let Some(old) = old
-        && let Some(members) = group.get_mut_by_inline_id(&old)
+        && let Some(members) = group.get_mut_by_key(&old)
     {
         Arc::make_mut(members).remove(id);
         if members.is_empty() {
-            group.take_by_inline_id(&old);
+            group.take_by_key(&old);
         }
     }
     if let Some(new) = new {

@@ -56,13 +56,13 @@ pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Optio
         Some(before) if volume_shared_during_update(&before.spec).is_some() => false,
         // A manager of version 0.1 would drop the field.
         _ => {
-            find_writable_volume(spec).is_some()
+            first_writable_volume_name(spec).is_some()
                 && version_compatibility::swarm_feature_level(store) >= FeatureLevel::INVENTORIES
         }
     }
 }
 
-fn find_writable_volume(spec: &ServiceSpec) -> Option<String> {
+fn first_writable_volume_name(spec: &ServiceSpec) -> Option<String> {
     let mounts = SlotVolumeMounts::for_service_spec(spec, 1);
     mounts.writable_volume_names().pop_first()
 }
@@ -71,7 +71,7 @@ fn find_writable_volume(spec: &ServiceSpec) -> Option<String> {
 fn volume_shared_during_update(spec: &ServiceSpec) -> Option<String> {
     let mut configs = spec.update.iter().chain(&spec.rollback);
     let starts_first = !spec.mode.is_job() && configs.any(|config| config.order == UpdateOrder::StartFirst);
-    find_writable_volume(spec).filter(|_| starts_first)
+    first_writable_volume_name(spec).filter(|_| starts_first)
 }
 
 /// Returns warnings for the user if two tasks of `spec` would write to the same volume at once. Each warning says how

@@ -13,15 +13,15 @@ pub(crate) use concurrent_writers::{
     allows_concurrent_writers, find_stopping_writer, has_single_writer, must_update_stop_first,
 };
 pub use concurrent_writers::{concurrent_write_risk_warning, concurrent_writer_warnings};
-pub(crate) use volume_listing::has_pinned_user;
+pub(crate) use volume_listing::is_used_by_service_with_affinity;
 pub use volume_listing::{
-    BackupVolumeGroup, MarkVolumeStaleRequest, VolumeCopyStatus, VolumeListEntry, backup_groups_of_service,
+    MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeCopyStatus, VolumeListEntry, backup_groups_of_service,
     list_volume_copies, pending_staleness_updates,
 };
 pub(crate) use volume_records::{
-    VolumeAvailability, apply_node_report, find_volume_record_on_node, is_volume_copy_stale, is_volume_used_by_slot,
-    node_has_current_copy, set_current_copy, slots_mounting_volume, volume_availability, volumes_used_together,
-    was_only_one_volume_replaced,
+    VolumeAvailability, find_volume_record_on_node, is_volume_copy_stale, is_volume_pair_out_of_sync,
+    is_volume_used_by_slot, node_has_current_copy, set_current_copy, slots_mounting_volume,
+    update_record_from_node_report, volume_availability, volumes_used_together,
 };
 
 use crate::service_label_parsing;

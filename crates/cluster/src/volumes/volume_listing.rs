@@ -133,7 +133,7 @@ fn build_list_entry(store: &Store, node: &Node, name: &str) -> VolumeListEntry {
 }
 
 /// Whether the volume is used by a service whose tasks must run on the node of their volumes.
-pub(crate) fn has_pinned_user(store: &Store, record: &Volume) -> bool {
+pub(crate) fn is_used_by_service_with_affinity(store: &Store, record: &Volume) -> bool {
     let names = services_using_volume(store, record);
     names.iter().filter_map(|name| store.service_by_name(name)).any(|service| has_volume_affinity(service))
 }
@@ -157,7 +157,7 @@ fn service_has_slot(store: &Store, service: &Service, slot: u64) -> bool {
 
 /// The volumes of one slot, which are backed up together at the same point in time.
 #[derive(Debug, Clone)]
-pub struct BackupVolumeGroup {
+pub struct SlotVolumesToBackUp {
     /// The name of the replica that uses the volumes, such as `db.1`, or `agent.<node id>` if the replica has no
     /// number.
     pub slot_name: String,
@@ -168,7 +168,7 @@ pub struct BackupVolumeGroup {
 }
 
 /// Lists the volumes that a service uses, grouped by slot for backing up. Includes slots that have no task now.
-pub fn backup_groups_of_service(store: &Store, service: &Service) -> Vec<BackupVolumeGroup> {
+pub fn backup_groups_of_service(store: &Store, service: &Service) -> Vec<SlotVolumesToBackUp> {
     let mut by_slot = BTreeMap::<(u64, Option<&NodeId>), Vec<Arc<Volume>>>::new();
     for record in store.volumes().filter(|record| record.users.contains_key(&service.spec.name)) {
         for (_, slot) in slots_mounting_volume(store, record).filter(|(user, _)| user.id == service.id) {
@@ -178,15 +178,15 @@ pub fn backup_groups_of_service(store: &Store, service: &Service) -> Vec<BackupV
     }
     // A slot that was scaled away has not changed since its last backup, and its node may be gone for good.
     let slots = by_slot.into_iter().filter(|((slot, _), _)| service_has_slot(store, service, *slot));
-    slots.filter_map(|((slot, _), records)| backup_group_of_slot(store, service, slot, records)).collect()
+    slots.filter_map(|((slot, _), records)| slot_volumes_to_back_up(store, service, slot, records)).collect()
 }
 
-fn backup_group_of_slot(
+fn slot_volumes_to_back_up(
     store: &Store,
     service: &Service,
     slot: u64,
     mut volumes: Vec<Arc<Volume>>,
-) -> Option<BackupVolumeGroup> {
+) -> Option<SlotVolumesToBackUp> {
     volumes.retain(|record| volume_availability(store, record) != VolumeAvailability::NotCreated);
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     let node = volumes.first()?.node.clone();
@@ -207,7 +207,7 @@ fn backup_group_of_slot(
         0 => format!("{}.{node}", service.spec.name),
         number => format!("{}.{number}", service.spec.name),
     };
-    Some(BackupVolumeGroup { slot_name, node, volumes, problem })
+    Some(SlotVolumesToBackUp { slot_name, node, volumes, problem })
 }
 
 /// A request that a node mark one of its volumes as stale, because services now use another copy, or that it remove

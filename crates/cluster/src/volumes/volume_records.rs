@@ -98,7 +98,7 @@ pub(crate) fn slots_mounting_volume<'a>(
 /// Extends `volumes` with all volumes on `node` that must move with them because a slot uses them together. Based on
 /// the records, so it also covers stopped and removed services and jobs between runs.
 pub(crate) fn volumes_used_together(store: &Store, node: &Node, mut volumes: BTreeSet<String>) -> BTreeSet<String> {
-    let mut uses = volume_groups_on_node(store, node);
+    let mut uses = volume_names_per_slot_on_node(store, node);
     while let Some(at) = uses.iter().position(|used| !used.is_disjoint(&volumes)) {
         volumes.append(&mut uses.swap_remove(at));
     }
@@ -107,7 +107,7 @@ pub(crate) fn volumes_used_together(store: &Store, node: &Node, mut volumes: BTr
 
 /// Whether a slot used two volumes together, and a user has since replaced only `replaced`, by a copy on another node.
 /// The two then hold data from different times, such as restored tables and a newer write-ahead log.
-pub(crate) fn was_only_one_volume_replaced(replaced: &Volume, kept: &Volume) -> bool {
+pub(crate) fn is_volume_pair_out_of_sync(replaced: &Volume, kept: &Volume) -> bool {
     let also_used_kept = |(service, slots): (&String, &BTreeSet<u64>)| {
         slots.iter().any(|slot| *slot > 0 && is_volume_used_by_slot(kept, service, *slot))
     };
@@ -119,7 +119,7 @@ pub(crate) fn was_only_one_volume_replaced(replaced: &Volume, kept: &Volume) -> 
 }
 
 /// Lists the sets of volumes that one slot or task uses on `node`.
-fn volume_groups_on_node(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
+fn volume_names_per_slot_on_node(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
     let mut by_slot = BTreeMap::<(&str, u64), BTreeSet<String>>::new();
     for record in store.volumes_of_node(node.id.as_str()).filter(|record| node_has_current_copy(record, node)) {
         for (name, slots) in &record.users {
@@ -155,11 +155,11 @@ pub(crate) fn set_current_copy(record: &mut Volume, node: &Node, now: Timestamp)
     record.node.clone_from(&node.id);
     record.copy = created;
     record.size_bytes = None;
-    apply_node_report(record, node);
+    update_record_from_node_report(record, node);
 }
 
 /// Updates a volume record from what its node last reported about the volume.
-pub(crate) fn apply_node_report(record: &mut Volume, node: &Node) {
+pub(crate) fn update_record_from_node_report(record: &mut Volume, node: &Node) {
     record.hostname.clone_from(&node.description.hostname);
     if !node_has_current_copy(record, node) {
         return;

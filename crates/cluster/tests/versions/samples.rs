@@ -14,7 +14,7 @@ pub(crate) type Samples = BTreeMap<String, Vec<Value>>;
 macro_rules! with_types {
     ($make:ident) => {{
         use skep_cluster::store::{ApplyOutcome, CommandRejection};
-        use skep_model::{https_routing::*, node_inventory::*};
+        use skep_model::{https_routing::*, node_images_and_volumes::*};
         use skep_model::network_state::{state_delta::ClusterNetDelta, *};
         use skep_model::{cluster::*, container::*, network::*, node::*, secret::*, service::*, shim_protocol::*, task::*, volume::*};
         $make!(

@@ -13,8 +13,8 @@ use crate::error::Result;
 use crate::file_reader::FileReader;
 use crate::project::{Dependency, Project};
 pub use local::{
-    BuildSpec, FileToCopy, LifecycleHook, LocalNetwork, LocalService, LocalVolume, SingleHostProject, WatchAction,
-    WatchRule,
+    BuildSpec, FileToCopy, LifecycleHook, LocalService, SingleHostNetwork, SingleHostProject, SingleHostVolume,
+    WatchAction, WatchRule,
 };
 use serde_json::{Map, Value as Json};
 use std::fmt;

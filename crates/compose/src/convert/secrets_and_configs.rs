@@ -109,7 +109,7 @@ fn read_content(
 ///
 /// # Errors
 /// It has no content source, or more than one.
-pub(super) fn inline_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
+pub(super) fn read_inline_or_env_content(project: &Project, section: &str, key: &str, node: &Node) -> Result<Vec<u8>> {
     let kind = if section == SecretOrConfigKind::Secret.section_name() {
         SecretOrConfigKind::Secret
     } else {

@@ -12,7 +12,7 @@ const DEPTH_MAX: usize = 64;
 const COPIED_VALUES_MAX: usize = 200_000;
 
 /// A callback that loads the compose file named by an `extends` entry and rewrites it to the long syntax.
-pub(crate) type FileOpener<'o, 'l> = &'o mut dyn FnMut(&mut ProjectLoader<'l>, &Path) -> Result<Node>;
+pub(crate) type ExtendsFileLoader<'o, 'l> = &'o mut dyn FnMut(&mut ProjectLoader<'l>, &Path) -> Result<Node>;
 
 /// Replaces every service that uses `extends` with the merged result.
 ///
@@ -22,7 +22,7 @@ pub(crate) fn resolve_extends<'l>(
     root: &mut Node,
     loader: &mut ProjectLoader<'l>,
     file: &Path,
-    open: FileOpener<'_, 'l>,
+    open: ExtendsFileLoader<'_, 'l>,
 ) -> Result<()> {
     let Some(services) = root.get("services").and_then(Node::as_map) else { return Ok(()) };
     if !services.values().any(|entry| entry.node.get("extends").is_some()) {
@@ -46,7 +46,7 @@ fn resolve_service_extends<'l>(
     asked_at: &SourcePosition,
     file: &Path,
     loader: &mut ProjectLoader<'l>,
-    open: FileOpener<'_, 'l>,
+    open: ExtendsFileLoader<'_, 'l>,
     chain: &mut Vec<(PathBuf, String)>,
 ) -> Result<Node> {
     let here = (file.to_owned(), name.to_owned());

@@ -3,7 +3,7 @@
 use super::mapping_value_mut;
 use crate::command_splitting;
 use crate::error::Result;
-use crate::schema_types::DeploymentKind;
+use crate::schema_types::StackOrSingleHost;
 use crate::short_syntax::build_yaml_mapping;
 use crate::yaml_tree::{Map, MappingEntry, MergeMode, Node, Value};
 
@@ -41,14 +41,14 @@ pub(super) fn to_label_map(node: &Node) -> Value {
 }
 
 /// Converts a command, given as a string or a list, to a list of words.
-pub(super) fn command_to_word_list(node: &Node, purpose: DeploymentKind) -> Result<Value> {
+pub(super) fn command_to_word_list(node: &Node, purpose: StackOrSingleHost) -> Result<Value> {
     let texts = match &node.value {
         Value::List(items) => {
             items.iter().map(|item| Node::new_string(&item.at, item.as_text().unwrap_or_default())).collect()
         }
         _ => {
             let line = node.as_text().unwrap_or_default();
-            let words = if purpose == DeploymentKind::Local {
+            let words = if purpose == StackOrSingleHost::Local {
                 command_splitting::split_command_line(&line)
             } else {
                 shlex::split(&line)
@@ -68,7 +68,7 @@ pub(super) fn scalar_to_list(node: &Node) -> Value {
 }
 
 /// Converts a list of names to a mapping with null values.
-pub(super) fn names_to_map(node: &Node) -> Value {
+pub(super) fn name_list_to_null_valued_map(node: &Node) -> Value {
     match &node.value {
         Value::List(items) => {
             let entry = |item: &Node| MappingEntry { key_at: item.at.clone(), node: Node::new(&item.at, Value::Null) };
@@ -79,7 +79,7 @@ pub(super) fn names_to_map(node: &Node) -> Value {
 }
 
 pub(super) fn expand_dependencies(node: &Node) -> Value {
-    let Value::Map(mut map) = names_to_map(node) else { return Value::Null };
+    let Value::Map(mut map) = name_list_to_null_valued_map(node) else { return Value::Null };
     for entry in map.values_mut() {
         let at = entry.node.at.clone();
         if entry.node.get("condition").is_none() {
@@ -98,7 +98,7 @@ pub(super) fn expand_dependencies(node: &Node) -> Value {
 
 /// Converts references to secrets or configs to the long syntax.
 pub(super) fn expand_secret_or_config_refs(value: &Node) -> Result<Value> {
-    expand_short_syntax(value, |item| Ok(vec![build_yaml_mapping(&item.at, vec![("source", item.value.clone())])]))
+    expand_scalar_list_items(value, |item| Ok(vec![build_yaml_mapping(&item.at, vec![("source", item.value.clone())])]))
 }
 
 pub(super) fn expand_ulimits(node: &mut Node) {
@@ -111,7 +111,7 @@ pub(super) fn expand_ulimits(node: &mut Node) {
     }
 }
 
-pub(super) fn expand_short_syntax(node: &Node, long: impl Fn(&Node) -> Result<Vec<Node>>) -> Result<Value> {
+pub(super) fn expand_scalar_list_items(node: &Node, long: impl Fn(&Node) -> Result<Vec<Node>>) -> Result<Value> {
     let mut items = Vec::new();
     for item in node.list_items() {
         if item.is_scalar() {

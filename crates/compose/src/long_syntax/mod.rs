@@ -5,14 +5,15 @@ mod expand_values;
 
 use crate::error::{Error, Result};
 use crate::merge::{deduplicate, first_duplicate};
-use crate::schema_types::DeploymentKind;
+use crate::schema_types::StackOrSingleHost;
 use crate::short_syntax::{
     build_yaml_mapping, expand_device, expand_mount, expand_port_spec, expand_published_range, normalize_extra_hosts,
 };
 use crate::yaml_tree::{Map, MappingEntry, Node, Value};
 use expand_values::{
-    command_to_word_list, expand_dependencies, expand_health_test, expand_secret_or_config_refs, expand_short_syntax,
-    expand_ulimits, names_to_map, scalar_to_list, to_label_map, to_string_map,
+    command_to_word_list, expand_dependencies, expand_health_test, expand_scalar_list_items,
+    expand_secret_or_config_refs, expand_ulimits, name_list_to_null_valued_map, scalar_to_list, to_label_map,
+    to_string_map,
 };
 use std::cell::Cell;
 use std::path::{Component, Path, PathBuf};
@@ -27,7 +28,7 @@ pub(crate) struct LongSyntaxRewriter<'a> {
     pub(crate) home: Option<&'a str>,
     /// The number of ports seen so far, counting each port of a range.
     pub(crate) ports: Cell<usize>,
-    pub(crate) purpose: DeploymentKind,
+    pub(crate) purpose: StackOrSingleHost,
     /// Whether variables have been interpolated.
     pub(crate) interpolated: bool,
     /// Whether to leave a service's invalid values unchanged, deferring the error until the service is created
@@ -38,8 +39,8 @@ pub(crate) struct LongSyntaxRewriter<'a> {
 }
 
 impl<'a> LongSyntaxRewriter<'a> {
-    pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: DeploymentKind) -> Self {
-        let lenient = purpose == DeploymentKind::Local;
+    pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: StackOrSingleHost) -> Self {
+        let lenient = purpose == StackOrSingleHost::Local;
         Self { directory, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
     }
 
@@ -51,7 +52,7 @@ impl<'a> LongSyntaxRewriter<'a> {
 
     /// Returns `long`, the result of converting a value to the long syntax. If the conversion failed and lenient mode
     /// is on, returns the original value from `written` instead.
-    fn keep_original_if_lenient<T>(&self, written: impl FnOnce() -> T, long: Result<T>) -> Result<T> {
+    fn fall_back_on_error_if_lenient<T>(&self, written: impl FnOnce() -> T, long: Result<T>) -> Result<T> {
         match long {
             Err(_) if self.lenient => Ok(written()),
             long => long,
@@ -74,7 +75,7 @@ pub(crate) fn validate_service_values(node: &Node, interpolated: bool) -> Result
         interpolated,
         lenient: false,
         keep_paths: true,
-        ..LongSyntaxRewriter::new(Path::new("/"), None, DeploymentKind::Local)
+        ..LongSyntaxRewriter::new(Path::new("/"), None, StackOrSingleHost::Local)
     };
     rewrite_service(&mut node.clone(), &base)
 }
@@ -84,14 +85,22 @@ pub(crate) fn validate_service_values(node: &Node, interpolated: bool) -> Result
 /// # Errors
 /// A short form is malformed, or `external` conflicts with other keys.
 pub(crate) fn rewrite_to_long_syntax(root: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
-    for_each_in_section(root, "services", |_, node| rewrite_service(node, base))?;
-    for_each_in_section(root, "networks", |name, node| rewrite_top_level_object(node, "network", name, base))?;
-    for_each_in_section(root, "volumes", |name, node| rewrite_top_level_object(node, "volume", name, base))?;
-    for_each_in_section(root, "secrets", |name, node| rewrite_top_level_object(node, "secret", name, base))?;
-    for_each_in_section(root, "configs", |name, node| rewrite_top_level_object(node, "config", name, base))
+    for_each_section_entry_mut(root, "services", |_, node| rewrite_service(node, base))?;
+    for_each_section_entry_mut(root, "networks", |name, node| {
+        expand_labels_and_external_name(node, "network", name, base)
+    })?;
+    for_each_section_entry_mut(root, "volumes", |name, node| {
+        expand_labels_and_external_name(node, "volume", name, base)
+    })?;
+    for_each_section_entry_mut(root, "secrets", |name, node| {
+        expand_labels_and_external_name(node, "secret", name, base)
+    })?;
+    for_each_section_entry_mut(root, "configs", |name, node| {
+        expand_labels_and_external_name(node, "config", name, base)
+    })
 }
 
-fn for_each_in_section(
+fn for_each_section_entry_mut(
     root: &mut Node,
     section: &str,
     mut change: impl FnMut(&str, &mut Node) -> Result<()>,
@@ -124,29 +133,29 @@ fn rewrite_service(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()>
     })?;
     rewrite_value_at_key(node, "extra_hosts", |value| Ok(Value::List(normalize_extra_hosts(value))))?;
     rewrite_value_at_key(node, "depends_on", |value| Ok(expand_dependencies(value)))?;
-    rewrite_value_at_key(node, "networks", |value| Ok(names_to_map(value)))?;
+    rewrite_value_at_key(node, "networks", |value| Ok(name_list_to_null_valued_map(value)))?;
     rewrite_value_at_key(node, "build", |value| rewrite_build(value, base))?;
     rewrite_value_at_key(node, "label_file", |value| Ok(resolve_paths(value, base)))?;
     rewrite_value_at_key(node, "extends", |value| rewrite_extends(value, base))?;
     rewrite_value_at_key(node, "env_file", |value| rewrite_env_files(value, base))?;
     rewrite_value_at_key(node, "ports", |value| expand_ports(value, base))?;
     rewrite_value_at_key(node, "volumes", |value| {
-        expand_short_syntax(value, |item| {
+        expand_scalar_list_items(value, |item| {
             let long = if base.has_unexpanded_variables(item) { Ok(item.clone()) } else { expand_mount(item) };
-            Ok(vec![base.keep_original_if_lenient(|| item.clone(), long)?])
+            Ok(vec![base.fall_back_on_error_if_lenient(|| item.clone(), long)?])
         })
     })?;
     for mount in list_items_mut(node, "volumes") {
-        base.keep_original_if_lenient(|| (), resolve_mount_paths(mount, base))?;
+        base.fall_back_on_error_if_lenient(|| (), resolve_mount_paths(mount, base))?;
     }
-    if base.purpose == DeploymentKind::Local {
-        rewrite_single_host_keys(node, base)?;
+    if base.purpose == StackOrSingleHost::Local {
+        expand_non_swarm_service_fields(node, base)?;
     }
     for key in ["secrets", "configs"] {
         rewrite_value_at_key(node, key, expand_secret_or_config_refs)?;
     }
     for key in ["ports", "volumes", "secrets", "configs", "devices", "expose"] {
-        rewrite_value_at_key(node, key, |value| deduplicate_or_reject(key, value, base))?;
+        rewrite_value_at_key(node, key, |value| drop_or_reject_duplicate_items(key, value, base))?;
     }
     if let Some(health) = mapping_value_mut(node, "healthcheck") {
         rewrite_value_at_key(health, "test", |value| Ok(expand_health_test(value)))?;
@@ -160,12 +169,12 @@ fn rewrite_service(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()>
 
 /// Handles duplicate entries in the service's list `key`. For `skep compose`, the later entry wins. For a stack,
 /// duplicate ports and volumes are an error, because the swarm would reject them midway through the deployment.
-fn deduplicate_or_reject(key: &str, value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
+fn drop_or_reject_duplicate_items(key: &str, value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     match first_duplicate(key, value.list_items()) {
-        Some(double) if base.purpose == DeploymentKind::Stack && matches!(key, "ports" | "volumes") => {
+        Some(double) if base.purpose == StackOrSingleHost::Stack && matches!(key, "ports" | "volumes") => {
             Err(double.error_at_node(&format!("{key}: the entry is a duplicate: remove one of the two")))
         }
-        Some(_) if base.purpose == DeploymentKind::Local => {
+        Some(_) if base.purpose == StackOrSingleHost::Local => {
             Ok(Value::List(deduplicate(key, value.list_items().to_vec())))
         }
         _ => Ok(value.value.clone()),
@@ -173,9 +182,9 @@ fn deduplicate_or_reject(key: &str, value: &Node, base: &LongSyntaxRewriter<'_>)
 }
 
 /// Rewrites the service keys that only single-host projects support to the long syntax.
-fn rewrite_single_host_keys(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
+fn expand_non_swarm_service_fields(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
     rewrite_value_at_key(node, "devices", |value| {
-        expand_short_syntax(value, |item| {
+        expand_scalar_list_items(value, |item| {
             Ok(vec![if base.has_unexpanded_variables(item) { item.clone() } else { expand_device(item) }])
         })
     })?;
@@ -201,7 +210,7 @@ fn rewrite_command(value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value>
     if base.has_unexpanded_variables(value) {
         Ok(written())
     } else {
-        base.keep_original_if_lenient(written, command_to_word_list(value, base.purpose))
+        base.fall_back_on_error_if_lenient(written, command_to_word_list(value, base.purpose))
     }
 }
 
@@ -212,13 +221,18 @@ fn rewrite_hook(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()> {
 
 /// Rewrites the definition of a network, volume, secret or config to the long syntax. Labels become a mapping, and
 /// `external: {name: x}` becomes `external: true` and `name: x`.
-fn rewrite_top_level_object(node: &mut Node, kind: &str, name: &str, base: &LongSyntaxRewriter<'_>) -> Result<()> {
+fn expand_labels_and_external_name(
+    node: &mut Node,
+    kind: &str,
+    name: &str,
+    base: &LongSyntaxRewriter<'_>,
+) -> Result<()> {
     rewrite_value_at_key(node, "labels", |value| Ok(to_label_map(value)))?;
     if let Some(file) = node.get("file").and_then(Node::as_text) {
         let path = base.resolve_path_if_enabled(&file);
         set_mapping_value(node, "file", Value::Text(path));
     }
-    if kind == "volume" && base.purpose == DeploymentKind::Local && node.get_string_or_empty("driver") == "local" {
+    if kind == "volume" && base.purpose == StackOrSingleHost::Local && node.get_string_or_empty("driver") == "local" {
         let options = mapping_value_mut(node, "driver_opts");
         options.map_or(Ok(()), |options| resolve_volume_device(options, base))?;
     }
@@ -263,7 +277,7 @@ fn resolve_volume_device(options: &mut Node, base: &LongSyntaxRewriter<'_>) -> R
 
 /// Sets the context of each build that has none to the file's directory.
 pub(crate) fn set_default_build_contexts(root: &mut Node, directory: &Path) -> Result<()> {
-    for_each_in_section(root, "services", |_, service| {
+    for_each_section_entry_mut(root, "services", |_, service| {
         if let Some(build) = mapping_value_mut(service, "build").filter(|build| build.get("context").is_none()) {
             set_mapping_value(build, "context", Value::Text(directory.to_string_lossy().into_owned()));
         }
@@ -358,7 +372,7 @@ fn resolve_paths(node: &Node, base: &LongSyntaxRewriter<'_>) -> Value {
 fn rewrite_env_files(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     let one = std::slice::from_ref(node);
     let items = if node.is_scalar() { one } else { node.list_items() };
-    let long = |item: &Node| base.keep_original_if_lenient(|| item.clone(), rewrite_env_file(item, base));
+    let long = |item: &Node| base.fall_back_on_error_if_lenient(|| item.clone(), rewrite_env_file(item, base));
     Ok(Value::List(items.iter().map(long).collect::<Result<_>>()?))
 }
 
@@ -389,10 +403,10 @@ fn expand_ports(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
         let added = match base.purpose {
             _ if base.has_unexpanded_variables(item) => vec![item.clone()],
             _ if item.is_scalar() => {
-                base.keep_original_if_lenient(|| vec![item.clone()], expand_port_spec(item, base.purpose))?
+                base.fall_back_on_error_if_lenient(|| vec![item.clone()], expand_port_spec(item, base.purpose))?
             }
-            DeploymentKind::Stack => expand_published_range(item)?,
-            DeploymentKind::Local => vec![item.clone()],
+            StackOrSingleHost::Stack => expand_published_range(item)?,
+            StackOrSingleHost::Local => vec![item.clone()],
         };
         base.ports.set(base.ports.get() + added.len());
         if base.ports.get() > PORTS_MAX {

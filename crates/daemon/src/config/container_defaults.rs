@@ -75,8 +75,8 @@ pub(super) fn read_defaults(values: &OptionValues, warnings: &mut Vec<String>) -
         shm_size: text("default-shm-size").map(parse_size).transpose()?.unwrap_or(0).unsigned_abs(),
         ulimits: list("default-ulimit").iter().map(|text| parse_default_ulimit(text)).collect::<Result<_>>()?,
         log: parse_log_config(text("log-driver"), list("log-opt"), warnings)?,
-        cgroupns_mode: parse_one_of("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
-        ipc_mode: parse_one_of("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
+        cgroupns_mode: parse_enum_option("default-cgroupns-mode", text("default-cgroupns-mode"), &["host", "private"])?,
+        ipc_mode: parse_enum_option("default-ipc-mode", text("default-ipc-mode"), &["private", "shareable"])?,
         seccomp_profile: text("seccomp-profile").map(load_seccomp_profile).transpose()?.unwrap_or_default(),
         // The daemon sets this later, because it may have to reserve an ID range.
         users: None,
@@ -106,7 +106,7 @@ fn parse_subnet(option: &str, text: Option<&str>, like: IpNet) -> Result<Option<
     text.filter(|text| !text.is_empty()).map(parse).transpose()
 }
 
-fn parse_one_of(option: &str, text: Option<&str>, known: &[&str]) -> Result<String> {
+fn parse_enum_option(option: &str, text: Option<&str>, known: &[&str]) -> Result<String> {
     let text = text.unwrap_or_default();
     ensure!(text.is_empty() || known.contains(&text), "invalid {option} \"{text}\": use {}", known.join(" or "));
     Ok(text.to_owned())

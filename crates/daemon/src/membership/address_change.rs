@@ -195,7 +195,7 @@ fn replace_detected_addresses(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm_settings::AddressFlags;
+    use crate::swarm_settings::AdvertiseAndDataPathFlags;
 
     fn interfaces(address: &str) -> Vec<NetworkInterface> {
         let eth0 = NetworkInterface {
@@ -212,7 +212,10 @@ mod tests {
             listen_addr: "0.0.0.0:2377".parse().unwrap(),
             advertise_addr: "10.0.0.3:2377".into(),
             data_path_addr: "10.0.0.3".into(),
-            named: AddressFlags { advertise: advertise.map(Into::into), data_path: data_path.map(Into::into) },
+            named: AdvertiseAndDataPathFlags {
+                advertise: advertise.map(Into::into),
+                data_path: data_path.map(Into::into),
+            },
             managers: Vec::new(),
             moved_from: None,
             leaving: false,

@@ -23,7 +23,7 @@ const CONCURRENT_CALLS_MAX: usize = 128;
 
 /// Keeps sending this manager's new address to disconnected workers until the agent and manager stop. Returns
 /// immediately if the address never changed.
-pub(super) async fn notify_disconnected_workers(
+pub(super) async fn send_address_to_disconnected_workers(
     settings: SwarmSettings,
     identity: Identity,
     manager: watch::Receiver<LocalManagerStatus>,

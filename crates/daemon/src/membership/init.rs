@@ -4,7 +4,7 @@ use super::preconditions::{ALREADY_IN_SWARM, LOCKED, not_ready_error, validate_i
 use super::{JoinedNode, MembershipController, MembershipState, run_on_runtime};
 use crate::advertise_address;
 use crate::host_info;
-use crate::swarm_settings::{AddressFlags, SwarmSettings};
+use crate::swarm_settings::{AdvertiseAndDataPathFlags, SwarmSettings};
 use skep_api::backend::SwarmInitRequest;
 use skep_identity::Identity;
 use skep_manager::{Manager, SwarmInitOptions};
@@ -41,14 +41,18 @@ impl MembershipController {
 
     async fn init_new_swarm(&self, request: SwarmInitRequest) -> Result<Arc<JoinedNode>> {
         validate_init_request(&request)?;
-        let settings = self.first_manager_settings(&request)?;
+        let settings = self.build_first_manager_settings(&request)?;
         self.set_state(MembershipState::Pending);
-        let founded = self.try_init_swarm(request, settings).await;
+        let founded = self.bootstrap_or_restore_swarm(request, settings).await;
         self.record_init_or_join_result(&founded)?;
         founded
     }
 
-    async fn try_init_swarm(&self, request: SwarmInitRequest, settings: SwarmSettings) -> Result<Arc<JoinedNode>> {
+    async fn bootstrap_or_restore_swarm(
+        &self,
+        request: SwarmInitRequest,
+        settings: SwarmSettings,
+    ) -> Result<Arc<JoinedNode>> {
         self.deps.store.save_settings(&settings)?;
         let system = self.deps.system.borrow().clone();
         let init = SwarmInitOptions {
@@ -75,7 +79,7 @@ impl MembershipController {
     /// Implements `--force-new-cluster`: keeps this manager and its state, and drops the other managers. Works even if
     /// this manager is down, for example because the host's address has changed.
     async fn force_new_cluster(&self, previous: &JoinedNode, request: &SwarmInitRequest) -> Result<Arc<JoinedNode>> {
-        let settings = self.force_new_cluster_settings(&previous.settings, request)?;
+        let settings = self.settings_for_force_new_cluster(&previous.settings, request)?;
         let Some(parts) = previous.parts.lock().await.take() else { return Err(not_ready_error()) };
         self.set_state(MembershipState::Pending);
         let identity = parts.identity.clone();
@@ -110,12 +114,16 @@ impl MembershipController {
     /// gives an address, in which case the addresses are resolved as for a new swarm.
     ///
     /// The default listen address does not count as given, because clients send it even if the user named none.
-    fn force_new_cluster_settings(&self, present: &SwarmSettings, request: &SwarmInitRequest) -> Result<SwarmSettings> {
+    fn settings_for_force_new_cluster(
+        &self,
+        present: &SwarmSettings,
+        request: &SwarmInitRequest,
+    ) -> Result<SwarmSettings> {
         let is_kept = request.advertise_addr.is_empty()
             && advertise_address::is_default_listen_address(&request.listen_addr)
             && !present.advertise_addr.is_empty();
         if !is_kept {
-            return self.first_manager_settings(request);
+            return self.build_first_manager_settings(request);
         }
         let data_path =
             advertise_address::parse_data_path_address(&request.data_path_addr, &advertise_address::list_interfaces())?;
@@ -124,21 +132,21 @@ impl MembershipController {
     }
 
     /// Resolves the addresses of a new swarm's first manager.
-    fn first_manager_settings(&self, request: &SwarmInitRequest) -> Result<SwarmSettings> {
+    fn build_first_manager_settings(&self, request: &SwarmInitRequest) -> Result<SwarmSettings> {
         let interfaces = advertise_address::list_interfaces();
         let ours = self.local_network_subnets();
         let default = &self.deps.default_advertise_addr;
         let listen = advertise_address::parse_listen_address(&request.listen_addr, &interfaces)?;
         let advertise =
             advertise_address::choose_advertise_address(&request.advertise_addr, default, listen, &interfaces, &ours)?;
-        advertise_address::check_listen_address_known(listen, advertise, &interfaces, &ours)?;
+        advertise_address::check_local_ip_is_unambiguous(listen, advertise, &interfaces, &ours)?;
         let data_path =
             advertise_address::parse_data_path_address(&request.data_path_addr, &interfaces)?.unwrap_or(advertise.ip);
         Ok(SwarmSettings {
             listen_addr: SocketAddr::new(listen.ip, listen.port),
             advertise_addr: advertise.to_string(),
             data_path_addr: data_path.to_string(),
-            named: AddressFlags {
+            named: AdvertiseAndDataPathFlags {
                 advertise: Some(request.advertise_addr.clone()),
                 data_path: Some(request.data_path_addr.clone()),
             },

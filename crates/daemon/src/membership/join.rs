@@ -4,7 +4,7 @@
 use super::preconditions::{ALREADY_IN_SWARM, JOIN_TIMEOUT};
 use super::{JoinedNode, MembershipController, MembershipState};
 use crate::advertise_address::{self, NetworkInterface, source_ip_towards_managers};
-use crate::swarm_settings::{AddressFlags, SwarmSettings};
+use crate::swarm_settings::{AdvertiseAndDataPathFlags, SwarmSettings};
 use skep_api::backend::SwarmJoinRequest;
 use skep_model::{Error, Result};
 use std::net::SocketAddr;
@@ -57,7 +57,7 @@ impl MembershipController {
             listen_addr: SocketAddr::new(listen.ip, listen.port),
             advertise_addr: advertise.map(|endpoint| endpoint.to_string()).unwrap_or_default(),
             data_path_addr: data_path.map(|ip| ip.to_string()).unwrap_or_default(),
-            named: AddressFlags {
+            named: AdvertiseAndDataPathFlags {
                 advertise: Some(request.advertise_addr.clone()),
                 data_path: Some(request.data_path_addr.clone()),
             },

@@ -96,7 +96,7 @@ pub fn lint_dockerfile(
         .and_then(|lines| Ok((lines, parse::parse_dockerfile(text, "Dockerfile")?)))
     {
         Ok(((lines, _), dockerfile)) => {
-            found.check_unparsed_lines(&lines);
+            found.check_raw_dockerfile_lines(&lines);
             found.check_base_images(&dockerfile);
             found.check_stages(&dockerfile, variables);
             None
@@ -135,7 +135,7 @@ impl LintWarnings {
     }
 
     /// Runs the lint rules that need only the Dockerfile's text, not its parsed instructions.
-    fn check_unparsed_lines(&mut self, lines: &[LogicalLine]) {
+    fn check_raw_dockerfile_lines(&mut self, lines: &[LogicalLine]) {
         let keyword = |line: &LogicalLine| line.text.split_whitespace().next().unwrap_or_default().to_owned();
         let is_lower = |word: &str| word.chars().all(char::is_lowercase);
         let lower = lines.iter().filter(|line| is_lower(&keyword(line))).count();
@@ -273,7 +273,7 @@ impl LintWarnings {
                 let Some(names) = &known.names else { return true };
                 names.contains(name) || arguments.contains(name) || BuildArgs::is_predefined(name)
             };
-            for word in expandable_words(&step.instruction) {
+            for word in words_subject_to_expansion(&step.instruction) {
                 for name in variables_without_default(word, escape).into_iter().filter(|name| !is_known(name)) {
                     let detail = format!("Usage of undefined variable '${name}'");
                     self.add(step.line, "UndefinedVar", "Variables should be defined before their use", detail);
@@ -391,7 +391,7 @@ fn env_entry_name(entry: &str) -> String {
 }
 
 /// Returns the instruction's words that undergo variable expansion.
-fn expandable_words(instruction: &Instruction) -> Vec<&str> {
+fn words_subject_to_expansion(instruction: &Instruction) -> Vec<&str> {
     match instruction {
         Instruction::Env(pairs) | Instruction::Label(pairs) => pairs.iter().map(|(_, value)| value.as_str()).collect(),
         Instruction::Workdir(word) | Instruction::User(word) | Instruction::StopSignal(word) => vec![word],

@@ -9,7 +9,7 @@
 
 mod build_args;
 mod cache_mounts;
-mod client;
+mod client_secrets_and_auth;
 mod context_sources;
 mod context_tar;
 mod copy;
@@ -30,11 +30,11 @@ mod step_containers;
 mod url_download;
 mod variable_expansion;
 
-use crate::image::{ImageStore, Platform, TemporaryPath, normalize_platform_unless_host};
+use crate::image::{ImageStore, Platform, TemporaryPath, normalize_platform_empty_if_host};
 pub use crate::progress::BuildEvent;
 use crate::progress::ProgressSender;
 pub use cache_mounts::CacheMountInfo;
-pub use client::{BuildClient, PreloadedBuildClient, SECRET_BYTES_MAX, SshAgentStream};
+pub use client_secrets_and_auth::{BuildClient, PreloadedBuildClient, SECRET_BYTES_MAX, SshAgentStream};
 pub use context_sources::{BuildContextSource, NamedBuildContext};
 use error::{BuildError, BuildResult};
 use execute::BuildContexts;
@@ -77,7 +77,7 @@ impl BuildInput {
 
 /// Selects which of Docker's two builders to imitate where they interpret a Dockerfile differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum BuilderCompatMode {
+pub enum DockerfileDialect {
     #[default]
     Classic,
     /// Behaves like BuildKit: `RUN` treats a `VOLUME` as a plain directory, `WORKDIR` creates directories owned by the
@@ -88,7 +88,7 @@ pub enum BuilderCompatMode {
 /// The options of a build.
 #[derive(Debug, Clone, Default)]
 pub struct BuildOptions {
-    pub rules: BuilderCompatMode,
+    pub rules: DockerfileDialect,
     /// Path of the Dockerfile inside the context; empty means `Dockerfile`.
     pub dockerfile: String,
     pub tags: Vec<String>,
@@ -209,7 +209,7 @@ async fn receive_context_and_build(
             printer.set_platform_label(platform);
             printer.print(format!("Building for {platform}\n")).await?;
         }
-        if normalize_platform_unless_host(platform)?.is_empty() {
+        if normalize_platform_empty_if_host(platform)?.is_empty() {
             runs_here = number;
         }
         let directory = &directory.join(format!("platform-{number}"));
@@ -285,13 +285,13 @@ async fn receive_build_input(
 struct LintingDockerfileParser {
     images: ImageStore,
     arguments: BTreeMap<String, Option<String>>,
-    rules: BuilderCompatMode,
+    rules: DockerfileDialect,
 }
 
 impl LintingDockerfileParser {
     fn parse(&self, text: &str, name: &str) -> BuildResult<Dockerfile> {
         let dockerfile = parse::parse_dockerfile(text, name)?;
-        if self.rules == BuilderCompatMode::Classic {
+        if self.rules == DockerfileDialect::Classic {
             return Ok(dockerfile);
         }
         let variables = |image: &str| self.images.resolve(image).ok().map(|image| image.config.env);

@@ -265,7 +265,7 @@ impl StageProgressReporter {
     }
 
     /// Runs a pull and reports its progress as build output.
-    pub(crate) async fn with_pull_progress<T, F: Future<Output = T>>(
+    pub(crate) async fn run_pull_and_report_progress<T, F: Future<Output = T>>(
         &self,
         pull: impl FnOnce(ProgressSender) -> F,
     ) -> T {

@@ -1,6 +1,6 @@
 //! Forwards a Unix socket to the client's SSH agent while a build step runs.
 
-use super::client::BuildClient;
+use super::client_secrets_and_auth::BuildClient;
 use super::error::{BuildError, BuildResult};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,7 +67,7 @@ async fn forward_agent_connections(listener: UnixListener, client: Arc<dyn Build
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::client::PreloadedBuildClient;
+    use crate::build::client_secrets_and_auth::PreloadedBuildClient;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixStream;
 

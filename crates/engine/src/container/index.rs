@@ -293,7 +293,7 @@ impl ContainerIndex {
 
 impl NameReservation<'_> {
     /// Keeps the container name reserved, instead of releasing it when this guard is dropped.
-    pub(crate) fn make_permanent(mut self) {
+    pub(crate) fn keep_name_reserved(mut self) {
         self.kept = true;
     }
 }
@@ -356,8 +356,10 @@ mod tests {
     #[test]
     fn one_whose_record_is_unreadable_is_found_but_not_used() {
         let registry = registry(&[("abc1", "web")]);
-        let unreadable =
-            skep_model::container::UnreadableRecord { reason: "its record is empty".into(), knows_mounts: false };
+        let unreadable = skep_model::container::UnreadableContainerRecord {
+            reason: "its record is empty".into(),
+            knows_mounts: false,
+        };
         registry.find("web").unwrap().update_info(|info| info.unreadable = Some(unreadable));
         let error = registry.find("abc").unwrap_err();
         assert!(error.message.starts_with("container web: its record is empty. It is kept"), "{error}");

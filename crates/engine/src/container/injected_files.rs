@@ -1,7 +1,7 @@
 //! Injects in-memory files such as secrets and configs into a container. They are stored in memory that is never
 //! swapped: a `noswap` tmpfs, or a ramfs on older kernels.
 
-use crate::container::spec::HostPathBind;
+use crate::container::spec::HostBindMount;
 use crate::container::{user, volume_subpaths};
 use crate::paths::normalize_absolute_path;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -17,7 +17,7 @@ const DIRECTORY: &str = "files";
 pub(crate) const SHARED_MEMORY: &str = "shm";
 
 /// Writes `files` below `run_dir` and returns their bind mounts.
-pub(crate) fn write_injected_files(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<HostPathBind>> {
+pub(crate) fn write_injected_files(run_dir: &Path, files: &[InjectedFile]) -> Result<Vec<HostBindMount>> {
     if files.is_empty() {
         return Ok(Vec::new());
     }
@@ -35,7 +35,7 @@ pub(crate) fn write_injected_files(run_dir: &Path, files: &[InjectedFile]) -> Re
         fchown(&open, Some(file.uid), Some(file.gid))?;
         open.set_permissions(Permissions::from_mode(file.mode))?;
         let source = path.to_string_lossy().into_owned();
-        out.push(HostPathBind { source, target: normalize_absolute_path(&file.target), readonly: true });
+        out.push(HostBindMount { source, target: normalize_absolute_path(&file.target), readonly: true });
     }
     Ok(out)
 }

@@ -3,12 +3,12 @@
 //! datagrams; otherwise the `log_shipping` module does.
 
 use super::log_options::{
-    log_option_value, parse_regex, parse_syslog_facility, parse_syslog_format, render_log_tag, selected_labels_and_env,
+    labels_and_env_to_log, log_option_value, parse_regex, parse_syslog_facility, parse_syslog_format, render_log_tag,
     short_id, split_syslog_address,
 };
 use super::log_shipping::LogDestination;
 use skep_model::container::{ContainerInfo, HostConfig, LogConfig};
-use skep_model::shim_protocol::{LogAddress, LogForwardTarget};
+use skep_model::shim_protocol::{LogForwardTarget, LogServerAddress};
 use skep_model::{Error, Result};
 use std::collections::BTreeMap;
 use std::os::unix::net::UnixDatagram;
@@ -120,7 +120,7 @@ fn supported_driver_options(driver: &str) -> &'static [&'static str] {
 ///
 /// # Errors
 /// The service is unreachable. The message matches Docker's.
-pub(crate) async fn shim_log_forward_target(info: &ContainerInfo) -> Result<Option<LogForwardTarget>> {
+pub(crate) async fn resolve_log_forward_target(info: &ContainerInfo) -> Result<Option<LogForwardTarget>> {
     let config = &info.host.log_config;
     let failed = |why: String| {
         Error::internal(format!("failed to create task for container: failed to initialize logging driver: {why}"))
@@ -136,11 +136,13 @@ pub(crate) async fn shim_log_forward_target(info: &ContainerInfo) -> Result<Opti
             let to = parse_syslog_address(log_option_value(config, "syslog-address"))
                 .await
                 .map_err(|error| failed(error.message))?;
-            if let LogAddress::Unix(path) = &to {
+            if let LogServerAddress::Unix(path) = &to {
                 check_socket_is_listening(path).map_err(|_| failed("Unix syslog delivery error".into()))?;
             }
-            let format =
-                parse_syslog_format(log_option_value(config, "syslog-format"), matches!(to, LogAddress::Unix(_)))?;
+            let format = parse_syslog_format(
+                log_option_value(config, "syslog-format"),
+                matches!(to, LogServerAddress::Unix(_)),
+            )?;
             let facility = parse_syslog_facility(log_option_value(config, "syslog-facility"))?;
             let hostname =
                 nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -169,15 +171,14 @@ fn journald_fields(info: &ContainerInfo, tag: String) -> BTreeMap<String, String
         ("IMAGE_NAME".to_owned(), info.config.image.clone()),
         ("SYSLOG_IDENTIFIER".to_owned(), tag),
     ]);
-    fields
-        .extend(selected_labels_and_env(info).into_iter().map(|(name, value)| (to_journald_field_name(&name), value)));
+    fields.extend(labels_and_env_to_log(info).into_iter().map(|(name, value)| (to_journald_field_name(&name), value)));
     fields
 }
 
 /// Returns the attributes of each log line, as `logs --details` shows them.
 #[must_use]
 pub fn log_line_attributes(info: &ContainerInfo) -> BTreeMap<String, String> {
-    let mut details = selected_labels_and_env(info);
+    let mut details = labels_and_env_to_log(info);
     let template = log_option_value(&info.host.log_config, "tag");
     if let Some(tag) = render_log_tag(template, info).ok().filter(|_| !template.is_empty()) {
         details.insert("tag".into(), tag);
@@ -191,11 +192,11 @@ fn to_journald_field_name(name: &str) -> String {
     name.chars().map(letter).collect::<String>().trim_start_matches('_').to_owned()
 }
 
-async fn parse_syslog_address(given: &str) -> Result<LogAddress> {
+async fn parse_syslog_address(given: &str) -> Result<LogServerAddress> {
     let (kind, rest) = split_syslog_address(given)?;
     if kind != "udp" {
         let there = || SYSLOG_SOCKETS.into_iter().find(|path| Path::new(path).exists()).unwrap_or(SYSLOG_SOCKETS[0]);
-        return Ok(LogAddress::Unix(if rest.is_empty() { there() } else { rest }.into()));
+        return Ok(LogServerAddress::Unix(if rest.is_empty() { there() } else { rest }.into()));
     }
     let with_port = if rest.rsplit(':').next().is_some_and(|port| port.parse::<u16>().is_ok()) {
         rest.to_owned()
@@ -203,7 +204,7 @@ async fn parse_syslog_address(given: &str) -> Result<LogAddress> {
         format!("{rest}:{SYSLOG_PORT}")
     };
     let found = tokio::net::lookup_host(with_port).await.ok().and_then(|mut all| all.next());
-    found.map(LogAddress::Udp).ok_or_else(|| Error::invalid(format!("syslog-address {given} cannot be resolved")))
+    found.map(LogServerAddress::Udp).ok_or_else(|| Error::invalid(format!("syslog-address {given} cannot be resolved")))
 }
 
 fn parse_max_files(text: &str) -> Result<u32> {
@@ -283,9 +284,9 @@ mod tests {
     async fn addresses_and_tags() {
         assert_eq!(
             parse_syslog_address("udp://127.0.0.1").await.unwrap(),
-            LogAddress::Udp("127.0.0.1:514".parse().unwrap())
+            LogServerAddress::Udp("127.0.0.1:514".parse().unwrap())
         );
-        assert_eq!(parse_syslog_address("unixgram:///x").await.unwrap(), LogAddress::Unix("/x".into()));
+        assert_eq!(parse_syslog_address("unixgram:///x").await.unwrap(), LogServerAddress::Unix("/x".into()));
         let mut info = ContainerInfo { name: "web".into(), ..ContainerInfo::default() };
         info.id.0 = "0123456789abcdef".into();
         assert_eq!(render_log_tag("", &info).unwrap(), "0123456789ab");

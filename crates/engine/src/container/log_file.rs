@@ -30,7 +30,7 @@ struct LogEntry {
 }
 
 /// A read position in the log: the open file and any incomplete last line.
-pub(super) struct LogPosition {
+pub(super) struct LogReadCursor {
     file: File,
     rest: Vec<u8>,
 }
@@ -41,7 +41,7 @@ pub(super) async fn send_existing_lines(
     path: &Path,
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
-) -> std::io::Result<Option<LogPosition>> {
+) -> std::io::Result<Option<LogReadCursor>> {
     let path = path.to_owned();
     let sender = sender.clone();
     let work = move || {
@@ -73,7 +73,7 @@ fn open_log(path: &Path) -> std::io::Result<File> {
 
 /// A position in a log that spans rotated files, as (file index, byte offset). The rotated files are numbered first,
 /// and the current file last.
-type LogFileOffset = (usize, u64);
+type LogFileIndexAndOffset = (usize, u64);
 
 /// Finds the first line at or after `since`, relying on timestamps being in order.
 fn find_first_line_since(
@@ -81,7 +81,7 @@ fn find_first_line_since(
     current: &mut File,
     end: u64,
     since: Timestamp,
-) -> std::io::Result<LogFileOffset> {
+) -> std::io::Result<LogFileIndexAndOffset> {
     let mut place = (files.len(), binary_search_timestamp(current, end, since)?);
     for (index, path) in files.iter().enumerate().rev() {
         if place.1 > 0 {
@@ -136,9 +136,9 @@ fn find_tail_start(
     current: &mut File,
     end: u64,
     count: u64,
-    first: LogFileOffset,
+    first: LogFileIndexAndOffset,
     options: LogOptions,
-) -> std::io::Result<LogFileOffset> {
+) -> std::io::Result<LogFileIndexAndOffset> {
     let mut missing = count;
     if missing == 0 {
         return Ok((files.len(), end));
@@ -213,12 +213,12 @@ fn send_lines_from_offset(
     (first, offset): (usize, u64),
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
-) -> std::io::Result<Option<LogPosition>> {
+) -> std::io::Result<Option<LogReadCursor>> {
     for (index, path) in files.iter().enumerate().skip(first) {
         let mut file = File::open(path)?;
         file.seek(SeekFrom::Start(if index == first { offset } else { 0 }))?;
         if send_lines(&mut BufReader::new(file), &mut Vec::new(), options, &mut LogLineSender::unlimited(sender))?
-            == SendStopReason::Enough
+            == LogStreamEndReason::Enough
         {
             return Ok(None);
         }
@@ -227,10 +227,11 @@ fn send_lines_from_offset(
     let begin = file.seek(SeekFrom::Start(if first == files.len() { offset } else { 0 }))?;
     let mut rest = Vec::new();
     let mut reader = BufReader::new(file.take(end.saturating_sub(begin)));
-    if send_lines(&mut reader, &mut rest, options, &mut LogLineSender::unlimited(sender))? == SendStopReason::Enough {
+    if send_lines(&mut reader, &mut rest, options, &mut LogLineSender::unlimited(sender))? == LogStreamEndReason::Enough
+    {
         return Ok(None);
     }
-    Ok(Some(LogPosition { file: reader.into_inner().into_inner(), rest }))
+    Ok(Some(LogReadCursor { file: reader.into_inner().into_inner(), rest }))
 }
 
 /// Sends log lines to a client, optionally up to a limit.
@@ -248,7 +249,7 @@ impl<'a> LogLineSender<'a> {
 
 /// Why sending log lines to a client stopped.
 #[derive(PartialEq, Eq)]
-enum SendStopReason {
+enum LogStreamEndReason {
     /// All available lines were sent.
     All,
     /// The client's channel is full.
@@ -264,21 +265,21 @@ fn send_lines(
     rest: &mut Vec<u8>,
     options: LogOptions,
     lines: &mut LogLineSender<'_>,
-) -> std::io::Result<SendStopReason> {
+) -> std::io::Result<LogStreamEndReason> {
     loop {
         if lines.room == Some(0) {
-            return Ok(SendStopReason::Full);
+            return Ok(LogStreamEndReason::Full);
         }
         if reader.read_until(b'\n', rest)? == 0 || !rest.ends_with(b"\n") {
-            return Ok(SendStopReason::All);
+            return Ok(LogStreamEndReason::All);
         }
         if let Some(line) = parse_log_line(rest) {
             if options.until.is_some_and(|until| line.at > until) {
-                return Ok(SendStopReason::Enough);
+                return Ok(LogStreamEndReason::Enough);
             }
             if line_matches_log_options(&line, options) {
                 if lines.sender.blocking_send(line).is_err() {
-                    return Ok(SendStopReason::Enough);
+                    return Ok(LogStreamEndReason::Enough);
                 }
                 lines.room = lines.room.map(|room| room - 1);
             }
@@ -304,7 +305,7 @@ fn line_matches_log_options(line: &LogLine, options: LogOptions) -> bool {
 /// Streams new log lines, across rotations, until the container exits.
 pub(super) async fn follow_log(
     path: &Path,
-    mut position: LogPosition,
+    mut position: LogReadCursor,
     options: LogOptions,
     sender: &mpsc::Sender<LogLine>,
     ended: impl Future<Output = ()>,
@@ -354,10 +355,10 @@ pub(super) async fn follow_log(
 /// end of the log was reached, or `None` if the client needs no more lines.
 fn send_new_lines(
     path: &Path,
-    mut position: LogPosition,
+    mut position: LogReadCursor,
     options: LogOptions,
     lines: &mut LogLineSender<'_>,
-) -> std::io::Result<Option<(LogPosition, bool)>> {
+) -> std::io::Result<Option<(LogReadCursor, bool)>> {
     if position.file.metadata()?.len() < position.file.stream_position()? {
         // The file was truncated, which is how a single-file log rotates.
         position.file.seek(SeekFrom::Start(0))?;
@@ -369,22 +370,22 @@ fn send_new_lines(
     if !is_all || !is_rotated {
         return Ok(Some((position, is_all)));
     }
-    send_lines_from_position(LogPosition { file: File::open(path)?, rest: Vec::new() }, options, lines)
+    send_lines_from_position(LogReadCursor { file: File::open(path)?, rest: Vec::new() }, options, lines)
 }
 
 fn send_lines_from_position(
-    position: LogPosition,
+    position: LogReadCursor,
     options: LogOptions,
     lines: &mut LogLineSender<'_>,
-) -> std::io::Result<Option<(LogPosition, bool)>> {
-    let LogPosition { file, mut rest } = position;
+) -> std::io::Result<Option<(LogReadCursor, bool)>> {
+    let LogReadCursor { file, mut rest } = position;
     let mut reader = BufReader::new(file);
     let sent = send_lines(&mut reader, &mut rest, options, lines)?;
     // Rewind past the data that was buffered but not consumed.
     let at = reader.stream_position()?;
     let mut file = reader.into_inner();
     file.seek(SeekFrom::Start(at))?;
-    Ok((sent != SendStopReason::Enough).then_some((LogPosition { file, rest }, sent == SendStopReason::All)))
+    Ok((sent != LogStreamEndReason::Enough).then_some((LogReadCursor { file, rest }, sent == LogStreamEndReason::All)))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub(super) fn log_option_value<'c>(config: &'c LogConfig, key: &str) -> &'c str 
 }
 
 /// Returns the labels and environment variables that the log options select by name or regex.
-pub(super) fn selected_labels_and_env(info: &ContainerInfo) -> BTreeMap<String, String> {
+pub(super) fn labels_and_env_to_log(info: &ContainerInfo) -> BTreeMap<String, String> {
     let options = &info.host.log_config;
     let wanted = |list: &str, regex: &str| {
         let names: Vec<String> =

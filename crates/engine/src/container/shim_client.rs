@@ -5,7 +5,8 @@ use crate::sys::detached_mounts::RootfsHandle;
 use crate::sys::process::{self, ShimBinary};
 use skep_model::container::ContainerInfo;
 use skep_model::shim_protocol::{
-    ExitRecord, ProcessStartRecord, ShimConfig, ShimReply, ShimRequest, ShimStartCommand, ShimStartReport,
+    EngineToShimStartupMessage, ExitRecord, ProcessStartRecord, ShimConfig, ShimReply, ShimRequest,
+    ShimToEngineStartupMessage,
 };
 use skep_model::{Error, Result};
 use skep_os::{AtomicFile, Durability, now};
@@ -40,7 +41,7 @@ pub(crate) enum StartOutcome {
 
 /// Takes the kernel's cgroup migration lock once in the background. The first acquisition after an idle period is slow,
 /// so this saves time for the shim that is about to move a container into its cgroup.
-pub(crate) fn warm_up_cgroup_lock() {
+pub(crate) fn warm_up_cgroup_migration_lock() {
     tokio::task::spawn_blocking(skep_cgroup::warm_up_migration_lock);
 }
 
@@ -61,7 +62,7 @@ pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &Sh
     });
     let mut channel = BufReader::new(UnixStream::from_std(ours)?);
     match read_start_report(&mut channel).await? {
-        Some(ShimStartReport::Ready { pid }) => Ok(ShimAwaitingStart { pid, channel }),
+        Some(ShimToEngineStartupMessage::Ready { pid }) => Ok(ShimAwaitingStart { pid, channel }),
         _ => Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir)))),
     }
 }
@@ -69,20 +70,21 @@ pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &Sh
 impl ShimAwaitingStart {
     /// Tells the shim to start the process and waits for the outcome.
     pub(crate) async fn start_process(mut self, run_dir: &Path) -> Result<StartOutcome> {
-        let mut line = serde_json::to_vec(&ShimStartCommand::Go).map_err(|e| Error::internal(e.to_string()))?;
+        let mut line =
+            serde_json::to_vec(&EngineToShimStartupMessage::Go).map_err(|e| Error::internal(e.to_string()))?;
         line.push(b'\n');
         self.channel.get_mut().write_all(&line).await?;
         match read_start_report(&mut self.channel).await? {
-            Some(ShimStartReport::Started(started)) => Ok(StartOutcome::Started(started)),
-            Some(ShimStartReport::Failed(record)) => Ok(StartOutcome::Failed(record)),
-            Some(ShimStartReport::Ready { .. }) | None => {
+            Some(ShimToEngineStartupMessage::Started(started)) => Ok(StartOutcome::Started(started)),
+            Some(ShimToEngineStartupMessage::Failed(record)) => Ok(StartOutcome::Failed(record)),
+            Some(ShimToEngineStartupMessage::Ready { .. }) | None => {
                 Err(Error::internal(format!("failed to create shim task: {}", read_shim_stderr(run_dir))))
             }
         }
     }
 }
 
-async fn read_start_report(channel: &mut BufReader<UnixStream>) -> Result<Option<ShimStartReport>> {
+async fn read_start_report(channel: &mut BufReader<UnixStream>) -> Result<Option<ShimToEngineStartupMessage>> {
     let mut line = Vec::new();
     channel.take(LINE_LENGTH_MAX).read_until(b'\n', &mut line).await?;
     if line.is_empty() {
@@ -191,7 +193,7 @@ pub(crate) async fn wait_for_pid_exit(pid: u32, ticks: u64) {
 ///
 /// # Errors
 /// The container's process has exited.
-pub(crate) fn identify_main_process(run_dir: &Path, info: &ContainerInfo) -> Result<ProcessStartRecord> {
+pub(crate) fn read_main_pid_and_start_time(run_dir: &Path, info: &ContainerInfo) -> Result<ProcessStartRecord> {
     let started = read_start_record(run_dir).ok().flatten().filter(|started| started.pid == info.state.pid);
     let alive = started.filter(|started| process::is_alive(started.pid, started.pid_start_ticks));
     alive.ok_or_else(|| Error::conflict(format!("Container {} is not running", info.id)))
@@ -204,7 +206,7 @@ pub(crate) fn identify_main_process(run_dir: &Path, info: &ContainerInfo) -> Res
 pub(crate) fn open_container_root_dir(run_dir: &Path, info: &ContainerInfo) -> Result<RootfsHandle> {
     let tree = RootfsHandle::from_directory(Path::new(&format!("/proc/{}/root", info.state.pid)));
     // Checked after opening: if the pid was reused, this would be the root of the host.
-    identify_main_process(run_dir, info)?;
+    read_main_pid_and_start_time(run_dir, info)?;
     Ok(tree?)
 }
 

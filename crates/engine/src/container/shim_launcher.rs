@@ -3,7 +3,7 @@
 use crate::common_dependencies::CommonDependencies;
 use crate::config::EngineConfig;
 use crate::container::index::Container;
-use crate::container::spec::{self, ContainerNamespaces, HostPathBind, NamespaceSource, confinement};
+use crate::container::spec::{self, ContainerNamespaces, HostBindMount, NamespaceSource, confinement};
 use crate::container::volume_subpaths::VolumeSubpathMounts;
 use crate::container::{
     AppArmorProfiles, ContainerFilesystems, ContainerIndex, image_mounts, injected_files, log_driver, shim_client,
@@ -99,7 +99,8 @@ impl ShimLauncher {
             let other = self.registry.find_info(name)?;
             // `resolve_namespaces` rejects a stopped container, with Docker's message.
             if other.state.pid != 0 {
-                joined.push(shim_client::identify_main_process(&self.paths.container_run_dir(&other.id), &other)?);
+                joined
+                    .push(shim_client::read_main_pid_and_start_time(&self.paths.container_run_dir(&other.id), &other)?);
             }
         }
         Ok(joined)
@@ -150,11 +151,11 @@ impl ShimLauncher {
             None
         } else {
             let (max_size_bytes, max_files) = log_driver::rotation_limits(&info.host.log_config)?;
-            let forward = log_driver::shim_log_forward_target(info).await?;
+            let forward = log_driver::resolve_log_forward_target(info).await?;
             let details = log_driver::log_line_attributes(info);
             Some(ShimLogConfig { path: self.paths.log_path(info), max_size_bytes, max_files, details, forward })
         };
-        let confinement = confinement::container_confinement(&info.host, &self.kernel)?;
+        let confinement = confinement::container_caps_and_seccomp(&info.host, &self.kernel)?;
         Ok(ShimConfig {
             container_id: info.id.0.clone(),
             target: ShimProcessKind::Init,
@@ -253,7 +254,7 @@ impl ShimLauncher {
     }
 
     /// Writes `hostname`, `hosts` and `resolv.conf` and returns their bind mounts.
-    fn write_network_files(&self, info: &ContainerInfo, plan: &ContainerNetworkSetup) -> Result<Vec<HostPathBind>> {
+    fn write_network_files(&self, info: &ContainerInfo, plan: &ContainerNetworkSetup) -> Result<Vec<HostBindMount>> {
         let readonly = info.host.readonly_rootfs;
         let hostname = format!("{}\n", info.config.hostname);
         let files = [
@@ -264,7 +265,7 @@ impl ShimLauncher {
         let mut out = Vec::new();
         for (path, target, text) in files {
             std::fs::write(path, text)?;
-            out.push(HostPathBind { source: path.clone(), target: target.into(), readonly });
+            out.push(HostBindMount { source: path.clone(), target: target.into(), readonly });
         }
         Ok(out)
     }

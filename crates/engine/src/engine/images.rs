@@ -3,7 +3,7 @@
 use super::Engine;
 use crate::build::{self, PruneOptions, PruneReport};
 use crate::dedicated_thread;
-use crate::image::{ContainersUsingImageFn, ImageRemovalItem, ImageStore, NewImage};
+use crate::image::{ContainersUsingImageFn, ImageStore, NewImage, UntaggedOrDeletedImage};
 use crate::mutex::lock_ignoring_poison;
 use crate::tag_and_remove_images::treat_images_as_in_use;
 use async_trait::async_trait;
@@ -24,19 +24,19 @@ pub trait ImageRetentionPolicy: Send + Sync {
 }
 
 impl Engine {
-    pub async fn image_remove(&self, name: &str, force: bool) -> Result<Vec<ImageRemovalItem>> {
+    pub async fn image_remove(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeletedImage>> {
         let name = name.to_owned();
         self.run_image_removal(move |images, in_use| images.remove(&name, force, in_use)).await
     }
 
     /// Removes an image like [`Engine::image_remove`], but keeps its untagged parents.
-    pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<ImageRemovalItem>> {
+    pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeletedImage>> {
         let name = name.to_owned();
         self.run_image_removal(move |images, in_use| images.remove_keep_parents(&name, force, in_use)).await
     }
 
     /// Removes the named images in one transaction, skipping those that a container uses or the swarm still needs.
-    pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<ImageRemovalItem>> {
+    pub async fn image_prune(&self, mut names: Vec<String>) -> Result<Vec<UntaggedOrDeletedImage>> {
         let needed = self.images_to_keep_in_prune(&self.images_with_untagged_parents(&names)).await;
         names.retain(|name| !self.images().resolve(name).is_ok_and(|image| needed.contains(&image.id)));
         self.run_image_removal(move |images, in_use| images.prune(&names, &treat_images_as_in_use(&needed, in_use)))
@@ -91,8 +91,8 @@ impl Engine {
 
     async fn run_image_removal(
         &self,
-        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<ImageRemovalItem>> + Send + 'static,
-    ) -> Result<Vec<ImageRemovalItem>> {
+        remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeletedImage>> + Send + 'static,
+    ) -> Result<Vec<UntaggedOrDeletedImage>> {
         let images = self.images.clone();
         // Layers may have millions of files.
         dedicated_thread::spawn_and_wait("image", move || images.remove_and_emit_events(remove)).await

@@ -96,7 +96,7 @@ impl Engine {
         let stream: ArchiveStream = match spool {
             // Spooling makes the pause independent of the upload speed.
             Ok(Some(file)) => Box::new(tokio::fs::File::from_std(
-                dedicated_thread::spawn_and_wait("volume", move || backup.spool_to_file(file)).await?,
+                dedicated_thread::spawn_and_wait("volume", move || backup.spool_archives_to_file(file)).await?,
             )),
             Ok(None) | Err(_) => archive_stream::stream_archive_from_thread(move |out| backup.stream_archives(out))?,
         };
@@ -133,7 +133,7 @@ impl Engine {
         } else {
             self.pause_containers_using_volumes(&names, &mut backup, &mut pauses).await
         };
-        tokio::spawn(self.clone().supervise_backup(lock, pauses, written, stalled));
+        tokio::spawn(self.clone().unpause_and_unlock_after_backup(lock, pauses, written, stalled));
         paused.map(|()| backup)
     }
 
@@ -239,7 +239,7 @@ impl Engine {
     ///
     /// A stalled backup must not hold up others. If it stops writing while containers are paused or other operations
     /// wait for the volumes, it is therefore aborted by cancelling `stalled`.
-    async fn supervise_backup(
+    async fn unpause_and_unlock_after_backup(
         self,
         lock: VolumeLock,
         pauses: Vec<BackupPauseHandle>,
@@ -283,7 +283,7 @@ impl Engine {
 
 impl RunningBackup {
     fn write_volume_archive<W: Write>(&self, source: &VolumeToBackUp, out: W) -> ImageResult<W> {
-        let mut watched = ConsistencyCheckingWriter { out, backup: self, source, failure: None };
+        let mut watched = FailOnVolumeChangeWriter { out, backup: self, source, failure: None };
         let written =
             archive::write_volume_archive(&source.directory, archive::VolumePackOptions::default(), &mut watched)
                 .map(|_| ());
@@ -316,7 +316,7 @@ impl RunningBackup {
         Ok(())
     }
 
-    fn spool_to_file(self, file: File) -> Result<File> {
+    fn spool_archives_to_file(self, file: File) -> Result<File> {
         let guarded = FreeSpaceCheckingWriter { file: &file, reserve: Some(FreeSpaceGuard::default()) };
         let mut frames = FrameWriter(BufWriter::new(guarded));
         self.write_archives_as_frames(&mut frames)?;
@@ -337,14 +337,14 @@ impl RunningBackup {
 
 /// A writer for a volume's backup archive that reports progress, and fails as soon as the volume may have changed. The
 /// archive's last write comes after the last read of the volume, so an archive that completes is consistent.
-struct ConsistencyCheckingWriter<'a, W> {
+struct FailOnVolumeChangeWriter<'a, W> {
     out: W,
     backup: &'a RunningBackup,
     source: &'a VolumeToBackUp,
     failure: Option<String>,
 }
 
-impl<W> ConsistencyCheckingWriter<'_, W> {
+impl<W> FailOnVolumeChangeWriter<'_, W> {
     fn ensure_volumes_unchanged(&self) -> io::Result<()> {
         if let Some((_, description)) = self.backup.hazards.iter().find(|(event, _)| event.is_cancelled()) {
             return Err(io::Error::other(format!("{description}: run the backup again")));
@@ -357,7 +357,7 @@ impl<W> ConsistencyCheckingWriter<'_, W> {
     }
 }
 
-impl<W: Write> Write for ConsistencyCheckingWriter<'_, W> {
+impl<W: Write> Write for FailOnVolumeChangeWriter<'_, W> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.backup.progress.send_replace(());
         let written = self.ensure_volumes_unchanged().and_then(|()| self.out.write_all(data));

@@ -94,7 +94,7 @@ impl Engine {
             copies.swap_in_staged_content(name, data)?;
             return Ok(None);
         }
-        let kept = self.name_for_replaced_data_volume(name);
+        let kept = self.generate_name_for_replaced_volume(name);
         let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [kept.clone()].into()));
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
         let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
@@ -109,7 +109,7 @@ impl Engine {
         Ok(Some(kept))
     }
 
-    fn name_for_replaced_data_volume(&self, name: &str) -> String {
+    fn generate_name_for_replaced_volume(&self, name: &str) -> String {
         let taken: BTreeSet<String> = self.volume_list().into_iter().map(|volume| volume.name).collect();
         let first = format!("{name}-replaced-{}", skep_os::now().to_chrono().format("%Y%m%dT%H%M%SZ"));
         let mut candidate = first.clone();

@@ -27,7 +27,7 @@ pub(crate) struct ImageConfig {
     #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     pub(crate) comment: String,
     #[serde(deserialize_with = "deserialize_null_as_default")]
-    pub(crate) config: ContainerDefaults,
+    pub(crate) config: DefaultContainerConfig,
     pub(crate) created: Option<String>,
     #[serde(deserialize_with = "deserialize_null_as_default")]
     pub(crate) history: Vec<ConfigHistoryEntry>,
@@ -64,7 +64,7 @@ pub(crate) struct ConfigHistoryEntry {
 /// The default configuration that an image gives its containers, such as the command and the environment.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(crate) struct ContainerDefaults {
+pub(crate) struct DefaultContainerConfig {
     #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
     hostname: String,
     #[serde(deserialize_with = "deserialize_null_as_default", skip_serializing_if = "String::is_empty")]
@@ -170,7 +170,7 @@ impl ImageConfig {
     }
 }
 
-impl ContainerDefaults {
+impl DefaultContainerConfig {
     pub(crate) fn to_container_config(&self) -> ContainerConfig {
         ContainerConfig {
             hostname: self.hostname.clone(),
@@ -310,7 +310,7 @@ mod tests {
             ..Default::default()
         };
         let config = ImageConfig {
-            config: ContainerDefaults::from_container_config(&model),
+            config: DefaultContainerConfig::from_container_config(&model),
             os: "linux".into(),
             ..Default::default()
         };

@@ -1,6 +1,6 @@
 //! Creates images on this host by import, build or commit.
 
-use super::config::{ConfigHistoryEntry, ContainerDefaults, ImageConfig, RootFs};
+use super::config::{ConfigHistoryEntry, DefaultContainerConfig, ImageConfig, RootFs};
 use super::error::{ImageError, ImageResult};
 use super::index::{self, StoredImage};
 use super::manifest::Platform;
@@ -40,13 +40,13 @@ pub(crate) fn import_rootfs_tar(
     created: Timestamp,
     now: Timestamp,
 ) -> ImageResult<String> {
-    let (layer, _pin) = store.add_layer_from_external_tar(tar, None, None)?;
+    let (layer, _pin) = store.decompress_and_add_layer(tar, None, None)?;
     let image = ImageConfig {
         architecture: platform.architecture.clone(),
         os: platform.os.clone(),
         variant: platform.variant.clone(),
         comment: message.clone(),
-        config: ContainerDefaults::from_container_config(config),
+        config: DefaultContainerConfig::from_container_config(config),
         created: Some(created.to_rfc3339()),
         history: vec![ConfigHistoryEntry {
             created: Some(created.to_rfc3339()),
@@ -81,7 +81,7 @@ pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> Imag
 
 /// Finds the stored layer with `diff_id` on top of the image `parent`, and protects it from garbage collection until
 /// [`commit_image`] uses it.
-pub(crate) fn find_and_protect_layer(
+pub(crate) fn find_layer_and_protect_from_gc(
     store: &Arc<ContentStore>,
     parent: Option<&str>,
     diff_id: &str,
@@ -140,7 +140,7 @@ fn parent_or_empty_config(parent: Option<&Arc<StoredImage>>, platform: &str) -> 
 /// separately.
 fn apply_config_and_history(image: &mut ImageConfig, change: &NewImage) {
     let created = Some(change.created.to_rfc3339());
-    image.config = ContainerDefaults::from_container_config(&change.config);
+    image.config = DefaultContainerConfig::from_container_config(&change.config);
     image.author.clone_from(&change.author);
     image.comment.clone_from(&change.comment);
     image.created.clone_from(&created);

@@ -142,7 +142,7 @@ pub(crate) fn remove_tree(parent: BorrowedFd<'_>, name: &OsStr) -> rustix::io::R
             match rustix::fs::unlinkat(&fd, child.as_os_str(), AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(Errno::ISDIR | Errno::PERM) => {
-                    pending.push(move_under_unused_name(&fd, &child, parent, &mut moved)?)
+                    pending.push(move_entry_with_unique_name(&fd, &child, parent, &mut moved)?)
                 }
                 Err(e) => return Err(e),
             }
@@ -154,7 +154,7 @@ pub(crate) fn remove_tree(parent: BorrowedFd<'_>, name: &OsStr) -> rustix::io::R
 
 /// Moves the entry `child` from the directory `from` into the directory `to` under an unused name, and returns that
 /// name.
-fn move_under_unused_name(
+fn move_entry_with_unique_name(
     from: &OwnedFd,
     child: &OsStr,
     to: BorrowedFd<'_>,

@@ -72,7 +72,7 @@ impl ContentStore {
         store::make_world_readable(&diff)?;
         let recorder = match keep {
             OriginalTarStorageMode::Directory | OriginalTarStorageMode::Blob(_) => None,
-            OriginalTarStorageMode::Compress => Some(OriginalTarRecorder::new_compressed_copy(directory.path())?),
+            OriginalTarStorageMode::Compress => Some(OriginalTarRecorder::new_compressing_whole_tar(directory.path())?),
             OriginalTarStorageMode::Split => Some(OriginalTarRecorder::new_tar_split(directory.path())?),
         };
         let mut reader = HashingStream::new(tar);
@@ -124,7 +124,7 @@ impl ContentStore {
     }
 
     /// Adds a layer from a tar stream of unknown compression and digest; see [`ContentStore::add_layer_from_tar`].
-    pub(crate) fn add_layer_from_external_tar(
+    pub(crate) fn decompress_and_add_layer(
         self: &Arc<Self>,
         stream: impl Read,
         parent: Option<&Digest>,
@@ -165,7 +165,7 @@ impl ContentStore {
         parent: Option<&Digest>,
     ) -> ImageResult<(Arc<LayerRecord>, GcProtectionGuard)> {
         pipe_between_threads(
-            |out| tar_packer::pack_layer_excluding(upper, without, out).map(drop),
+            |out| tar_packer::pack_layer_excluding_paths(upper, without, out).map(drop),
             |tar| self.add_layer_from_tar(tar, parent, None, OriginalTarStorageMode::Directory),
         )
     }

@@ -46,9 +46,11 @@ use crate::dedicated_thread;
 use crate::progress::ProgressSender;
 pub(crate) use error::{ImageError, ImageResult};
 pub use manifest::matches_platform;
-pub(crate) use manifest::{Platform, normalize_platform_unless_host};
+pub(crate) use manifest::{Platform, normalize_platform_empty_if_host};
 pub use merged_filesystem::MountedImages;
-pub use peer_transfer::{ContentPeerMayFetch, ImageMetadata, ImageOfferedByPeer, PeerConnection, PeerLayerSource};
+pub use peer_transfer::{
+    ContentPeerMayFetch, ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection, PeerLayerSource,
+};
 pub(crate) use registry::plugin::PulledPlugin;
 pub use remove::ContainersUsingImageFn;
 use skep_model::container::ContainerConfig;
@@ -71,7 +73,7 @@ pub(crate) const PLUGIN_COMMENT: &str = "root filesystem of a managed plugin";
 
 /// One result of removing an image: an untagged name or a deleted ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ImageRemovalItem {
+pub enum UntaggedOrDeletedImage {
     Untagged(String),
     Deleted(String),
 }
@@ -112,7 +114,7 @@ impl ImageStore {
     pub async fn open(config: &EngineConfig) -> Result<Self> {
         let root = config.data_root.join("image");
         let store = run_on_blocking_pool(move || {
-            partial_downloads::remove_expired(&root, std::time::SystemTime::now());
+            partial_downloads::remove_expired_downloads(&root, std::time::SystemTime::now());
             ContentStore::open(root)
         })
         .await?;
@@ -361,14 +363,14 @@ impl ImageStore {
 
     /// Streams an image archive in which the image has the given `names` instead of its local tags. If `images` lists
     /// several, they are combined into one multi-platform image.
-    pub async fn save_with_names(
+    pub async fn save_with_tag_overrides(
         &self,
         images: &[String],
         names: &[String],
     ) -> Result<Box<dyn AsyncRead + Send + Unpin>> {
         let names = names.iter().map(|name| create::parse_tag(name)).collect::<Result<_>>()?;
         let plan = save::resolve_images_to_save(&self.store, images)?;
-        let plan = if images.len() > 1 { plan.into_manifest_list(names)? } else { plan.with_names(names) };
+        let plan = if images.len() > 1 { plan.into_manifest_list(names)? } else { plan.with_tag_overrides(names) };
         Ok(save::stream_archive(Arc::clone(&self.store), plan))
     }
 
@@ -389,7 +391,7 @@ impl ImageStore {
         name: &str,
         force: bool,
         in_use: &dyn Fn(&str) -> Vec<(String, bool)>,
-    ) -> Result<Vec<ImageRemovalItem>> {
+    ) -> Result<Vec<UntaggedOrDeletedImage>> {
         remove::remove_image_or_tag(&self.store, name, force, in_use)
     }
 
@@ -399,23 +401,27 @@ impl ImageStore {
         name: &str,
         force: bool,
         in_use: ContainersUsingImageFn<'_>,
-    ) -> Result<Vec<ImageRemovalItem>> {
+    ) -> Result<Vec<UntaggedOrDeletedImage>> {
         remove::remove_keep_parents(&self.store, name, force, in_use)
     }
 
     /// Removes the named images, skipping those that cannot be removed.
-    pub(crate) fn prune(&self, names: &[String], in_use: ContainersUsingImageFn<'_>) -> Result<Vec<ImageRemovalItem>> {
+    pub(crate) fn prune(
+        &self,
+        names: &[String],
+        in_use: ContainersUsingImageFn<'_>,
+    ) -> Result<Vec<UntaggedOrDeletedImage>> {
         remove::prune_images(&self.store, names, in_use)
     }
 
     /// Stores a directory's content (an overlay upper directory, whiteouts included) as a layer.
     pub async fn commit_upper_dir(&self, parent_image: Option<&str>, upper: &Path) -> Result<NewLayer> {
-        self.commit_upper_dir_excluding(parent_image, upper, BTreeSet::new()).await
+        self.commit_upper_dir_excluding_paths(parent_image, upper, BTreeSet::new()).await
     }
 
     /// Stores a directory as a layer like [`ImageStore::commit_upper_dir`], excluding the paths in `without` (relative
     /// to `upper`).
-    pub(crate) async fn commit_upper_dir_excluding(
+    pub(crate) async fn commit_upper_dir_excluding_paths(
         &self,
         parent_image: Option<&str>,
         upper: &Path,
@@ -439,7 +445,7 @@ impl ImageStore {
     /// Finds the stored layer with this `diff_id` that lies directly on top of the layers of `parent_image`. The result
     /// can be passed to [`ImageStore::commit_image`].
     pub(crate) fn find_layer_to_reuse(&self, parent_image: Option<&str>, diff_id: &str) -> Result<NewLayer> {
-        create::find_and_protect_layer(&self.store, parent_image, diff_id)
+        create::find_layer_and_protect_from_gc(&self.store, parent_image, diff_id)
     }
 
     /// Creates an image by adding a config and an optional layer on top of a parent image. Returns its ID

@@ -39,7 +39,7 @@ impl ContentStore {
         if is_certain {
             store.remove_unused_content(&mut index);
         } else {
-            store.protect_unused_from_gc(&index);
+            store.protect_unused_content_from_gc(&index);
         }
         store.replace_index(index);
         Ok(store)
@@ -240,7 +240,7 @@ impl ContentStore {
 
     /// Exempts from garbage collection all layers and blobs that no known image uses. This is done when the image store
     /// is damaged, because an image that could not be loaded may still need them.
-    fn protect_unused_from_gc(&self, index: &ImageIndex) {
+    fn protect_unused_content_from_gc(&self, index: &ImageIndex) {
         index.clone().take_unused_layers(|_| false).iter().for_each(|layer| self.add_gc_protection(&layer.chain_id));
         let used = index.used_blobs();
         let blobs = list_directory(&self.root_dir().join("blobs/sha256")).0;

@@ -70,9 +70,7 @@ fn nothing_counts_as_unused_while_a_damaged_list_is_there() {
     import(&open(&dir), "a", "1").unwrap();
     // Simulates a layer whose image config was lost along with the index.
     let store = open(&dir);
-    drop(
-        store.add_layer_from_external_tar(&super::super::store::tests::tar_of(&[("x", "y")])[..], None, None).unwrap(),
-    );
+    drop(store.decompress_and_add_layer(&super::super::store::tests::tar_of(&[("x", "y")])[..], None, None).unwrap());
     fs::write(dir.path().join(LIST), "{").unwrap();
     for _ in 0..2 {
         open(&dir).collect_garbage().unwrap();

@@ -31,7 +31,7 @@ pub(crate) fn keep_blob_for_pull_retry(root: &Path, blob: &Path) -> ImageResult<
 }
 
 /// Removes expired partial downloads. Failures are retried next time.
-pub(crate) fn remove_expired(root: &Path, now: SystemTime) {
+pub(crate) fn remove_expired_downloads(root: &Path, now: SystemTime) {
     for entry in std::fs::read_dir(root.join(DIRECTORY)).into_iter().flatten().flatten() {
         let modified = entry.metadata().and_then(|metadata| metadata.modified());
         let is_old = modified.is_ok_and(|at| now.duration_since(at).is_ok_and(|age| age > AGE_MAX));
@@ -98,9 +98,9 @@ mod tests {
         let file = partial_download_path(dir.path(), &Digest::compute(b"x"));
         drop(open_for_resume(&file, 1).unwrap());
         let now = SystemTime::now();
-        remove_expired(dir.path(), now);
+        remove_expired_downloads(dir.path(), now);
         assert!(file.exists());
-        remove_expired(dir.path(), now + AGE_MAX + Duration::from_secs(60));
+        remove_expired_downloads(dir.path(), now + AGE_MAX + Duration::from_secs(60));
         assert!(!file.exists());
     }
 }

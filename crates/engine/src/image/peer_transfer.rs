@@ -18,7 +18,7 @@ use super::{ImageStore, PLUGIN_COMMENT, decompress, length_prefixed_frames, run_
 use crate::timeout_stream::BlockingTimeoutStream;
 use async_trait::async_trait;
 use skep_model::image::ImageReference;
-use skep_model::node_inventory::{ChainIdPrefix, InventoryImage};
+use skep_model::node_images_and_volumes::{ChainIdPrefix, ImageOnNode};
 use skep_model::{Result, Timestamp};
 use skep_registry::{Digest, JSON_BYTES_MAX, chain_ids};
 use std::fs::File;
@@ -64,7 +64,7 @@ pub enum ContentPeerMayFetch<'a> {
 
 /// The config, manifests and diff IDs of an image being pulled.
 #[derive(Debug, Clone)]
-pub struct ImageMetadata {
+pub struct ImageConfigAndManifests {
     pub(super) config: Vec<u8>,
     pub(super) manifests: Vec<Vec<u8>>,
     pub(super) diff_ids: Vec<Digest>,
@@ -75,17 +75,17 @@ pub struct ImageMetadata {
 pub trait PeerLayerSource: Send + Sync {
     /// Fetches as many of the image's layers as this source can provide, and stores them with
     /// [`ImageStore::receive_layers`]. The caller downloads the rest from the registry.
-    async fn fetch_layers(&self, image: &ImageMetadata);
+    async fn fetch_layers(&self, image: &ImageConfigAndManifests);
 }
 
 impl ImageStore {
     /// Lists the abbreviated chain IDs of all stored layers, including those of pulls in progress.
-    pub fn layer_chain_id_prefixes(&self) -> Vec<ChainIdPrefix> {
+    pub fn list_short_layer_chain_ids(&self) -> Vec<ChainIdPrefix> {
         self.store.index().chain_ids().map(abbreviate_chain_id).collect()
     }
 
     /// Lists the layers of an image that are not in the store, bottom first.
-    pub fn missing_layers(&self, image: &ImageMetadata) -> Vec<ChainIdPrefix> {
+    pub fn missing_layers(&self, image: &ImageConfigAndManifests) -> Vec<ChainIdPrefix> {
         let index = self.store.index();
         chain_ids(&image.diff_ids)
             .iter()
@@ -95,7 +95,7 @@ impl ImageStore {
     }
 
     /// Lists the complete images in the store, in the form reported to the swarm's leader.
-    pub fn image_inventory(&self) -> Vec<InventoryImage> {
+    pub fn image_inventory(&self) -> Vec<ImageOnNode> {
         let index = self.store.index();
         inventory_entries(&index, index.images())
     }
@@ -108,7 +108,7 @@ impl ImageStore {
 
     /// Describes the image `name` in the form reported to the swarm's leader, like [`Self::image_inventory`]. The
     /// result is empty if there is no such image.
-    pub fn inventory_entry_for_image(&self, name: &str) -> Vec<InventoryImage> {
+    pub fn describe_image_for_leader(&self, name: &str) -> Vec<ImageOnNode> {
         let index = self.store.index();
         inventory_entries(&index, index.find_by_reference(name).into_iter())
     }
@@ -145,7 +145,7 @@ impl ImageStore {
     /// [`ImageStore::send_to_peer`].
     pub async fn receive_layers(
         &self,
-        image: &ImageMetadata,
+        image: &ImageConfigAndManifests,
         top: ChainIdPrefix,
         stream: Box<dyn PeerConnection>,
     ) -> Result<()> {
@@ -164,15 +164,12 @@ impl ImageStore {
     }
 }
 
-fn inventory_entries<'a>(
-    index: &ImageIndex,
-    images: impl Iterator<Item = &'a Arc<StoredImage>>,
-) -> Vec<InventoryImage> {
+fn inventory_entries<'a>(index: &ImageIndex, images: impl Iterator<Item = &'a Arc<StoredImage>>) -> Vec<ImageOnNode> {
     let images = images.filter(|image| image.config.comment != PLUGIN_COMMENT);
     let inventory_entries = images.filter(|image| index.image_if_complete(&image.id).is_some()).map(|image| {
         let config = &image.config;
         let content = serde_json::to_vec(&(&config.architecture, &config.rootfs.diff_ids, &config.config));
-        InventoryImage {
+        ImageOnNode {
             id: image.id.to_string(),
             content: content.map_or_else(|_| image.id.clone(), |content| Digest::compute(&content)).to_string(),
             names: image.names.iter().map(ImageReference::to_familiar_string).collect(),
@@ -297,14 +294,14 @@ fn receive_image(
     let _pins: Vec<_> = chain_ids(&diff_ids).iter().map(|chain_id| store.protect_from_gc(chain_id)).collect();
     fetch_missing_layers(store, &diff_ids, &mut stream)?;
     store.add_image(&config, None, Vec::new(), Timestamp::NEVER)?;
-    store.store_manifests(&id, &manifests, |index| tag_copied_image(index, &id, name))
+    store.store_manifests(&id, &manifests, |index| tag_image_received_from_peer(index, &id, name))
 }
 
 /// Receives an image's missing layers from another node, from the bottom layer up to the layer `top`. They are not
 /// protected from garbage collection here, because the pull that calls this already does so.
 fn receive_layers(
     store: &Arc<ContentStore>,
-    image: &ImageMetadata,
+    image: &ImageConfigAndManifests,
     top: ChainIdPrefix,
     mut stream: impl Read + Write,
 ) -> ImageResult<()> {
@@ -362,7 +359,7 @@ fn manifest_resolves_to_image(manifests: &[Vec<u8>], top: &Digest, id: &Digest) 
 /// Gives the tag `name` to an image copied from another node, unless an image that was built, loaded or pulled here
 /// already has that tag. The time of tagging is not recorded, because a missing time is how the swarm tells a copied
 /// image from an original.
-fn tag_copied_image(index: &mut ImageIndex, id: &Digest, name: ImageReference) {
+fn tag_image_received_from_peer(index: &mut ImageIndex, id: &Digest, name: ImageReference) {
     let name = normalize_reference(name);
     let holder = index.image_id_for_reference(&name).and_then(|holder| index.image(holder));
     if name.digest.is_some() || !holder.is_some_and(|holder| holder.record.last_tag_time.is_set()) {

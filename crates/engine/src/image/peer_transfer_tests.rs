@@ -129,7 +129,7 @@ fn layers_go_only_to_a_node_that_proves_them_to_be_of_its_image() {
     let diff_ids = ImageConfig::parse(&config).unwrap().rootfs.diff_ids;
     let digest = Digest::compute(&manifest);
     let top = abbreviate_chain_id(&diff_ids[0]);
-    let image = ImageMetadata { config, manifests: vec![manifest], diff_ids };
+    let image = ImageConfigAndManifests { config, manifests: vec![manifest], diff_ids };
     let mut asking = hearing(&[]);
     assert!(receive_layers(&puller, &image, top, &mut asking).is_err());
 

@@ -2,7 +2,7 @@
 //!
 //! The order of checks and the messages match Docker's, because clients and users rely on them.
 
-use super::ImageRemovalItem;
+use super::UntaggedOrDeletedImage;
 use super::error::ImageResult;
 use super::index::{ImageIndex, StoredImage, normalize_reference};
 use super::store::ContentStore;
@@ -16,10 +16,10 @@ use std::sync::Arc;
 pub type ContainersUsingImageFn<'a> = &'a dyn Fn(&str) -> Vec<(String, bool)>;
 
 /// An image removal in progress. It edits a copy of the image index, which then replaces the original in one step.
-struct ImageRemoval<'a> {
+struct ImageRemovalTransaction<'a> {
     index: &'a mut ImageIndex,
     in_use: ContainersUsingImageFn<'a>,
-    done: Vec<ImageRemovalItem>,
+    done: Vec<UntaggedOrDeletedImage>,
     /// The removed images, whose layers may now be unused.
     gone: Vec<Arc<StoredImage>>,
     /// Whether to also remove untagged parent images.
@@ -46,7 +46,7 @@ pub(crate) fn remove_image_or_tag(
     name: &str,
     force: bool,
     in_use: ContainersUsingImageFn<'_>,
-) -> Result<Vec<ImageRemovalItem>> {
+) -> Result<Vec<UntaggedOrDeletedImage>> {
     run_removal_transaction(store, true, in_use, |removal| removal.remove_by_name_or_id(name, force))
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn remove_keep_parents(
     name: &str,
     force: bool,
     in_use: ContainersUsingImageFn<'_>,
-) -> Result<Vec<ImageRemovalItem>> {
+) -> Result<Vec<UntaggedOrDeletedImage>> {
     run_removal_transaction(store, false, in_use, |removal| removal.remove_by_name_or_id(name, force))
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn prune_images(
     store: &ContentStore,
     names: &[String],
     in_use: ContainersUsingImageFn<'_>,
-) -> Result<Vec<ImageRemovalItem>> {
+) -> Result<Vec<UntaggedOrDeletedImage>> {
     run_removal_transaction(store, true, in_use, |removal| {
         for name in names {
             // An image that others depend on stays; that is not an error.
@@ -79,10 +79,10 @@ fn run_removal_transaction(
     store: &ContentStore,
     with_parents: bool,
     in_use: ContainersUsingImageFn<'_>,
-    work: impl Fn(&mut ImageRemoval<'_>) -> Result<()>,
-) -> Result<Vec<ImageRemovalItem>> {
+    work: impl Fn(&mut ImageRemovalTransaction<'_>) -> Result<()>,
+) -> Result<Vec<UntaggedOrDeletedImage>> {
     let (mut done, gone) = store.update_index(|index| {
-        let mut removal = ImageRemoval { index, in_use, done: Vec::new(), gone: Vec::new(), with_parents };
+        let mut removal = ImageRemovalTransaction { index, in_use, done: Vec::new(), gone: Vec::new(), with_parents };
         work(&mut removal)?;
         Ok::<_, Error>((removal.done, removal.gone))
     })?;
@@ -91,15 +91,15 @@ fn run_removal_transaction(
 }
 
 /// Garbage-collects the content of removed images. Returns the deleted layers, topmost first.
-fn collect_garbage(store: &ContentStore, gone: &[Arc<StoredImage>]) -> ImageResult<Vec<ImageRemovalItem>> {
+fn collect_garbage(store: &ContentStore, gone: &[Arc<StoredImage>]) -> ImageResult<Vec<UntaggedOrDeletedImage>> {
     let removed: HashSet<Digest> = store.collect_garbage()?.into_iter().collect();
     let mut reported = HashSet::new();
     let layers = gone.iter().flat_map(|image| image.chain.iter().rev());
     let layers = layers.filter(|chain_id| removed.contains(chain_id) && reported.insert((*chain_id).clone()));
-    Ok(layers.map(|chain_id| ImageRemovalItem::Deleted(chain_id.to_string())).collect())
+    Ok(layers.map(|chain_id| UntaggedOrDeletedImage::Deleted(chain_id.to_string())).collect())
 }
 
-impl ImageRemoval<'_> {
+impl ImageRemovalTransaction<'_> {
     fn remove_by_name_or_id(&mut self, name: &str, force: bool) -> Result<()> {
         let image = Arc::clone(self.index.find_including_damaged(name)?);
         if ImageIndex::is_id_prefix(&image, name) {
@@ -148,7 +148,7 @@ impl ImageRemoval<'_> {
 
     fn untag(&mut self, reference: &ImageReference) {
         self.index.remove_reference(reference);
-        self.done.push(ImageRemovalItem::Untagged(reference.to_familiar_string()));
+        self.done.push(UntaggedOrDeletedImage::Untagged(reference.to_familiar_string()));
     }
 
     /// Deletes an image and its unused parents. If `quiet` is set, an image that is still in use is kept without an
@@ -178,7 +178,7 @@ impl ImageRemoval<'_> {
             self.untag(reference);
         }
         self.index.remove_image(&image.id);
-        self.done.push(ImageRemovalItem::Deleted(image.id.to_string()));
+        self.done.push(UntaggedOrDeletedImage::Deleted(image.id.to_string()));
         self.gone.push(Arc::clone(image));
     }
 

@@ -73,8 +73,8 @@ impl Scratch {
         Ok(removed
             .into_iter()
             .map(|line| match line {
-                ImageRemovalItem::Untagged(name) => format!("Untagged: {name}"),
-                ImageRemovalItem::Deleted(id) => format!("Deleted: {id}"),
+                UntaggedOrDeletedImage::Untagged(name) => format!("Untagged: {name}"),
+                UntaggedOrDeletedImage::Deleted(id) => format!("Deleted: {id}"),
             })
             .collect())
     }

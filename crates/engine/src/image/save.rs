@@ -67,7 +67,7 @@ pub(crate) fn resolve_images_to_save(store: &Arc<ContentStore>, names: &[String]
 
 impl ImagesToSave {
     /// Replaces the names under which the image is saved. For use when exactly one image is being saved.
-    pub(crate) fn with_names(mut self, names: BTreeSet<ImageReference>) -> Self {
+    pub(crate) fn with_tag_overrides(mut self, names: BTreeSet<ImageReference>) -> Self {
         if let [(_, own)] = self.images.as_mut_slice() {
             *own = names;
         }

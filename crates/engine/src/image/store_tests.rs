@@ -55,7 +55,7 @@ fn opening_drops_half_made_and_unused_things() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     import(&store, "a", "content").unwrap();
-    let (unused, pin) = store.add_layer_from_external_tar(&tar_of(&[("x", "y")])[..], None, None).unwrap();
+    let (unused, pin) = store.decompress_and_add_layer(&tar_of(&[("x", "y")])[..], None, None).unwrap();
     drop(pin);
     std::fs::create_dir_all(dir.path().join("image/tmp/7/diff")).unwrap();
     std::fs::create_dir_all(dir.path().join("image/layers/half/diff")).unwrap();
@@ -93,7 +93,7 @@ fn the_digest_of_a_layer_is_checked() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
     let wrong = Digest::compute(b"other");
-    let error = store.add_layer_from_external_tar(&tar_of(&[("x", "y")])[..], None, Some(&wrong)).unwrap_err();
+    let error = store.decompress_and_add_layer(&tar_of(&[("x", "y")])[..], None, Some(&wrong)).unwrap_err();
     assert!(matches!(error, ImageError::DigestMismatch { .. }), "{error}");
     assert_eq!(names_in(&dir, "layers").len(), 0);
 }
@@ -114,7 +114,7 @@ fn a_damaged_image_is_left_out_and_others_stay() {
 fn pinned_layers_are_not_collected() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(&dir);
-    let (layer, pin) = store.add_layer_from_external_tar(&tar_of(&[("x", "y")])[..], None, None).unwrap();
+    let (layer, pin) = store.decompress_and_add_layer(&tar_of(&[("x", "y")])[..], None, None).unwrap();
     assert_eq!(store.collect_garbage().unwrap(), []);
     drop(pin);
     assert_eq!(store.collect_garbage().unwrap(), std::slice::from_ref(&layer.chain_id));

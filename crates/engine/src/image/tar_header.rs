@@ -24,6 +24,6 @@ pub(super) fn fill_header_field(field: &mut [u8], bytes: &[u8]) {
 }
 
 /// Returns a pax `mtime` record for a time before 1970, which a tar header cannot represent.
-pub(super) fn pre_epoch_mtime_record(stat: &Stat) -> Vec<(String, Vec<u8>)> {
+pub(super) fn pax_record_for_negative_mtime(stat: &Stat) -> Vec<(String, Vec<u8>)> {
     if stat.st_mtime >= 0 { Vec::new() } else { vec![("mtime".to_owned(), stat.st_mtime.to_string().into_bytes())] }
 }

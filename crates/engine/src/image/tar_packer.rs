@@ -10,7 +10,7 @@
 use super::dir_walk::{self, WalkEntry};
 use super::error::{ImageError, ImageResult};
 use super::sparse_tar_writer::{self, SparseEntryContent};
-use super::tar_header::{fill_header_field, fill_header_from_stat, header_from_stat, pre_epoch_mtime_record};
+use super::tar_header::{fill_header_field, fill_header_from_stat, header_from_stat, pax_record_for_negative_mtime};
 use super::tar_io_adapters::{AbortableWriter, ExactSizeReader};
 use super::whiteout;
 use crate::sys::detached_mounts::{is_mount_point, reopen_if_regular_file};
@@ -47,13 +47,13 @@ const KERNEL_FILESYSTEMS: [u32; 10] = [
     0xcafe_4a11,
 ];
 
-type SkipFilter = Box<dyn FnMut(&Path, &Stat) -> bool>;
+type ShouldSkipEntryFn = Box<dyn FnMut(&Path, &Stat) -> bool>;
 
 /// How a volume is packed.
 pub(crate) struct VolumePackOptions {
     /// A callback that returns `true` to leave a file out of the archive. It is called before reading each regular file
     /// that has no other hard links.
-    pub(crate) skip: SkipFilter,
+    pub(crate) skip: ShouldSkipEntryFn,
     /// The limit on the total size of the files written as sparse tar entries. Once it is reached, the holes of further
     /// files are written as zeros.
     pub(crate) sparse_bytes_max: u64,
@@ -66,7 +66,7 @@ impl Default for VolumePackOptions {
 }
 
 /// The kind of directory being packed.
-pub(crate) enum PackSourceKind {
+pub(crate) enum SourceDirectoryKind {
     /// An image layer. Overlayfs whiteouts and opaque directories become `.wh.` entries.
     Layer {
         /// Paths to exclude.
@@ -91,13 +91,17 @@ pub(crate) struct ContainerPackOptions {
 
 /// Packs the content of `directory`, without the directory itself, into `out` and returns `out`.
 pub(crate) fn pack_layer<W: Write>(directory: &Path, out: W) -> ImageResult<W> {
-    pack_layer_excluding(directory, BTreeSet::new(), out)
+    pack_layer_excluding_paths(directory, BTreeSet::new(), out)
 }
 
 /// Packs a directory like [`pack_layer`], excluding the paths in `without` (relative to `directory`).
-pub(crate) fn pack_layer_excluding<W: Write>(directory: &Path, without: BTreeSet<PathBuf>, out: W) -> ImageResult<W> {
+pub(crate) fn pack_layer_excluding_paths<W: Write>(
+    directory: &Path,
+    without: BTreeSet<PathBuf>,
+    out: W,
+) -> ImageResult<W> {
     let root = dir_walk::open_root_dir(directory)?;
-    let mut packer = TarPacker::new(PackSourceKind::Layer { without }, out);
+    let mut packer = TarPacker::new(SourceDirectoryKind::Layer { without }, out);
     packer.pack_contents(root.as_fd())?;
     packer.finish()
 }
@@ -112,16 +116,22 @@ pub(crate) fn pack_container_dirs<'a, W: Write>(
     trees: impl Iterator<Item = (&'a OwnedFd, ContainerPackOptions)>,
     out: W,
 ) -> ImageResult<W> {
-    let mut packer = TarPacker::new(PackSourceKind::Layer { without: BTreeSet::new() }, out);
+    let mut packer = TarPacker::new(SourceDirectoryKind::Layer { without: BTreeSet::new() }, out);
     for (directory, files) in trees {
         let stat =
             rustix::fs::fstat(directory).map_err(|e| ImageError::wrap_file_error("reading", &files.place)(e.into()))?;
         let mut name = files.name.as_os_str().to_owned();
-        packer.content = PackSourceKind::Container(files);
+        packer.content = SourceDirectoryKind::Container(files);
         if !name.is_empty() {
             name.push(if name == "/" { "" } else { "/" });
             let header = header_from_stat(&stat, EntryType::Directory);
-            packer.write_entry(Path::new(&name), header, None, &pre_epoch_mtime_record(&stat), std::io::empty())?;
+            packer.write_entry(
+                Path::new(&name),
+                header,
+                None,
+                &pax_record_for_negative_mtime(&stat),
+                std::io::empty(),
+            )?;
         }
         packer.pack_contents(directory.as_fd())?;
     }
@@ -134,7 +144,7 @@ pub(crate) fn pack_volume<W: Write>(directory: &Path, options: VolumePackOptions
     let name = OsStr::new(".");
     let parent = root.as_fd();
     let stat = rustix::fs::fstat(&root).map_err(|e| ImageError::wrap_file_error("reading", directory)(e.into()))?;
-    let mut packer = TarPacker::new(PackSourceKind::Volume(options), out);
+    let mut packer = TarPacker::new(SourceDirectoryKind::Volume(options), out);
     packer.pack_directory(&WalkEntry { path: Path::new(name), parent, name, stat })?;
     packer.pack_contents(parent)?;
     packer.finish()
@@ -149,20 +159,20 @@ pub(crate) fn pack_container_file<W: Write>(
 ) -> ImageResult<W> {
     let stat = rustix::fs::statat(parent, base, AtFlags::SYMLINK_NOFOLLOW);
     let stat = stat.map_err(|e| ImageError::wrap_file_error("reading", &files.place)(e.into()))?;
-    let mut packer = TarPacker::new(PackSourceKind::Container(files), out);
+    let mut packer = TarPacker::new(SourceDirectoryKind::Container(files), out);
     packer.pack_entry(&WalkEntry { path: Path::new(""), parent: parent.as_fd(), name: base, stat })?;
     packer.finish()
 }
 
 struct TarPacker<W: Write> {
     builder: tar::Builder<AbortableWriter<W>>,
-    content: PackSourceKind,
+    content: SourceDirectoryKind,
     /// The first archive name of each hard-linked file, by device and inode.
     seen: HashMap<(u64, u64), PathBuf>,
 }
 
 impl<W: Write> TarPacker<W> {
-    fn new(content: PackSourceKind, out: W) -> Self {
+    fn new(content: SourceDirectoryKind, out: W) -> Self {
         let builder = tar::Builder::new(AbortableWriter { inner: out, is_broken: false });
         Self { builder, content, seen: HashMap::new() }
     }
@@ -189,12 +199,12 @@ impl<W: Write> TarPacker<W> {
     /// Called before descending into a directory. Returns whether to pack its content.
     fn enter_directory(&mut self, path: &Path, directory: BorrowedFd<'_>) -> ImageResult<bool> {
         match &self.content {
-            PackSourceKind::Layer { .. } if is_opaque_dir(directory) => {
+            SourceDirectoryKind::Layer { .. } if is_opaque_dir(directory) => {
                 self.write_whiteout(&path.join(whiteout::OPAQUE_NAME)).map(|()| true)
             }
-            PackSourceKind::Layer { .. } | PackSourceKind::Volume(_) => Ok(true),
-            PackSourceKind::Container(_) if path.as_os_str().is_empty() => Ok(!is_on_pseudo_filesystem(directory)),
-            PackSourceKind::Container(files) => {
+            SourceDirectoryKind::Layer { .. } | SourceDirectoryKind::Volume(_) => Ok(true),
+            SourceDirectoryKind::Container(_) if path.as_os_str().is_empty() => Ok(!is_on_pseudo_filesystem(directory)),
+            SourceDirectoryKind::Container(files) => {
                 let is_covered = files.without_mounts && is_mount_point(directory, Path::new("")).unwrap_or(false);
                 Ok(!is_covered && !is_pseudo_fs_directory(&files.place.join(path), directory))
             }
@@ -202,7 +212,7 @@ impl<W: Write> TarPacker<W> {
     }
 
     fn pack_entry(&mut self, node: &WalkEntry<'_>) -> ImageResult<()> {
-        if let PackSourceKind::Layer { without } = &self.content {
+        if let SourceDirectoryKind::Layer { without } = &self.content {
             if without.contains(node.path) {
                 return Ok(());
             }
@@ -215,7 +225,7 @@ impl<W: Write> TarPacker<W> {
         }
         let is_special = !matches!(node.file_type(), FileType::RegularFile | FileType::Directory | FileType::Socket);
         if is_special
-            && matches!(self.content, PackSourceKind::Volume(_))
+            && matches!(self.content, SourceDirectoryKind::Volume(_))
             && self.try_pack_hard_link(node.path, &node.stat)?
         {
             return Ok(());
@@ -242,21 +252,21 @@ impl<W: Write> TarPacker<W> {
     /// Returns the name that a directory entry gets in the archive.
     fn name_in_archive(&self, node: &WalkEntry<'_>) -> PathBuf {
         match &self.content {
-            PackSourceKind::Layer { .. } | PackSourceKind::Volume(_) => node.path.to_owned(),
-            PackSourceKind::Container(files) if node.path.as_os_str().is_empty() => files.name.clone(),
-            PackSourceKind::Container(files) => files.name.join(node.path),
+            SourceDirectoryKind::Layer { .. } | SourceDirectoryKind::Volume(_) => node.path.to_owned(),
+            SourceDirectoryKind::Container(files) if node.path.as_os_str().is_empty() => files.name.clone(),
+            SourceDirectoryKind::Container(files) => files.name.join(node.path),
         }
     }
 
-    /// Returns a pax `mtime` record if the file's time is before 1970 (see [`pre_epoch_mtime_record`]). Files of image
-    /// layers never get one, because a layer's tar must stay identical across skep versions.
+    /// Returns a pax `mtime` record if the file's time is before 1970 (see [`pax_record_for_negative_mtime`]). Files of
+    /// image layers never get one, because a layer's tar must stay identical across skep versions.
     fn pax_mtime_records(&self, node: &WalkEntry<'_>) -> Vec<(String, Vec<u8>)> {
         match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
-            (PackSourceKind::Layer { .. }, ..) => Vec::new(),
-            (PackSourceKind::Volume(_), seconds @ 0.., nanos) => {
+            (SourceDirectoryKind::Layer { .. }, ..) => Vec::new(),
+            (SourceDirectoryKind::Volume(_), seconds @ 0.., nanos) => {
                 vec![("mtime".into(), format!("{seconds}.{nanos:09}").into())]
             }
-            _ => pre_epoch_mtime_record(&node.stat),
+            _ => pax_record_for_negative_mtime(&node.stat),
         }
     }
 
@@ -303,13 +313,13 @@ impl<W: Write> TarPacker<W> {
 
     fn pack_regular_file(&mut self, node: &WalkEntry<'_>) -> ImageResult<()> {
         let name = self.name_in_archive(node);
-        if let PackSourceKind::Volume(VolumePackOptions { skip, .. }) = &mut self.content
+        if let SourceDirectoryKind::Volume(VolumePackOptions { skip, .. }) = &mut self.content
             && node.stat.st_nlink == 1
             && skip(node.path, &node.stat)
         {
             return Ok(());
         }
-        if let PackSourceKind::Container(ContainerPackOptions { without_mounts: true, .. }) = &self.content
+        if let SourceDirectoryKind::Container(ContainerPackOptions { without_mounts: true, .. }) = &self.content
             && is_mount_point(node.parent, Path::new(node.name)).unwrap_or(false)
         {
             return self.write_entry(
@@ -335,7 +345,7 @@ impl<W: Write> TarPacker<W> {
         }
         let file = File::from(fd);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
-        if let PackSourceKind::Volume(options) = &mut self.content
+        if let SourceDirectoryKind::Volume(options) = &mut self.content
             && size <= options.sparse_bytes_max
             && let Some(pieces) =
                 sparse_tar_writer::data_ranges_if_sparse(&file, &stat).map_err(|e| pack_error(node, e))?
@@ -371,11 +381,11 @@ impl<W: Write> TarPacker<W> {
 
     /// Whether the directory may be modified while it is packed.
     fn may_files_change_while_packing(&self) -> bool {
-        !matches!(self.content, PackSourceKind::Layer { .. })
+        !matches!(self.content, SourceDirectoryKind::Layer { .. })
     }
 
     fn is_packing_container(&self) -> bool {
-        matches!(self.content, PackSourceKind::Container(_))
+        matches!(self.content, SourceDirectoryKind::Container(_))
     }
 
     /// Opens a directory entry for reading. Returns `None` if it has disappeared, or if it is a container's file that
@@ -454,7 +464,7 @@ impl<W: Write> TarPacker<W> {
         xattrs: &[(String, Vec<u8>)],
         content: impl Read,
     ) -> ImageResult<()> {
-        if let PackSourceKind::Container(ContainerPackOptions { users: Some(users), .. }) = &self.content {
+        if let SourceDirectoryKind::Container(ContainerPackOptions { users: Some(users), .. }) = &self.content {
             for (id, set) in [
                 (header.uid(), Header::set_uid as fn(&mut Header, u64)),
                 (header.gid(), Header::set_gid as fn(&mut Header, u64)),

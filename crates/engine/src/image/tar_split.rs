@@ -56,7 +56,7 @@ impl OriginalTarRecorder {
     }
 
     /// Creates a recorder that compresses the whole tar.
-    pub(crate) fn new_compressed_copy(directory: &Path) -> ImageResult<Self> {
+    pub(crate) fn new_compressing_whole_tar(directory: &Path) -> ImageResult<Self> {
         let whole = gzip::create_gzip_blob(&directory.join(WHOLE_FILE_NAME))?;
         Ok(Self { directory: directory.to_owned(), split: RefCell::default(), whole: RefCell::new(Some(whole)) })
     }
@@ -81,7 +81,7 @@ impl OriginalTarRecorder {
 
     /// Switches from saving only the tar's headers to saving a compressed copy of the whole tar. Call this before an
     /// unpacked file is removed, because the part of the tar read so far is rebuilt from those files.
-    pub(crate) fn switch_to_compressed_copy(&self) -> io::Result<()> {
+    pub(crate) fn switch_to_compressing_whole_tar(&self) -> io::Result<()> {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;
         let mut whole = gzip::create_gzip_blob(&self.directory.join(WHOLE_FILE_NAME)).map_err(io::Error::other)?;

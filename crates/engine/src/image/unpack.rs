@@ -275,14 +275,14 @@ impl<'a> TarUnpacker<'a> {
             EntryType::Symlink => {
                 let target = entry.link_name_bytes().unwrap_or_default();
                 rustix::fs::symlinkat(OsStr::from_bytes(&target), self.parent_dir_fd()?, base)?;
-                return self.apply_attributes_by_name(base, attributes, false);
+                return self.apply_attributes_without_opening(base, attributes, false);
             }
             EntryType::Char => self.create_special_file(entry, FileType::CharacterDevice, base, attributes)?,
             EntryType::Block => self.create_special_file(entry, FileType::BlockDevice, base, attributes)?,
             EntryType::Fifo => self.create_special_file(entry, FileType::Fifo, base, attributes)?,
             other => return Err(io::Error::other(format!("unknown entry type {:?}", char::from(other.as_byte())))),
         }
-        self.apply_attributes_by_name(base, attributes, true)
+        self.apply_attributes_without_opening(base, attributes, true)
     }
 
     /// Removes any existing entry named `base` from the directory being unpacked into. A subdirectory is kept if
@@ -294,7 +294,7 @@ impl<'a> TarUnpacker<'a> {
         if is_directory && keep_directory {
             return Ok(ExistingEntryKind::Directory);
         }
-        self.recorder.map_or(Ok(()), OriginalTarRecorder::switch_to_compressed_copy)?;
+        self.recorder.map_or(Ok(()), OriginalTarRecorder::switch_to_compressing_whole_tar)?;
         dir_walk::remove_tree(parent, base)?;
         let hidden = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0;
         Ok(if hidden { ExistingEntryKind::Whiteout } else { ExistingEntryKind::Free })
@@ -382,7 +382,7 @@ impl<'a> TarUnpacker<'a> {
     }
 
     /// Sets owner, mode and time by name, for entries that cannot be opened.
-    fn apply_attributes_by_name(
+    fn apply_attributes_without_opening(
         &self,
         base: &OsStr,
         attributes: &TarEntryAttributes,

@@ -21,7 +21,7 @@ const BRIDGE_ID_LENGTH: usize = 12;
 
 impl NetworkManager {
     pub(crate) async fn create(&self, spec: NetworkSpec) -> Result<NetworkId> {
-        let spec = if spec.config_from.is_empty() { spec } else { self.apply_config_from_network(spec)? };
+        let spec = if spec.config_from.is_empty() { spec } else { self.inherit_from_config_only_network(spec)? };
         let spec = validate_network_spec(with_default_bridge_options(spec, &self.config.defaults))?;
         let routes = host_routes();
         let pools = &self.config.defaults.address_pools;
@@ -52,7 +52,7 @@ impl NetworkManager {
     }
 
     /// Completes a specification from the network that `--config-from` names.
-    fn apply_config_from_network(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
+    fn inherit_from_config_only_network(&self, spec: NetworkSpec) -> Result<NetworkSpec> {
         let from = self.find(&spec.config_from)?.spec;
         if !from.config_only {
             return Err(Error::invalid(format!("{} is not a config-only network", from.name)));
@@ -284,7 +284,7 @@ fn assign_subnet_and_bridge(
     }
     if spec.enable_ipv6 && !spec.ipam.iter().any(|config| matches!(config.subnet, Some(IpNet::V6(_)))) {
         spec.ipam.push(ipam_config_for_subnet(
-            ipam::choose_ipv6_subnet(pools, &taken).unwrap_or_else(|| unique_local_subnet(&id)),
+            ipam::choose_ipv6_subnet(pools, &taken).unwrap_or_else(|| derive_ipv6_ula_subnet(&id)),
         ));
     }
     let without_gateway = [
@@ -331,7 +331,7 @@ pub(super) fn ipam_config_for_subnet(subnet: IpNet) -> IpamConfig {
 }
 
 /// Derives a unique local IPv6 /64 from the network's random ID.
-pub(super) fn unique_local_subnet(id: &NetworkId) -> IpNet {
+pub(super) fn derive_ipv6_ula_subnet(id: &NetworkId) -> IpNet {
     let digits = u64::from_str_radix(&id.0[..14], 16).unwrap_or_default();
     let address = std::net::Ipv6Addr::from((0xfd00_0000_0000_0000_u128 | u128::from(digits)) << 64);
     IpNet::from(ipnet::Ipv6Net::new_assert(address, 64))

@@ -2,7 +2,7 @@
 
 use crate::config::{DefaultBridgeConfig, EngineConfig};
 use crate::id::generate_id;
-use crate::network::create::{host_routes, ipam_config_for_subnet, unique_local_subnet};
+use crate::network::create::{derive_ipv6_ula_subnet, host_routes, ipam_config_for_subnet};
 use crate::network::{
     NetworkTable, OPTION_BRIDGE_NAME, OPTION_INTER_CONTAINER, OPTION_MASQUERADE, OPTION_MTU, OPTION_PUBLISH_ADDRESS,
     ipam,
@@ -118,7 +118,7 @@ fn choose_ipv6_subnet(
     }
     present.unwrap_or_else(|| {
         let free = ipam::choose_ipv6_subnet(&config.defaults.address_pools, &state.subnets_in_use());
-        ipam_config_for_subnet(free.unwrap_or_else(|| unique_local_subnet(id)))
+        ipam_config_for_subnet(free.unwrap_or_else(|| derive_ipv6_ula_subnet(id)))
     })
 }
 

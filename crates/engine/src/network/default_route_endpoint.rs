@@ -10,7 +10,7 @@ type EndpointMap = BTreeMap<String, EndpointInfo>;
 
 /// Returns the endpoint that carries a container's default route and published ports. This is its endpoint on
 /// `docker_gwbridge`, if any, or else the externally connected endpoint with the highest gateway priority.
-pub(super) fn primary_endpoint<'a>(
+pub(super) fn select_default_route_endpoint<'a>(
     state: &NetworkTable,
     info: &ContainerInfo,
     endpoints: &'a EndpointMap,
@@ -40,8 +40,8 @@ pub(super) fn has_external_connectivity(state: &NetworkTable, endpoints: &Endpoi
 /// Whether a container's ports can be published on the host. They are not published for a macvlan or ipvlan network,
 /// because there the container's ports are directly reachable.
 pub(super) fn can_publish_ports(state: &NetworkTable, info: &ContainerInfo, endpoints: &EndpointMap) -> bool {
-    let network =
-        primary_endpoint(state, info, endpoints).and_then(|(_, endpoint)| state.records.get(&endpoint.network_id));
+    let network = select_default_route_endpoint(state, info, endpoints)
+        .and_then(|(_, endpoint)| state.records.get(&endpoint.network_id));
     has_external_connectivity(state, endpoints)
         && network.is_some_and(|network| macvlan_or_ipvlan_mode(&network.spec).is_none())
 }

@@ -1,9 +1,11 @@
 //! Manages a container's network endpoints. Their addresses are reserved before the container's shim starts, connected
 //! before its process runs, and released when it exits.
 
-use crate::network::default_route_endpoint::{can_publish_ports, endpoints_in_interface_order, primary_endpoint};
+use crate::network::default_route_endpoint::{
+    can_publish_ports, endpoints_in_interface_order, select_default_route_endpoint,
+};
 use crate::network::endpoint_config::{network_mode_has_endpoints, requested_interface_name};
-use crate::network::etc_files::{self, DnsQueryNamespace, DnsSettings};
+use crate::network::etc_files::{self, DnsSettings, UpstreamDnsNetns};
 use crate::network::host_port_allocator::PortBindings;
 use crate::network::{
     FindContainerFn, NetworkManager, NetworkTable, OPTION_PUBLISH_ADDRESS, host_resolv_conf, legacy_links,
@@ -54,8 +56,8 @@ impl NetworkManager {
         plan.resolv_conf = if with_dns {
             etc_files::resolv_conf_for_embedded_dns(&host_file, &settings)
         } else {
-            let from = dns_query_namespace(mode, &plan.endpoints);
-            if !plan.endpoints.is_empty() && etc_files::uses_public_dns(&host_file, &settings, from) {
+            let from = netns_for_upstream_dns(mode, &plan.endpoints);
+            if !plan.endpoints.is_empty() && etc_files::falls_back_to_public_dns(&host_file, &settings, from) {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
                     tracing::warn!(
@@ -115,10 +117,10 @@ impl NetworkManager {
     }
 
     /// Returns a container's `resolv.conf` in two variants: with the host's DNS servers and with the embedded resolver.
-    pub(crate) fn host_and_embedded_resolv_confs(&self, info: &ContainerInfo) -> (String, String) {
+    pub(crate) fn render_resolv_conf_variants(&self, info: &ContainerInfo) -> (String, String) {
         let settings = self.container_dns_settings(info);
         let host_file = host_resolv_conf();
-        let from = dns_query_namespace(&info.host.network_mode, &info.endpoints);
+        let from = netns_for_upstream_dns(&info.host.network_mode, &info.endpoints);
         (
             etc_files::resolv_conf_for_host_dns(&host_file, &settings, from),
             etc_files::resolv_conf_for_embedded_dns(&host_file, &settings),
@@ -199,7 +201,8 @@ impl NetworkManager {
     /// are listed in the order of their interfaces, `eth0` first.
     pub(crate) fn build_netd_connect_request(&self, info: &ContainerInfo, netns: &Path) -> ConnectContainerRequest {
         let order = endpoints_in_interface_order(info, &info.endpoints);
-        let main = primary_endpoint(&self.lock_state(), info, &info.endpoints).map(|(name, _)| name.to_owned());
+        let main =
+            select_default_route_endpoint(&self.lock_state(), info, &info.endpoints).map(|(name, _)| name.to_owned());
         let endpoints: Vec<DesiredEndpoint> = order
             .iter()
             // The "none" network appears as an endpoint only in `inspect`.
@@ -294,7 +297,7 @@ fn port_publish_error(
     endpoints: &BTreeMap<String, EndpointInfo>,
     reason: &str,
 ) -> Error {
-    let endpoint = primary_endpoint(state, info, endpoints)
+    let endpoint = select_default_route_endpoint(state, info, endpoints)
         .map(|(_, attachment)| attachment.endpoint_id.as_str())
         .unwrap_or_default();
     let name = &info.name;
@@ -310,16 +313,16 @@ fn default_publish_address(
     info: &ContainerInfo,
     endpoints: &BTreeMap<String, EndpointInfo>,
 ) -> Option<IpAddr> {
-    let network = primary_endpoint(state, info, endpoints)
+    let network = select_default_route_endpoint(state, info, endpoints)
         .and_then(|(_, attachment)| state.find(&attachment.network_id.0).ok())?;
     let address: IpAddr = network.spec.options.get(OPTION_PUBLISH_ADDRESS)?.parse().ok()?;
     (!address.is_unspecified()).then_some(address)
 }
 
-fn dns_query_namespace(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> DnsQueryNamespace {
+fn netns_for_upstream_dns(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> UpstreamDnsNetns {
     match mode {
-        "host" => DnsQueryNamespace::Host,
-        _ => DnsQueryNamespace::Own { ipv6: endpoints.values().any(|attachment| attachment.ipv6_address.is_some()) },
+        "host" => UpstreamDnsNetns::Host,
+        _ => UpstreamDnsNetns::Own { ipv6: endpoints.values().any(|attachment| attachment.ipv6_address.is_some()) },
     }
 }
 

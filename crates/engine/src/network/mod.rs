@@ -10,14 +10,14 @@ mod etc_files;
 mod host_port_allocator;
 mod ipam;
 mod legacy_links;
-mod repair;
+mod networks_file_repair;
 mod running_container_endpoints;
 
 pub use create::host_has_ipv6;
 pub use endpoint_config::dns_names;
 pub use legacy_links::split_name_and_alias as link_parts;
 pub(crate) use legacy_links::{check_linked_containers_exist, env_for_all_links};
-pub(crate) use repair::repair_networks_file;
+pub(crate) use networks_file_repair::repair_networks_file;
 pub use skep_model::network_state::GATEWAY_NETWORK;
 
 use crate::common_dependencies::CommonDependencies;

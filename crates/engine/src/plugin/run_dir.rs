@@ -13,7 +13,7 @@ use std::path::PathBuf;
 ///
 /// # Errors
 /// The directories or the shared mount cannot be created.
-pub(crate) fn create_dirs(paths: &EnginePaths, id: &str) -> Result<()> {
+pub(crate) fn create_socket_and_mount_dirs(paths: &EnginePaths, id: &str) -> Result<()> {
     let dir = paths.plugin_run_dir(id);
     let shared = dir.join("m");
     for directory in [&shared, &dir.join("s")] {
@@ -45,7 +45,7 @@ pub(crate) fn prepare_plugin_run_dir(paths: &EnginePaths, info: &ContainerInfo) 
     if info.plugin.is_empty() {
         return Ok(());
     }
-    create_dirs(paths, &info.plugin)?;
+    create_socket_and_mount_dirs(paths, &info.plugin)?;
     // Remove the previous run's stale socket, which would block the new one.
     let sockets = paths.plugin_run_dir(&info.plugin).join("s");
     for entry in std::fs::read_dir(sockets)?.flatten() {

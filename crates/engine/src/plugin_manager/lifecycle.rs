@@ -49,7 +49,7 @@ impl PluginManager {
         for own in &settings.mounts {
             wanted.extend(to_container_mount(own)?);
         }
-        run_dir::create_dirs(&self.paths, &plugin.id)?;
+        run_dir::create_socket_and_mount_dirs(&self.paths, &plugin.id)?;
         let device = |device: &config::PluginDevice| {
             let path = device.path.clone().filter(|path| !path.is_empty())?;
             Some(DeviceMapping {
@@ -225,7 +225,7 @@ impl PluginManager {
             return ready.cancel();
         }
         let this = self.clone();
-        self.tasks.spawn_delaying_shutdown(async move {
+        self.tasks.spawn_awaited_at_shutdown(async move {
             // Start concurrently, since each may be slow to respond.
             let starts = enabled.iter().map(async |plugin| {
                 if let Err(error) = this.restart_at_startup(plugin).await {

@@ -13,7 +13,11 @@ const STANDARD_MOUNT_POINTS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "et
 /// Finds the empty files and directories that the runtime created as mount points in the writable layer `upper`, and
 /// returns their relative paths. `layers` are the image's layers, topmost first. `mounts` are the absolute mount
 /// targets to check besides standard ones such as `/proc`.
-pub(crate) fn find_created_mount_points(upper: &Path, layers: &[PathBuf], mounts: &[String]) -> BTreeSet<PathBuf> {
+pub(crate) fn find_runtime_created_mount_points(
+    upper: &Path,
+    layers: &[PathBuf],
+    mounts: &[String],
+) -> BTreeSet<PathBuf> {
     let mut made = BTreeSet::new();
     for path in paths_with_ancestors(mounts).iter().map(String::as_str).chain(STANDARD_MOUNT_POINTS) {
         let Ok(found) = upper.join(path).symlink_metadata() else { continue };
@@ -22,8 +26,8 @@ pub(crate) fn find_created_mount_points(upper: &Path, layers: &[PathBuf], mounts
             false => found.is_file() && found.len() == 0,
         };
         // A directory that the image also has counts as a change only if its mode or owner differs.
-        let is_new =
-            metadata_in_image(layers, path).is_none_or(|below| found.is_dir() && has_same_dir_metadata(&found, &below));
+        let is_new = stat_path_in_image_layers(layers, path)
+            .is_none_or(|below| found.is_dir() && has_same_dir_metadata(&found, &below));
         if is_empty && is_new {
             made.insert(path.into());
         }
@@ -52,7 +56,7 @@ fn paths_with_ancestors(mounts: &[String]) -> Vec<String> {
 }
 
 /// Returns the metadata of a path in the image.
-fn metadata_in_image(layers: &[PathBuf], path: &str) -> Option<Metadata> {
+fn stat_path_in_image_layers(layers: &[PathBuf], path: &str) -> Option<Metadata> {
     let found = layers.iter().find_map(|layer| layer.join(path).symlink_metadata().ok())?;
     let is_whiteout = found.file_type().is_char_device() && found.rdev() == 0;
     (!is_whiteout).then_some(found)
@@ -81,7 +85,7 @@ mod tests {
         fs::write(upper.join("etc/resolv.conf"), "written by the command").unwrap();
         fs::write(upper.join("dev/node"), "").unwrap();
         let check = |mounts: &[String], expect: &[&str]| {
-            let made = find_created_mount_points(&upper, std::slice::from_ref(&layer), mounts);
+            let made = find_runtime_created_mount_points(&upper, std::slice::from_ref(&layer), mounts);
             assert_eq!(made.iter().map(|path| path.to_str().unwrap()).collect::<Vec<_>>(), expect);
         };
         check(&["/data/deep/er".to_owned()], &["data", "data/deep", "data/deep/er", "etc/hosts", "proc"]);

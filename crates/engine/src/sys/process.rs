@@ -28,7 +28,7 @@ impl ShimBinary {
     /// Opens the shim executable at `path` through a read-only mount, or directly if mounting is not permitted.
     /// `monitor_bytes` is the small program that a shim executes once its container runs.
     pub(crate) fn open(path: &Path, monitor_bytes: &'static [u8]) -> Self {
-        let readonly = create_readonly_mount(path)
+        let readonly = create_detached_readonly_mount(path)
             .inspect_err(|error| tracing::warn!(%error, "cannot protect the shim's binary from containers"))
             .ok();
         Self { path: path.to_owned(), readonly, monitor_bytes, monitor: OnceLock::new() }
@@ -56,9 +56,9 @@ impl ShimBinary {
     }
 }
 
-fn create_readonly_mount(path: &Path) -> std::io::Result<OwnedFd> {
+fn create_detached_readonly_mount(path: &Path) -> std::io::Result<OwnedFd> {
     if !detached_mounts::has_mount_setattr() {
-        return readonly_mount_for_old_kernels(path);
+        return create_readonly_mount_via_remount(path);
     }
     let mount = clone_mount(path)?;
     detached_mounts::set_mount_readonly(&mount, false)?;
@@ -72,7 +72,7 @@ fn clone_mount(path: &Path) -> std::io::Result<OwnedFd> {
 
 /// Creates a detached read-only mount on kernels before 5.12, by remounting it in a temporary thread's mount namespace
 /// and cloning the result.
-fn readonly_mount_for_old_kernels(path: &Path) -> std::io::Result<OwnedFd> {
+fn create_readonly_mount_via_remount(path: &Path) -> std::io::Result<OwnedFd> {
     let work = || {
         old_kernel_overlayfs::unshare_mount_namespace()?;
         mount_bind(path, path)?;

@@ -1,7 +1,7 @@
 //! The `local` driver with a mounted file system, such as `-o type=nfs -o o=addr=HOST,rw -o device=:/path`,
 //! `type=tmpfs` or a disk. Calls mount(2) directly, without a helper program.
 
-use super::secret_options::DriverOptions;
+use super::password_options::DriverOptions;
 use nix::mount::MsFlags;
 use skep_model::{Error, Result};
 use std::path::Path;

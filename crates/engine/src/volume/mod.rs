@@ -10,8 +10,8 @@ mod local_driver_mount;
 pub(crate) mod locks;
 mod mount_dirs;
 mod mount_lifecycle;
+mod password_options;
 mod records;
-mod secret_options;
 mod sshfs;
 
 use crate::common_dependencies::CommonDependencies;
@@ -112,7 +112,12 @@ impl VolumeManager {
 
     /// Translates a mount's `source` path after the data root has moved from `old_root`. Returns `None` if the path was
     /// not inside the volume `name`.
-    pub(crate) fn mount_source_in_new_data_root(&self, name: &str, source: &Path, old_root: &Path) -> Option<PathBuf> {
+    pub(crate) fn rebase_mount_source_on_data_root(
+        &self,
+        name: &str,
+        source: &Path,
+        old_root: &Path,
+    ) -> Option<PathBuf> {
         let data = self.records.data_dir(name);
         // A subpath's source is stored with symlinks resolved, so it may not start with the configured root.
         if source.starts_with(&data) || data.canonicalize().is_ok_and(|real| source.starts_with(real)) {

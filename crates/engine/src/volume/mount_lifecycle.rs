@@ -118,7 +118,7 @@ impl VolumeManager {
         let Some(volume) = self.records.find(name) else { return };
         if let Ok(VolumeDriver::Plugin(plugin)) = self.driver_for_volume(&volume) {
             // Call the plugin in the background, so that only this volume's next user waits for it.
-            self.tasks.spawn_delaying_shutdown(async move {
+            self.tasks.spawn_awaited_at_shutdown(async move {
                 if let Err(error) =
                     volume_driver::unmount_volume(&plugin, &volume.name, &plugin_mount_id(&volume)).await
                 {
@@ -131,7 +131,7 @@ impl VolumeManager {
 
     async fn mount_volume(&self, volume: &VolumeInfo) -> Result<()> {
         let at = self.records.mount_dirs.mount_point(&volume.name);
-        match mount_state(&at).await? {
+        match probe_mount_state(&at).await? {
             MountState::Mounted => return Ok(()),
             MountState::Dead => unmount_all(&at).await?,
             MountState::Free => {}
@@ -175,7 +175,7 @@ fn volume_names(info: &ContainerInfo) -> BTreeSet<&str> {
     info.mounts.iter().map(|point| point.name.as_str()).filter(|name| !name.is_empty()).collect()
 }
 
-async fn mount_state(at: &Path) -> Result<MountState> {
+async fn probe_mount_state(at: &Path) -> Result<MountState> {
     let path = at.to_owned();
     let looked = dedicated_thread::run_with_timeout(UNMOUNT_TIMEOUT, "mount", move || {
         rustix::fs::statx(rustix::fs::CWD, &path, AtFlags::empty(), StatxFlags::TYPE)

@@ -1,7 +1,7 @@
 //! The built-in `sshfs` volume driver, which mounts a remote directory over SSH. It accepts the options of the
 //! `vieux/sshfs` plugin and requires the `sshfs` binary. The password is passed on stdin, never on the command line.
 
-use super::secret_options::DriverOptions;
+use super::password_options::DriverOptions;
 use crate::sys::process::kill_on_parent_death;
 use skep_model::{Error, Result};
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Push and pull against a real registry: Debian's `docker-registry` on loopback.
 
 use crate::store_support::{import, listen, open, tar_of};
-use skep_engine::image::{ImageRemovalItem, NewImage};
+use skep_engine::image::{NewImage, UntaggedOrDeletedImage};
 use skep_engine::rootfs::OverlayDirs;
 use skep_model::container::ContainerConfig;
 use skep_model::{ErrorKind, Timestamp};
@@ -140,7 +140,7 @@ async fn pushed_images_come_back_the_same() {
 
     // Pull by digest after removing the local image.
     let removed = other.remove(&name, false, &|_| Vec::new()).unwrap();
-    assert_eq!(removed.iter().filter(|line| matches!(line, ImageRemovalItem::Untagged(_))).count(), 2);
+    assert_eq!(removed.iter().filter(|line| matches!(line, UntaggedOrDeletedImage::Untagged(_))).count(), 2);
     assert_eq!(other.list().len(), 0);
     let by_digest = format!("{}@{digest}", registry.name("team/app"));
     let (progress, _lines) = listen();

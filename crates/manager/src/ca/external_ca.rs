@@ -27,7 +27,7 @@ impl ExternalCaClient {
         Self { identity: Some(identity) }
     }
 
-    pub(crate) fn without_certificate() -> Self {
+    pub(crate) fn without_client_certificate() -> Self {
         Self { identity: None }
     }
 

@@ -11,7 +11,7 @@ use crate::admission_control::RejectionLog;
 use crate::grpc_caller::GrpcCaller;
 use crate::grpc_status::error_to_grpc_status;
 use crate::raft::{RaftNode, commit_with_conflict_retry};
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use external_ca::ExternalCaClient;
 use root_certificate::external_cas_for_root;
 use skep_cluster::Store;
@@ -107,7 +107,7 @@ impl CaService {
         ) {
             return Err(Status::invalid_argument(reason));
         }
-        let node_id = NodeId(RandomIds.next_object_id());
+        let node_id = NodeId(RandomIdSource.next_object_id());
         let issued = issue_certificate(cluster, &self.external, &request.csr_pem, &node_id, role)
             .await
             .map_err(error_to_grpc_status)?;

@@ -3,7 +3,7 @@
 use super::{ControlApi, find_service};
 use skep_cluster::{edit, plan, service_label_parsing};
 use skep_model::id::{NodeId, ServiceId};
-use skep_model::node_inventory::{ExactImageRef, ImagesByNode};
+use skep_model::node_images_and_volumes::{ImagesByNode, PinnedImageRef};
 use skep_model::secret::{Secret, SecretSpec};
 use skep_model::service::{Placement, PullCredentials, Service, ServiceSpec};
 use skep_model::task::Task;
@@ -94,7 +94,7 @@ impl ControlApi {
     pub async fn update_service_image(
         &self,
         seen: &Service,
-        (image, pin): (&str, Option<&ExactImageRef>),
+        (image, pin): (&str, Option<&PinnedImageRef>),
         tried: &str,
     ) -> Result<()> {
         self.commit_user_request(|store, now, _| {

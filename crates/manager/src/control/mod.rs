@@ -15,7 +15,7 @@ mod volume_records;
 
 use crate::autolock::AutolockStatus;
 use crate::ca::external_ca::ExternalCaClient;
-use crate::dispatcher::InventoryService;
+use crate::dispatcher::ImageAndVolumeService;
 use crate::raft::{RaftMember, RaftNode, commit_with_conflict_retry};
 use name_resolution::{resolve_exact_match, resolve_name_or_id};
 use skep_cluster::edit;
@@ -50,7 +50,7 @@ pub struct ControlApi {
     /// This manager's node id and address.
     own: RaftMember,
     locks: watch::Receiver<AutolockStatus>,
-    inventories: InventoryService,
+    inventories: ImageAndVolumeService,
     external: ExternalCaClient,
 }
 
@@ -59,7 +59,7 @@ impl ControlApi {
         replicator: RaftNode,
         own: RaftMember,
         locks: watch::Receiver<AutolockStatus>,
-        inventories: InventoryService,
+        inventories: ImageAndVolumeService,
         external: ExternalCaClient,
     ) -> Self {
         Self { replicator, node_id: own.node_id.clone(), own, locks, inventories, external }

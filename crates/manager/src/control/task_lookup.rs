@@ -54,12 +54,16 @@ fn find_task_by_container(store: &Store, name: &str) -> Result<Arc<Task>> {
 }
 
 /// Finds a task by id or id prefix, or the highest-ranked task of a slot by slot name.
-pub(super) fn find_task<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> TaskRank) -> Result<&'a Arc<Task>> {
+pub(super) fn find_task<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> SlotTaskSortKey) -> Result<&'a Arc<Task>> {
     let by_id = || resolve_name_or_id("task", name, store.tasks(), |task| task.id.as_str(), |_, _| false);
     highest_ranked_task_in_slot(store, name, rank).map_or_else(by_id, Ok)
 }
 
-fn highest_ranked_task_in_slot<'a>(store: &'a Store, name: &str, rank: fn(&Task) -> TaskRank) -> Option<&'a Arc<Task>> {
+fn highest_ranked_task_in_slot<'a>(
+    store: &'a Store,
+    name: &str,
+    rank: fn(&Task) -> SlotTaskSortKey,
+) -> Option<&'a Arc<Task>> {
     store.tasks().filter(|task| task_has_name(store, task, name)).max_by_key(|task| rank(task))
 }
 
@@ -73,16 +77,16 @@ fn task_has_name(store: &Store, task: &Task, name: &str) -> bool {
 }
 
 /// Sort key for choosing among a slot's tasks; the greatest wins.
-pub(super) type TaskRank = (bool, bool, u64);
+pub(super) type SlotTaskSortKey = (bool, bool, u64);
 
 /// Ranks running tasks first, then those meant to run, then the newest.
-pub(super) fn rank_preferring_active(task: &Task) -> TaskRank {
+pub(super) fn rank_preferring_active(task: &Task) -> SlotTaskSortKey {
     (task.status.state == TaskState::Running, task.is_active(), task.created_index)
 }
 
 /// Returns a sort key that ranks running tasks highest, followed by tasks that ran earlier. A task that has run
 /// outranks a newer one that has not started, because it has output and files to read.
-pub(super) fn rank_preferring_started(task: &Task) -> TaskRank {
+pub(super) fn rank_preferring_started(task: &Task) -> SlotTaskSortKey {
     (task.status.state == TaskState::Running, task.status.container.is_some(), task.created_index)
 }
 

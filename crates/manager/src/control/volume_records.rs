@@ -1,7 +1,7 @@
 //! Requests about the volumes of the swarm.
 
 use super::ControlApi;
-use skep_cluster::volumes::{self, BackupVolumeGroup, MarkVolumeStaleRequest, VolumeListEntry};
+use skep_cluster::volumes::{self, MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeListEntry};
 use skep_cluster::{edit, plan};
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::service::{Service, ServiceSpec};
@@ -28,7 +28,7 @@ impl ControlApi {
             .concat()
     }
 
-    pub fn backup_groups_of_service(&self, service: &Service) -> Vec<BackupVolumeGroup> {
+    pub fn backup_groups_of_service(&self, service: &Service) -> Vec<SlotVolumesToBackUp> {
         volumes::backup_groups_of_service(&self.store_snapshot(), service)
     }
 

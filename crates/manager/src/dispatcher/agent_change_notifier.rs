@@ -77,10 +77,10 @@ impl AgentChangeNotifier {
         let of_networks = audience.networks.iter().filter_map(|network| users.get(network)).flatten();
         let concerned: BTreeSet<&NodeId> = of_networks.chain(&audience.nodes).collect();
         if audience.everyone {
-            nodes.values_mut().for_each(|entry| entry.mark_affected(index));
+            nodes.values_mut().for_each(|entry| entry.notify_assignments_changed(index));
         } else {
             for node in concerned {
-                nodes.get_mut(node).into_iter().for_each(|entry| entry.mark_affected(index));
+                nodes.get_mut(node).into_iter().for_each(|entry| entry.notify_assignments_changed(index));
             }
         }
         if audience.all_sessions {
@@ -90,7 +90,7 @@ impl AgentChangeNotifier {
             sessions.for_each(|entry| entry.wakers.session.notify_one());
         }
         drop(table);
-        self.notify_node_sync_progress();
+        self.notify_network_state_progress();
     }
 
     /// Records the networks that a node's assignments depend on, as computed at the Raft `index`. Returns true if the
@@ -146,16 +146,16 @@ impl AgentChangeNotifier {
 
     /// Subscribes to a counter that changes whenever a node may have caught up with the network state, so that
     /// `all_nodes_applied_network` is worth calling again.
-    pub(crate) fn watch_node_sync_progress(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_network_state_progress(&self) -> watch::Receiver<u64> {
         self.reports.subscribe()
     }
 
     fn update_subscription(&self, node: &NodeId, session: &AgentSession, change: impl FnMut(&mut NodeSubscription)) {
         self.lock_table().entry_for_session(node, session).into_iter().for_each(change);
-        self.notify_node_sync_progress();
+        self.notify_network_state_progress();
     }
 
-    fn notify_node_sync_progress(&self) {
+    fn notify_network_state_progress(&self) {
         self.reports.send_modify(|count| *count = count.wrapping_add(1));
     }
 
@@ -196,7 +196,7 @@ impl SubscriberTable {
 }
 
 impl NodeSubscription {
-    fn mark_affected(&mut self, index: u64) {
+    fn notify_assignments_changed(&mut self, index: u64) {
         self.concerned = index;
         self.wakers.assignments.notify_one();
     }

@@ -7,8 +7,8 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::image::ImageReference;
 use skep_model::node::{Node, NodeState, Role};
-use skep_model::node_inventory::{
-    ChainIdPrefix, ExactImageRef, ImageRequest, ImageSource, ImagesByNode, InventoryImage, find_most_recently_tagged,
+use skep_model::node_images_and_volumes::{
+    ChainIdPrefix, ImageOnNode, ImageRequest, ImageSource, ImagesByNode, PinnedImageRef, find_most_recently_tagged,
     normalise_image_name,
 };
 use skep_model::service::TaskContainerSpec;
@@ -55,7 +55,7 @@ pub(super) enum ImageSourceDecision {
 }
 
 /// Lists the images of a task, each with the exact build that it is pinned to, if any.
-fn task_images(container: &TaskContainerSpec) -> impl Iterator<Item = (&str, Option<&ExactImageRef>)> {
+fn task_images(container: &TaskContainerSpec) -> impl Iterator<Item = (&str, Option<&PinnedImageRef>)> {
     let mounted = container.mounts.iter().filter(|mount| mount.kind == MountKind::Image);
     [(container.image.as_str(), container.image_pin.as_ref())]
         .into_iter()
@@ -68,7 +68,7 @@ pub(super) fn authorise_image_request(
     store: &Store,
     node: &NodeId,
     image_request: &ImageRequest,
-) -> Result<Option<ExactImageRef>> {
+) -> Result<Option<PinnedImageRef>> {
     let task = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_active());
     let asked = ImageReference::parse(&image_request.image)?.with_default_tag();
     let is_it = |image: &str| {
@@ -94,18 +94,12 @@ fn is_manager(store: &Store, node: &NodeId) -> bool {
 }
 
 /// Whether the image is identified only by a tag, so that its receiver cannot verify it.
-fn is_identified_only_by_tag(image: &str, pin: Option<&ExactImageRef>) -> bool {
+fn is_identified_only_by_tag(image: &str, pin: Option<&PinnedImageRef>) -> bool {
     pin.is_none() && !image.contains('@')
 }
 
 impl ImageInventory {
-    pub(super) fn record_node_images(
-        &mut self,
-        store: &Store,
-        node: &NodeId,
-        images: Vec<InventoryImage>,
-        now: Instant,
-    ) {
+    pub(super) fn record_node_images(&mut self, store: &Store, node: &NodeId, images: Vec<ImageOnNode>, now: Instant) {
         self.released.retain(|(of, id), at| {
             now < *at + RELEASED_FOR && (of != node || images.iter().any(|held| held.id == *id))
         });
@@ -120,10 +114,10 @@ impl ImageInventory {
         store: &'a Store,
         but: &NodeId,
         image: &str,
-        pin: Option<&ExactImageRef>,
-    ) -> Vec<(&'a Node, &'a InventoryImage)> {
+        pin: Option<&PinnedImageRef>,
+    ) -> Vec<(&'a Node, &'a ImageOnNode)> {
         let name = normalise_image_name(image).unwrap_or_default();
-        let matches_task_image = |held: &&InventoryImage| {
+        let matches_task_image = |held: &&ImageOnNode| {
             if pin.is_some() { held.matches_task_image(image, pin) } else { held.names.contains(&name) }
         };
         let others = self.images_by_node.iter().filter(|(node, _)| *node != but);
@@ -144,7 +138,7 @@ impl ImageInventory {
         &mut self,
         store: &Store,
         node: &NodeId,
-        (image_request, pin): (&ImageRequest, Option<&ExactImageRef>),
+        (image_request, pin): (&ImageRequest, Option<&PinnedImageRef>),
         may_wait: bool,
     ) -> ImageSourceDecision {
         if !image_request.layers.is_empty() {
@@ -163,7 +157,7 @@ impl ImageInventory {
         }
         // The receiver can verify only an id or a digest. An image with merely equal content is accepted only from a
         // manager.
-        let rank = |(holder, held): &(&Node, &InventoryImage)| {
+        let rank = |(holder, held): &(&Node, &ImageOnNode)| {
             let is_exact = pin.is_none_or(|pin| pin.id == held.id);
             (is_exact, !is_exact && holder.role == Role::Manager)
         };
@@ -265,10 +259,10 @@ impl ImageInventory {
         let named: Vec<_> = specs.flat_map(|spec| task_images(&spec.task.container)).collect();
         let tasks = store.tasks_of_node(node.as_str()).filter(|task| task.is_active());
         let used: Vec<_> = tasks.flat_map(|task| task_images(&task.spec.container)).collect();
-        let is_last = |held: &InventoryImage, image: &str, pin: Option<&ExactImageRef>| {
+        let is_last = |held: &ImageOnNode, image: &str, pin: Option<&PinnedImageRef>| {
             let holders = self.nodes_with_image(store, node, image, pin);
             // Copies cannot replace the manager's image that defines a bare tag.
-            let defines = |node: &NodeId, held: &InventoryImage| {
+            let defines = |node: &NodeId, held: &ImageOnNode| {
                 is_identified_only_by_tag(image, pin) && is_manager(store, node) && held.named_at.is_set()
             };
             !holders.iter().any(|(other, copy)| {
@@ -277,7 +271,7 @@ impl ImageInventory {
                     && !self.released.contains_key(&(other.id.clone(), copy.id.clone()))
             })
         };
-        let is_needed = |held: &&InventoryImage| {
+        let is_needed = |held: &&ImageOnNode| {
             used.iter().any(|(image, pin)| held.matches_task_image(image, *pin))
                 || named.iter().any(|(image, pin)| held.matches_task_image(image, *pin) && is_last(held, image, *pin))
         };
@@ -296,11 +290,11 @@ impl ImageInventory {
         let copy_on = |node: &NodeId| self.images_by_node.get(node)?.iter().find(|held| held.id == id);
         let Some(own) = copy_on(node) else { return false };
         // A new service finds a tag only where it was built, loaded or set, and prefers managers.
-        let standing = |node: &NodeId, held: &InventoryImage| {
+        let standing = |node: &NodeId, held: &ImageOnNode| {
             let is_original = held.named_at.is_set();
             (is_original, is_original && is_manager(store, node))
         };
-        let replaces = |other: &Node, copy: &InventoryImage| {
+        let replaces = |other: &Node, copy: &ImageOnNode| {
             can_send_images(other)
                 && other.feature_level() >= Some(KEEPS_LAST_COPY)
                 && own.names.iter().all(|name| copy.names.contains(name))
@@ -324,17 +318,17 @@ mod tests {
     use skep_model::task::{Task, TaskState};
     use std::sync::Arc;
 
-    fn image() -> InventoryImage {
-        InventoryImage {
+    fn image() -> ImageOnNode {
+        ImageOnNode {
             id: "id".into(),
             content: "content".into(),
             names: vec!["web:latest".into()],
-            ..InventoryImage::default()
+            ..ImageOnNode::default()
         }
     }
 
-    fn built(id: &str, named_at: i64) -> InventoryImage {
-        InventoryImage { id: id.into(), named_at: skep_model::Timestamp(named_at), ..image() }
+    fn built(id: &str, named_at: i64) -> ImageOnNode {
+        ImageOnNode { id: id.into(), named_at: skep_model::Timestamp(named_at), ..image() }
     }
 
     /// Nodes `n1` to `n6`, of which `n1` is the manager and `n6` is old, and a service of `web` with the task `t` on
@@ -447,7 +441,7 @@ mod tests {
         let store = swarm();
         let mut known = ImageInventory::default();
         let now = Instant::now();
-        let unused = InventoryImage { id: "unused".into(), ..InventoryImage::default() };
+        let unused = ImageOnNode { id: "unused".into(), ..ImageOnNode::default() };
         let ids = BTreeSet::from(["id".to_owned(), "unused".to_owned()]);
         for node in ["n1", "n2"] {
             known.record_node_images(&store, &node.into(), vec![image(), unused.clone()], now);
@@ -463,7 +457,7 @@ mod tests {
         let mut known = ImageInventory::default();
         let now = Instant::now();
         let image_request = ImageRequest { may_pull: false, ..image_request("web") };
-        let sent = |known: &mut ImageInventory, pin: Option<&ExactImageRef>| match known.begin_image_fetch(
+        let sent = |known: &mut ImageInventory, pin: Option<&PinnedImageRef>| match known.begin_image_fetch(
             &store,
             &"n5".into(),
             (&image_request, pin),
@@ -474,7 +468,7 @@ mod tests {
         };
         known.record_node_images(&store, &"n2".into(), vec![built("workers", 9)], now);
         assert_eq!(sent(&mut known, None), None);
-        assert_eq!(sent(&mut known, Some(&built("workers", 9).to_exact_image_ref())).as_deref(), Some("workers"));
+        assert_eq!(sent(&mut known, Some(&built("workers", 9).to_pinned_image_ref())).as_deref(), Some("workers"));
         known.record_node_images(&store, &"n1".into(), vec![built("workers", 0)], now);
         assert_eq!(sent(&mut known, None), None, "a copy on a manager is still the worker's build");
         known.record_node_images(&store, &"n1".into(), vec![built("managers", 1)], now);
@@ -488,7 +482,7 @@ mod tests {
     fn the_last_copy_of_a_tagged_image_is_not_released() {
         let store = swarm();
         let now = Instant::now();
-        let released = |copies: &[(&str, InventoryImage)]| -> Vec<bool> {
+        let released = |copies: &[(&str, ImageOnNode)]| -> Vec<bool> {
             let mut known = ImageInventory::default();
             for (node, held) in copies {
                 known.record_node_images(&store, &(*node).into(), vec![held.clone()], now);
@@ -499,7 +493,7 @@ mod tests {
         assert_eq!(released(&[("n2", image()), ("n3", image())]), [true, false], "both ask at once");
         assert_eq!(released(&[("n2", built("id", 1)), ("n3", image())]), [false, true], "the build stays");
         assert_eq!(released(&[("n1", built("id", 1)), ("n2", built("id", 1))]), [false, true], "the manager's stays");
-        assert!(!released(&[("n2", image()), ("n3", InventoryImage { names: Vec::new(), ..image() })])[0]);
+        assert!(!released(&[("n2", image()), ("n3", ImageOnNode { names: Vec::new(), ..image() })])[0]);
         assert!(!released(&[("n2", image()), ("n5", image())])[0], "a node of 0.3 may prune its copy");
     }
 }

@@ -4,8 +4,8 @@
 mod agent_change_notifier;
 mod assignment_stream;
 mod heartbeat;
+mod image_and_volume_service;
 mod image_inventory;
-mod inventory_service;
 mod node_tunnels;
 mod secret_config_stream;
 mod session_registry;
@@ -44,7 +44,7 @@ use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
-pub(crate) use inventory_service::InventoryService;
+pub(crate) use image_and_volume_service::ImageAndVolumeService;
 pub(crate) use node_tunnels::NodeTunnels;
 
 /// Maximum number of queued messages per stream. Further changes for a slow agent are merged.
@@ -175,7 +175,7 @@ impl DispatcherInner {
     /// Waits a limited time until every node that is not down has applied the network state as of `index`. Returns
     /// false on timeout.
     async fn wait_for_network_applied(&self, index: u64) -> bool {
-        let mut reports = self.routes.watch_node_sync_progress();
+        let mut reports = self.routes.watch_network_state_progress();
         let until = Instant::now() + NETWORK_WAIT_MAX;
         loop {
             reports.borrow_and_update();
@@ -220,7 +220,7 @@ fn shutting_down_status() -> Status {
 impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
     type SessionStream = ReceiverStream<Result<SessionMessage, Status>>;
     type AssignmentsStream = ReceiverStream<Result<AssignmentsMessage, Status>>;
-    type ContentsStream = secret_config_stream::ContentChunks;
+    type ContentsStream = secret_config_stream::SecretOrConfigChunkStream;
     type TunnelRequestsStream = ReceiverStream<Result<TunnelRequest, Status>>;
     type OpenTunnelStream = ReceiverStream<Result<TunnelPiece, Status>>;
     type ReachNodeStream = ReceiverStream<Result<TunnelPiece, Status>>;
@@ -328,7 +328,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
     async fn contents(
         &self,
         request: Request<Streaming<ContentRequest>>,
-    ) -> Result<Response<secret_config_stream::ContentChunks>, Status> {
+    ) -> Result<Response<secret_config_stream::SecretOrConfigChunkStream>, Status> {
         self.inner.require_leadership()?;
         secret_config_stream::stream_chunks(self.inner.clone(), request).map(Response::new)
     }

@@ -9,7 +9,7 @@ use skep_model::node::NodeState;
 use skep_model::{Error, ErrorKind, Result};
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{TunnelPiece, TunnelRequest};
-use skep_proto::grpc_tunnel::{PIECES_QUEUED_MAX, new_duplex_pipe, opening_message, relay_over_grpc};
+use skep_proto::grpc_tunnel::{PIECES_QUEUED_MAX, build_tunnel_open_message, new_duplex_pipe, relay_over_grpc};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -167,7 +167,7 @@ impl NodeTunnels {
     async fn open_via_leader(&self, leader: &RaftMember, node: &NodeId) -> Result<DuplexStream> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
-        let _ = outgoing.try_send(opening_message(node.as_str()));
+        let _ = outgoing.try_send(build_tunnel_open_message(node.as_str()));
         let reached = async {
             let channel = self.shared.identity.connect_to_manager(&leader.address).await?;
             let mut client = DispatcherClient::new(channel);

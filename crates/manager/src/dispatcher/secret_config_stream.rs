@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::{Request, Streaming};
 
-pub(crate) type ContentChunks = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
+pub(crate) type SecretOrConfigChunkStream = Pin<Box<dyn Stream<Item = Result<ContentPiece, Status>> + Send>>;
 
 /// The state of the stream over which one agent fetches secrets and configs.
 struct SecretConfigStream {
@@ -30,7 +30,7 @@ struct SecretConfigStream {
 pub(super) fn stream_chunks(
     inner: Arc<DispatcherInner>,
     request: Request<Streaming<ContentRequest>>,
-) -> Result<ContentChunks, Status> {
+) -> Result<SecretOrConfigChunkStream, Status> {
     let (node, caller) = authenticated_caller(&request)?;
     let requests = request.into_inner();
     let size = AdaptiveChunkSize::default();

@@ -1,6 +1,6 @@
 //! The nodes' sessions and their heartbeat deadlines. In memory only: a new leader rebuilds them as nodes reconnect.
 
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use skep_cluster::id_source::IdSource;
 use skep_model::id::NodeId;
 use skep_recurring::LogLimiter;
@@ -80,7 +80,7 @@ impl SessionRegistry {
         }
         let id = match before {
             Some(before) if before.id == resume_id => before.id,
-            _ => RandomIds.next_object_id(),
+            _ => RandomIdSource.next_object_id(),
         };
         table.opened += 1;
         let session = AgentSession { id, number: table.opened, ..AgentSession::default() };

@@ -152,7 +152,7 @@ impl Swarm {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let listen_addr = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-        let vault = ManagerConfig::data_key_store_in(dir.path());
+        let vault = ManagerConfig::data_key_store_for_dir(dir.path());
         let config =
             ManagerConfig { state_dir: dir.path().to_owned(), listen_addr, advertise_addr: String::new(), vault };
         let manager = Manager::bootstrap_swarm(config, SwarmInitOptions::default()).await.unwrap();

@@ -4,7 +4,7 @@ mod access_control;
 
 use crate::admission_control::{ClusterPortAcceptor, RejectionLog};
 use crate::ca::CaService;
-use crate::dispatcher::{Dispatcher, InventoryService};
+use crate::dispatcher::{Dispatcher, ImageAndVolumeService};
 use crate::raft::{RAFT_MESSAGE_BYTES_MAX, RaftNode, RaftService};
 use access_control::AuthorisationLayer;
 use skep_identity::Identity;
@@ -39,7 +39,7 @@ const CA_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The gRPC services of the cluster port.
 pub(crate) struct GrpcServices {
     pub(crate) dispatcher: Dispatcher,
-    pub(crate) inventories: InventoryService,
+    pub(crate) inventories: ImageAndVolumeService,
     pub(crate) ca: CaService,
     pub(crate) raft: RaftService,
     pub(crate) replicator: RaftNode,

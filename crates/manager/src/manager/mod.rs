@@ -9,14 +9,14 @@ use crate::ca::external_ca::ExternalCaClient;
 use crate::ca::{root_rotation, self_renewal};
 use crate::config::{ManagerConfig, SwarmInitOptions};
 use crate::control::ControlApi;
-use crate::dispatcher::{self, InventoryService, NodeTunnels};
+use crate::dispatcher::{self, ImageAndVolumeService, NodeTunnels};
 use crate::grpc_server::{self, GrpcServices};
 use crate::new_swarm::NewSwarmCredentials;
 use crate::raft::member_id::{FIRST_RAFT_ID, JOINED_FILE};
 use crate::raft::{
     self, ANY_MEMBER, DumpSummary, RaftMember, RaftNode, commit_with_conflict_retry, unusable_state_recovery,
 };
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use crate::{autolock, event_log, leader_loop, raft_member_reconciler};
 use futures_util::future::BoxFuture;
 use skep_cluster::edit::{bootstrap_swarm, demote_other_managers};
@@ -41,7 +41,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Manager {
     pub(crate) replicator: RaftNode,
     identity: Identity,
-    inventories: InventoryService,
+    inventories: ImageAndVolumeService,
     address: SocketAddr,
     advertise_addr: String,
     stop: CancellationToken,
@@ -73,7 +73,7 @@ impl Manager {
             replicator.elect_self_if_only_voter().await?;
             let facts = founded.to_init_params(init, &advertise_addr)?;
             let lock_version = facts.cluster.unlock_key_version;
-            let writes = bootstrap_swarm(facts, now(), &mut RandomIds);
+            let writes = bootstrap_swarm(facts, now(), &mut RandomIdSource);
             let never = CancellationToken::new();
             tokio::select! {
                 proposed = replicator.propose(writes, false) => {
@@ -189,7 +189,7 @@ impl Manager {
                 () = stop.cancelled() => return Err(Error::unavailable("joining was cancelled")),
             };
             let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
-            let new_raft_id = (RandomIds.next_u128() as u64).max(FIRST_RAFT_ID + 1);
+            let new_raft_id = (RandomIdSource.next_u128() as u64).max(FIRST_RAFT_ID + 1);
             let replicator = RaftNode::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
             // The `joined` marker was lost or never written, but a voter does not need to join again.
             if replicator.voter_ids().await?.contains(&replicator.raft_id()) {
@@ -238,7 +238,8 @@ impl Manager {
     ) -> Self {
         let stop = CancellationToken::new();
         let tunnels = NodeTunnels::new(replicator.clone(), identity.clone(), stop.clone());
-        let inventories = InventoryService::new(replicator.clone(), identity.clone(), tunnels.clone(), stop.clone());
+        let inventories =
+            ImageAndVolumeService::new(replicator.clone(), identity.clone(), tunnels.clone(), stop.clone());
         let refusals = Arc::new(RejectionLog::default());
         let (dispatcher, dispatcher_loop) = dispatcher::new_dispatcher(
             replicator.clone(),
@@ -266,34 +267,34 @@ impl Manager {
             settled,
             stop.clone(),
         ));
-        loops.spawn(run_until_stopped(
+        loops.spawn(run_until_cancelled(
             stop.clone(),
             self_renewal::run_self_renewal_loop(replicator.clone(), ca, identity.clone(), certificates, stop.clone()),
         ));
-        loops.spawn(run_until_stopped(
+        loops.spawn(run_until_cancelled(
             stop.clone(),
             root_rotation::run_root_rotation_loop(replicator.clone(), stop.clone()),
         ));
         let own = RaftMember { node_id: identity.node_id(), address: advertise_addr.clone() };
         loops.spawn(dispatcher_loop.run());
-        loops.spawn(run_until_stopped(stop.clone(), leader_loop::run_leader_loop(replicator.clone(), stop.clone())));
-        loops.spawn(run_until_stopped(stop.clone(), event_log::run_event_logger(replicator.clone(), stop.clone())));
+        loops.spawn(run_until_cancelled(stop.clone(), leader_loop::run_leader_loop(replicator.clone(), stop.clone())));
+        loops.spawn(run_until_cancelled(stop.clone(), event_log::run_event_logger(replicator.clone(), stop.clone())));
         let compared = replicator.clone();
         let compare_stop = stop.clone();
         let compare_own = own.clone();
-        loops.spawn(run_until_stopped(stop.clone(), async move {
+        loops.spawn(run_until_cancelled(stop.clone(), async move {
             compared.run_store_comparison(compare_own, &compare_stop).await
         }));
-        loops.spawn(run_until_stopped(
+        loops.spawn(run_until_cancelled(
             stop.clone(),
             raft_member_reconciler::run_member_reconciler(replicator.clone(), own, stop.clone()),
         ));
         let tended = replicator.clone();
         let tend_stop = stop.clone();
-        loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_leadership_tracking(&tend_stop).await }));
+        loops.spawn(run_until_cancelled(stop.clone(), async move { tended.run_leadership_tracking(&tend_stop).await }));
         let tended = replicator.clone();
         let tend_stop = stop.clone();
-        loops.spawn(run_until_stopped(stop.clone(), async move { tended.run_log_compaction(&tend_stop).await }));
+        loops.spawn(run_until_cancelled(stop.clone(), async move { tended.run_log_compaction(&tend_stop).await }));
         loops.spawn(grpc_server::serve_grpc(listener, identity.clone(), services, stop.clone()));
         let (failed, failure) = watch::channel(None);
         let raft = replicator.clone();
@@ -405,7 +406,7 @@ async fn archive_unusable_raft_state(
 
 /// Runs the future `work`, and drops it as soon as `stop` is cancelled. It is not allowed to finish, because it may be
 /// waiting for a write that will never be committed.
-fn run_until_stopped(
+fn run_until_cancelled(
     stop: CancellationToken,
     work: impl Future<Output = Result<()>> + Send + 'static,
 ) -> BoxFuture<'static, Result<()>> {
@@ -535,7 +536,7 @@ mod tests {
 
     fn config(dir: &Path) -> ManagerConfig {
         let listen_addr = (std::net::Ipv4Addr::LOCALHOST, 0).into();
-        let vault = ManagerConfig::data_key_store_in(dir);
+        let vault = ManagerConfig::data_key_store_for_dir(dir);
         ManagerConfig { state_dir: dir.to_owned(), listen_addr, advertise_addr: String::new(), vault }
     }
 

@@ -9,7 +9,7 @@ use crate::config::{ManagerConfig, SwarmInitOptions};
 use crate::new_swarm::first_manager_node;
 use crate::raft::member_id::FIRST_RAFT_ID;
 use crate::raft::{RaftMember, RaftNode, commit_with_conflict_retry};
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use crate::recovery::{backup_file, replace_managers_with_this_node};
 use futures_util::future::BoxFuture;
 use skep_cluster::id_source::IdSource;
@@ -42,9 +42,9 @@ impl Manager {
             let cluster = store.cluster().cloned().ok_or_else(|| Error::invalid("the backup holds no swarm"))?;
             remove_dir(&config.raft_dir())?;
 
-            let node_id = NodeId(RandomIds.next_object_id());
+            let node_id = NodeId(RandomIdSource.next_object_id());
             let request = CertificateRequest::generate()?;
-            let signer = ExternalCaClient::without_certificate();
+            let signer = ExternalCaClient::without_client_certificate();
             let issued = issue_certificate(&cluster, &signer, request.pem(), &node_id, Role::Manager).await?;
             let stored = StoredIdentity {
                 root_pem: cluster.root_ca.trusted_roots_pem(),

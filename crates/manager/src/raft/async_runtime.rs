@@ -16,9 +16,9 @@ type TokioRuntimeMutex<T> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 /// openraft cancels a heartbeat after one interval and a vote after the shortest election timeout. Between distant
 /// managers, or on a busy host, every response takes longer, so no leader would ever be elected.
 #[derive(Debug)]
-pub(crate) struct LongTimeoutRuntime(TokioRuntime);
+pub(crate) struct TokioRuntimeWithLongRpcTimeouts(TokioRuntime);
 
-impl AsyncRuntime for LongTimeoutRuntime {
+impl AsyncRuntime for TokioRuntimeWithLongRpcTimeouts {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: Send + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;

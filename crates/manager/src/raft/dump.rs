@@ -39,7 +39,7 @@ pub(crate) async fn dump_raft_dir(
     if !dir.join("log").exists() || vault.data_key()?.is_none() {
         return Err(Error::not_found(format!("there is no manager state in {}", dir.display())));
     }
-    let seal = RecordCipher::from_vault(vault)?;
+    let seal = RecordCipher::from_data_key_store(vault)?;
     let mut summary = DumpSummary::default();
     let mut line = |value: Value| writeln!(out, "{value}").map_err(Error::from);
     match SnapshotFile::new(dir, seal.clone()).read() {

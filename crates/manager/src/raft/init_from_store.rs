@@ -28,7 +28,7 @@ impl RaftNode {
         member_id::load_or_init_raft_id(dir, raft_id).map_err(failed)?;
         // A new epoch, so that the managers of the store's original swarm are ignored.
         ClusterEpoch::open(dir).and_then(|epoch| epoch.set(rand::random::<u64>().max(FIRST + 1))).map_err(failed)?;
-        let seal = RecordCipher::from_vault(vault)?;
+        let seal = RecordCipher::from_data_key_store(vault)?;
         store.advance_applied_index(first_index_of_new_epoch(store.applied_index(), now()));
         let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, store.applied_index());
         let voters = openraft::Membership::new(vec![BTreeSet::from([raft_id])], BTreeMap::from([(raft_id, own)]))

@@ -87,7 +87,7 @@ impl LogStore {
             acknowledges_early: || crate::InjectedBug::AnswerEarly.is_enabled(),
         };
         let records = KeyValueStore::open(path, settings)?;
-        records.queue_recovery_write(remove_torn_entries);
+        records.queue_crash_recovery_write(remove_torn_entries);
         Ok(Self { inner: Arc::new(LogStoreInner { records, seal, recent: Mutex::default() }) })
     }
 

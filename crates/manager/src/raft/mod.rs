@@ -29,7 +29,7 @@ mod tests;
 mod type_config;
 pub(crate) mod unusable_state_recovery;
 
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use crate::store_handle::StoreHandle;
 use cluster_epoch::ClusterEpoch;
 use futures_util::future::BoxFuture;
@@ -154,7 +154,7 @@ impl RaftNode {
     ) -> Result<Self, Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot open the Raft log in {}: {e}", dir.display()));
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
-        let seal = RecordCipher::from_vault(vault)?;
+        let seal = RecordCipher::from_data_key_store(vault)?;
         let mut log = unusable_state_recovery::open_or_replace_corrupt_log(dir, seal.clone()).map_err(failed)?;
         // Fail early on a wrong data key, which would otherwise look like corruption.
         log.read_vote().await.map_err(failed)?;
@@ -181,7 +181,9 @@ impl RaftNode {
     /// Makes the stopped manager in `dir` the only member of its swarm.
     pub(crate) async fn reset_to_single_member(dir: &Path, vault: &DataKeyStore, own: RaftMember) -> Result<(), Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot force a new cluster: {e}"));
-        force_new_cluster::reset_to_single_member(dir, RecordCipher::from_vault(vault)?, own).await.map_err(failed)
+        force_new_cluster::reset_to_single_member(dir, RecordCipher::from_data_key_store(vault)?, own)
+            .await
+            .map_err(failed)
     }
 
     /// Initialises Raft with this manager as the only member.
@@ -259,7 +261,7 @@ impl RaftNode {
     ) -> BoxFuture<'_, Result<ApplyOutcome, ProposeError>> {
         Box::pin(async move {
             let command = Command {
-                id: RandomIds.next_object_id(),
+                id: RandomIdSource.next_object_id(),
                 at: now(),
                 writes,
                 independent,

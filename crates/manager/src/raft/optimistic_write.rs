@@ -2,7 +2,7 @@
 //! version conflict.
 
 use super::{ProposeError, RaftNode};
-use crate::random_ids::RandomIds;
+use crate::random_ids::RandomIdSource;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::store::{CommandRejection, Store};
 use skep_cluster::store_command::Write;
@@ -23,7 +23,7 @@ pub(crate) async fn commit_with_conflict_retry<T>(
     for _ in 0..TRIES_MAX {
         let mut version = replicator.store().watch_applied_index();
         version.borrow_and_update();
-        let decided = decide(&replicator.store().snapshot(), now(), &mut RandomIds)?;
+        let decided = decide(&replicator.store().snapshot(), now(), &mut RandomIdSource)?;
         let (value, writes) = decided;
         if writes.is_empty() {
             return Ok(value);

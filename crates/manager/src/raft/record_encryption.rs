@@ -17,7 +17,7 @@ pub(crate) struct RecordCipher {
 impl RecordCipher {
     /// Creates a cipher with this manager's data encryption key, generating the key if there is none. A corrupt key
     /// file is an error and is never replaced, because a new key could not decrypt the existing data.
-    pub(crate) fn from_vault(vault: &DataKeyStore) -> Result<Self, skep_identity::IdentityError> {
+    pub(crate) fn from_data_key_store(vault: &DataKeyStore) -> Result<Self, skep_identity::IdentityError> {
         Ok(Self { key: Arc::new(vault.get_or_create_data_key()?) })
     }
 
@@ -41,13 +41,13 @@ mod tests {
     fn only_the_same_key_and_place_open_a_record() {
         let dir = tempfile::tempdir().unwrap();
         let vault = |name: &str| DataKeyStore::new(dir.path().join(name));
-        let seal = RecordCipher::from_vault(&vault("a.key")).unwrap();
+        let seal = RecordCipher::from_data_key_store(&vault("a.key")).unwrap();
         let record = seal.encrypt(b"1", b"hello").unwrap();
         assert!(!record.windows(5).any(|window| window == b"hello"));
-        let again = RecordCipher::from_vault(&vault("a.key")).unwrap();
+        let again = RecordCipher::from_data_key_store(&vault("a.key")).unwrap();
         assert_eq!(again.decrypt(b"1", &record).unwrap(), b"hello");
         assert!(again.decrypt(b"2", &record).is_err());
-        let other = RecordCipher::from_vault(&vault("b.key")).unwrap();
+        let other = RecordCipher::from_data_key_store(&vault("b.key")).unwrap();
         assert!(other.decrypt(b"1", &record).is_err());
         for record in [&b""[..], b"short", &[0u8; 100]] {
             assert!(seal.decrypt(b"1", record).is_err());

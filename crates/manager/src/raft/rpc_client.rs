@@ -58,7 +58,7 @@ pub(crate) struct SnapshotHeader {
 }
 
 /// The store digest that each member reported last.
-pub(super) type StoreDigests = BTreeMap<u64, StoreDigest>;
+pub(super) type StoreDigestsByMember = BTreeMap<u64, StoreDigest>;
 
 /// A cached channel and its address.
 type CachedChannel = (String, Channel);
@@ -85,7 +85,7 @@ pub(crate) struct RaftTransport {
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: ClusterEpoch,
     /// The last known digest of each member's replicated store, including this manager's own.
-    digests: Arc<Mutex<StoreDigests>>,
+    digests: Arc<Mutex<StoreDigestsByMember>>,
     #[cfg(test)]
     cut: Arc<std::sync::atomic::AtomicBool>,
     #[cfg(test)]
@@ -171,10 +171,10 @@ impl RaftTransport {
 
     /// Builds a request for the member `target`, or a response if `target` is `ANY_MEMBER`.
     pub(crate) fn encode_message<T: Serialize>(&self, target: u64, value: &T) -> RaftMessage {
-        self.message_with_body(target, skep_proto::codec::encode(value))
+        self.build_raft_message(target, skep_proto::codec::encode(value))
     }
 
-    fn message_with_body(&self, target: u64, body: Vec<u8>) -> RaftMessage {
+    fn build_raft_message(&self, target: u64, body: Vec<u8>) -> RaftMessage {
         let cut_off = self.cut_off.lock().unwrap_or_else(PoisonError::into_inner);
         let within = self.timeouts.scale_timeout(RESPONDED_WITHIN);
         let lately = cut_off.iter().filter(|(_, at)| at.elapsed() < within).map(|(member, _)| *member);
@@ -188,7 +188,7 @@ impl RaftTransport {
         }
     }
 
-    pub(crate) fn store_digests(&self) -> StoreDigests {
+    pub(crate) fn store_digests(&self) -> StoreDigestsByMember {
         self.digests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -397,7 +397,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         // Encode large entries on a blocking thread, so that heartbeats are not delayed.
         let request = if estimate_entries_size(&rpc.entries) > chunked_transfer::UNCHUNKED_BYTES_MAX {
             let body = run_blocking(move || skep_proto::codec::encode(&rpc)).await.map_err(unreachable_error)?;
-            self.network.message_with_body(self.target, body)
+            self.network.build_raft_message(self.target, body)
         } else {
             self.network.encode_message(self.target, &rpc)
         };

@@ -10,7 +10,7 @@ use super::rpc_client::{ANY_MEMBER, SnapshotHeader, verify_response_sender};
 use super::type_config::{LogEntryApplyResult, Proposal, RaftMember, Snapshot, TypeConfig};
 use super::{HEARTBEAT_INTERVAL, RaftNode};
 use crate::blocking_work::run_blocking;
-use chunk_receiver::ChunkResponses;
+use chunk_receiver::ChunkResponseStream;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
@@ -183,16 +183,19 @@ impl Raft for RaftService {
         self.install_received_snapshot(header, snapshot).await
     }
 
-    type CarryStream = ChunkResponses;
+    type CarryStream = ChunkResponseStream;
 
-    async fn carry(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<ChunkResponses>, Status> {
+    async fn carry(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<ChunkResponseStream>, Status> {
         let purposes = &[Purpose::AppendEntries, Purpose::InstallSnapshot];
         Ok(Response::new(chunk_receiver::receive_chunks(self.clone(), request.into_inner(), purposes)))
     }
 
-    type CarryWriteStream = ChunkResponses;
+    type CarryWriteStream = ChunkResponseStream;
 
-    async fn carry_write(&self, request: Request<Streaming<CarriedPart>>) -> Result<Response<ChunkResponses>, Status> {
+    async fn carry_write(
+        &self,
+        request: Request<Streaming<CarriedPart>>,
+    ) -> Result<Response<ChunkResponseStream>, Status> {
         Ok(Response::new(chunk_receiver::receive_chunks(self.clone(), request.into_inner(), &[Purpose::Propose])))
     }
 

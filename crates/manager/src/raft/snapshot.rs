@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn as_many_old_snapshots_stay_as_are_wanted() {
         let dir = tempfile::tempdir().unwrap();
-        let seal = RecordCipher::from_vault(&skep_identity::DataKeyStore::new(dir.path().join("data.key"))).unwrap();
+        let seal =
+            RecordCipher::from_data_key_store(&skep_identity::DataKeyStore::new(dir.path().join("data.key"))).unwrap();
         let file = SnapshotFile::new(dir.path(), seal);
         let check = |index: u64, kept: usize, expect: &[u64]| {
             file.write(&SnapshotMeta::default(), b"store").unwrap();

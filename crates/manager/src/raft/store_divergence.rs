@@ -3,7 +3,7 @@
 //! rejoins as a new member.
 
 use super::membership::CHANGE_TIMEOUT;
-use super::rpc_client::StoreDigests;
+use super::rpc_client::StoreDigestsByMember;
 use super::{MembershipError, RaftMember, RaftNode, unusable_state_recovery};
 use crate::blocking_work::run_blocking;
 use crate::node_name::node_name_by_id;
@@ -46,7 +46,7 @@ impl RaftNode {
     pub(crate) async fn run_store_comparison(&self, own: RaftMember, stop: &CancellationToken) -> Result<()> {
         let mut members = self.raft.server_metrics();
         let mut build = None;
-        let mut checkpoints = self.store.watch_comparison_snapshots();
+        let mut checkpoints = self.store.watch_divergence_check_snapshots();
         let mut due = Instant::now() + COMPARE_INTERVAL;
         let troubles = LogLimiter::default();
         let mut release = MemberRemovalOutcome::Refused;
@@ -58,7 +58,7 @@ impl RaftNode {
                 changed = members.changed(), if !several => changed.map_err(|_| Error::internal("Raft has stopped"))?,
                 reached = checkpoints.changed() => {
                     reached.map_err(|_| Error::internal("the store is gone"))?;
-                    if let Some(store) = self.store.take_comparison_snapshot().filter(|_| several) {
+                    if let Some(store) = self.store.take_divergence_check_snapshot().filter(|_| several) {
                         let build = match build {
                             Some(known) => known,
                             None => *build.insert(binary_build_id().await?),
@@ -204,7 +204,7 @@ fn find_diverged_store(
     member: u64,
     voters: &[u64],
     reachable: &BTreeSet<u64>,
-    digests: &StoreDigests,
+    digests: &StoreDigestsByMember,
 ) -> DivergenceVerdict {
     let (Some(ours), Some(theirs)) = (digests.get(&leader), digests.get(&member)) else {
         return DivergenceVerdict::NotKnown;
@@ -271,7 +271,7 @@ mod tests {
         let check = |digests: &[(u64, u64, u64)], reachable: &[u64], expect: DivergenceVerdict| {
             let digest =
                 |(id, index, digest): &(u64, u64, u64)| (*id, StoreDigest { index: *index, build: 1, digest: *digest });
-            let digests: StoreDigests = digests.iter().map(digest).collect();
+            let digests: StoreDigestsByMember = digests.iter().map(digest).collect();
             let verdict = find_diverged_store(1, 2, &[1, 2, 3], &reachable.iter().copied().collect(), &digests);
             assert_eq!(verdict, expect, "{digests:?} {reachable:?}");
         };

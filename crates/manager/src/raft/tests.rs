@@ -24,7 +24,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
 }
 
 fn seal(dir: &Path) -> RecordCipher {
-    RecordCipher::from_vault(&skep_identity::DataKeyStore::new(dir.join("data.key"))).unwrap()
+    RecordCipher::from_data_key_store(&skep_identity::DataKeyStore::new(dir.join("data.key"))).unwrap()
 }
 
 fn open(dir: &Path) -> (LogStore, StateMachine) {

@@ -34,7 +34,7 @@ pub fn config(dir: &Path) -> ManagerConfig {
         state_dir: dir.to_owned(),
         listen_addr: "127.0.0.1:0".parse().unwrap(),
         advertise_addr: String::new(),
-        vault: ManagerConfig::data_key_store_in(dir),
+        vault: ManagerConfig::data_key_store_for_dir(dir),
     }
 }
 

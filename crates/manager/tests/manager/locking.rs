@@ -24,7 +24,7 @@ async fn until(what: &str, mut check: impl FnMut() -> bool) {
 
 /// Returns whether a manager's data key and private key are locked. They are updated one after the other.
 fn locks(dir: &Path) -> [bool; 2] {
-    let data_key = ManagerConfig::data_key_store_in(dir).needs_unlocking().unwrap();
+    let data_key = ManagerConfig::data_key_store_for_dir(dir).needs_unlocking().unwrap();
     let private_key = fs::read_to_string(dir.join("certificates/swarm-node.key")).unwrap();
     [data_key, private_key.contains("SEALED")]
 }
@@ -93,7 +93,8 @@ async fn every_manager_is_locked_with_the_swarms_key() {
     update(&first, true, true).await;
     until("the second manager hears of the new key", || key_of(&second) != first_key).await;
     let second_key = key_of(&second);
-    let opens = |dir: &Path, key: &str| ManagerConfig::data_key_store_in(dir).unlock(&key.parse().unwrap()).is_ok();
+    let opens =
+        |dir: &Path, key: &str| ManagerConfig::data_key_store_for_dir(dir).unlock(&key.parse().unwrap()).is_ok();
     assert!(opens(first_dir, &second_key) && !opens(first_dir, &first_key), "on disk when the change is answered");
     until("the second manager has the new key", || opens(second_dir, &second_key)).await;
 

@@ -68,7 +68,7 @@ pub enum BindRecursion {
 /// An overlayfs mount, used by build steps. Requires a kernel that accepts lower layers one at a time, and paths of at
 /// most 255 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct OverlayMountPoint {
+pub struct OverlayfsMountPoint {
     /// Absolute path inside the container.
     pub target: String,
     /// Lower directories, topmost first. A read-only overlay needs at least two.

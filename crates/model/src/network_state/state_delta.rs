@@ -25,8 +25,8 @@ pub struct ClusterNetDelta {
     pub frame: Option<ClusterNetState>,
     pub node_addresses: ListDelta<IpAddr>,
     pub remotes: BTreeMap<NetworkId, ListDelta<RemoteEndpoint>>,
-    pub services: LoadBalancedDelta<DesiredService, ServiceBackend>,
-    pub ingress: LoadBalancedDelta<DesiredIngressPort, IngressBackend>,
+    pub services: ServiceOrPortListDelta<DesiredService, ServiceBackend>,
+    pub ingress: ServiceOrPortListDelta<DesiredIngressPort, IngressBackend>,
 }
 
 /// The items removed from and added to a list.
@@ -43,7 +43,7 @@ pub struct ListDelta<T> {
 /// the changes to its backends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: DeserializeOwned, B: DeserializeOwned"))]
-pub struct LoadBalancedDelta<T, B> {
+pub struct ServiceOrPortListDelta<T, B> {
     /// The removed items, without their backends.
     #[serde(deserialize_with = "deserialize_known_items")]
     pub gone: Vec<T>,
@@ -52,7 +52,7 @@ pub struct LoadBalancedDelta<T, B> {
 }
 
 /// A service or published port whose connections are load-balanced across backends.
-pub trait LoadBalanced: Clone + PartialEq {
+pub trait ServiceOrIngressPort: Clone + PartialEq {
     type Backend: Ord + Clone;
 
     /// Orders services or ports by the fields that identify them, so that two versions of the same item compare equal.
@@ -66,7 +66,7 @@ pub trait LoadBalanced: Clone + PartialEq {
     fn eq_ignoring_backends(&self, other: &Self) -> bool;
 }
 
-impl LoadBalanced for DesiredService {
+impl ServiceOrIngressPort for DesiredService {
     type Backend = ServiceBackend;
 
     fn cmp_by_identity(&self, other: &Self) -> Ordering {
@@ -102,7 +102,7 @@ impl LoadBalanced for DesiredService {
     }
 }
 
-impl LoadBalanced for DesiredIngressPort {
+impl ServiceOrIngressPort for DesiredIngressPort {
     type Backend = IngressBackend;
 
     fn cmp_by_identity(&self, other: &Self) -> Ordering {
@@ -137,7 +137,7 @@ impl LoadBalanced for DesiredIngressPort {
 }
 
 /// Finds the item with the same identity as `one` in a sorted list.
-pub fn find_by_identity<'a, T: LoadBalanced>(list: &'a [T], one: &T) -> Option<&'a T> {
+pub fn find_same_service_or_port<'a, T: ServiceOrIngressPort>(list: &'a [T], one: &T) -> Option<&'a T> {
     list.binary_search_by(|member| member.cmp_by_identity(one)).ok().and_then(|at| list.get(at))
 }
 
@@ -147,7 +147,7 @@ impl<T> Default for ListDelta<T> {
     }
 }
 
-impl<T, B> Default for LoadBalancedDelta<T, B> {
+impl<T, B> Default for ServiceOrPortListDelta<T, B> {
     fn default() -> Self {
         Self { gone: Vec::new(), changed: Vec::new() }
     }
@@ -190,7 +190,7 @@ impl<T: Ord + Clone> ListDelta<T> {
     }
 }
 
-impl<T: LoadBalanced> LoadBalancedDelta<T, T::Backend> {
+impl<T: ServiceOrIngressPort> ServiceOrPortListDelta<T, T::Backend> {
     fn between(before: &[T], after: &[T]) -> Self {
         let mut change = Self::default();
         let mut before = before.iter().peekable();
@@ -213,7 +213,7 @@ impl<T: LoadBalanced> LoadBalancedDelta<T, T::Backend> {
     }
 
     /// Iterates over all removed, added and changed items.
-    pub fn affected_items(&self) -> impl Iterator<Item = &T> {
+    pub fn changed_services_or_ports(&self) -> impl Iterator<Item = &T> {
         self.gone.iter().chain(self.changed.iter().map(|(head, _)| head))
     }
 
@@ -251,11 +251,12 @@ impl ClusterNetDelta {
         Self {
             applies_to: before.generation,
             results_in: after.generation,
-            frame: (!before.eq_non_incremental_fields(after)).then(|| after.clone_non_incremental_fields()),
+            frame: (!before.eq_ignoring_delta_encoded_fields(after))
+                .then(|| after.clone_without_delta_encoded_fields()),
             node_addresses: ListDelta::between(&before.node_addresses, &after.node_addresses),
             remotes: remotes.collect(),
-            services: LoadBalancedDelta::between(&before.services, &after.services),
-            ingress: LoadBalancedDelta::between(&before.ingress, &after.ingress),
+            services: ServiceOrPortListDelta::between(&before.services, &after.services),
+            ingress: ServiceOrPortListDelta::between(&before.ingress, &after.ingress),
         }
     }
 }
@@ -265,9 +266,9 @@ impl ClusterNetState {
     pub fn sort(&mut self) {
         self.remotes.retain(|_, remotes| !remotes.is_empty());
         self.remotes.values_mut().for_each(|remotes| remotes.sort_unstable());
-        self.services.sort_unstable_by(LoadBalanced::cmp_by_identity);
+        self.services.sort_unstable_by(ServiceOrIngressPort::cmp_by_identity);
         self.services.iter_mut().for_each(|service| service.backends.sort_unstable());
-        self.ingress.sort_unstable_by(LoadBalanced::cmp_by_identity);
+        self.ingress.sort_unstable_by(ServiceOrIngressPort::cmp_by_identity);
         self.ingress.iter_mut().for_each(|port| port.backends.sort_unstable());
     }
 
@@ -314,7 +315,7 @@ impl ClusterNetState {
 
     /// Returns a copy without the services, ingress ports, remote endpoints and node addresses, whose changes are sent
     /// as deltas.
-    fn clone_non_incremental_fields(&self) -> Self {
+    fn clone_without_delta_encoded_fields(&self) -> Self {
         Self {
             generation: self.generation,
             data_path_address: self.data_path_address,
@@ -326,7 +327,7 @@ impl ClusterNetState {
         }
     }
 
-    fn eq_non_incremental_fields(&self, other: &Self) -> bool {
+    fn eq_ignoring_delta_encoded_fields(&self, other: &Self) -> bool {
         self.data_path_address == other.data_path_address
             && self.networks == other.networks
             && self.load_balancer_addresses == other.load_balancer_addresses
@@ -392,7 +393,7 @@ mod tests {
 
     fn check(before: &ClusterNetState, after: &ClusterNetState, expect_changed: usize) {
         let change = ClusterNetDelta::between(before, after);
-        assert_eq!(change.services.affected_items().count(), expect_changed);
+        assert_eq!(change.services.changed_services_or_ports().count(), expect_changed);
         let mut changed = before.clone();
         changed.apply_delta(&change).unwrap();
         assert_eq!(changed, *after);

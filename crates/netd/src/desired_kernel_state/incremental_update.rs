@@ -7,7 +7,7 @@ use crate::desired_state::DesiredState;
 use crate::load_balancer::LoadBalancer;
 use skep_model::id::{ContainerId, NetworkId};
 use skep_model::network_state::state_delta::{
-    ClusterNetDelta, ListDelta, LoadBalanced, LoadBalancedDelta, find_by_identity,
+    ClusterNetDelta, ListDelta, ServiceOrIngressPort, ServiceOrPortListDelta, find_same_service_or_port,
 };
 use skep_model::network_state::{
     ClusterNetState, DesiredEndpoint, DesiredNetwork, IngressBackend, LocalNetState, NetworkKind, PeerEncryptionKeys,
@@ -20,11 +20,9 @@ use std::net::IpAddr;
 pub fn can_apply_incrementally(desired: &DesiredState, change: &ClusterNetDelta, balancer: &dyn LoadBalancer) -> bool {
     let ingress = &desired.cluster.ingress;
     let keeps_ports = change.ingress.gone.is_empty()
-        && change
-            .ingress
-            .changed
-            .iter()
-            .all(|(port, _)| find_by_identity(ingress, port).is_some_and(|known| known.eq_ignoring_backends(port)));
+        && change.ingress.changed.iter().all(|(port, _)| {
+            find_same_service_or_port(ingress, port).is_some_and(|known| known.eq_ignoring_backends(port))
+        });
     // Every IPVS service lists every node of the mesh.
     let balances_mesh = balancer.routing_mesh_ipvs_services(&[], &[], &[]).is_some();
     let mesh = desired.cluster.networks.iter().find(|network| is_routing_mesh_network(network));
@@ -41,8 +39,11 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
     let all = &desired.cluster;
     let services = affected_services_or_ports(&change.services, &all.services);
     let ingress = affected_services_or_ports(&change.ingress, &all.ingress);
-    let ids: BTreeSet<&NetworkId> =
-        change.remotes.keys().chain(change.services.affected_items().map(|service| &service.network)).collect();
+    let ids: BTreeSet<&NetworkId> = change
+        .remotes
+        .keys()
+        .chain(change.services.changed_services_or_ports().map(|service| &service.network))
+        .collect();
     let networks = all.networks.iter().filter(|network| is_routing_mesh_network(network) || ids.contains(&network.id));
     let mut remotes: BTreeMap<NetworkId, _> = change
         .remotes
@@ -108,8 +109,11 @@ fn affected_tunnel_peers(desired: &DesiredState, change: &ClusterNetDelta) -> BT
     tunnels.map(|(end, endpoints)| (*end, *endpoints)).collect()
 }
 
-fn affected_services_or_ports<T: LoadBalanced>(change: &LoadBalancedDelta<T, T::Backend>, all: &[T]) -> Vec<T> {
-    change.affected_items().filter_map(|head| find_by_identity(all, head)).cloned().collect()
+fn affected_services_or_ports<T: ServiceOrIngressPort>(
+    change: &ServiceOrPortListDelta<T, T::Backend>,
+    all: &[T],
+) -> Vec<T> {
+    change.changed_services_or_ports().filter_map(|head| find_same_service_or_port(all, head)).cloned().collect()
 }
 
 fn changed_items_currently_present<T: Clone>(change: &ListDelta<T>, is_there: impl Fn(&T) -> bool) -> Vec<T> {
@@ -149,7 +153,7 @@ fn local_state_for_containers(desired: &DesiredState, containers: &BTreeSet<&Con
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::desired_kernel_state::{HostProperties, compute_kernel_state};
+    use crate::desired_kernel_state::{HostNetworkProperties, compute_kernel_state};
     use crate::kernel_state::{DesiredKernelState, NamespaceId};
     use crate::kernel_state_diff;
     use crate::load_balancer::ipvs::IpvsBalancer;
@@ -290,7 +294,7 @@ mod tests {
     #[test]
     fn the_difference_of_a_part_is_that_of_the_whole() {
         for balancer in [&NftablesBalancer as &dyn LoadBalancer, &IpvsBalancer] {
-            let circumstances = HostProperties {
+            let circumstances = HostNetworkProperties {
                 balancer,
                 bridges_are_filtered: false,
                 underlay: None,

@@ -7,7 +7,7 @@
 //! address. The task's node stores the number of the forwarding node as the connection's conntrack zone. Replies get a
 //! firewall mark with that number, which selects a routing table that leads back through the tunnel.
 
-use super::{HostProperties, link_alias, network_mtu};
+use super::{HostNetworkProperties, link_alias, network_mtu};
 use crate::kernel_state::{
     DesiredKernelState, DesiredNamespace, FORWARDING_IPV4, FORWARDING_IPV6, ForwardingEntry, LinkConfig, LinkKind,
     MESH_TUNNEL, NamespaceId, PolicyRoutingRule, PolicyRuleAction, PolicyTableRoute, VxlanConfig,
@@ -25,7 +25,7 @@ const PRIORITY_END: u32 = 982;
 
 pub(super) fn add_mesh_tunnel(
     mesh: &RoutingMesh<'_>,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
     let local = circumstances.underlay.map(|underlay| underlay.address);

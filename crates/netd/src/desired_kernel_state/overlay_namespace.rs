@@ -2,7 +2,8 @@
 //! endpoints.
 
 use super::{
-    HostProperties, LOOPBACK, OVERLAY_BRIDGE, gateway_addresses, link_alias, network_mtu, preexisting_link_config,
+    HostNetworkProperties, LOOPBACK, OVERLAY_BRIDGE, gateway_addresses, link_alias, network_mtu,
+    preexisting_link_config,
 };
 use crate::desired_state::DesiredState;
 use crate::kernel_state::{
@@ -23,7 +24,7 @@ pub(super) fn add_overlay_namespace(
     desired: &DesiredState,
     network: &DesiredNetwork,
     (vni, port): (u32, u16),
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
     if network.encrypted && !circumstances.encrypts {
@@ -85,7 +86,7 @@ pub(super) fn add_overlay_namespace(
 fn overlay_bridge_config(
     network: &DesiredNetwork,
     own: Option<IpNet>,
-    circumstances: &HostProperties<'_>,
+    circumstances: &HostNetworkProperties<'_>,
 ) -> LinkConfig {
     let gateway = || network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = own.map(|own| own.addr()).or_else(gateway).map_or(FALLBACK_MAC, mac_from_ip);

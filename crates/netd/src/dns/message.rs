@@ -68,7 +68,7 @@ pub fn handle_query(desired: &DesiredState, namespace: &Path, query: &[u8], tran
             build_reply(&packet, RCODE::NoError, records.collect(), transport)
         }
         LookupResult::Name(name) => {
-            let records = if is_question_type(question, TYPE::PTR) { ptr_record(question, &name) } else { None };
+            let records = if asks_for_record_type(question, TYPE::PTR) { ptr_record(question, &name) } else { None };
             build_reply(&packet, RCODE::NoError, records.into_iter().collect(), transport)
         }
         LookupResult::NoSuchName => build_reply(&packet, RCODE::NameError, Vec::new(), transport),
@@ -110,14 +110,14 @@ pub fn build_servfail_response(query: &[u8]) -> Vec<u8> {
     }
 }
 
-fn is_question_type(question: &Question<'_>, kind: TYPE) -> bool {
+fn asks_for_record_type(question: &Question<'_>, kind: TYPE) -> bool {
     question.qtype == QTYPE::TYPE(kind) || question.qtype == QTYPE::ANY
 }
 
 fn address_record<'a>(question: &Question<'a>, address: IpAddr) -> Option<ResourceRecord<'a>> {
     let data = match address {
-        IpAddr::V4(v4) if is_question_type(question, TYPE::A) => RData::A(A { address: v4.into() }),
-        IpAddr::V6(v6) if is_question_type(question, TYPE::AAAA) => RData::AAAA(AAAA { address: v6.into() }),
+        IpAddr::V4(v4) if asks_for_record_type(question, TYPE::A) => RData::A(A { address: v4.into() }),
+        IpAddr::V6(v6) if asks_for_record_type(question, TYPE::AAAA) => RData::AAAA(AAAA { address: v6.into() }),
         _ => return None,
     };
     Some(ResourceRecord::new(question.qname.clone(), CLASS::IN, TTL_SECONDS, data))

@@ -117,7 +117,7 @@ pub(super) async fn serve_dns(view: ContainerDnsResolver, udp: std::net::UdpSock
                 Ok(_) => view.count_dropped_query(),
                 Err(error) => pause_after_error(&error).await,
             },
-            () = wait_for_any_task(&mut tasks) => {}
+            () = join_next_tokio_task(&mut tasks) => {}
         }
     }
 }
@@ -149,7 +149,7 @@ impl TokenBucket {
 }
 
 /// Waits until one of the tokio tasks in the set finishes.
-async fn wait_for_any_task(tasks: &mut JoinSet<()>) {
+async fn join_next_tokio_task(tasks: &mut JoinSet<()>) {
     if tasks.join_next().await.is_none() {
         pending::<()>().await;
     }

@@ -15,7 +15,7 @@ const VERDICT_RETURN: u32 = 0xffff_fffb;
 
 /// Which packets a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum MatchScope {
+pub(super) enum PacketsMatchedByRule {
     All,
     /// All packets of a protocol, as in a rule that rejects TCP with a reset.
     Protocol,
@@ -38,8 +38,8 @@ pub(super) enum FilterVerdict {
 }
 
 /// Classifies an nftables rule, including one written by iptables.
-pub(super) fn classify_rule(rule: &Rule) -> (MatchScope, FilterVerdict) {
-    let mut scope = MatchScope::All;
+pub(super) fn classify_rule(rule: &Rule) -> (PacketsMatchedByRule, FilterVerdict) {
+    let mut scope = PacketsMatchedByRule::All;
     let mut act = FilterVerdict::Nothing;
     for (_, expression) in parse_attribute_list(&rule.0) {
         let expression = parse_attribute_map(expression, 0);
@@ -61,11 +61,12 @@ pub(super) fn classify_rule(rule: &Rule) -> (MatchScope, FilterVerdict) {
             "queue" | "synproxy" | "tproxy" => act = FilterVerdict::Other,
             "meta" if number(1).is_some() => {
                 let is_protocol = matches!(number(2), Some(META_PROTOCOL | META_NFPROTO | META_L4PROTO));
-                scope = scope.max(if is_protocol { MatchScope::Protocol } else { MatchScope::Some });
+                scope =
+                    scope.max(if is_protocol { PacketsMatchedByRule::Protocol } else { PacketsMatchedByRule::Some });
             }
             // Without a destination register, these expressions write instead of matching.
             "meta" | "ct" if number(1).is_none() => {}
-            _ => scope = MatchScope::Some,
+            _ => scope = PacketsMatchedByRule::Some,
         }
     }
     (scope, act)
@@ -105,20 +106,29 @@ mod tests {
     fn rules_say_whom_they_concern_and_what_they_do() {
         let jump = Verdict::Jump("x".into());
         for (rule, expect) in [
-            (Rule::new().with_counter().with_verdict(&Verdict::Drop), (MatchScope::All, FilterVerdict::Refuse)),
-            (Rule::new().protocol_is(PROTOCOL_TCP).reject_tcp_reset(), (MatchScope::Protocol, FilterVerdict::Refuse)),
-            (Rule::new().iif_is("eth0").with_verdict(&jump), (MatchScope::Some, FilterVerdict::Jump("x".into()))),
+            (
+                Rule::new().with_counter().with_verdict(&Verdict::Drop),
+                (PacketsMatchedByRule::All, FilterVerdict::Refuse),
+            ),
+            (
+                Rule::new().protocol_is(PROTOCOL_TCP).reject_tcp_reset(),
+                (PacketsMatchedByRule::Protocol, FilterVerdict::Refuse),
+            ),
+            (
+                Rule::new().iif_is("eth0").with_verdict(&jump),
+                (PacketsMatchedByRule::Some, FilterVerdict::Jump("x".into())),
+            ),
             (
                 Rule::new().ct_state_any(CT_NEW).with_verdict(&Verdict::Accept),
-                (MatchScope::Some, FilterVerdict::Accept),
+                (PacketsMatchedByRule::Some, FilterVerdict::Accept),
             ),
-            (Rule::new().load_immediate(0, &[1; 4]).set_mark(), (MatchScope::All, FilterVerdict::Nothing)),
-            (Rule::new().load_oif_name(0).apply_verdict_map("m"), (MatchScope::Some, FilterVerdict::Other)),
-            (extension("target", "REJECT"), (MatchScope::All, FilterVerdict::Refuse)),
-            (extension("target", "LOG"), (MatchScope::All, FilterVerdict::Nothing)),
-            (extension("match", "comment"), (MatchScope::All, FilterVerdict::Nothing)),
-            (extension("match", "addrtype"), (MatchScope::Some, FilterVerdict::Nothing)),
-            (Rule(vec![9; 7]), (MatchScope::All, FilterVerdict::Nothing)),
+            (Rule::new().load_immediate(0, &[1; 4]).set_mark(), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
+            (Rule::new().load_oif_name(0).apply_verdict_map("m"), (PacketsMatchedByRule::Some, FilterVerdict::Other)),
+            (extension("target", "REJECT"), (PacketsMatchedByRule::All, FilterVerdict::Refuse)),
+            (extension("target", "LOG"), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
+            (extension("match", "comment"), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
+            (extension("match", "addrtype"), (PacketsMatchedByRule::Some, FilterVerdict::Nothing)),
+            (Rule(vec![9; 7]), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
         ] {
             assert_eq!(classify_rule(&rule), expect);
         }

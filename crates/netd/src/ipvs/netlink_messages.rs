@@ -59,16 +59,18 @@ pub fn encode_change(change: &IpvsChange) -> Vec<u8> {
             a.put_u32(ATTR_TIMEOUT_UDP, timeouts.udp_s);
             generic_netlink_payload(SET_CONFIG, &a)
         }
-        IpvsChange::NewService(service, by_source) => service_payload_with_scheduler(NEW_SERVICE, *service, *by_source),
-        IpvsChange::SetService(service, by_source) => service_payload_with_scheduler(SET_SERVICE, *service, *by_source),
-        IpvsChange::DeleteService(service) => service_payload(DELETE_SERVICE, *service, None),
+        IpvsChange::NewService(service, by_source) => encode_service_config_command(NEW_SERVICE, *service, *by_source),
+        IpvsChange::SetService(service, by_source) => encode_service_config_command(SET_SERVICE, *service, *by_source),
+        IpvsChange::DeleteService(service) => encode_service_or_dest_command(DELETE_SERVICE, *service, None),
         IpvsChange::NewDestination(service, to, weight) => {
-            service_payload(NEW_DESTINATION, *service, Some((*to, *weight)))
+            encode_service_or_dest_command(NEW_DESTINATION, *service, Some((*to, *weight)))
         }
         IpvsChange::SetDestination(service, to, weight) => {
-            service_payload(SET_DESTINATION, *service, Some((*to, *weight)))
+            encode_service_or_dest_command(SET_DESTINATION, *service, Some((*to, *weight)))
         }
-        IpvsChange::DeleteDestination(service, to) => service_payload(DELETE_DESTINATION, *service, Some((*to, 0))),
+        IpvsChange::DeleteDestination(service, to) => {
+            encode_service_or_dest_command(DELETE_DESTINATION, *service, Some((*to, 0)))
+        }
     }
 }
 
@@ -79,7 +81,7 @@ pub fn build_services_query() -> Vec<u8> {
 
 /// Builds the query for a service's destinations.
 pub fn build_destinations_query(service: IpvsServiceId) -> Vec<u8> {
-    service_payload(GET_DESTINATION, service, None)
+    encode_service_or_dest_command(GET_DESTINATION, service, None)
 }
 
 /// Builds the query for the connection timeouts.
@@ -93,7 +95,7 @@ fn generic_netlink_payload(command: u8, attrs: &NetlinkAttrWriter) -> Vec<u8> {
     payload
 }
 
-fn service_payload_with_scheduler(command: u8, service: IpvsServiceId, by_source: bool) -> Vec<u8> {
+fn encode_service_config_command(command: u8, service: IpvsServiceId, by_source: bool) -> Vec<u8> {
     let mut attrs = NetlinkAttrWriter::new();
     attrs.put_nested(ATTR_SERVICE, |a| {
         write_service_attrs(a, service);
@@ -111,7 +113,11 @@ fn write_service_attrs(a: &mut NetlinkAttrWriter, service: IpvsServiceId) {
         .put_u32(SERVICE_MARK, service.mark);
 }
 
-fn service_payload(command: u8, service: IpvsServiceId, destination: Option<(IpvsDestination, u32)>) -> Vec<u8> {
+fn encode_service_or_dest_command(
+    command: u8,
+    service: IpvsServiceId,
+    destination: Option<(IpvsDestination, u32)>,
+) -> Vec<u8> {
     let mut attrs = NetlinkAttrWriter::new();
     attrs.put_nested(ATTR_SERVICE, |a| write_service_attrs(a, service));
     if let Some((to, weight)) = destination {

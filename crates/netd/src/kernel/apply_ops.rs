@@ -3,8 +3,8 @@
 use super::netlink::ignore_not_found;
 use crate::ipsec::DesiredIpsec;
 use crate::ipvs::table::ObservedIpvs;
-use crate::kernel::background_jobs::BackgroundJobs;
 use crate::kernel::conntrack::{self, StaleFlowFilter};
+use crate::kernel::deferred_cleanup::DeferredCleanupQueue;
 use crate::kernel::namespace_handle::NamespaceHandle;
 use crate::kernel::netlink::NetlinkRequest;
 use crate::kernel::netns::NetworkNamespace;
@@ -26,7 +26,7 @@ use std::io;
 use std::path::PathBuf;
 
 /// netd's access to the kernel's network namespaces.
-pub struct KernelNetwork {
+pub struct KernelNetworkHandle {
     pub(super) host: NamespaceHandle,
     /// Where the namespaces of overlays are mounted.
     overlay_directory: PathBuf,
@@ -36,7 +36,7 @@ pub struct KernelNetwork {
     /// Handles of the open network namespaces other than the host's. A container's handle is closed after each request,
     /// because it would otherwise keep a dead container's namespace alive.
     others: BTreeMap<NamespaceId, NamespaceHandle>,
-    later: BackgroundJobs,
+    later: DeferredCleanupQueue,
 }
 
 /// The conntrack flows and link counters of a network namespace.
@@ -46,14 +46,14 @@ pub struct NamespaceFlowsAndCounters {
     pub links: BTreeMap<String, LinkCounters>,
 }
 
-impl KernelNetwork {
+impl KernelNetworkHandle {
     /// Opens the host's netlink sockets.
     ///
     /// # Errors
     /// The sockets cannot be opened.
     pub fn open(overlay_directory: PathBuf) -> io::Result<Self> {
         let host = NamespaceHandle::open_host()?;
-        let later = BackgroundJobs::start()?;
+        let later = DeferredCleanupQueue::start()?;
         Ok(Self { host, overlay_directory, encrypted: false, others: BTreeMap::new(), later })
     }
 

@@ -55,7 +55,7 @@ pub fn apply_fdb_and_neighbour_ops(netns: &mut NamespaceHandle, ops: &[KernelOp]
 
 fn op_to_netlink_request(op: &KernelOp, index: u32) -> Option<NetlinkRequest> {
     match op {
-        KernelOp::AddForwarding { entry, .. } => Some(upsert_entry_request(entry, index)),
+        KernelOp::AddForwarding { entry, .. } => Some(upsert_fdb_or_neighbour_request(entry, index)),
         KernelOp::RemoveForwarding { entry, .. } => {
             Some(encode_request(&RouteNetlinkMessage::DelNeighbour(neighbour_message(entry, index)), 0))
         }
@@ -63,7 +63,7 @@ fn op_to_netlink_request(op: &KernelOp, index: u32) -> Option<NetlinkRequest> {
     }
 }
 
-fn upsert_entry_request(entry: &ForwardingEntry, index: u32) -> NetlinkRequest {
+fn upsert_fdb_or_neighbour_request(entry: &ForwardingEntry, index: u32) -> NetlinkRequest {
     encode_request(&RouteNetlinkMessage::NewNeighbour(neighbour_message(entry, index)), CREATE | REPLACE)
 }
 
@@ -109,10 +109,10 @@ pub fn dump_neighbours_request() -> NetlinkRequest {
 
 /// Parses the static entries of the given links from a dump. `links` maps interface indices to names.
 pub fn parse_static_entries(responses: &[NetlinkResponse], links: &BTreeMap<u32, &String>) -> Vec<ForwardingEntry> {
-    responses.iter().filter_map(|response| parse_entry(response, links)).collect()
+    responses.iter().filter_map(|response| parse_fdb_or_neighbour_entry(response, links)).collect()
 }
 
-fn parse_entry(response: &NetlinkResponse, links: &BTreeMap<u32, &String>) -> Option<ForwardingEntry> {
+fn parse_fdb_or_neighbour_entry(response: &NetlinkResponse, links: &BTreeMap<u32, &String>) -> Option<ForwardingEntry> {
     let header = NeighbourHeader::parse(&response.body).ok()?;
     let link = (*links.get(&header.ifindex)?).clone();
     let mut mac = None;
@@ -169,7 +169,7 @@ pub(super) fn is_static_entry(body: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::rtnetlink_codec::request_as_dumped_by_kernel;
+    use crate::kernel::rtnetlink_codec::simulate_dump_response;
 
     #[test]
     fn entries_round_trip() {
@@ -185,7 +185,7 @@ mod tests {
             ForwardingEntry::Neighbour { link: link(), address: "fd00::9".parse().unwrap(), mac },
         ];
         for entry in entries {
-            let responses = [request_as_dumped_by_kernel(upsert_entry_request(&entry, 7))];
+            let responses = [simulate_dump_response(upsert_fdb_or_neighbour_request(&entry, 7))];
             assert_eq!(parse_static_entries(&responses, &BTreeMap::new()), []);
             assert_eq!(parse_static_entries(&responses, &links), [entry]);
             assert!(is_static_entry(&responses[0].body));

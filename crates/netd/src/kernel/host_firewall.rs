@@ -3,7 +3,7 @@
 
 use crate::host_firewall::ruleset_evaluator::{HostNftSet, HostNftTable, HostRuleset};
 use crate::host_firewall::{HostTableChange, HostTableId, ObservedChain, ObservedTable, may_affect_skep_traffic};
-use crate::kernel::apply_ops::KernelNetwork;
+use crate::kernel::apply_ops::KernelNetworkHandle;
 use crate::kernel::netlink::{APPEND, CREATE, NetlinkRequest, NetlinkResponse, NetlinkSocket};
 use crate::kernel::nft::{
     BATCH_BEGIN, BATCH_END, DELETE_CHAIN, DELETE_RULE, FAMILY_INET, GET_CHAIN, GET_ELEMENT, GET_RULE, GET_SET, HEADER,
@@ -16,7 +16,7 @@ use std::io;
 
 const FAMILY_ANY: u8 = 0;
 
-impl KernelNetwork {
+impl KernelNetworkHandle {
     /// Reads the host's tables that may filter skep's packets, except skep's own.
     ///
     /// # Errors

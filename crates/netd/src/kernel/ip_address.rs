@@ -62,7 +62,7 @@ fn parse_address_message(response: &NetlinkResponse) -> Option<(u32, IpNet)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::rtnetlink_codec::request_as_dumped_by_kernel;
+    use crate::kernel::rtnetlink_codec::simulate_dump_response;
     use crate::nlattr::NetlinkAttrWriter;
     use nix::libc::{IFA_CACHEINFO, IFA_LABEL};
 
@@ -70,7 +70,7 @@ mod tests {
     fn an_address_is_read_although_other_attributes_do_not_parse() {
         for address in ["10.0.1.2/24", "10.0.1.2/32", "fd00::2/64"] {
             let address: IpNet = address.parse().unwrap();
-            let mut response = request_as_dumped_by_kernel(add_address_request(7, address));
+            let mut response = simulate_dump_response(add_address_request(7, address));
             response
                 .body
                 .extend(&NetlinkAttrWriter::new().put_bytes(IFA_LABEL, b"\xff\0").put_bytes(IFA_CACHEINFO, &[1]).0);

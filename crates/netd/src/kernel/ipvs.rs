@@ -44,7 +44,7 @@ pub fn read_namespace_ipvs(netns: &NamespaceHandle, is_wanted: bool) -> io::Resu
         }
         let mut socket = NetlinkSocket::open(NETLINK_GENERIC)?;
         let Some(family) = resolve_ipvs_genl_family(&mut socket)? else { return Ok(None) };
-        read_table(&mut socket, family).map(Some)
+        read_ipvs_table(&mut socket, family).map(Some)
     })
 }
 
@@ -91,7 +91,7 @@ fn generic_netlink_request(family: u16, body: Vec<u8>) -> NetlinkRequest {
     NetlinkRequest { message_type: family, flags: 0, body }
 }
 
-fn read_table(socket: &mut NetlinkSocket, family: u16) -> io::Result<ObservedIpvs> {
+fn read_ipvs_table(socket: &mut NetlinkSocket, family: u16) -> io::Result<ObservedIpvs> {
     let mut seen = ObservedIpvs { conntrack: conntrack_timeouts(), ..ObservedIpvs::default() };
     for response in socket.dump(&generic_netlink_request(family, netlink_messages::build_services_query()))? {
         let Some((service, by_source)) = netlink_messages::decode_service(&response.body) else { continue };

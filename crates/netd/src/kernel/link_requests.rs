@@ -29,31 +29,31 @@ pub fn create_link_request(
     let message = match &link.kind {
         LinkKind::Bridge { mac } => {
             let builder = LinkBridge::new(name).address(mac.to_vec());
-            build_with_mtu_and_bridge(builder.stp_state(BridgeStpState::Disabled).forward_delay(0).up(), link, bridge)
+            build_link_message(builder.stp_state(BridgeStpState::Disabled).forward_delay(0).up(), link, bridge)
         }
         LinkKind::Port(port) => {
             // The kernel refuses to create the peer in the up state, because the pair is not complete yet.
             let peer = LinkUnspec::new_with_name(&port.interface).address(port.mac.to_vec());
-            let peer = build_with_mtu_and_bridge(with_target_namespace(peer, target_namespace), link, None);
+            let peer = build_link_message(with_target_namespace(peer, target_namespace), link, None);
             let pair = LinkVeth::new(name, &port.interface).set_info_data(InfoData::Veth(InfoVeth::Peer(peer)));
-            build_with_mtu_and_bridge(pair.up(), link, bridge)
+            build_link_message(pair.up(), link, bridge)
         }
-        LinkKind::Vxlan(tunnel) => build_with_mtu_and_bridge(
+        LinkKind::Vxlan(tunnel) => build_link_message(
             with_target_namespace(vxlan_message_builder(name, tunnel), target_namespace),
             link,
             bridge,
         ),
         // These are created by separate requests, which need the parent's interface index.
         LinkKind::Direct { .. } | LinkKind::Vlan { .. } | LinkKind::VethPeer { .. } | LinkKind::Existing => {
-            build_with_mtu_and_bridge(LinkUnspec::new_with_name(name).up(), link, bridge)
+            build_link_message(LinkUnspec::new_with_name(name).up(), link, bridge)
         }
     };
-    message_to_create_request(message)
+    wrap_in_newlink_request(message)
 }
 
 /// Builds the request that creates a VLAN sub-interface of the link with index `parent`. The new link is down.
 pub fn create_vlan_request(name: &str, parent: u32, id: u16) -> NetlinkRequest {
-    message_to_create_request(LinkVlan::new(name, parent, id).build())
+    wrap_in_newlink_request(LinkVlan::new(name, parent, id).build())
 }
 
 /// Builds the request that creates a macvlan or ipvlan link in a container's namespace, on the host link with index
@@ -65,12 +65,11 @@ pub fn create_macvlan_or_ipvlan_request(
     parent: u32,
     target_namespace: RawFd,
 ) -> NetlinkRequest {
-    let macvlan = |mode| {
-        build_with_mtu_and_bridge(LinkMacVlan::new(name, parent, mode).setns_by_fd(target_namespace), link, None)
-    };
+    let macvlan =
+        |mode| build_link_message(LinkMacVlan::new(name, parent, mode).setns_by_fd(target_namespace), link, None);
     let ipvlan =
-        |mode| build_with_mtu_and_bridge(LinkIpVlan::new(name, parent, mode).setns_by_fd(target_namespace), link, None);
-    message_to_create_request(match mode {
+        |mode| build_link_message(LinkIpVlan::new(name, parent, mode).setns_by_fd(target_namespace), link, None);
+    wrap_in_newlink_request(match mode {
         MacvlanOrIpvlanMode::MacvlanPrivate => macvlan(MacVlanMode::Private),
         MacvlanOrIpvlanMode::MacvlanVepa => macvlan(MacVlanMode::Vepa),
         MacvlanOrIpvlanMode::MacvlanBridge => macvlan(MacVlanMode::Bridge),
@@ -93,7 +92,7 @@ pub fn update_link_request(name: &str, link: &LinkConfig, bridge: Option<u32>) -
         LinkKind::Direct { mode, mac, .. } if mode.has_own_mac() => builder.address(mac.to_vec()),
         _ => builder,
     };
-    encode_request(&RouteNetlinkMessage::NewLink(build_with_mtu_and_bridge(builder, link, bridge)), 0)
+    encode_request(&RouteNetlinkMessage::NewLink(build_link_message(builder, link, bridge)), 0)
 }
 
 /// Builds the request that sets a bridge port's flags. The link must already be attached to the bridge.
@@ -145,11 +144,7 @@ fn with_target_namespace<T>(builder: LinkMessageBuilder<T>, namespace: Option<Ra
 }
 
 /// Adds the link's MTU and its bridge, where it has them, and builds the message.
-fn build_with_mtu_and_bridge<T>(
-    mut builder: LinkMessageBuilder<T>,
-    link: &LinkConfig,
-    bridge: Option<u32>,
-) -> LinkMessage {
+fn build_link_message<T>(mut builder: LinkMessageBuilder<T>, link: &LinkConfig, bridge: Option<u32>) -> LinkMessage {
     if link.mtu > 0 {
         builder = builder.mtu(link.mtu);
     }
@@ -159,6 +154,6 @@ fn build_with_mtu_and_bridge<T>(
     builder.build()
 }
 
-fn message_to_create_request(message: LinkMessage) -> NetlinkRequest {
+fn wrap_in_newlink_request(message: LinkMessage) -> NetlinkRequest {
     encode_request(&RouteNetlinkMessage::NewLink(message), CREATE | EXCLUSIVE)
 }

@@ -1,11 +1,11 @@
 //! Kernel access: netlink sockets, network namespaces and sysctls.
 //!
 //! This code makes no decisions. It is synchronous and runs on netd's single worker thread, except for the jobs it
-//! hands to [`background_jobs`].
+//! hands to [`deferred_cleanup`].
 
 pub mod apply_ops;
-pub mod background_jobs;
 pub mod conntrack;
+pub mod deferred_cleanup;
 pub mod fdb_and_neighbours;
 pub mod host_firewall;
 pub mod ip_address;

@@ -62,7 +62,7 @@ impl NetlinkWatcher {
                 Ok(_) | Err(nix::errno::Errno::EINTR) => {}
                 Err(error) => return Err(error.into()),
             }
-            let routing_matters = drain_notifications(&self.routing, is_relevant_notification);
+            let routing_matters = drain_notifications(&self.routing, notification_may_indicate_drift);
             let others_matter =
                 self.others.iter().fold(false, |matters, socket| drain_notifications(socket, |_| true) | matters);
             if routing_matters || others_matter {
@@ -106,7 +106,7 @@ fn drain_notifications(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bo
 /// The kernel's own changes to neighbour entries, such as marking one as failed, are ignored. Deleting a static entry
 /// is also reported as a failed neighbour, but must be repaired. It is recognised because its notification carries the
 /// netlink port id of the deleting process.
-fn is_relevant_notification(message: &[u8]) -> bool {
+fn notification_may_indicate_drift(message: &[u8]) -> bool {
     let kind = message.get(4..6).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);
     !matches!(kind, RTM_NEWNEIGH | RTM_DELNEIGH)
@@ -128,7 +128,7 @@ mod tests {
             message[4..6].copy_from_slice(&RTM_NEWNEIGH.to_ne_bytes());
             message[12] = port;
             message[MESSAGE_HEADER + 8..MESSAGE_HEADER + 10].copy_from_slice(&u16::from(state).to_ne_bytes());
-            assert_eq!(is_relevant_notification(&message), expect, "{state} {port}");
+            assert_eq!(notification_may_indicate_drift(&message), expect, "{state} {port}");
         };
         check(PERMANENT, 0, true);
         check(FAILED, 0, false);

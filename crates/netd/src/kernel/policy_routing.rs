@@ -81,7 +81,7 @@ fn parse_rule_message(response: &NetlinkResponse) -> Option<PolicyRoutingRule> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::rtnetlink_codec::request_as_dumped_by_kernel;
+    use crate::kernel::rtnetlink_codec::simulate_dump_response;
 
     #[test]
     fn own_rules_round_trip_and_foreign_rules_are_skipped() {
@@ -91,16 +91,13 @@ mod tests {
             let (mark, mask) = if action == PolicyRuleAction::Nothing { (0, 0) } else { (0x7946_0001, 0xffff_ffff) };
             let rule = PolicyRoutingRule { family: IpFamily::V6, priority: 981, mark, mask, action };
             assert_eq!(
-                parse_rule_dump(&[request_as_dumped_by_kernel(add_rule_request(&rule))]),
+                parse_rule_dump(&[simulate_dump_response(add_rule_request(&rule))]),
                 std::slice::from_ref(&rule)
             );
             let mut foreign = rule_message(&rule);
             foreign.attributes.retain(|attribute| !matches!(attribute, RuleAttribute::Protocol(_)));
             assert_eq!(
-                parse_rule_dump(&[request_as_dumped_by_kernel(encode_request(
-                    &RouteNetlinkMessage::NewRule(foreign),
-                    0
-                ))]),
+                parse_rule_dump(&[simulate_dump_response(encode_request(&RouteNetlinkMessage::NewRule(foreign), 0))]),
                 []
             );
         }

@@ -142,14 +142,14 @@ fn route_address_to_ip(address: &RouteAddress) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::rtnetlink_codec::request_as_dumped_by_kernel;
+    use crate::kernel::rtnetlink_codec::simulate_dump_response;
 
     #[test]
     fn each_kind_of_route_is_read_back_as_that_kind_only() {
         let name = "mesh".to_owned();
         let links = BTreeMap::from([(5, &name)]);
         let read_back = |request| {
-            let route = parse_route_dump(&[request_as_dumped_by_kernel(request)], &links).remove(0);
+            let route = parse_route_dump(&[simulate_dump_response(request)], &links).remove(0);
             (route.as_default_route(), route.as_policy_route(), route.interface_if_loopback_route())
         };
         for gateway in ["198.18.0.2", "fd00::2"] {

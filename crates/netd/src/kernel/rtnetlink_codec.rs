@@ -44,6 +44,6 @@ pub fn parse_ip(bytes: &[u8]) -> Option<IpAddr> {
 
 /// Returns a request as the kernel would echo it in a dump.
 #[cfg(test)]
-pub fn request_as_dumped_by_kernel(request: NetlinkRequest) -> NetlinkResponse {
+pub fn simulate_dump_response(request: NetlinkRequest) -> NetlinkResponse {
     NetlinkResponse { message_type: request.message_type, body: request.body }
 }

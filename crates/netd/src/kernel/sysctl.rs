@@ -114,7 +114,7 @@ pub fn raise_neighbour_limits() {
         ["ipv4", "ipv6"].into_iter().flat_map(|family| NEIGHBOURS.map(|limit| (family, limit)))
     {
         let key = format!("net.{family}.neigh.default.{limit}");
-        if read_sysctl(&key).is_some_and(|present| is_below_minimum(&present, least))
+        if read_sysctl(&key).is_some_and(|present| is_sysctl_value_below(&present, least))
             && let Err(error) = write_sysctl(&key, &least.to_string())
         {
             tracing::warn!(%error, "cannot raise the size limit of the neighbour table: large networks may lose packets");
@@ -122,7 +122,7 @@ pub fn raise_neighbour_limits() {
     }
 }
 
-fn is_below_minimum(present: &str, least: u32) -> bool {
+fn is_sysctl_value_below(present: &str, least: u32) -> bool {
     present.parse::<u32>().is_ok_and(|present| present < least)
 }
 
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn limits_are_raised_and_never_lowered() {
-        assert!(is_below_minimum("128", 8192));
-        assert!(["8192", "9000", "", "-1"].iter().all(|present| !is_below_minimum(present, 8192)));
+        assert!(is_sysctl_value_below("128", 8192));
+        assert!(["8192", "9000", "", "-1"].iter().all(|present| !is_sysctl_value_below(present, 8192)));
     }
 }

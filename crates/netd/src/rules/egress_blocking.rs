@@ -29,7 +29,7 @@ pub(super) fn add_egress_blocking_rules(confined: &[EgressBlockedEndpoint<'_>], 
     }
     table.sets.insert(
         CONFINED.into(),
-        interface_mac_set(confined.iter().map(|one| (one.bridge.to_owned(), one.endpoint.mac))),
+        build_interface_and_mac_set(confined.iter().map(|one| (one.bridge.to_owned(), one.endpoint.mac))),
     );
     let mut rules = vec![Rule::new().ct_direction_is_reply().with_verdict(&Verdict::Accept)];
     // Neighbour discovery belongs to no connection. It may reach the host, but is not forwarded.
@@ -55,7 +55,9 @@ pub fn build_mac_anti_spoofing_table(confined: &[EgressBlockedEndpoint<'_>]) -> 
     let mut ports = Set::new(SetDataType::INTERFACE, SetKind::Set);
     ports.elements.extend(endpoints().map(|(port, _)| (encode_interface_name(&port).to_vec(), SetElementValue::None)));
     table.sets.insert(PORTS.into(), ports);
-    table.sets.insert(MACS.into(), interface_mac_set(endpoints().map(|(port, endpoint)| (port, endpoint.mac))));
+    table
+        .sets
+        .insert(MACS.into(), build_interface_and_mac_set(endpoints().map(|(port, endpoint)| (port, endpoint.mac))));
     for (family, name) in ADDRESSES {
         let mut set = Set::new(SetDataType::INTERFACE.concat(SetDataType::ip_address(family)), SetKind::Set);
         for (port, endpoint) in endpoints() {
@@ -88,7 +90,7 @@ fn mac_anti_spoofing_rules() -> Vec<Rule> {
 }
 
 /// Returns a set of (interface name, MAC address) pairs.
-fn interface_mac_set(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
+fn build_interface_and_mac_set(pairs: impl Iterator<Item = (String, [u8; 6])>) -> Set {
     let mut set = Set::new(SetDataType::INTERFACE.concat(SetDataType::PADDED_MAC), SetKind::Set);
     let keys = pairs.map(|(link, mac)| [encode_interface_name(&link).as_slice(), &mac, &[0, 0]].concat());
     set.elements.extend(keys.map(|key| (key, SetElementValue::None)));

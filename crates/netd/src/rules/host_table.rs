@@ -4,8 +4,8 @@
 //! connecting a container does not depend on the number of containers.
 
 use super::asymmetric_routing::{self, AsymmetricRoutes};
+use super::host_forwarding_filter::{self, PreexistingForwardingLinks};
 use super::loopback_subnets::{ipv4_loopback_range, loopback_ranges};
-use super::open_router_prevention::{self, ForwardingInterfaces};
 use super::vxlan_traffic::VxlanEndpoint;
 use super::{
     BRIDGES, PRIORITY_DESTINATION_NAT, PRIORITY_FILTER, PRIORITY_RAW, PRIORITY_SOURCE_NAT, address_port_key,
@@ -40,7 +40,7 @@ pub struct HostTableInputs<'a> {
     pub encrypted: Vec<encrypted_tunnels::TunnelId>,
     /// Whether IPVS load-balances the ingress ports.
     pub marked: bool,
-    pub routed: ForwardingInterfaces<'a>,
+    pub routed: PreexistingForwardingLinks<'a>,
     pub confined: &'a [EgressBlockedEndpoint<'a>],
     /// Whether a downgrade to a version before 0.4 is being prepared.
     pub prepares_downgrade: bool,
@@ -77,7 +77,7 @@ pub fn build_host_table<'a>(
     if let Some(mesh) = facts.mesh {
         ingress::add_mesh_tunnel_chains(mesh, &mut table);
         if facts.prepares_downgrade {
-            ingress::add_legacy_connection_marks(mesh, &mut table);
+            ingress::add_connmark_rules_for_downgrade(mesh, &mut table);
         }
     }
     encrypted_tunnels::add_encryption_rules(&facts.encrypted, &mut table);
@@ -133,7 +133,7 @@ fn port_map_name(family: IpFamily) -> &'static str {
     }
 }
 
-fn address_port_map_name(family: IpFamily) -> &'static str {
+fn published_ip_and_port_map_name(family: IpFamily) -> &'static str {
     match family {
         IpFamily::V4 => "published_at4",
         IpFamily::V6 => "published_at6",
@@ -146,7 +146,7 @@ fn add_published_ports<'a>(endpoints: impl Iterator<Item = &'a DesiredEndpoint>,
         let key = SetDataType::PROTOCOL.concat(SetDataType::PORT);
         table.sets.insert(port_map_name(family).into(), Set::new(key, target));
         let key = SetDataType::ip_address(family).concat(SetDataType::PROTOCOL).concat(SetDataType::PORT);
-        table.sets.insert(address_port_map_name(family).into(), Set::new(key, target));
+        table.sets.insert(published_ip_and_port_map_name(family).into(), Set::new(key, target));
     }
     for endpoint in endpoints {
         for port in endpoint.ports.iter().filter(|port| !port.relayed) {
@@ -180,7 +180,7 @@ fn published_port_map_element(
         Some(address) => {
             let mut key = ip_to_bytes(address);
             key.extend_from_slice(&any);
-            Some((address_port_map_name(family), key, value))
+            Some((published_ip_and_port_map_name(family), key, value))
         }
     }
 }
@@ -202,7 +202,7 @@ fn add_base_chains(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, t
     let input = tunnels.clone().flat_map(VxlanEndpoint::input_rules).chain(confined.clone());
     let input = input.chain(ingress::input_rules(mesh, marked)).collect();
     let forward = confined.into_iter().chain(forward_rules(bridges, facts, table)).collect();
-    let raw = drop_to_loopback_rules()
+    let raw = rules_dropping_packets_to_loopback()
         .into_iter()
         .chain(tunnels.clone().flat_map(VxlanEndpoint::raw_prerouting_rules))
         .collect();
@@ -225,7 +225,7 @@ fn add_base_chains(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, t
 
 /// Returns rules that drop packets from skep's links to loopback addresses, which `route_localnet` would otherwise let
 /// a container reach.
-fn drop_to_loopback_rules() -> [Rule; 2] {
+fn rules_dropping_packets_to_loopback() -> [Rule; 2] {
     let to_loopback = || Rule::new().destination_in(ipv4_loopback_range());
     [to_loopback().load_iif_name(0).in_set(BRIDGES), to_loopback().iif_is(MESH_TUNNEL)]
         .map(|rule| rule.with_verdict(&Verdict::Drop))
@@ -239,7 +239,7 @@ fn published_port_dnat_rules() -> Vec<Rule> {
             .load_destination_address(family, 0)
             .load_protocol(words)
             .load_destination_port(words + 1)
-            .lookup_in_map(address_port_map_name(family))
+            .lookup_in_map(published_ip_and_port_map_name(family))
             .destination_nat(family, true);
         let any = Rule::new()
             .family_is(family)
@@ -258,7 +258,7 @@ fn forward_rules(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, tab
         Rule::new().load_iif_name(0).load_oif_name(4).in_set(OPEN_BRIDGES).with_verdict(&Verdict::Accept),
     ];
     let families = [IpFamily::V4, IpFamily::V6].into_iter().filter(|_| facts.mesh.is_some());
-    let mesh_nodes: Vec<_> = families.map(|family| (family, ingress::node_set_name(family))).collect();
+    let mesh_nodes: Vec<_> = families.map(|family| (family, ingress::mesh_nodes_set_name(family))).collect();
     rules.extend(facts.tunnels.iter().flat_map(|tunnels| tunnels.forward_rules(&mesh_nodes)));
     rules.extend([
         Rule::new().load_iif_name(0).in_set(INTERNAL).with_verdict(&Verdict::Drop),
@@ -269,7 +269,7 @@ fn forward_rules(bridges: &[BridgeNetwork<'_>], facts: &HostTableInputs<'_>, tab
         Rule::new().load_oif_name(0).in_set(BRIDGES).with_verdict(&Verdict::Drop),
     ]);
     let ours: Vec<&str> = bridges.iter().map(|bridge| bridge.name).chain([MESH_TUNNEL]).collect();
-    rules.extend(open_router_prevention::add_rules_blocking_host_routing(&facts.routed, &ours, table));
+    rules.extend(host_forwarding_filter::add_rules_blocking_host_routing(&facts.routed, &ours, table));
     if facts.mesh.is_some() {
         rules.push(ingress::tunnel_forward_filter_rule());
     }

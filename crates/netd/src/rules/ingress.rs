@@ -138,7 +138,7 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, table: &mut Table) 
     table.sets.insert(REPLIES.into(), replies);
     table.sets.insert(ZONES.into(), zones);
     for (family, set) in [IpFamily::V4, IpFamily::V6].into_iter().zip(nodes) {
-        table.sets.insert(node_set_name(family).into(), set);
+        table.sets.insert(mesh_nodes_set_name(family).into(), set);
     }
     let mark_reply = |rule: Rule| vec![rule.ct_direction_is_reply().load_ct_original_zone().apply_verdict_map(REPLIES)];
     // A client may use the same source port for connections through several nodes, so each node gets its own zone.
@@ -157,7 +157,7 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, table: &mut Table) 
 }
 
 /// Marks connections from the tunnel as versions before 0.4 expect, so that they survive a downgrade.
-pub(super) fn add_legacy_connection_marks(mesh: &RoutingMesh<'_>, table: &mut Table) {
+pub(super) fn add_connmark_rules_for_downgrade(mesh: &RoutingMesh<'_>, table: &mut Table) {
     const MACS: &str = "mesh_stations";
     let mut macs = Set::new(SetDataType::MAC, SetKind::Map(SetDataType::MARK));
     for peer in &mesh.peers {
@@ -182,7 +182,7 @@ fn tunnel_egress_rules() -> Vec<Rule> {
 /// source address as spoofed. `marked` says whether IPVS balances the ingress ports.
 pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     let from_node = |family: IpFamily| {
-        Rule::new().oif_is(MESH_TUNNEL).family_is(family).source_in_set(family, node_set_name(family))
+        Rule::new().oif_is(MESH_TUNNEL).family_is(family).source_in_set(family, mesh_nodes_set_name(family))
     };
     let from_loopback = |net| Rule::new().source_in(net).oif_is(MESH_TUNNEL).masquerade();
     let families = [IpFamily::V4, IpFamily::V6];
@@ -196,7 +196,7 @@ pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     rules
 }
 
-pub(super) fn node_set_name(family: IpFamily) -> &'static str {
+pub(super) fn mesh_nodes_set_name(family: IpFamily) -> &'static str {
     match family {
         IpFamily::V4 => "mesh_nodes4",
         IpFamily::V6 => "mesh_nodes6",

@@ -6,11 +6,11 @@ mod backend_map;
 pub mod dns_redirect;
 pub mod egress_blocking;
 pub mod encrypted_tunnels;
+pub mod host_forwarding_filter;
 pub mod host_table;
 pub mod ingress;
 mod ipvs_fwmarks;
 mod loopback_subnets;
-pub mod open_router_prevention;
 pub mod overlay_vips;
 pub mod vxlan_traffic;
 

@@ -25,9 +25,10 @@ impl ReconcileWorker {
             return Err(Error::unavailable(reason));
         }
         if let [endpoint] = request.endpoints.as_slice()
-            && let Some(changed) = self.with_desired_state(|desired| with_new_route_and_ports(desired, endpoint))
+            && let Some(changed) =
+                self.with_desired_state(|desired| endpoint_with_new_route_and_ports(desired, endpoint))
         {
-            return self.update_route_and_ports(&ConnectContainerRequest {
+            return self.update_endpoint_route_and_ports(&ConnectContainerRequest {
                 endpoints: vec![changed],
                 resolver: request.resolver.clone(),
             });
@@ -55,7 +56,7 @@ impl ReconcileWorker {
     }
 
     /// Changes a connected endpoint's default route or published ports, keeping its link and open connections.
-    fn update_route_and_ports(&mut self, request: &ConnectContainerRequest) -> Result<()> {
+    fn update_endpoint_route_and_ports(&mut self, request: &ConnectContainerRequest) -> Result<()> {
         let before = self.with_desired_state(|desired| desired.local.endpoints.clone());
         let is_sibling = |old: &&DesiredEndpoint| request.endpoints.iter().any(|new| new.container == old.container);
         let siblings: Vec<DesiredEndpoint> = before.iter().filter(is_sibling).cloned().collect();
@@ -132,7 +133,7 @@ impl ReconcileWorker {
             return Err(Error::internal(format!("cannot attach: {reason}")));
         }
         self.update_anti_spoofing(request.endpoints.iter())?;
-        let ops = kernel_state_diff::container_connect_ops(&wanted, &seen);
+        let ops = kernel_state_diff::ops_to_connect_containers(&wanted, &seen);
         let failed = self.kernel.apply_ops(&ops);
         if let Some((op, error)) = failed.first() {
             return Err(Error::internal(format!("cannot attach: cannot {}: {error}", op.action())));
@@ -153,7 +154,7 @@ impl ReconcileWorker {
         self.tables.contains_key(&(NamespaceId::Host, TableFamily::Bridge))
             || self.with_desired_state(|desired| {
                 !desired.cluster.ingress.is_empty()
-                    || !internal_network_isolation::reply_only_endpoints(desired).is_empty()
+                    || !internal_network_isolation::egress_blocked_endpoints(desired).is_empty()
             })
     }
 
@@ -289,7 +290,7 @@ impl ReconcileWorker {
             ..ObservedNamespace::default()
         };
         let want = DesiredNamespace { balanced, ..DesiredNamespace::default() };
-        let ops = kernel_state_diff::ipvs_ops(&NamespaceId::Host, &want, &have);
+        let ops = kernel_state_diff::ops_to_reconcile_ipvs(&NamespaceId::Host, &want, &have);
         match self.kernel.apply_ops(&ops).into_iter().next() {
             Some((op, error)) => Err(Error::internal(format!("cannot {}: {error}", op.action()))),
             None => Ok(()),
@@ -300,7 +301,7 @@ impl ReconcileWorker {
 /// If `new` differs from the connected endpoint only in its default route and published ports, returns that endpoint
 /// with both updated. A different interface name in `new` is ignored, because the engine numbers interfaces by their
 /// order, which changes when one is disconnected.
-fn with_new_route_and_ports(desired: &DesiredState, new: &DesiredEndpoint) -> Option<DesiredEndpoint> {
+fn endpoint_with_new_route_and_ports(desired: &DesiredState, new: &DesiredEndpoint) -> Option<DesiredEndpoint> {
     let old = desired.local.endpoints.iter().find(|old| old.id == new.id)?;
     let changed = DesiredEndpoint { default_route: new.default_route, ports: new.ports.clone(), ..old.clone() };
     (changed == DesiredEndpoint { interface: old.interface.clone(), ..new.clone() }).then_some(changed)

@@ -73,14 +73,15 @@ fn iptables_legacy_problems(passage: &TrafficToAllow) -> Vec<String> {
     for (family, program) in [(IpFamily::V4, "iptables-legacy"), (IpFamily::V6, "ip6tables-legacy")] {
         let way = |link| [true, false].map(|is_input| InterfaceDirection { is_input, link });
         let ways = passage.links.iter().flat_map(|link| way(link)).collect();
-        if let Some(closed) = blocked_by_iptables_legacy(family, HOOK_FORWARD, ways).filter(|closed| !closed.is_empty())
+        if let Some(closed) =
+            links_blocked_by_iptables_legacy(family, HOOK_FORWARD, ways).filter(|closed| !closed.is_empty())
         {
             let option = |way: &InterfaceDirection<'_>| if way.is_input { "-i" } else { "-o" };
             let open = |way| format!("{program} -I FORWARD {} {} -j ACCEPT", option(way), way.link);
             let remedy = closed.iter().map(open).collect::<Vec<_>>().join("; ");
             lines.push(format!("chain FORWARD of {program} refuses packets of containers: type {remedy}"));
         }
-        if passage.marked && blocked_by_iptables_legacy(family, HOOK_INPUT, Vec::new()).is_some() {
+        if passage.marked && links_blocked_by_iptables_legacy(family, HOOK_INPUT, Vec::new()).is_some() {
             lines.push(format!(
                 "chain INPUT of {program} refuses what comes for ports of the routing mesh: start the daemon with \
                  --balancer nftables"
@@ -90,7 +91,7 @@ fn iptables_legacy_problems(passage: &TrafficToAllow) -> Vec<String> {
     lines
 }
 
-fn blocked_by_iptables_legacy(
+fn links_blocked_by_iptables_legacy(
     family: IpFamily,
     hook: u32,
     ways: Vec<InterfaceDirection<'_>>,

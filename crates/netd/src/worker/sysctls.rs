@@ -11,7 +11,7 @@ impl ReconcileWorker {
     /// Saves to disk the original values of the host sysctls that netd is about to change, and restores the sysctls
     /// that it no longer needs. Returns whether it saved or restored any, because some nftables rules depend on the
     /// saved values.
-    pub(super) fn save_and_restore_sysctls(&mut self, wanted: &DesiredKernelState) -> bool {
+    pub(super) fn save_or_restore_original_sysctls(&mut self, wanted: &DesiredKernelState) -> bool {
         let needed =
             wanted.namespaces.get(&NamespaceId::Host).map(|host| host.sysctls.iter().chain(&host.optional_sysctls));
         let needed: BTreeMap<&String, &String> = needed.into_iter().flatten().collect();

@@ -19,7 +19,7 @@ use skep_model::network_state::{
     ConnectContainerRequest, DesiredEndpoint, DesiredNetwork, DesiredPortForward, NetworkKind, ResolverConfig, Subnet,
 };
 use skep_netd::client::NetdClient;
-use skep_netd::{BalancerChoice, NetdConfig};
+use skep_netd::{LoadBalancerSetting, NetdConfig};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -439,8 +439,8 @@ pub fn netd_process() {
 }
 
 /// Returns the load balancer selected by `SKEP_TEST_BALANCER`. The tests must pass with each one.
-pub fn balancer() -> BalancerChoice {
-    std::env::var("SKEP_TEST_BALANCER").map_or(BalancerChoice::Nftables, |name| name.parse().unwrap())
+pub fn balancer() -> LoadBalancerSetting {
+    std::env::var("SKEP_TEST_BALANCER").map_or(LoadBalancerSetting::Nftables, |name| name.parse().unwrap())
 }
 
 fn tracing_to_stderr() {

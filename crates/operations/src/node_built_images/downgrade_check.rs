@@ -3,7 +3,7 @@
 
 use skep_manager::ControlApi;
 use skep_model::Timestamp;
-use skep_model::node_inventory::{ExactImageRef, ImagesByNode, normalise_image_name};
+use skep_model::node_images_and_volumes::{ImagesByNode, PinnedImageRef, normalise_image_name};
 use skep_model::service::Service;
 use skep_model::task::Task;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub(super) async fn is_downgrade(
     control: &ControlApi,
     service: &Service,
     image: &str,
-    found: &ExactImageRef,
+    found: &PinnedImageRef,
     tagged: &ImagesByNode,
 ) -> bool {
     let Some(running) = running_image_if_different(service, image, found) else { return false };
@@ -26,7 +26,7 @@ pub(super) async fn is_downgrade(
     }
     // Pins from before feature level 0.4 have no timestamp. The image's node may report one. Otherwise we only know
     // that it was tagged before the service was pinned.
-    if found.named_at > earliest_known_image_use(service, running, &control.tasks_of_service(&service.id)) {
+    if found.named_at > earliest_time_service_used_image(service, running, &control.tasks_of_service(&service.id)) {
         return false;
     }
     if let Some(named_at) = when_running_image_was_tagged(tagged, running) {
@@ -47,15 +47,15 @@ pub(super) async fn is_downgrade(
 fn running_image_if_different<'a>(
     service: &'a Service,
     image: &str,
-    found: &ExactImageRef,
-) -> Option<&'a ExactImageRef> {
+    found: &PinnedImageRef,
+) -> Option<&'a PinnedImageRef> {
     let container = &service.spec.task.container;
     let is_same_tag = normalise_image_name(&container.image) == normalise_image_name(image);
     container.image_pin.as_ref().filter(|running| is_same_tag && running.content != found.content)
 }
 
 /// Returns the earliest time at which `service` is known to have used `running`, its current image.
-fn earliest_known_image_use(service: &Service, running: &ExactImageRef, tasks: &[Arc<Task>]) -> Timestamp {
+fn earliest_time_service_used_image(service: &Service, running: &PinnedImageRef, tasks: &[Arc<Task>]) -> Timestamp {
     let with_pin = tasks.iter().filter(|task| task.spec.container.image_pin.as_ref() == Some(running));
     let updated = service.update_status.as_ref().map(|status| status.started_at);
     let created = (service.previous_spec.is_none() && updated.is_none()).then_some(service.meta.created_at);
@@ -63,7 +63,7 @@ fn earliest_known_image_use(service: &Service, running: &ExactImageRef, tasks: &
     times.filter(|at| at.is_set()).fold(service.meta.updated_at, Timestamp::min)
 }
 
-fn when_running_image_was_tagged(images_by_node: &ImagesByNode, running: &ExactImageRef) -> Option<Timestamp> {
+fn when_running_image_was_tagged(images_by_node: &ImagesByNode, running: &PinnedImageRef) -> Option<Timestamp> {
     let copies = images_by_node.values().flatten().filter(|held| held.id == running.id);
     copies.map(|held| held.named_at).filter(|at| at.is_set()).max()
 }
@@ -71,10 +71,10 @@ fn when_running_image_was_tagged(images_by_node: &ImagesByNode, running: &ExactI
 #[cfg(test)]
 mod tests {
     use super::*;
-    use skep_model::node_inventory::InventoryImage;
+    use skep_model::node_images_and_volumes::ImageOnNode;
 
-    fn pin(name: &str) -> ExactImageRef {
-        ExactImageRef { id: name.into(), content: name.into(), ..ExactImageRef::default() }
+    fn pin(name: &str) -> PinnedImageRef {
+        PinnedImageRef { id: name.into(), content: name.into(), ..PinnedImageRef::default() }
     }
 
     fn service() -> Service {
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn a_pin_without_a_time_is_no_younger_than_its_first_task() {
         let mut service = service();
-        assert_eq!(earliest_known_image_use(&service, &pin("running"), &[]), Timestamp(1));
+        assert_eq!(earliest_time_service_used_image(&service, &pin("running"), &[]), Timestamp(1));
         service.previous_spec = Some(Box::default());
         let task = |name: &str, at| {
             let mut task = Task::default();
@@ -106,14 +106,13 @@ mod tests {
             Arc::new(task)
         };
         let tasks = [task("former", 2), task("running", 7), task("running", 5)];
-        assert_eq!(earliest_known_image_use(&service, &pin("running"), &tasks), Timestamp(5));
-        assert_eq!(earliest_known_image_use(&service, &pin("running"), &[]), Timestamp(9));
+        assert_eq!(earliest_time_service_used_image(&service, &pin("running"), &tasks), Timestamp(5));
+        assert_eq!(earliest_time_service_used_image(&service, &pin("running"), &[]), Timestamp(9));
     }
 
     #[test]
     fn a_copy_does_not_determine_the_age_of_a_build() {
-        let held =
-            |at| vec![InventoryImage { id: "running".into(), named_at: Timestamp(at), ..InventoryImage::default() }];
+        let held = |at| vec![ImageOnNode { id: "running".into(), named_at: Timestamp(at), ..ImageOnNode::default() }];
         let mut images_by_node = ImagesByNode::from([("copy".into(), held(0))]);
         assert_eq!(when_running_image_was_tagged(&images_by_node, &pin("running")), None);
         images_by_node.insert("builder".into(), held(4));

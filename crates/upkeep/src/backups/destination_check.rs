@@ -24,7 +24,7 @@ pub(super) async fn check_destination(context: &JobContext, service: &Service, p
     if !plan.has_directory_destination() {
         let check =
             async { open_bucket(context, service, plan, RetryBudget::Check).await?.check_write_permission().await };
-        return with_check_timeout(&plan.to, Box::pin(check)).await;
+        return run_destination_check_with_timeout(&plan.to, Box::pin(check)).await;
     }
     let nodes = nodes_needing_backup_dir(context, service, plan);
     let outcomes = join_all(nodes.iter().map(|node| check_directory_on_node(context, node, &plan.to))).await;
@@ -65,11 +65,14 @@ async fn check_directory_on_node(context: &JobContext, node: &NodeId, directory:
             _ => Ok(()),
         }
     };
-    with_check_timeout(&format!("{directory} on node {}", node_requests::node_hostname(&context.control, node)), check)
-        .await
+    run_destination_check_with_timeout(
+        &format!("{directory} on node {}", node_requests::node_hostname(&context.control, node)),
+        check,
+    )
+    .await
 }
 
-async fn with_check_timeout(place: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
+async fn run_destination_check_with_timeout(place: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
     let late = |_| Error::unavailable(format!("{place} did not respond within {} s", CHECK_TIMEOUT.as_secs()));
     tokio::time::timeout(CHECK_TIMEOUT, check).await.map_err(late)?
 }

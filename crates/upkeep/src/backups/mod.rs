@@ -64,7 +64,7 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
         let at = now();
         match due_backup_trigger(&plan, status, at) {
             // A backup from the first second of a series would never be rotated, so wait for the next one.
-            Some(_) if has_series_starting_at(context, &service, at) => {}
+            Some(_) if any_volume_backups_began_at(context, &service, at) => {}
             Some(trigger) => {
                 if trigger != BackupTrigger::Retry {
                     memory.backed_up.clear();
@@ -83,7 +83,7 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
     }
 }
 
-fn has_series_starting_at(context: &JobContext, service: &Service, at: Timestamp) -> bool {
+fn any_volume_backups_began_at(context: &JobContext, service: &Service, at: Timestamp) -> bool {
     let units = list_slot_volumes(context, service);
     units.iter().flat_map(|unit| &unit.volumes).any(|volume| volume.backups_since.as_secs() == at.as_secs())
 }

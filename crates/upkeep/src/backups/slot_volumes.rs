@@ -2,7 +2,7 @@
 //! same instant.
 
 use crate::job_context::JobContext;
-use skep_manager::volumes::BackupVolumeGroup;
+use skep_manager::volumes::SlotVolumesToBackUp;
 use skep_model::Timestamp;
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::service::Service;
@@ -52,7 +52,7 @@ pub(super) fn list_slot_volumes(context: &JobContext, service: &Service) -> Vec<
         id: record.id.clone(),
         backups_since: record.backups_since,
     };
-    let unit = |unit: BackupVolumeGroup| SlotVolumes {
+    let unit = |unit: SlotVolumesToBackUp| SlotVolumes {
         volumes: unit.volumes.iter().map(volume).collect(),
         slot_name: unit.slot_name,
         node: unit.node,

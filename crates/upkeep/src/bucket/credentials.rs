@@ -8,7 +8,7 @@ use skep_model::{Error, Result};
 pub(super) fn read_credentials(secret: &SecretSpec) -> Result<(AwsCredential, Option<String>)> {
     let text = String::from_utf8_lossy(&secret.data);
     let name = &secret.name;
-    let first_of = |names: &[&str]| names.iter().find_map(|name| find_setting(&text, name)).map(str::to_owned);
+    let first_of = |names: &[&str]| names.iter().find_map(|name| find_env_or_ini_value(&text, name)).map(str::to_owned);
     let (Some(key_id), Some(secret_key)) = (first_of(&["AWS_ACCESS_KEY_ID"]), first_of(&["AWS_SECRET_ACCESS_KEY"]))
     else {
         return Err(Error::invalid(format!(
@@ -25,7 +25,7 @@ pub(super) fn read_credentials(secret: &SecretSpec) -> Result<(AwsCredential, Op
 }
 
 /// Reads one setting from text in the format of an env file or an AWS credentials file.
-fn find_setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+fn find_env_or_ini_value<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let pairs = text
         .trim_start_matches('\u{feff}')
         .lines()
@@ -46,7 +46,7 @@ mod tests {
             "# AWS_ACCESS_KEY_ID=old\nexport AWS_ACCESS_KEY_ID=\"a=b\"  \n",
             "[default]\naws_access_key_id = a=b\n",
         ] {
-            assert_eq!(find_setting(text, "AWS_ACCESS_KEY_ID"), Some("a=b"), "{text:?}");
+            assert_eq!(find_env_or_ini_value(text, "AWS_ACCESS_KEY_ID"), Some("a=b"), "{text:?}");
         }
     }
 

@@ -90,7 +90,7 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
     let mut image_id = String::new();
     let mut images = Vec::new();
     let streamed = stream::for_each_json_line(response, |line| {
-        stream::check_progress_error(&line)?;
+        stream::fail_if_progress_reports_error(&line)?;
         if let Some(id) = line["aux"]["ID"].as_str() {
             id.clone_into(&mut image_id);
         }

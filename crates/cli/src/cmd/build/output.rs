@@ -84,7 +84,7 @@ impl BuildOutput {
         }
         let directory = PathBuf::from(&self.to);
         std::fs::create_dir_all(&directory).with_context(|| self.to.clone())?;
-        stream::read_body_on_thread(response, move |reader| copy::extract_tar(reader, &directory, false))
+        stream::pipe_body_to_blocking_reader(response, move |reader| copy::extract_tar(reader, &directory, false))
             .await
             .map(drop)
     }

@@ -1,8 +1,8 @@
 //! Attached mode of `up`: shows the containers' output until they exit or are stopped.
 
 use super::logs::{self, LogOptions, LogPrefixes, name_without_project};
-use super::observed_state::{self, ProjectContainer};
-use super::{ProjectContext, container_requests, labels, progress, shutdown};
+use super::observed_containers::{self, ProjectContainer};
+use super::{ProjectContext, labels, progress, shutdown, stop_and_remove};
 use crate::client::build_query_string;
 use crate::cmd::system::parse_time_argument;
 use crate::response::decode;
@@ -110,7 +110,7 @@ impl AttachedContainers<'_> {
 /// # Errors
 /// Fails with exit code 130 after Ctrl-C. Also fails with a container's non-zero exit code if `--exit-code-from` or
 /// `--abort-on-container-failure` asks for that.
-pub(super) async fn follow_containers(
+pub(super) async fn stream_logs_until_exit(
     context: &ProjectContext<'_>,
     containers: &[ProjectContainer],
     follow: &AttachedModeOptions,
@@ -238,13 +238,13 @@ async fn stop_gracefully(
     interrupts: &mut Signal,
 ) -> CommandResult {
     progress::print_message("Gracefully stopping... (press Ctrl+C again to force)");
-    let all = observed_state::list_project_containers(context.client, context.project_name()).await?;
+    let all = observed_containers::list_project_containers(context.client, context.project_name()).await?;
     let ours: Vec<ProjectContainer> = all.into_iter().filter(|one| present.contains(&one.id)).collect();
     tokio::select! {
         stopped = shutdown::stop_containers(context, &ours, follow.timeout) => stopped?,
         _ = interrupts.recv() => {
             for one in ours.iter().filter(|one| one.is_running()) {
-                container_requests::stop_container(context.client, &one.id, &one.name, Some(0)).await?;
+                stop_and_remove::stop_container(context.client, &one.id, &one.name, Some(0)).await?;
             }
         }
     }

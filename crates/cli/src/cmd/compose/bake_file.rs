@@ -7,11 +7,12 @@ use skep_compose::{BuildSpec, LocalService};
 pub(super) fn services_to_bake_file(services: &[&LocalService]) -> Value {
     let built = || services.iter().filter_map(|service| Some((&service.key, service.build.as_ref()?)));
     let names: Vec<&String> = built().map(|(key, _)| key).collect();
-    let targets: Map<String, Value> = built().map(|(key, build)| (key.clone(), build_to_bake_target(build))).collect();
+    let targets: Map<String, Value> =
+        built().map(|(key, build)| (key.clone(), build_spec_to_bake_target(build))).collect();
     json!({"group": {"default": {"targets": names}}, "target": targets})
 }
 
-fn build_to_bake_target(build: &BuildSpec) -> Value {
+fn build_spec_to_bake_target(build: &BuildSpec) -> Value {
     let pairs = |words: &[String]| -> Map<String, Value> {
         let pairs = words.iter().map(|word| word.split_once('=').unwrap_or((word, "")));
         pairs.map(|(key, value)| (key.to_owned(), value.into())).collect()

@@ -51,7 +51,7 @@ pub(super) async fn print_config(
     }
     let shown = match shown {
         Some(shown) => shown,
-        None => render_selected_config(&found, flags)?,
+        None => render_config_output(&found, flags)?,
     };
     let shown = shown.trim_end();
     if flags.quiet {
@@ -66,7 +66,7 @@ pub(super) async fn print_config(
 }
 
 /// Renders the part of the configuration that the flags select, by default all of it.
-fn render_selected_config(found: &ProjectFiles, flags: &ConfigFlags) -> anyhow::Result<String> {
+fn render_config_output(found: &ProjectFiles, flags: &ConfigFlags) -> anyhow::Result<String> {
     let services = &found.local.services;
     let keys = dependency_order::select_services(services, &flags.names, true)?;
     let of_each =

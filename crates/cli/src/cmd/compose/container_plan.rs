@@ -1,6 +1,6 @@
 //! Plans which containers to create, replace, restart and remove so that a project matches its files. Does no I/O.
 
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use anyhow::{Result, anyhow};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -62,7 +62,7 @@ pub(super) struct DesiredService {
 
 /// Why a container is replaced or restarted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ChangeReason {
+pub(super) enum RecreateOrRestartReason {
     Asked,
     Definition,
     Image,
@@ -80,7 +80,7 @@ pub(super) enum ChangeReason {
     Connected(String),
 }
 
-impl fmt::Display for ChangeReason {
+impl fmt::Display for RecreateOrRestartReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Asked => f.write_str("that was asked for"),
@@ -100,7 +100,7 @@ impl fmt::Display for ChangeReason {
 /// A planned action on one container, such as creating or replacing it. A service's `Rename` steps must finish first;
 /// its other steps may then run concurrently.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ContainerStep {
+pub(super) enum PlannedContainerStep {
     Create {
         number: u64,
         name: String,
@@ -111,7 +111,7 @@ pub(super) enum ContainerStep {
         name: String,
         old: String,
         old_name: String,
-        why: ChangeReason,
+        why: RecreateOrRestartReason,
     },
     /// Completes an interrupted replacement by giving the new container its final name.
     Rename {
@@ -123,7 +123,7 @@ pub(super) enum ContainerStep {
     Restart {
         id: String,
         name: String,
-        why: ChangeReason,
+        why: RecreateOrRestartReason,
     },
     Remove {
         id: String,
@@ -132,7 +132,7 @@ pub(super) enum ContainerStep {
     },
 }
 
-impl ContainerStep {
+impl PlannedContainerStep {
     /// Whether the step acts on the existing container with this ID.
     pub(super) fn affects_container(&self, container: &str) -> bool {
         match self {
@@ -147,9 +147,9 @@ impl ContainerStep {
 
 /// The planned actions on one service's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ServiceSteps {
+pub(super) struct ServiceContainerPlan {
     pub(super) service: String,
-    pub(super) steps: Vec<ContainerStep>,
+    pub(super) steps: Vec<PlannedContainerStep>,
 }
 
 /// The changes planned so far that can force dependent services to be replaced or restarted too.
@@ -172,28 +172,32 @@ impl DesiredService {
         }
     }
 
-    fn recreate_reason(&self, one: &ProjectContainer, fallout: &PlannedDependencyChanges) -> Option<ChangeReason> {
+    fn recreate_reason(
+        &self,
+        one: &ProjectContainer,
+        fallout: &PlannedDependencyChanges,
+    ) -> Option<RecreateOrRestartReason> {
         // A volume can only be recreated once its containers are removed.
         if let Some((name, _)) = one.volumes.iter().find(|(name, _)| self.renewed_volumes.contains(name)) {
-            return Some(ChangeReason::Volume(name.clone()));
+            return Some(RecreateOrRestartReason::Volume(name.clone()));
         }
         match self.recreate {
-            RecreatePolicy::Always => return Some(ChangeReason::Asked),
+            RecreatePolicy::Always => return Some(RecreateOrRestartReason::Asked),
             RecreatePolicy::Never => return None,
             RecreatePolicy::Changed => {}
         }
         if !self.hashes.contains(&one.hash) {
-            return Some(ChangeReason::Definition);
+            return Some(RecreateOrRestartReason::Definition);
         }
         if !self.image_id.is_empty() && !one.image_id.is_empty() && one.image_id != self.image_id {
-            return Some(ChangeReason::Image);
+            return Some(RecreateOrRestartReason::Image);
         }
         let shared = one.shares.iter().find_map(|id| fallout.gone.get(id));
         if let Some(service) = shared.or_else(|| self.shares.intersection(&fallout.renewed).next()) {
-            return Some(ChangeReason::Shared(service.clone()));
+            return Some(RecreateOrRestartReason::Shared(service.clone()));
         }
         if one.shares_missing_container {
-            return Some(ChangeReason::Gone);
+            return Some(RecreateOrRestartReason::Gone);
         }
         let lacks = |(name, wanted): &(&String, &NetworkPlan)| match (one.networks.get(*name), wanted) {
             (None, NetworkPlan::Renamed(previous)) => !one.networks.contains_key(previous),
@@ -202,51 +206,61 @@ impl DesiredService {
             (Some(_), NetworkPlan::Renewed) => false,
         };
         if let Some((name, _)) = self.networks.iter().find(lacks) {
-            return Some(ChangeReason::Network(name.clone()));
+            return Some(RecreateOrRestartReason::Network(name.clone()));
         }
         let other = self.volumes.iter().find(|wanted| !one.volumes.contains(wanted));
-        other.map(|(name, _)| ChangeReason::Volume(name.clone()))
+        other.map(|(name, _)| RecreateOrRestartReason::Volume(name.clone()))
     }
 
     /// Returns the reason why the existing container `one` must be restarted, or `None` if it needs no restart.
     /// `fallout` holds the changes already planned for other services.
-    fn restart_reason(&self, one: &ProjectContainer, fallout: &PlannedDependencyChanges) -> Option<ChangeReason> {
+    fn restart_reason(
+        &self,
+        one: &ProjectContainer,
+        fallout: &PlannedDependencyChanges,
+    ) -> Option<RecreateOrRestartReason> {
         let recreated =
             self.networks.iter().find(|(_, net)| matches!(net, NetworkPlan::Renewed | NetworkPlan::Renamed(_)));
         if let Some((name, _)) = recreated {
-            return Some(ChangeReason::Connected(name.clone()));
+            return Some(RecreateOrRestartReason::Connected(name.clone()));
         }
         if !one.is_running() {
             return None;
         }
         if let Some(service) = self.follows.intersection(&fallout.renewed).next() {
-            return Some(ChangeReason::Follows(service.clone()));
+            return Some(RecreateOrRestartReason::Follows(service.clone()));
         }
-        self.shares.intersection(&fallout.restarted).next().map(|service| ChangeReason::SharedRestart(service.clone()))
+        self.shares
+            .intersection(&fallout.restarted)
+            .next()
+            .map(|service| RecreateOrRestartReason::SharedRestart(service.clone()))
     }
 }
 
 /// Plans the steps for each service. `desired_services` must be in start order, and `seen` holds the project's existing
 /// containers.
-pub(super) fn plan_project(desired_services: &[DesiredService], seen: &[ProjectContainer]) -> Vec<ServiceSteps> {
+pub(super) fn plan_project(
+    desired_services: &[DesiredService],
+    seen: &[ProjectContainer],
+) -> Vec<ServiceContainerPlan> {
     let mut fallout = PlannedDependencyChanges::default();
     let mut all = Vec::new();
     for desired in desired_services {
         let steps = plan_service_steps(desired, seen, &fallout);
         for step in &steps {
-            if let ContainerStep::Replace { old: id, .. } | ContainerStep::Remove { id, .. } = step {
+            if let PlannedContainerStep::Replace { old: id, .. } | PlannedContainerStep::Remove { id, .. } = step {
                 fallout.gone.insert(id.clone(), desired.service.clone());
             }
         }
-        if steps.iter().any(|step| matches!(step, ContainerStep::Restart { .. })) {
+        if steps.iter().any(|step| matches!(step, PlannedContainerStep::Restart { .. })) {
             fallout.restarted.insert(desired.service.clone());
         }
-        let is_renewed = steps.iter().any(|step| matches!(step, ContainerStep::Replace { .. }));
+        let is_renewed = steps.iter().any(|step| matches!(step, PlannedContainerStep::Replace { .. }));
         let had_any = seen.iter().any(|one| one.service == desired.service && !one.one_off);
         if is_renewed || !had_any && !steps.is_empty() {
             fallout.renewed.insert(desired.service.clone());
         }
-        all.push(ServiceSteps { service: desired.service.clone(), steps });
+        all.push(ServiceContainerPlan { service: desired.service.clone(), steps });
     }
     all
 }
@@ -257,7 +271,7 @@ fn plan_service_steps(
     desired: &DesiredService,
     seen: &[ProjectContainer],
     fallout: &PlannedDependencyChanges,
-) -> Vec<ContainerStep> {
+) -> Vec<PlannedContainerStep> {
     let ours = seen.iter().filter(|one| one.service == desired.service && !one.one_off);
     let (temporary, mut present): (Vec<ProjectContainer>, Vec<ProjectContainer>) =
         ours.cloned().partition(|one| is_temporary_name(&one.name));
@@ -265,9 +279,9 @@ fn plan_service_steps(
     for mut one in temporary {
         let to = desired.container_name(one.number);
         if present.iter().any(|other| other.number == one.number || other.name == to) {
-            steps.push(ContainerStep::Remove { runs: one.is_running(), id: one.id, name: one.name });
+            steps.push(PlannedContainerStep::Remove { runs: one.is_running(), id: one.id, name: one.name });
         } else {
-            steps.push(ContainerStep::Rename { id: one.id.clone(), from: one.name, to: to.clone() });
+            steps.push(PlannedContainerStep::Rename { id: one.id.clone(), from: one.name, to: to.clone() });
             one.name = to;
             present.push(one);
         }
@@ -277,21 +291,27 @@ fn plan_service_steps(
     let keep = usize::try_from(desired.scale).unwrap_or(usize::MAX).min(present.len());
     let last = present.iter().map(|one| one.number).max().unwrap_or(0);
     for one in present.drain(keep..) {
-        steps.push(ContainerStep::Remove { runs: one.is_running(), id: one.id, name: one.name });
+        steps.push(PlannedContainerStep::Remove { runs: one.is_running(), id: one.id, name: one.name });
     }
     for one in &present {
         let id = one.id.clone();
         let old_name = one.name.clone();
         if let Some(why) = desired.recreate_reason(one, fallout) {
             let number = one.number.max(1);
-            steps.push(ContainerStep::Replace { number, name: desired.container_name(number), old: id, old_name, why });
+            steps.push(PlannedContainerStep::Replace {
+                number,
+                name: desired.container_name(number),
+                old: id,
+                old_name,
+                why,
+            });
         } else if let Some(why) = desired.restart_reason(one, fallout) {
-            steps.push(ContainerStep::Restart { id, name: old_name, why });
+            steps.push(PlannedContainerStep::Restart { id, name: old_name, why });
         }
     }
     let missing = desired.scale - u64::try_from(keep).unwrap_or(desired.scale);
     for number in last + 1..=last + missing {
-        steps.push(ContainerStep::Create { number, name: desired.container_name(number) });
+        steps.push(PlannedContainerStep::Create { number, name: desired.container_name(number) });
     }
     steps
 }

@@ -31,13 +31,13 @@ fn desired(scale: u64, recreate: RecreatePolicy) -> DesiredService {
     }
 }
 
-fn line(step: &ContainerStep) -> String {
+fn line(step: &PlannedContainerStep) -> String {
     match step {
-        ContainerStep::Create { name, .. } => format!("+{name}"),
-        ContainerStep::Replace { name, old_name, .. } => format!("{old_name}>{name}"),
-        ContainerStep::Rename { from, to, .. } => format!("{from}={to}"),
-        ContainerStep::Restart { name, .. } => format!("~{name}"),
-        ContainerStep::Remove { name, .. } => format!("-{name}"),
+        PlannedContainerStep::Create { name, .. } => format!("+{name}"),
+        PlannedContainerStep::Replace { name, old_name, .. } => format!("{old_name}>{name}"),
+        PlannedContainerStep::Rename { from, to, .. } => format!("{from}={to}"),
+        PlannedContainerStep::Restart { name, .. } => format!("~{name}"),
+        PlannedContainerStep::Remove { name, .. } => format!("-{name}"),
     }
 }
 
@@ -147,7 +147,7 @@ fn what_stands_on_a_replaced_container_is_replaced_or_restarted() {
     let expect = "shop-gw-1>shop-gw-1 shop-net-1>shop-net-1 shop-more-1>shop-more-1 ~shop-link-1";
     check_all(&gateway("other"), &behind_gateway(), expect);
     let work = plan_project(&gateway("other"), &behind_gateway());
-    let ContainerStep::Replace { why, .. } = &work[2].steps[0] else { panic!("{work:?}") };
+    let PlannedContainerStep::Replace { why, .. } = &work[2].steps[0] else { panic!("{work:?}") };
     assert_eq!(why.to_string(), "it shares namespaces or volumes of net, which is replaced");
 }
 

@@ -2,7 +2,7 @@
 //! container IDs and reuses the anonymous volumes of the container being replaced. Does no I/O.
 
 use super::labels;
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::shared_namespaces::{NAMESPACE_FIELDS, json_to_strings, normalize_path, text_before_colon};
 use crate::table_cell::format_cell;
 use anyhow::{Result, anyhow};
@@ -21,7 +21,7 @@ pub(super) struct ProjectLabels {
 
 /// The kind of container to create: a numbered replica or a one-off.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum ContainerKind<'a> {
+pub(super) enum ReplicaOrOneOff<'a> {
     Number(u64),
     /// A container created by `compose run`. Holds the random suffix of its name.
     OneOff(&'a str),
@@ -34,7 +34,7 @@ pub(super) enum ContainerKind<'a> {
 pub(super) fn build_create_body(
     service: &LocalService,
     origin: &ProjectLabels,
-    purpose: ContainerKind<'_>,
+    purpose: ReplicaOrOneOff<'_>,
     image_id: &str,
     seen: &[ProjectContainer],
 ) -> Result<Value> {
@@ -50,10 +50,10 @@ pub(super) fn build_create_body(
         (labels::VERSION, env!("CARGO_PKG_VERSION").to_owned()),
     ];
     match purpose {
-        ContainerKind::Number(number) => {
+        ReplicaOrOneOff::Number(number) => {
             all.extend([(labels::NUMBER, number.to_string()), (labels::ONE_OFF, "False".into())]);
         }
-        ContainerKind::OneOff(slug) => all.extend([
+        ReplicaOrOneOff::OneOff(slug) => all.extend([
             (labels::SLUG, slug.to_owned()),
             (labels::NUMBER, "1".into()),
             (labels::ONE_OFF, "True".into()),
@@ -62,7 +62,7 @@ pub(super) fn build_create_body(
     if !origin.variables.is_empty() {
         all.push((labels::VARIABLES, origin.variables.clone()));
     }
-    labels::add_labels(&mut body, &all);
+    labels::add_labels_to_create_body(&mut body, &all);
     resolve_service_references(&mut body, seen)?;
     Ok(body)
 }
@@ -184,7 +184,7 @@ pub(super) fn is_anonymous_volume(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::compose::shared_namespaces::referenced_containers;
+    use crate::cmd::compose::shared_namespaces::namespace_and_volume_owners;
 
     #[test]
     fn shared_spaces_name_containers() {
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(named_volumes(&body), [named("shop_data", "/data"), named("v", "/v")]);
         let made =
             json!({"HostConfig": {"NetworkMode": "container:77", "IpcMode": "private", "VolumesFrom": ["88:ro"]}});
-        assert_eq!(referenced_containers(&made), set(&["77", "88"]));
+        assert_eq!(namespace_and_volume_owners(&made), set(&["77", "88"]));
     }
 
     #[test]

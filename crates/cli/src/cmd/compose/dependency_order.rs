@@ -1,7 +1,7 @@
 //! Selects services and orders them by their dependencies. Does no I/O.
 
 use super::ProjectContext;
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use anyhow::{Result, anyhow};
 use skep_compose::LocalService;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,15 +1,15 @@
 //! Executes the planned steps that create, replace, rename and remove a compose project's containers.
 
-use super::container_plan::{ContainerStep, TEMPORARY_ID_LENGTH};
-use super::container_requests::{remove_container, with_error_context};
-use super::create_request::{self, ContainerKind, ProjectLabels};
+use super::container_plan::{PlannedContainerStep, TEMPORARY_ID_LENGTH};
+use super::create_request::{self, ProjectLabels, ReplicaOrOneOff};
 use super::images::LocalImage;
 use super::networks_volumes::RemovedContainers;
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::progress::{print_message, report_status};
+use super::stop_and_remove::{remove_container, with_error_context};
 use super::{ProjectContext, hooks, stop_timeout_query};
 use crate::client::{RequestPayload, build_query_string};
-use crate::response::require_created_id;
+use crate::response::require_non_empty_id;
 use crate::{Client, CommandResult};
 use futures_util::future::try_join_all;
 use hyper::Method;
@@ -50,11 +50,11 @@ pub(super) struct ContainerStepOptions<'a> {
 pub(super) async fn execute_steps(
     context: &ProjectContext<'_>,
     manner: &ContainerStepOptions<'_>,
-    steps: &[ContainerStep],
+    steps: &[PlannedContainerStep],
     seen: &[ProjectContainer],
 ) -> CommandResult {
     for step in steps {
-        if let ContainerStep::Rename { id, from, to } = step {
+        if let PlannedContainerStep::Rename { id, from, to } = step {
             rename_container(context.client, id, to).await?;
             report_status("Container", from, &format!("Renamed to {to}"));
         }
@@ -65,26 +65,26 @@ pub(super) async fn execute_steps(
 async fn execute_step(
     context: &ProjectContext<'_>,
     manner: &ContainerStepOptions<'_>,
-    step: &ContainerStep,
+    step: &PlannedContainerStep,
     seen: &[ProjectContainer],
 ) -> CommandResult {
     match step {
         // Renames are already done. Containers to restart are already stopped and start with the rest.
-        ContainerStep::Rename { .. } | ContainerStep::Restart { .. } => Ok(()),
-        ContainerStep::Remove { id, name, runs } => {
+        PlannedContainerStep::Rename { .. } | PlannedContainerStep::Restart { .. } => Ok(()),
+        PlannedContainerStep::Remove { id, name, runs } => {
             if *runs {
                 hooks::stop_with_hooks(context, &manner.service.key, id, name, manner.timeout).await?;
             }
             remove_container(context.client, id, name, false).await
         }
-        ContainerStep::Create { number, name, .. } => {
+        PlannedContainerStep::Create { number, name, .. } => {
             report_status("Container", name, "Creating");
             let body = build_create_request(context, manner, *number, seen)?;
             create_container(context.client, name, body, manner.service).await?;
             report_status("Container", name, "Created");
             Ok(())
         }
-        ContainerStep::Replace { number, name, old, old_name, .. } => {
+        PlannedContainerStep::Replace { number, name, old, old_name, .. } => {
             replace_container(context, manner, (*number, name), (old, old_name), seen).await
         }
     }
@@ -137,7 +137,7 @@ fn build_create_request(
     create_request::build_create_body(
         manner.service,
         &project_labels(context)?,
-        ContainerKind::Number(number),
+        ReplicaOrOneOff::Number(number),
         image_id,
         seen,
     )
@@ -159,7 +159,7 @@ pub(super) async fn create_container(
     for warning in &created.warnings {
         print_message(&format!("WARNING: {warning}"));
     }
-    let id = require_created_id(created.id, "container")?;
+    let id = require_non_empty_id(created.id, "container")?;
     if let Err(failure) = copy_files_to_container(client, &id, &service.files).await {
         client.delete(&format!("/containers/{id}?v=1&force=1")).await?;
         return Err(failure);

@@ -1,7 +1,7 @@
 //! Runs the `post_start` and `pre_stop` lifecycle hooks in containers.
 
-use super::observed_state::ProjectContainer;
-use super::{ProjectContext, container_requests, progress};
+use super::observed_containers::ProjectContainer;
+use super::{ProjectContext, progress, stop_and_remove};
 use crate::stream::FrameReader;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -44,7 +44,7 @@ pub(super) async fn stop_with_hooks(
     timeout: Option<i64>,
 ) -> CommandResult {
     run_pre_stop_hooks(context, service, id, name).await?;
-    container_requests::stop_container(context.client, id, name, timeout).await
+    stop_and_remove::stop_container(context.client, id, name, timeout).await
 }
 
 /// Runs a container's `pre_stop` hooks. Does nothing if the container is not running.

@@ -21,16 +21,16 @@ pub(super) const IMAGE: &str = "com.docker.compose.image";
 
 /// Hashes a service's definition and the files that are copied into its containers.
 pub(super) fn config_hash(service: &LocalService) -> String {
-    hash_definition_and_files(&service.definition, service)
+    hash_service_config_and_files(&service.definition, service)
 }
 
 /// Computes a service's config hash in the format of skep's first releases, so that containers created by those
 /// releases still count as up to date.
 pub(super) fn legacy_config_hash(service: &LocalService) -> String {
-    hash_definition_and_files(&service.written_definition, service)
+    hash_service_config_and_files(&service.written_definition, service)
 }
 
-fn hash_definition_and_files(definition: &str, service: &LocalService) -> String {
+fn hash_service_config_and_files(definition: &str, service: &LocalService) -> String {
     let mut hasher = Sha256::new();
     hasher.update(definition.as_bytes());
     for file in &service.files {
@@ -60,7 +60,7 @@ pub(super) fn parse_depends_on(label: &str) -> Vec<String> {
 }
 
 /// Adds labels to a create request, keeping the existing ones.
-pub(super) fn add_labels(body: &mut Value, labels: &[(&str, String)]) {
+pub(super) fn add_labels_to_create_body(body: &mut Value, labels: &[(&str, String)]) {
     if !body["Labels"].is_object() {
         body["Labels"] = serde_json::json!({});
     }

@@ -1,9 +1,9 @@
 //! Compose subcommands that change the state of existing containers.
 
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::progress::{self, print_message, report_status};
 use super::shutdown::{stop_and_remove, stop_containers};
-use super::{ProjectContext, container_requests, dependency_order, down, hooks, stop_timeout_query};
+use super::{ProjectContext, dependency_order, down, hooks, stop_and_remove, stop_timeout_query};
 use crate::client::build_query_string;
 use crate::cmd::ask_confirmation;
 use crate::flags::compose::{DownFlags, KillFlags, RestartFlags, RmFlags, StopFlags, WaitFlags};
@@ -83,7 +83,7 @@ pub(super) async fn kill_services(context: &ProjectContext<'_>, flags: &KillFlag
 
 /// Applies an API action without parameters, such as `pause`, to every running container of the `named` services.
 /// `words` holds the status to show while the action runs and the status to show when it is done.
-pub(super) async fn apply_to_running_containers(
+pub(super) async fn post_action_to_running_containers(
     context: &ProjectContext<'_>,
     named: &[String],
     verb: &str,
@@ -118,7 +118,7 @@ pub(super) async fn remove_containers(context: &ProjectContext<'_>, flags: &RmFl
     }
     let all = containers
         .iter()
-        .map(|one| container_requests::remove_container(context.client, &one.id, &one.name, flags.volumes));
+        .map(|one| stop_and_remove::remove_container(context.client, &one.id, &one.name, flags.volumes));
     try_join_all(all).await.map(drop)
 }
 

@@ -1,6 +1,6 @@
 //! Shows the logs of several containers at once, prefixing each line with the container's name.
 
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::{ProjectContext, progress};
 use crate::client::build_query_string;
 use crate::cmd::system::parse_time_argument;

@@ -11,7 +11,6 @@ mod build_and_push;
 mod config_command;
 mod config_hash;
 mod container_plan;
-mod container_requests;
 mod create_request;
 mod dependency_order;
 mod down;
@@ -23,7 +22,7 @@ mod lifecycle;
 mod logs;
 mod network_volume_plan;
 mod networks_volumes;
-mod observed_state;
+mod observed_containers;
 mod progress;
 mod project_loader;
 mod ps;
@@ -34,6 +33,7 @@ mod shared_namespaces;
 mod shutdown;
 mod stack_conflict;
 mod start_order;
+mod stop_and_remove;
 mod up;
 mod wait_conditions;
 mod watch;
@@ -42,7 +42,7 @@ mod watch_rules;
 use crate::flags::compose::{ComposeCommand, ComposeFlags};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
-use observed_state::ProjectContainer;
+use observed_containers::ProjectContainer;
 use project_loader::{ComposeEnvSettings, LoadOptions, LoadedProject, ProjectFiles, ProjectLoadScope};
 use skep_compose::LocalService;
 
@@ -84,7 +84,7 @@ async fn run_compose_command(client: &Client, flags: ComposeFlags, settings: Com
         }
         _ => {}
     }
-    let (enabled, need) = subcommand_requirements(&flags.verb);
+    let (enabled, need) = named_services_and_load_scope(&flags.verb);
     let reading = LoadOptions { enabled: &enabled, ..LoadOptions::default() };
     let mut loaded = project_loader::load_project(&flags.files, &settings, &reading, need)?;
     stack_conflict::check_no_stack_conflict(client, &flags.verb, &loaded.name).await?;
@@ -113,7 +113,7 @@ async fn run_compose_command(client: &Client, flags: ComposeFlags, settings: Com
         ComposeCommand::Kill(flags) => lifecycle::kill_services(context, &flags).await,
         ComposeCommand::Logs(flags) => logs::show_logs(context, &flags).await,
         ComposeCommand::Pause(flags) => {
-            lifecycle::apply_to_running_containers(context, &flags.services, "pause", ["Pausing", "Paused"]).await
+            lifecycle::post_action_to_running_containers(context, &flags.services, "pause", ["Pausing", "Paused"]).await
         }
         ComposeCommand::Port(flags) => query_commands::print_published_port(context, &flags).await,
         ComposeCommand::Ps(flags) => ps::list_containers(context, &flags).await,
@@ -128,7 +128,8 @@ async fn run_compose_command(client: &Client, flags: ComposeFlags, settings: Com
         ComposeCommand::Stop(flags) => lifecycle::stop_services(context, &flags).await,
         ComposeCommand::Top(flags) => query_commands::list_processes(context, &flags.services).await,
         ComposeCommand::Unpause(flags) => {
-            lifecycle::apply_to_running_containers(context, &flags.services, "unpause", ["Unpausing", "Unpaused"]).await
+            lifecycle::post_action_to_running_containers(context, &flags.services, "unpause", ["Unpausing", "Unpaused"])
+                .await
         }
         ComposeCommand::Up(flags) => up::bring_up_project(context, *flags).await,
         ComposeCommand::Volumes(flags) => query_commands::list_volumes(context, &flags).await,
@@ -209,7 +210,7 @@ fn supports_dry_run(verb: &ComposeCommand) -> bool {
 
 /// Returns the services named on a subcommand's command line, and whether the subcommand needs the compose files or
 /// only the project name. The loader needs the services because naming a service enables it regardless of its profiles.
-fn subcommand_requirements(verb: &ComposeCommand) -> (Vec<String>, ProjectLoadScope) {
+fn named_services_and_load_scope(verb: &ComposeCommand) -> (Vec<String>, ProjectLoadScope) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();
     match verb {
@@ -273,7 +274,7 @@ impl ProjectContext<'_> {
     }
 
     async fn list_containers(&self) -> CommandResult<Vec<ProjectContainer>> {
-        observed_state::list_project_containers(self.client, self.project_name()).await
+        observed_containers::list_project_containers(self.client, self.project_name()).await
     }
 
     /// Lists the containers of the named services, or of all enabled services if none is named. One-off containers are

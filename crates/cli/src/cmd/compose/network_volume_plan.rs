@@ -6,7 +6,7 @@ use anyhow::{Result, anyhow};
 use serde_json::Value;
 use skep_api_types::network::Network;
 use skep_api_types::volume::Volume;
-use skep_compose::{LocalNetwork, LocalVolume};
+use skep_compose::{SingleHostNetwork, SingleHostVolume};
 use std::collections::BTreeMap;
 
 /// The planned action for a network or volume.
@@ -28,7 +28,7 @@ const PREDEFINED_NETWORKS: [&str; 3] = ["host", "none", "bridge"];
 /// # Errors
 /// An external network does not exist.
 pub(super) fn choose_network_action(
-    spec: &LocalNetwork,
+    spec: &SingleHostNetwork,
     definition: &Value,
     found: Option<&Network>,
 ) -> Result<NetworkOrVolumeAction> {
@@ -65,7 +65,7 @@ pub(super) fn choose_network_action(
 /// # Errors
 /// An external volume does not exist.
 pub(super) fn choose_volume_action(
-    spec: &LocalVolume,
+    spec: &SingleHostVolume,
     definition: &Value,
     found: Option<&Volume>,
 ) -> Result<NetworkOrVolumeAction> {
@@ -107,7 +107,7 @@ mod tests {
     fn check_network(definition: Value, labels: Value, expect: NetworkOrVolumeAction) {
         let body = json!({"Driver": "bridge", "Labels": {"a": "1"}, "Options": {}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24"}]}});
-        let spec = LocalNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
+        let spec = SingleHostNetwork { key: "n".into(), name: "x_n".into(), body: Some(body) };
         let found = json!({"Driver": "bridge", "Labels": labels, "Options": {"more": "there"}, "Internal": false,
             "IPAM": {"Config": [{"Subnet": "10.0.0.0/24", "Gateway": "10.0.0.1"}]}});
         assert_eq!(
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn external_ones_must_be_there_and_are_never_changed() {
-        let external = |name: &str| LocalNetwork { key: "n".into(), name: name.into(), body: None };
+        let external = |name: &str| SingleHostNetwork { key: "n".into(), name: name.into(), body: None };
         assert_eq!(choose_network_action(&external("host"), &json!({}), None).unwrap(), NetworkOrVolumeAction::Stays);
         assert_eq!(
             choose_network_action(&external("x"), &json!({}), Some(&decode_test_json(json!({"Driver": "other"}))))
@@ -146,13 +146,13 @@ mod tests {
                 .to_string()
                 .contains("could not be found")
         );
-        let volume_spec = LocalVolume { key: "v".into(), name: "v".into(), body: None };
+        let volume_spec = SingleHostVolume { key: "v".into(), name: "v".into(), body: None };
         assert!(choose_volume_action(&volume_spec, &json!({}), None).is_err());
     }
 
     fn check_volume(found_labels: Value, options: Value, expect: NetworkOrVolumeAction) {
         let body = json!({"Driver": "local", "DriverOpts": {"o": "size=1m"}, "Labels": {"a": "1"}});
-        let spec = LocalVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
+        let spec = SingleHostVolume { key: "v".into(), name: "x_v".into(), body: Some(body) };
         let definition = json!({"name": "x_v", "driver_opts": {"o": "size=1m"}, "labels": {"a": "1"}});
         let found = json!({"Driver": "local", "Labels": found_labels, "Options": options});
         assert_eq!(

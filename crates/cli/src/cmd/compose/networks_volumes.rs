@@ -1,23 +1,23 @@
 //! Creates a project's networks and volumes, and recreates those whose definition has changed.
 
-use super::container_plan::{ContainerStep, NetworkPlan, ServiceSteps};
-use super::container_requests::with_error_context;
+use super::container_plan::{NetworkPlan, PlannedContainerStep, ServiceContainerPlan};
 use super::network_volume_plan::{self, NetworkOrVolumeAction};
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
+use super::stop_and_remove::with_error_context;
 use super::{ProjectContext, config_hash, create_request, labels, progress, shutdown};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::{CommandError, CommandResult};
 use serde_json::{Value, json};
 use skep_api_types::network::Network;
 use skep_api_types::volume::VolumeList;
-use skep_compose::{LocalNetwork, LocalService, LocalVolume};
+use skep_compose::{LocalService, SingleHostNetwork, SingleHostVolume};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 /// The networks and volumes that the selected services use, each with the action planned for it.
 pub(super) struct NetworkAndVolumePlan<'a> {
-    networks: Vec<PlannedNetworkOrVolume<'a, LocalNetwork>>,
-    volumes: Vec<PlannedNetworkOrVolume<'a, LocalVolume>>,
+    networks: Vec<PlannedNetworkOrVolume<'a, SingleHostNetwork>>,
+    volumes: Vec<PlannedNetworkOrVolume<'a, SingleHostVolume>>,
     /// Existing networks that are obsolete because the compose files now give them a different name.
     outdated: Vec<RenamedNetwork>,
 }
@@ -42,7 +42,7 @@ struct PlannedNetworkOrVolume<'a, T> {
 impl NetworkAndVolumePlan<'_> {
     /// Returns whether the network `name` will be kept, created, recreated or renamed. Returns `None` if it is not in
     /// this plan, or is kept but has no known ID.
-    pub(super) fn network_plan(&self, name: &str) -> Option<NetworkPlan> {
+    pub(super) fn plan_for_network(&self, name: &str) -> Option<NetworkPlan> {
         let found = self.networks.iter().find(|one| one.spec.name == name)?;
         match found.fate {
             NetworkOrVolumeAction::Changed => Some(NetworkPlan::Renewed),
@@ -85,7 +85,7 @@ pub(super) async fn plan_networks_and_volumes<'a>(
 ) -> CommandResult<NetworkAndVolumePlan<'a>> {
     let services = context.services().iter().filter(|service| chosen.contains(&service.key));
     let mut objects = compare_networks_and_volumes(context, &services.collect::<Vec<_>>()).await?;
-    cancel_unsafe_recreations(context, &mut objects, seen, chosen, yes).await?;
+    skip_in_use_or_declined_recreations(context, &mut objects, seen, chosen, yes).await?;
     Ok(objects)
 }
 
@@ -95,7 +95,7 @@ async fn compare_networks_and_volumes<'a>(
     context: &'a ProjectContext<'_>,
     services: &[&LocalService],
 ) -> CommandResult<NetworkAndVolumePlan<'a>> {
-    let is_used = |spec: &&LocalNetwork| {
+    let is_used = |spec: &&SingleHostNetwork| {
         services.iter().any(|service| service.body["NetworkingConfig"]["EndpointsConfig"].get(&spec.name).is_some())
     };
     let mounted: BTreeSet<String> = services
@@ -163,7 +163,7 @@ fn warn_if_not_project_owned(kind: &str, name: &str, found_labels: Option<&BTree
 
 /// Changes the plan so that a network or volume is not recreated if containers outside the `chosen` services use it, or
 /// if the user declines to lose the volume's data.
-async fn cancel_unsafe_recreations(
+async fn skip_in_use_or_declined_recreations(
     context: &ProjectContext<'_>,
     objects: &mut NetworkAndVolumePlan<'_>,
     seen: &[ProjectContainer],
@@ -177,8 +177,10 @@ async fn cancel_unsafe_recreations(
         seen.iter().filter(|one| !one.one_off && chosen.contains(&one.service)).map(|one| &one.id).collect();
     let rows: Vec<_> =
         context.client.get_decoded(&format!("/containers/json{}", build_query_string(&[("all", "1")]))).await?;
-    let others: Vec<ProjectContainer> =
-        super::observed_state::parse_container_list(&rows).into_iter().filter(|one| !ours.contains(&one.id)).collect();
+    let others: Vec<ProjectContainer> = super::observed_containers::parse_container_list(&rows)
+        .into_iter()
+        .filter(|one| !ours.contains(&one.id))
+        .collect();
     let users = |uses: &dyn Fn(&ProjectContainer) -> bool| {
         others.iter().filter(|one| uses(one)).map(|one| one.name.clone()).collect::<Vec<_>>().join(", ")
     };
@@ -237,14 +239,15 @@ pub(super) type RemovedContainers = BTreeMap<String, Value>;
 pub(super) async fn create_networks_and_volumes(
     context: &ProjectContext<'_>,
     objects: &NetworkAndVolumePlan<'_>,
-    works: &[ServiceSteps],
+    works: &[ServiceContainerPlan],
     seen: &[ProjectContainer],
     timeout: Option<i64>,
 ) -> CommandResult<RemovedContainers> {
     let steps = || works.iter().flat_map(|work| &work.steps);
-    let restarts =
-        |one: &ProjectContainer| steps().any(|step| matches!(step, ContainerStep::Restart { id, .. } if *id == one.id));
-    let networks: Vec<&PlannedNetworkOrVolume<'_, LocalNetwork>> =
+    let restarts = |one: &ProjectContainer| {
+        steps().any(|step| matches!(step, PlannedContainerStep::Restart { id, .. } if *id == one.id))
+    };
+    let networks: Vec<&PlannedNetworkOrVolume<'_, SingleHostNetwork>> =
         objects.networks.iter().filter(|one| one.fate == NetworkOrVolumeAction::Changed).collect();
     let volumes = objects.volumes_to_recreate();
     let connected =
@@ -256,12 +259,12 @@ pub(super) async fn create_networks_and_volumes(
     let mut previous = RemovedContainers::new();
     for one in down.iter().filter(|one| mounts(one)) {
         previous.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
-        super::container_requests::remove_container(context.client, &one.id, &one.name, false).await?;
+        super::stop_and_remove::remove_container(context.client, &one.id, &one.name, false).await?;
     }
     for network in networks {
         let stays = |one: &&ProjectContainer| {
             !steps()
-                .any(|step| matches!(step, ContainerStep::Replace { old: id, .. } | ContainerStep::Remove { id, .. } if *id == one.id))
+                .any(|step| matches!(step, PlannedContainerStep::Replace { old: id, .. } | PlannedContainerStep::Remove { id, .. } if *id == one.id))
         };
         let name = &network.spec.name;
         let containers: Vec<&ProjectContainer> =
@@ -286,7 +289,7 @@ pub(super) async fn create_networks_and_volumes(
     }
     for network in objects.networks.iter().filter(|one| one.fate == NetworkOrVolumeAction::Made) {
         create_network(context, network).await?;
-        let Some(NetworkPlan::Renamed(old)) = objects.network_plan(&network.spec.name) else { continue };
+        let Some(NetworkPlan::Renamed(old)) = objects.plan_for_network(&network.spec.name) else { continue };
         for one in down.iter().filter(|one| restarts(one) && one.networks.contains_key(&old)) {
             disconnect_container(context, &old, one).await?;
             connect_container(context, &network.spec.name, one).await?;
@@ -345,14 +348,17 @@ async fn connect_container(context: &ProjectContext<'_>, network: &str, one: &Pr
 
 async fn create_network(
     context: &ProjectContext<'_>,
-    network: &PlannedNetworkOrVolume<'_, LocalNetwork>,
+    network: &PlannedNetworkOrVolume<'_, SingleHostNetwork>,
 ) -> CommandResult {
     let (Some(body), name) = (&network.spec.body, &network.spec.name) else { return Ok(()) };
     progress::report_status("Network", name, "Creating");
     let mut body = body.clone();
     body["Name"] = name.clone().into();
     body["CheckDuplicate"] = true.into();
-    labels::add_labels(&mut body, &ownership_labels(context, labels::NETWORK, &network.spec.key, &network.hash));
+    labels::add_labels_to_create_body(
+        &mut body,
+        &ownership_labels(context, labels::NETWORK, &network.spec.key, &network.hash),
+    );
     let made = context.client.post("/networks/create", body).await;
     with_error_context(made, || format!("failed to create network {name}"))?;
     progress::report_status("Network", name, "Created");
@@ -361,13 +367,16 @@ async fn create_network(
 
 async fn create_volume(
     context: &ProjectContext<'_>,
-    volume: &PlannedNetworkOrVolume<'_, LocalVolume>,
+    volume: &PlannedNetworkOrVolume<'_, SingleHostVolume>,
 ) -> CommandResult {
     let (Some(body), name) = (&volume.spec.body, &volume.spec.name) else { return Ok(()) };
     let shown = format!("\"{name}\"");
     progress::report_status("Volume", &shown, "Creating");
     let mut body = body.clone();
-    labels::add_labels(&mut body, &ownership_labels(context, labels::VOLUME, &volume.spec.key, &volume.hash));
+    labels::add_labels_to_create_body(
+        &mut body,
+        &ownership_labels(context, labels::VOLUME, &volume.spec.key, &volume.hash),
+    );
     let made = context.client.post("/volumes/create", body).await;
     with_error_context(made, || format!("failed to create volume {name}"))?;
     progress::report_status("Volume", &shown, "Created");

@@ -17,7 +17,7 @@ const DRY_RUN: &str = " DRY-RUN MODE - ";
 
 /// The process-wide progress state, so that callers need not pass a reporter around.
 static REPORT: Mutex<ProgressReporter> = Mutex::new(ProgressReporter {
-    kind: OutputMode::Plain,
+    kind: ProgressOutputMode::Plain,
     colors: ColorMode::Auto,
     verb: "",
     is_dry: false,
@@ -25,7 +25,7 @@ static REPORT: Mutex<ProgressReporter> = Mutex::new(ProgressReporter {
 });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum OutputMode {
+enum ProgressOutputMode {
     Plain,
     Tty,
     Json,
@@ -40,7 +40,7 @@ enum ColorMode {
 }
 
 struct ProgressReporter {
-    kind: OutputMode,
+    kind: ProgressOutputMode,
     colors: ColorMode,
     verb: &'static str,
     is_dry: bool,
@@ -84,14 +84,14 @@ fn choose_output_mode(
     manner: &OutputFlags,
     variables: &BTreeMap<String, String>,
     is_terminal: bool,
-) -> Result<OutputMode> {
+) -> Result<ProgressOutputMode> {
     match flag_or_env(&manner.progress, variables, "COMPOSE_PROGRESS") {
-        "" | "auto" if is_terminal => Ok(OutputMode::Tty),
-        "" | "auto" | "plain" => Ok(OutputMode::Plain),
+        "" | "auto" if is_terminal => Ok(ProgressOutputMode::Tty),
+        "" | "auto" | "plain" => Ok(ProgressOutputMode::Plain),
         // Lines can change in place only on a terminal.
-        "tty" => Ok(if is_terminal { OutputMode::Tty } else { OutputMode::Plain }),
-        "json" => Ok(OutputMode::Json),
-        "quiet" => Ok(OutputMode::Quiet),
+        "tty" => Ok(if is_terminal { ProgressOutputMode::Tty } else { ProgressOutputMode::Plain }),
+        "json" => Ok(ProgressOutputMode::Json),
+        "quiet" => Ok(ProgressOutputMode::Quiet),
         other => Err(anyhow!("unsupported --progress value \"{other}\": auto, tty, plain, json or quiet")),
     }
 }
@@ -109,7 +109,7 @@ pub(super) fn has_colors() -> bool {
 
 /// Suppresses all further output except warnings.
 pub(super) fn set_quiet() {
-    lock_reporter().kind = OutputMode::Quiet;
+    lock_reporter().kind = ProgressOutputMode::Quiet;
 }
 
 /// Shows a progress line such as `Container shop-web-1 Starting`, made of the object type (`object`), its `name` and
@@ -118,13 +118,13 @@ pub(super) fn report_status(object: &str, name: &str, what: &str) {
     let mut report = lock_reporter();
     let dry = if report.is_dry { DRY_RUN } else { "" };
     match report.kind {
-        OutputMode::Quiet => {}
-        OutputMode::Plain => eprintln!("{dry} {object} {name}  {what}"),
-        OutputMode::Json => eprintln!(
+        ProgressOutputMode::Quiet => {}
+        ProgressOutputMode::Plain => eprintln!("{dry} {object} {name}  {what}"),
+        ProgressOutputMode::Json => eprintln!(
             "{}",
             json!({"id": format!("{object} {name}"), "status": parse_phase(what).as_str(), "text": what, "dry-run": report.is_dry})
         ),
-        OutputMode::Tty => {
+        ProgressOutputMode::Tty => {
             let verb = report.verb;
             report
                 .live
@@ -138,7 +138,7 @@ pub(super) fn report_status(object: &str, name: &str, what: &str) {
 /// its own progress to the terminal.
 pub(super) fn end_live_display_and_report(object: &str, name: &str, what: &str) {
     end_live_display();
-    let is_terminal = lock_reporter().kind == OutputMode::Tty;
+    let is_terminal = lock_reporter().kind == ProgressOutputMode::Tty;
     if is_terminal {
         eprintln!("{} {object} {name}  {what}", if lock_reporter().is_dry { DRY_RUN } else { "" });
     } else {
@@ -293,7 +293,7 @@ fn progress_style(template: &str) -> ProgressStyle {
 mod tests {
     use super::*;
 
-    fn check(progress: &str, variable: &str, is_terminal: bool, expect: Option<OutputMode>) {
+    fn check(progress: &str, variable: &str, is_terminal: bool, expect: Option<ProgressOutputMode>) {
         let manner = OutputFlags { progress: progress.into(), ..OutputFlags::default() };
         let variables = BTreeMap::from([("COMPOSE_PROGRESS".to_owned(), variable.to_owned())]);
         assert_eq!(
@@ -305,11 +305,11 @@ mod tests {
 
     #[test]
     fn a_flag_wins_over_a_variable_and_both_over_the_terminal() {
-        check("", "", true, Some(OutputMode::Tty));
-        check("", "", false, Some(OutputMode::Plain));
-        check("", "plain", true, Some(OutputMode::Plain));
-        check("quiet", "plain", true, Some(OutputMode::Quiet));
-        check("tty", "", false, Some(OutputMode::Plain));
+        check("", "", true, Some(ProgressOutputMode::Tty));
+        check("", "", false, Some(ProgressOutputMode::Plain));
+        check("", "plain", true, Some(ProgressOutputMode::Plain));
+        check("quiet", "plain", true, Some(ProgressOutputMode::Quiet));
+        check("tty", "", false, Some(ProgressOutputMode::Plain));
         check("rainbow", "", true, None);
     }
 

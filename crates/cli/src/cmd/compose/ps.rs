@@ -2,7 +2,7 @@
 
 use super::ProjectContext;
 use super::labels;
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use crate::client::build_query_string;
 use crate::cmd::container;
 use crate::flags::compose::{LsFlags, PsFlags};

@@ -1,7 +1,7 @@
 //! The read-only compose subcommands: images, top, port, events, stats, volumes and version. Also holds cp, commit and
 //! export, which look up a service's container and then run the ordinary container command.
 
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::{ProjectContext, labels};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::container::{copy, stats_and_update};
@@ -10,7 +10,7 @@ use crate::cmd::{self, container};
 use crate::flags::compose::{
     CommitFlags, CpFlags, EventsFlags, ExportFlags, ImagesFlags, PortFlags, StatsFlags, VersionFlags, VolumesFlags,
 };
-use crate::flags::{container as container_flags, container_files, container_resources as tune_flags};
+use crate::flags::{container as container_flags, container_files, container_stats_and_update as tune_flags};
 use crate::format::{PrintableList, render_table};
 use crate::table_cell::format_cell;
 use crate::{CommandResult, humanize, raw_format, stream};

@@ -1,12 +1,14 @@
 //! Makes a project match its compose files: inspects the current state, plans the changes, prints them and applies
 //! them.
 
-use super::container_plan::{self, ContainerStep, DesiredService, NetworkPlan, RecreatePolicy, ServiceSteps};
+use super::container_plan::{
+    self, DesiredService, NetworkPlan, PlannedContainerStep, RecreatePolicy, ServiceContainerPlan,
+};
 use super::dependency_order::{self, check_services_supported};
 use super::execute_plan::{self, ContainerStepOptions};
 use super::network_volume_plan::NetworkOrVolumeAction;
 use super::networks_volumes::{self, NetworkAndVolumePlan};
-use super::observed_state::{self, ProjectContainer};
+use super::observed_containers::{self, ProjectContainer};
 use super::{ProjectContext, create_request, images, labels, progress, shared_namespaces, shutdown};
 use crate::CommandResult;
 use crate::flags::compose::ContainerCreationFlags;
@@ -48,11 +50,15 @@ pub(super) async fn reconcile_project(
     let images = images::ensure_images(context, &services, &options.making).await?;
     let mut seen = context.list_containers().await?;
     remove_or_report_orphans(context, &seen, options).await?;
-    let sharing = services
-        .iter()
-        .filter(|one| !create_request::referenced_services(&one.body).is_empty() || shares_external_containers(one));
-    observed_state::load_shared_container_ids(context.client, &mut seen, &sharing.map(|one| one.key.clone()).collect())
-        .await?;
+    let sharing = services.iter().filter(|one| {
+        !create_request::referenced_services(&one.body).is_empty() || references_non_project_container(one)
+    });
+    observed_containers::fetch_namespace_and_volume_owners(
+        context.client,
+        &mut seen,
+        &sharing.map(|one| one.key.clone()).collect(),
+    )
+    .await?;
     let objects = networks_volumes::plan_networks_and_volumes(context, &seen, &chosen, options.making.yes).await?;
     let desired_services: Vec<DesiredService> = services
         .iter()
@@ -81,7 +87,7 @@ pub(super) async fn reconcile_project(
         // List again, because this wave may need the IDs of containers just created.
         let seen = context.list_containers().await?;
         let works = works.iter().filter(|work| wave.contains(&work.service));
-        let of_wave: Vec<(&LocalService, &ServiceSteps)> =
+        let of_wave: Vec<(&LocalService, &ServiceContainerPlan)> =
             works.filter_map(|work| Some((context.service(&work.service)?, work))).collect();
         try_join_all(of_wave.into_iter().map(|(service, work)| {
             let image = images.get(&service.key);
@@ -98,8 +104,8 @@ pub(super) async fn reconcile_project(
 }
 
 /// Whether a service shares namespaces or volumes with a container outside the project.
-fn shares_external_containers(service: &LocalService) -> bool {
-    !shared_namespaces::referenced_containers(&service.body).is_empty()
+fn references_non_project_container(service: &LocalService) -> bool {
+    !shared_namespaces::namespace_and_volume_owners(&service.body).is_empty()
 }
 
 fn build_desired_service(
@@ -122,7 +128,7 @@ fn build_desired_service(
         service.depends_on.iter().filter(|dependency| dependency.restart).map(|dependency| dependency.service.clone()),
     );
     let connected = service.body["NetworkingConfig"]["EndpointsConfig"].as_object().into_iter().flatten();
-    let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.network_plan(name)?)));
+    let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.plan_for_network(name)?)));
     DesiredService {
         project: context.project_name().to_owned(),
         service: service.key.clone(),
@@ -141,7 +147,7 @@ fn build_desired_service(
 }
 
 /// Prints what will be replaced and why. In a dry run, prints all planned steps.
-fn print_plan(context: &ProjectContext<'_>, objects: &NetworkAndVolumePlan<'_>, works: &[ServiceSteps]) {
+fn print_plan(context: &ProjectContext<'_>, objects: &NetworkAndVolumePlan<'_>, works: &[ServiceContainerPlan]) {
     let is_dry = context.is_dry_run();
     for (kind, name, fate) in objects.planned_actions() {
         match fate {
@@ -154,12 +160,14 @@ fn print_plan(context: &ProjectContext<'_>, objects: &NetworkAndVolumePlan<'_>, 
     }
     for step in works.iter().flat_map(|work| &work.steps) {
         let (name, what) = match step {
-            ContainerStep::Replace { old_name, why, .. } => (old_name, format!("Recreate: {why}")),
-            ContainerStep::Restart { name, why, .. } => (name, format!("Restart: {why}")),
-            ContainerStep::Create { name, .. } if is_dry => (name, "Create".to_owned()),
-            ContainerStep::Remove { name, .. } if is_dry => (name, "Remove".to_owned()),
-            ContainerStep::Rename { from, to, .. } if is_dry => (from, format!("Rename to {to}")),
-            ContainerStep::Create { .. } | ContainerStep::Remove { .. } | ContainerStep::Rename { .. } => continue,
+            PlannedContainerStep::Replace { old_name, why, .. } => (old_name, format!("Recreate: {why}")),
+            PlannedContainerStep::Restart { name, why, .. } => (name, format!("Restart: {why}")),
+            PlannedContainerStep::Create { name, .. } if is_dry => (name, "Create".to_owned()),
+            PlannedContainerStep::Remove { name, .. } if is_dry => (name, "Remove".to_owned()),
+            PlannedContainerStep::Rename { from, to, .. } if is_dry => (from, format!("Rename to {to}")),
+            PlannedContainerStep::Create { .. }
+            | PlannedContainerStep::Remove { .. }
+            | PlannedContainerStep::Rename { .. } => continue,
         };
         progress::end_live_display_and_report("Container", name, &what);
     }
@@ -169,13 +177,13 @@ fn print_plan(context: &ProjectContext<'_>, objects: &NetworkAndVolumePlan<'_>, 
 /// because that service keeps using those of the old container.
 fn warn_about_stale_dependents(
     chosen: &BTreeSet<String>,
-    works: &[ServiceSteps],
+    works: &[ServiceContainerPlan],
     context: &ProjectContext<'_>,
     seen: &[ProjectContainer],
 ) {
     let is_replaced = |key: &String| {
         let steps = works.iter().filter(|work| work.service == *key).flat_map(|work| &work.steps);
-        steps.into_iter().any(|step| matches!(step, ContainerStep::Replace { .. }))
+        steps.into_iter().any(|step| matches!(step, PlannedContainerStep::Replace { .. }))
     };
     for service in context.services().iter().filter(|service| !chosen.contains(&service.key)) {
         let shared = create_request::referenced_services(&service.body);

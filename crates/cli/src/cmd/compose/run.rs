@@ -1,6 +1,6 @@
 //! `compose run` and `compose exec`: run a command in a new or an existing container of a service.
 
-use super::create_request::{self, ContainerKind};
+use super::create_request::{self, ReplicaOrOneOff};
 use super::dependency_order::{self, check_services_supported};
 use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::{ProjectContext, execute_plan, images, labels, networks_volumes, progress, start_order};
@@ -86,7 +86,7 @@ pub(super) async fn run_one_off_container(context: &ProjectContext<'_>, flags: R
     let mut body = create_request::build_create_body(
         service,
         &execute_plan::project_labels(context)?,
-        ContainerKind::OneOff(&slug),
+        ReplicaOrOneOff::OneOff(&slug),
         image_id,
         &seen,
     )?;
@@ -158,7 +158,7 @@ fn apply_run_flags(body: &mut Value, flags: &RunFlags, tty: bool) -> anyhow::Res
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect();
     let given: Vec<(&str, String)> = given.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
-    labels::add_labels(body, &given);
+    labels::add_labels_to_create_body(body, &given);
     let host = &mut body["HostConfig"];
     host["AutoRemove"] = flags.rm.into();
     host["RestartPolicy"] = json!({"Name": "no"});

@@ -1,7 +1,7 @@
 //! Stops and removes a project's containers, dependents first.
 
-use super::observed_state::ProjectContainer;
-use super::{ProjectContext, container_requests, create_request, dependency_order, hooks};
+use super::observed_containers::ProjectContainer;
+use super::{ProjectContext, create_request, dependency_order, hooks, stop_and_remove};
 use crate::{CommandError, CommandResult};
 use futures_util::future::try_join_all;
 
@@ -37,7 +37,7 @@ pub(super) async fn stop_and_remove(
             if one.is_running() {
                 hooks::stop_with_hooks(context, &one.service, &one.id, &one.name, timeout).await?;
             }
-            container_requests::remove_container(context.client, &one.id, &one.name, volumes).await?;
+            stop_and_remove::remove_container(context.client, &one.id, &one.name, volumes).await?;
             if volumes { remove_anonymous_volumes(context, one).await } else { Ok(()) }
         }))
         .await?;

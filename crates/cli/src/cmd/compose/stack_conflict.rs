@@ -11,14 +11,14 @@ use skep_compose::NAMESPACE_LABEL;
 use skep_model::task::SERVICE_ID_LABEL;
 
 /// A deployed stack with the project's name, as seen from this node.
-pub(super) enum SameNameStack {
+pub(super) enum StackWithProjectName {
     /// The stack's services, as seen by a manager.
     Services(Vec<Service>),
     /// This node is a worker, so it knows of the stack only from the task containers that it runs.
     Tasks,
 }
 
-impl SameNameStack {
+impl StackWithProjectName {
     /// Looks for a deployed swarm stack named `name`.
     pub(super) async fn find(client: &Client, name: &str) -> CommandResult<Option<Self>> {
         let of_stack = format!("label={NAMESPACE_LABEL}={name}");
@@ -44,13 +44,15 @@ impl SameNameStack {
     pub(super) fn may_use_volume(&self, volume: &str) -> bool {
         let Self::Services(services) = self else { return true };
         let containers = services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
-        containers.flat_map(|container| &container.mounts).any(|mount| may_expand_to_volume(&mount.source, volume))
+        containers
+            .flat_map(|container| &container.mounts)
+            .any(|mount| mount_source_may_match_volume(&mount.source, volume))
     }
 }
 
 /// Whether the mount source `source` can refer to the volume named `volume`, allowing for templates such as
 /// `data-{{.Task.Slot}}`.
-fn may_expand_to_volume(source: &str, volume: &str) -> bool {
+fn mount_source_may_match_volume(source: &str, volume: &str) -> bool {
     source.split_once("{{").map_or(source == volume, |(fixed, _)| volume.starts_with(fixed))
 }
 
@@ -70,7 +72,7 @@ pub(super) async fn check_no_stack_conflict(client: &Client, verb: &ComposeComma
     if !starts_containers {
         return Ok(());
     }
-    if SameNameStack::find(client, name).await?.is_none() {
+    if StackWithProjectName::find(client, name).await?.is_none() {
         return crate::cmd::volume::swarm_volumes::warn_of_volumes_on_other_nodes(client, name).await;
     }
     Err(anyhow!(
@@ -91,13 +93,13 @@ mod tests {
     #[test]
     fn a_manager_knows_the_stacks_volumes_and_a_worker_assumes_all() {
         let mounts = json!([{"Source": "shop_db"}, {"Source": "shop_slot{{.Task.Slot}}"}]);
-        let stack = SameNameStack::Services(vec![decode_test_json(
+        let stack = StackWithProjectName::Services(vec![decode_test_json(
             json!({"Spec": {"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}}),
         )]);
         assert_eq!(
             ["shop_db", "shop_slot2", "shop_db2"].map(|volume| stack.may_use_volume(volume)),
             [true, true, false]
         );
-        assert!(SameNameStack::Tasks.may_use_volume("shop_db2"));
+        assert!(StackWithProjectName::Tasks.may_use_volume("shop_db2"));
     }
 }

@@ -1,6 +1,6 @@
 //! Starts a project's services in the order of their dependencies.
 
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::progress::report_status;
 use super::{ProjectContext, dependency_order, hooks, wait_conditions};
 use crate::{CommandError, CommandResult};

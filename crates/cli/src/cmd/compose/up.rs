@@ -1,6 +1,6 @@
 //! `compose up`, `create`, `scale` and `start`: create a project from its files and run it.
 
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::start_order::{list_service_containers, start_services};
 use super::{ProjectContext, attached_mode, container_plan, progress, wait_conditions, watch};
@@ -43,8 +43,11 @@ pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlag
     }
     progress::end_live_display();
     let containers = list_service_containers(context, &chosen).await?;
-    let shown =
-        containers.iter().filter(|one| should_show_output(context, &flags, one)).map(|one| one.id.clone()).collect();
+    let shown = containers
+        .iter()
+        .filter(|one| should_show_container_logs(context, &flags, one))
+        .map(|one| one.id.clone())
+        .collect();
     let first_end = match (&flags.exit_code_from, flags.abort_on_container_failure) {
         (Some(_), _) => attached_mode::ContainerExitPolicy::StopsAll,
         (None, true) => attached_mode::ContainerExitPolicy::StopsAllIfItFailed,
@@ -62,18 +65,18 @@ pub(super) async fn bring_up_project(context: &ProjectContext<'_>, flags: UpFlag
         timeout: flags.timeout,
     };
     if !flags.watch {
-        return attached_mode::follow_containers(context, &containers, &follow).await;
+        return attached_mode::stream_logs_until_exit(context, &containers, &follow).await;
     }
     let rules = watch::WatchOptions { services: flags.services, quiet: flags.making.quiet_build, prune: true };
     tokio::select! {
-        ended = attached_mode::follow_containers(context, &containers, &follow) => ended,
+        ended = attached_mode::stream_logs_until_exit(context, &containers, &follow) => ended,
         ended = watch::watch_loop(context, &rules) => ended,
     }
 }
 
 /// Whether `up` shows a container's output, based on the named services, the attach flags and the service's `attach`
 /// setting.
-fn should_show_output(context: &ProjectContext<'_>, flags: &UpFlags, one: &ProjectContainer) -> bool {
+fn should_show_container_logs(context: &ProjectContext<'_>, flags: &UpFlags, one: &ProjectContainer) -> bool {
     let is_named = flags.services.is_empty() || flags.services.contains(&one.service) || flags.attach_dependencies;
     let is_wanted = if flags.attach.is_empty() { is_named } else { flags.attach.contains(&one.service) };
     is_wanted
@@ -90,19 +93,26 @@ async fn wait_for_services(
     let containers = list_service_containers(context, chosen).await?;
     let all = containers
         .iter()
-        .map(|one| wait_conditions::wait_for_container(context.client, one, choose_wait_goal(context, one), until));
+        .map(|one| wait_conditions::wait_for_container(context.client, one, choose_awaited_state(context, one), until));
     try_join_all(all).await.map(drop)
 }
 
 /// Returns the state that `up --wait` waits for in a container. Normally the container must be running, and healthy if
 /// it has a health check. If another service depends on it with `service_completed_successfully`, it must exit
 /// successfully instead.
-fn choose_wait_goal(context: &ProjectContext<'_>, one: &ProjectContainer) -> wait_conditions::WaitGoal {
+fn choose_awaited_state(
+    context: &ProjectContext<'_>,
+    one: &ProjectContainer,
+) -> wait_conditions::AwaitedContainerState {
     let ends = |dependency: &Dependency| {
         dependency.service == one.service && dependency.condition == DependsOnCondition::Completed
     };
     let awaited = context.services().iter().any(|service| service.depends_on.iter().any(ends));
-    if awaited { wait_conditions::WaitGoal::Completed } else { wait_conditions::WaitGoal::Ready }
+    if awaited {
+        wait_conditions::AwaitedContainerState::Completed
+    } else {
+        wait_conditions::AwaitedContainerState::Ready
+    }
 }
 
 pub(super) async fn create_containers(context: &ProjectContext<'_>, flags: ComposeCreateFlags) -> CommandResult {

@@ -1,7 +1,7 @@
 //! Waits for containers to meet `depends_on` and `--wait` conditions.
 
 use super::ProjectContext;
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::progress::{self, print_message};
 use crate::{Client, CommandResult};
 use anyhow::anyhow;
@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The container state to wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum WaitGoal {
+pub(super) enum AwaitedContainerState {
     Healthy,
     Completed,
     /// The container must be healthy if it has a health check, and otherwise running.
@@ -36,8 +36,8 @@ pub(super) async fn wait_for_dependencies(context: &ProjectContext<'_>, dependen
         let goal = match dependency.condition {
             // The dependency was started in an earlier wave, so there is nothing to wait for.
             DependsOnCondition::Started => continue,
-            DependsOnCondition::Healthy => WaitGoal::Healthy,
-            DependsOnCondition::Completed => WaitGoal::Completed,
+            DependsOnCondition::Healthy => AwaitedContainerState::Healthy,
+            DependsOnCondition::Completed => AwaitedContainerState::Completed,
         };
         let containers = context.selected_containers(std::slice::from_ref(&dependency.service)).await?;
         let all = containers.iter().map(|one| wait_for_container(context.client, one, goal, None));
@@ -63,13 +63,13 @@ pub(super) async fn wait_for_dependencies(context: &ProjectContext<'_>, dependen
 pub(super) async fn wait_for_container(
     client: &Client,
     one: &ProjectContainer,
-    goal: WaitGoal,
+    goal: AwaitedContainerState,
     until: Option<Instant>,
 ) -> CommandResult {
     progress::report_status("Container", &one.name, "Waiting");
     loop {
         let state = client.inspect_container(&one.id).await?.state;
-        match evaluate_wait_goal(&state, &one.name, goal) {
+        match evaluate_awaited_state(&state, &one.name, goal) {
             WaitStatus::Reached => break,
             WaitStatus::Failed(reason) => {
                 progress::report_status("Container", &one.name, "Error");
@@ -82,33 +82,35 @@ pub(super) async fn wait_for_container(
         }
     }
     let reached = match goal {
-        WaitGoal::Completed => "Exited",
-        WaitGoal::Healthy | WaitGoal::Ready => "Healthy",
+        AwaitedContainerState::Completed => "Exited",
+        AwaitedContainerState::Healthy | AwaitedContainerState::Ready => "Healthy",
     };
     progress::report_status("Container", &one.name, reached);
     Ok(())
 }
 
-fn evaluate_wait_goal(state: &ContainerState, name: &str, goal: WaitGoal) -> WaitStatus {
+fn evaluate_awaited_state(state: &ContainerState, name: &str, goal: AwaitedContainerState) -> WaitStatus {
     let code = state.exit_code;
     let ended = matches!(state.status.as_str(), "exited" | "dead") && !state.restarting;
     let health = state.health.as_ref().map_or("", |health| &health.status);
     let has_health = !matches!(health, "" | "none");
     match goal {
-        WaitGoal::Completed if ended && code == 0 => WaitStatus::Reached,
-        WaitGoal::Completed if ended => {
+        AwaitedContainerState::Completed if ended && code == 0 => WaitStatus::Reached,
+        AwaitedContainerState::Completed if ended => {
             WaitStatus::Failed(format!("container {name} didn't complete successfully: exit {code}"))
         }
-        WaitGoal::Completed => WaitStatus::Wait,
-        WaitGoal::Healthy | WaitGoal::Ready if ended => WaitStatus::Failed(format!("container {name} exited ({code})")),
+        AwaitedContainerState::Completed => WaitStatus::Wait,
+        AwaitedContainerState::Healthy | AwaitedContainerState::Ready if ended => {
+            WaitStatus::Failed(format!("container {name} exited ({code})"))
+        }
         _ if health == "healthy" => WaitStatus::Reached,
         _ if health == "unhealthy" => WaitStatus::Failed(format!("container {name} is unhealthy")),
         _ if has_health => WaitStatus::Wait,
-        WaitGoal::Healthy if state.running => {
+        AwaitedContainerState::Healthy if state.running => {
             WaitStatus::Failed(format!("container {name} has no healthcheck configured"))
         }
-        WaitGoal::Ready if state.running => WaitStatus::Reached,
-        WaitGoal::Healthy | WaitGoal::Ready => WaitStatus::Wait,
+        AwaitedContainerState::Ready if state.running => WaitStatus::Reached,
+        AwaitedContainerState::Healthy | AwaitedContainerState::Ready => WaitStatus::Wait,
     }
 }
 
@@ -118,8 +120,8 @@ mod tests {
     use crate::response::decode_test_json;
     use serde_json::{Value, json};
 
-    fn check(state: Value, goal: WaitGoal, expect: &str) {
-        let found = match evaluate_wait_goal(&decode_test_json(state), "c", goal) {
+    fn check(state: Value, goal: AwaitedContainerState, expect: &str) {
+        let found = match evaluate_awaited_state(&decode_test_json(state), "c", goal) {
             WaitStatus::Reached => "reached".into(),
             WaitStatus::Wait => "wait".into(),
             WaitStatus::Failed(reason) => reason,
@@ -130,23 +132,23 @@ mod tests {
     #[test]
     fn health_decides_where_there_is_a_check() {
         let state = |health: &str| json!({"Status": "running", "Running": true, "Health": {"Status": health}});
-        check(state("starting"), WaitGoal::Healthy, "wait");
-        check(state("healthy"), WaitGoal::Healthy, "reached");
-        check(state("unhealthy"), WaitGoal::Healthy, "container c is unhealthy");
-        check(state("starting"), WaitGoal::Ready, "wait");
+        check(state("starting"), AwaitedContainerState::Healthy, "wait");
+        check(state("healthy"), AwaitedContainerState::Healthy, "reached");
+        check(state("unhealthy"), AwaitedContainerState::Healthy, "container c is unhealthy");
+        check(state("starting"), AwaitedContainerState::Ready, "wait");
         let plain = json!({"Status": "running", "Running": true});
-        check(plain.clone(), WaitGoal::Ready, "reached");
-        check(plain, WaitGoal::Healthy, "container c has no healthcheck configured");
-        check(json!({"Status": "created"}), WaitGoal::Healthy, "wait");
+        check(plain.clone(), AwaitedContainerState::Ready, "reached");
+        check(plain, AwaitedContainerState::Healthy, "container c has no healthcheck configured");
+        check(json!({"Status": "created"}), AwaitedContainerState::Healthy, "wait");
     }
 
     #[test]
     fn an_end_is_what_completion_waits_for_and_health_cannot_bear() {
         let ended = |code: i64| json!({"Status": "exited", "ExitCode": code});
-        check(ended(0), WaitGoal::Completed, "reached");
-        check(ended(3), WaitGoal::Completed, "container c didn't complete successfully: exit 3");
-        check(ended(0), WaitGoal::Healthy, "container c exited (0)");
-        check(json!({"Status": "running", "Running": true}), WaitGoal::Completed, "wait");
-        check(json!({"Status": "exited", "Restarting": true}), WaitGoal::Completed, "wait");
+        check(ended(0), AwaitedContainerState::Completed, "reached");
+        check(ended(3), AwaitedContainerState::Completed, "container c didn't complete successfully: exit 3");
+        check(ended(0), AwaitedContainerState::Healthy, "container c exited (0)");
+        check(json!({"Status": "running", "Running": true}), AwaitedContainerState::Completed, "wait");
+        check(json!({"Status": "exited", "Restarting": true}), AwaitedContainerState::Completed, "wait");
     }
 }

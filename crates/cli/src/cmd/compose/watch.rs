@@ -1,7 +1,7 @@
 //! `compose watch`: watches source files, and syncs, restarts or rebuilds services when they change.
 
 use super::dependency_order::{self, check_services_supported};
-use super::observed_state::ProjectContainer;
+use super::observed_containers::ProjectContainer;
 use super::progress::print_message;
 use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::watch_rules::{self, ParsedWatchRule, WatchActions};

@@ -1,6 +1,6 @@
 //! `cp`: copies files between a container and the host as a tar stream.
 
-use super::copy_paths::{DestinationKind, resolve_unpack_target, split_container_path};
+use super::copy_paths::{DestinationFileType, resolve_unpack_target, split_container_path};
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::flags::container_files::CpFlags;
 use crate::tar_packer::{TarProgress, TarSource};
@@ -49,12 +49,13 @@ async fn copy_from_container(
     if target == "-" {
         return stream::print_body(response).await;
     }
-    let landing = resolve_unpack_target(&path, is_directory, target, local_destination_kind(target))
+    let landing = resolve_unpack_target(&path, is_directory, target, local_destination_file_type(target))
         .map_err(CommandError::from)?;
     let directory = PathBuf::from(&landing.directory);
     let keep_owner = flags.archive;
-    let unpacking = move |reader: &mut dyn Read| unpack_with_rename(reader, &directory, landing.rename, keep_owner);
-    let bytes = stream::read_body_on_thread(response, unpacking).await?;
+    let unpacking =
+        move |reader: &mut dyn Read| unpack_tar_renaming_root(reader, &directory, landing.rename, keep_owner);
+    let bytes = stream::pipe_body_to_blocking_reader(response, unpacking).await?;
     print_copy_summary(flags, bytes, target);
     Ok(())
 }
@@ -71,7 +72,7 @@ async fn copy_to_container(
     let directory;
     let mut packing = TarProgress::default();
     if path == "-" {
-        if state != DestinationKind::Directory {
+        if state != DestinationFileType::Directory {
             return Err(anyhow!("destination \"{container}:{target}\" must be a directory").into());
         }
         body = Box::new(tokio::io::stdin());
@@ -120,15 +121,19 @@ async fn send_archive_request(
 
 /// Resolves a copy's destination path inside the container. Returns the resolved path, and whether it is a file, a
 /// directory or missing.
-async fn resolve_destination(client: &Client, container: &str, path: &str) -> CommandResult<(String, DestinationKind)> {
+async fn resolve_destination(
+    client: &Client,
+    container: &str,
+    path: &str,
+) -> CommandResult<(String, DestinationFileType)> {
     match follow_symlinks(client, container, path).await {
-        Ok((path, true)) => Ok((path, DestinationKind::Directory)),
-        Ok((path, false)) => Ok((path, DestinationKind::File)),
+        Ok((path, true)) => Ok((path, DestinationFileType::Directory)),
+        Ok((path, false)) => Ok((path, DestinationFileType::File)),
         // A HEAD response has no body, so only the status is available.
         Err(CommandError::Api(error)) if error.status == 404 => {
             // Check whether the path or the container itself is missing.
             client.get(&format!("/containers/{}/json", encode_path_segment(container))).await?;
-            Ok((path.to_owned(), DestinationKind::Nothing))
+            Ok((path.to_owned(), DestinationFileType::Nothing))
         }
         Err(failure) => Err(failure),
     }
@@ -163,11 +168,11 @@ fn parse_file_mode(headers: &hyper::HeaderMap) -> anyhow::Result<u64> {
     Ok(parse_stat_header(headers)?["mode"].as_u64().unwrap_or(0))
 }
 
-fn local_destination_kind(path: &str) -> DestinationKind {
+fn local_destination_file_type(path: &str) -> DestinationFileType {
     match std::fs::metadata(path) {
-        Ok(seen) if seen.is_dir() => DestinationKind::Directory,
-        Ok(_) => DestinationKind::File,
-        Err(_) => DestinationKind::Nothing,
+        Ok(seen) if seen.is_dir() => DestinationFileType::Directory,
+        Ok(_) => DestinationFileType::File,
+        Err(_) => DestinationFileType::Nothing,
     }
 }
 
@@ -177,7 +182,7 @@ fn base_name(path: &str) -> String {
 }
 
 /// Unpacks an archive into `directory`. If `rename` is set, it replaces the name of the top-level entry.
-fn unpack_with_rename(
+fn unpack_tar_renaming_root(
     reader: &mut dyn Read,
     directory: &Path,
     rename: Option<String>,

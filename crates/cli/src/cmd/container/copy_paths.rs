@@ -4,7 +4,7 @@ use std::path::Path;
 
 /// The kind of file at the destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DestinationKind {
+pub(super) enum DestinationFileType {
     Nothing,
     File,
     Directory,
@@ -51,7 +51,7 @@ pub(super) fn resolve_unpack_target(
     source: &str,
     is_directory: bool,
     target: &str,
-    there: DestinationKind,
+    there: DestinationFileType,
 ) -> Result<UnpackTarget, DestinationError> {
     // `dir/.` means the directory's contents. The root directory is treated the same way, as it has no name.
     let content_only = source == "." || source.ends_with("/.") || source.trim_end_matches('/').is_empty();
@@ -66,14 +66,14 @@ pub(super) fn resolve_unpack_target(
     let name =
         |path: &str| Path::new(path.trim_end_matches('/')).file_name().map(|name| name.to_string_lossy().into_owned());
     match (there, is_directory) {
-        (DestinationKind::Directory, true) if content_only => {
+        (DestinationFileType::Directory, true) if content_only => {
             Ok(UnpackTarget { directory: target.to_owned(), rename: Some(".".to_owned()) })
         }
-        (DestinationKind::Directory, _) => Ok(UnpackTarget { directory: target.to_owned(), rename: None }),
-        (DestinationKind::File, true) => Err(DestinationError::DirectoryOverFile),
-        (DestinationKind::File, false) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
-        (DestinationKind::Nothing, false) if target.ends_with('/') => Err(DestinationError::NoSuchDirectory),
-        (DestinationKind::Nothing, _) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
+        (DestinationFileType::Directory, _) => Ok(UnpackTarget { directory: target.to_owned(), rename: None }),
+        (DestinationFileType::File, true) => Err(DestinationError::DirectoryOverFile),
+        (DestinationFileType::File, false) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
+        (DestinationFileType::Nothing, false) if target.ends_with('/') => Err(DestinationError::NoSuchDirectory),
+        (DestinationFileType::Nothing, _) => Ok(UnpackTarget { directory: parent(target), rename: name(target) }),
     }
 }
 
@@ -95,7 +95,7 @@ mod tests {
         let check = |source: &str,
                      is_directory: bool,
                      target: &str,
-                     there: DestinationKind,
+                     there: DestinationFileType,
                      expect: Result<(&str, Option<&str>), DestinationError>| {
             let expect = expect.map(|(directory, rename)| UnpackTarget {
                 directory: directory.into(),
@@ -103,16 +103,16 @@ mod tests {
             });
             assert_eq!(resolve_unpack_target(source, is_directory, target, there), expect, "{source} to {target}");
         };
-        check("/a/f", false, "/t", DestinationKind::Directory, Ok(("/t", None)));
-        check("/a/f", false, "/t/g", DestinationKind::File, Ok(("/t", Some("g"))));
-        check("/a/f", false, "g", DestinationKind::Nothing, Ok((".", Some("g"))));
-        check("/a/f", false, "/g", DestinationKind::Nothing, Ok(("/", Some("g"))));
-        check("/a/f", false, "/t/none/", DestinationKind::Nothing, Err(DestinationError::NoSuchDirectory));
-        check("/a", true, "/t", DestinationKind::Directory, Ok(("/t", None)));
-        check("/a/.", true, "/t", DestinationKind::Directory, Ok(("/t", Some("."))));
-        check("/", true, "/t", DestinationKind::Directory, Ok(("/t", Some("."))));
-        check("/a", true, "/t/b", DestinationKind::Nothing, Ok(("/t", Some("b"))));
-        check("/a/.", true, "/t/b", DestinationKind::Nothing, Ok(("/t", Some("b"))));
-        check("/a", true, "/t/b", DestinationKind::File, Err(DestinationError::DirectoryOverFile));
+        check("/a/f", false, "/t", DestinationFileType::Directory, Ok(("/t", None)));
+        check("/a/f", false, "/t/g", DestinationFileType::File, Ok(("/t", Some("g"))));
+        check("/a/f", false, "g", DestinationFileType::Nothing, Ok((".", Some("g"))));
+        check("/a/f", false, "/g", DestinationFileType::Nothing, Ok(("/", Some("g"))));
+        check("/a/f", false, "/t/none/", DestinationFileType::Nothing, Err(DestinationError::NoSuchDirectory));
+        check("/a", true, "/t", DestinationFileType::Directory, Ok(("/t", None)));
+        check("/a/.", true, "/t", DestinationFileType::Directory, Ok(("/t", Some("."))));
+        check("/", true, "/t", DestinationFileType::Directory, Ok(("/t", Some("."))));
+        check("/a", true, "/t/b", DestinationFileType::Nothing, Ok(("/t", Some("b"))));
+        check("/a/.", true, "/t/b", DestinationFileType::Nothing, Ok(("/t", Some("b"))));
+        check("/a", true, "/t/b", DestinationFileType::File, Err(DestinationError::DirectoryOverFile));
     }
 }

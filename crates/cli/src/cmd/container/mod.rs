@@ -9,7 +9,7 @@ mod port_format;
 pub(crate) mod run_and_attach;
 pub(crate) mod stats_and_update;
 
-use super::inspect::{CONTAINER, inspect_with_query};
+use super::inspect::{CONTAINER, inspect_with_query_parameter};
 use super::run_for_each_name;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::container::{
@@ -39,12 +39,13 @@ pub(crate) async fn dispatch(client: &Client, verb: ContainerCommand) -> Command
         ContainerCommand::Create(flags) => run_and_attach::create_and_print_id(client, *flags).await,
         ContainerCommand::Exec(flags) => run_and_attach::exec_in_container(client, flags).await,
         ContainerCommand::Inspect(flags) => {
-            inspect_with_query(client, &flags.inspect, &CONTAINER, if flags.size { "size=1" } else { "" }).await
+            inspect_with_query_parameter(client, &flags.inspect, &CONTAINER, if flags.size { "size=1" } else { "" })
+                .await
         }
         ContainerCommand::Kill(flags) => kill(client, &flags).await,
         ContainerCommand::Logs(flags) => show_logs(client, &flags).await,
         ContainerCommand::Ls(flags) => list(client, &flags).await,
-        ContainerCommand::Pause(names) => apply_to_containers(client, &names.names, "pause").await,
+        ContainerCommand::Pause(names) => post_action_to_containers(client, &names.names, "pause").await,
         ContainerCommand::Port(flags) => print_port_mappings(client, &flags).await,
         ContainerCommand::Prune(flags) => {
             super::system::confirm_and_prune(client, "containers", &flags, "This will remove all stopped containers.")
@@ -57,7 +58,7 @@ pub(crate) async fn dispatch(client: &Client, verb: ContainerCommand) -> Command
         ContainerCommand::Start(flags) => run_and_attach::start_containers(client, &flags).await,
         ContainerCommand::Stop(flags) => stop_or_restart(client, &flags, "stop").await,
         ContainerCommand::Top(flags) => list_processes(client, &flags).await,
-        ContainerCommand::Unpause(names) => apply_to_containers(client, &names.names, "unpause").await,
+        ContainerCommand::Unpause(names) => post_action_to_containers(client, &names.names, "unpause").await,
         ContainerCommand::Wait(names) => wait(client, &names.names).await,
     }
 }
@@ -142,7 +143,7 @@ pub(crate) fn container_row(container: &ContainerSummary, no_trunc: bool) -> Val
 }
 
 /// Applies a parameterless action, such as `pause`, to each named container.
-pub(crate) async fn apply_to_containers(client: &Client, names: &[String], verb: &str) -> CommandResult {
+pub(crate) async fn post_action_to_containers(client: &Client, names: &[String], verb: &str) -> CommandResult {
     run_for_each_name(names, |name| async move {
         client.post(&format!("/containers/{}/{verb}", encode_path_segment(name)), Value::Null).await?;
         Ok(Some(name.to_owned()))

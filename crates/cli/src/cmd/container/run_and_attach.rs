@@ -8,7 +8,7 @@ use crate::detach_keys::DetachKeys;
 use crate::flags::container::{
     AttachFlags, ContainerConfigFlags, ContainerCreateFlags, ExecFlags, RunFlags, StartFlags,
 };
-use crate::response::require_created_id;
+use crate::response::require_non_empty_id;
 use crate::stream::{self, AttachEndReason, StdinMode};
 use crate::terminal::{self, RawModeGuard};
 use crate::{Client, CommandError, CommandResult, parse};
@@ -148,11 +148,13 @@ impl PendingWaitRequest {
     /// Waits for the container to exit, and returns its exit code as the command's outcome.
     async fn wait_for_exit(self) -> CommandResult {
         let bytes = self.0.into_body().collect().await.map_err(anyhow::Error::from)?.to_bytes();
-        wait_response_to_outcome(&serde_json::from_slice(&bytes).context("cannot read the container's exit status")?)
+        wait_response_to_command_result(
+            &serde_json::from_slice(&bytes).context("cannot read the container's exit status")?,
+        )
     }
 }
 
-fn wait_response_to_outcome(wait: &WaitResponse) -> CommandResult {
+fn wait_response_to_command_result(wait: &WaitResponse) -> CommandResult {
     if !wait.error.message.is_empty() {
         return Err(anyhow!("{}", wait.error.message).into());
     }
@@ -192,7 +194,7 @@ async fn create_container(client: &Client, flags: &ContainerConfigFlags, body: V
     for warning in &created.warnings {
         eprintln!("WARNING: {warning}");
     }
-    let id = require_created_id(created.id, "container")?;
+    let id = require_non_empty_id(created.id, "container")?;
     if let Some(file) = id_file {
         file.write(&id)?;
     }
@@ -292,7 +294,7 @@ pub(crate) async fn exec_in_container(client: &Client, flags: ExecFlags) -> Comm
     }
     let created: IdResponse =
         client.post_decoded(&format!("/containers/{}/exec", encode_path_segment(&flags.words[0])), body).await?;
-    let id = require_created_id(created.id, "exec")?;
+    let id = require_non_empty_id(created.id, "exec")?;
     let mut start = json!({"Detach": flags.detach, "Tty": flags.tty});
     if let Some((height, width)) = size {
         start["ConsoleSize"] = json!([height, width]);

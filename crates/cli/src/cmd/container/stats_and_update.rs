@@ -2,7 +2,7 @@
 
 use crate::client::encode_path_segment;
 use crate::cmd::run_for_each_name;
-use crate::flags::container_resources::{StatsFlags, UpdateFlags};
+use crate::flags::container_stats_and_update::{StatsFlags, UpdateFlags};
 use crate::format::PrintableList;
 use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult, humanize, parse, raw_format, terminal};

@@ -3,7 +3,7 @@
 mod swarm_images;
 
 use super::image_platform::{check_image_platforms, platform_to_json};
-use super::inspect::{IMAGE, inspect_with_query};
+use super::inspect::{IMAGE, inspect_with_query_parameter};
 use super::pull_push;
 use crate::client::{RequestPayload, append_query_parameter, build_query_string, encode_filters, encode_path_segment};
 use crate::flags::image::{
@@ -29,7 +29,7 @@ pub(crate) async fn dispatch(client: &Client, verb: ImageCommand) -> CommandResu
         ImageCommand::Import(flags) => import(client, flags).await,
         ImageCommand::Inspect(flags) => {
             let platform = build_query_string(&[("platform", &platform_to_json(&flags.platform))]);
-            inspect_with_query(client, &flags.inspect, &IMAGE, platform.trim_start_matches('?')).await
+            inspect_with_query_parameter(client, &flags.inspect, &IMAGE, platform.trim_start_matches('?')).await
         }
         ImageCommand::Load(flags) => load(client, &flags).await,
         ImageCommand::Ls(flags) => list(client, &flags).await,
@@ -93,7 +93,7 @@ fn image_rows(image: &ImageSummary, flags: &ImageListFlags) -> Vec<Value> {
             "CreatedSince": humanize::format_unix_time_ago(image.created, Utc::now()),
             "CreatedAt": humanize::unix_seconds_to_go_time(image.created),
             "Size": size::format_decimal(image.size as f64),
-            "VirtualSize": size::format_decimal_precise(image.size as f64),
+            "VirtualSize": size::format_decimal_four_digits(image.size as f64),
             "Containers": "N/A", "SharedSize": "N/A", "UniqueSize": "N/A",
         })
     };
@@ -164,7 +164,7 @@ pub(crate) async fn import(client: &Client, flags: ImportFlags) -> CommandResult
     let payload = RequestPayload::Stream { reader, content_type: "application/x-tar" };
     let response = client.send(Method::POST, &format!("/images/create{options}"), &[], payload).await?;
     stream::for_each_json_line(response, |line| {
-        stream::check_progress_error(&line)?;
+        stream::fail_if_progress_reports_error(&line)?;
         println!("{}", format_cell(&line["status"]));
         Ok(())
     })

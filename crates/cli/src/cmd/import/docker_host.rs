@@ -8,7 +8,7 @@ use super::{
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::flags::system::ImportDockerFlags;
-use crate::stream::{check_progress_error, copy_body_to_writer, for_each_json_line, get_streaming_response};
+use crate::stream::{copy_body_to_writer, fail_if_progress_reports_error, for_each_json_line, get_streaming_response};
 use crate::table_cell::format_cell;
 use crate::{Client, CommandError, CommandResult};
 use anyhow::anyhow;
@@ -44,7 +44,7 @@ pub(crate) async fn import_docker_host(client: &Client, flags: &ImportDockerFlag
     let failed = if has_data {
         let both = [&docker, client];
         let undo = async || {
-            remove_helper_objects(both).await?;
+            remove_helper_containers_and_images(both).await?;
             remove_partial_volume(client, &copying).await
         };
         run_with_cleanup(create_helper_images(both), execute_steps(&docker, client, &plan, &copying), undo).await?
@@ -195,7 +195,7 @@ async fn pipe_to_daemon(from: Response<Incoming>, to: &Client, method: Method, p
     let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let (sent, response) = tokio::join!(copy_body_to_writer(from, writer), to.send(method, path, &[], payload));
     let received = match response {
-        Ok(response) => for_each_json_line(response, |line| check_progress_error(&line)).await,
+        Ok(response) => for_each_json_line(response, |line| fail_if_progress_reports_error(&line)).await,
         Err(failure) => Err(failure),
     };
     // Report the receiver's error first, since the sender then only sees a closed pipe.
@@ -204,7 +204,7 @@ async fn pipe_to_daemon(from: Response<Incoming>, to: &Client, method: Method, p
 }
 
 async fn create_helper_images(both: [&Client; 2]) -> CommandResult {
-    remove_helper_objects(both).await?;
+    remove_helper_containers_and_images(both).await?;
     for side in both {
         let reader = Box::new(Cursor::new(EMPTY_ARCHIVE));
         let payload = RequestPayload::Stream { reader, content_type: "application/x-tar" };
@@ -212,15 +212,17 @@ async fn create_helper_images(both: [&Client; 2]) -> CommandResult {
             "/images/create{}",
             build_query_string(&[("fromSrc", "-"), ("repo", HELPER_NAME), ("tag", "empty")])
         );
-        for_each_json_line(side.send(Method::POST, &path, &[], payload).await?, |line| check_progress_error(&line))
-            .await?;
+        for_each_json_line(side.send(Method::POST, &path, &[], payload).await?, |line| {
+            fail_if_progress_reports_error(&line)
+        })
+        .await?;
     }
     Ok(())
 }
 
 /// Removes the import's temporary containers and images from both daemons, including those left by an earlier import
 /// that was killed.
-async fn remove_helper_objects(both: [&Client; 2]) -> CommandResult {
+async fn remove_helper_containers_and_images(both: [&Client; 2]) -> CommandResult {
     remove_helper_containers(both).await?;
     for side in both {
         ignore_not_found(side.delete(&format!("/images/{}", encode_path_segment(EMPTY_IMAGE))).await)?;

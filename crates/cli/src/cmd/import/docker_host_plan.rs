@@ -82,7 +82,9 @@ fn plan_networks(plan: &mut ImportPlan, there: &HostInventory, here: &HostInvent
     for network in there.networks.iter().filter(is_own) {
         let name = network.name.clone();
         match present.get(&name) {
-            Some(old) => plan.compare_existing_object("network", &name, &network_spec(old), &network_spec(network)),
+            Some(old) => {
+                plan.record_identical_or_different("network", &name, &network_spec(old), &network_spec(network))
+            }
             None => {
                 let mut body = network_spec(network);
                 body["Name"] = name.clone().into();
@@ -126,7 +128,7 @@ fn plan_volumes(plan: &mut ImportPlan, there: &HostInventory, here: &HostInvento
                 let size = |volume: &Volume| size::format_decimal(bytes(volume) as f64);
                 plan.differing.push(format!("volume {name}: {} here, {} there", size(old), size(volume)));
             } else {
-                plan.compare_existing_object("volume", &name, &volume_spec(old), &volume_spec(volume));
+                plan.record_identical_or_different("volume", &name, &volume_spec(old), &volume_spec(volume));
             }
         } else if driver == "local" {
             let note =
@@ -160,11 +162,11 @@ fn plan_containers(plan: &mut ImportPlan, there: &HostInventory, here: &HostInve
         let body = container_create_body(container, &names);
         let name = name(container);
         if let Some(old) = present.get(&name) {
-            plan.compare_existing_object(
+            plan.record_identical_or_different(
                 "container",
                 &name,
-                &extract_user_settings(&container_create_body(old, &BTreeMap::new())),
-                &extract_user_settings(&body),
+                &extract_user_specified_fields(&container_create_body(old, &BTreeMap::new())),
+                &extract_user_specified_fields(&body),
             );
             continue;
         }
@@ -242,7 +244,7 @@ fn mounts_to_recreate(container: &Value, host: &Value) -> Vec<Value> {
 
 /// Extracts the settings that the user chose from a create request. Only these can be compared, because Docker and skep
 /// fill in the other fields differently.
-fn extract_user_settings(body: &Value) -> Value {
+fn extract_user_specified_fields(body: &Value) -> Value {
     let pick = |from: &Value, names: &[&str]| -> Value {
         names.iter().map(|name| ((*name).to_owned(), from[*name].clone())).collect::<Map<_, _>>().into()
     };

@@ -56,7 +56,7 @@ fn plan_networks(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInve
             continue;
         }
         if let Some(old) = present.get(&name) {
-            plan.compare_existing_object("network", &name, &network_spec(old), &network_spec(network));
+            plan.record_identical_or_different("network", &name, &network_spec(old), &network_spec(network));
             continue;
         }
         let mut body = network_spec(network);
@@ -94,7 +94,7 @@ fn plan_configs(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInven
     for config in array_items(&there.configs) {
         let name = spec_name(config);
         match present.get(&name) {
-            Some(old) => plan.compare_existing_object(
+            Some(old) => plan.record_identical_or_different(
                 "config",
                 &name,
                 &without_empty_fields(&old["Spec"]),
@@ -113,7 +113,7 @@ fn plan_secrets(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInven
         let name = spec_name(secret);
         let spec = &secret["Spec"];
         if let Some(old) = present.get(&name) {
-            plan.compare_existing_object(
+            plan.record_identical_or_different(
                 "secret",
                 &name,
                 &without_empty_fields(&old["Spec"]),
@@ -147,7 +147,7 @@ fn plan_node_labels(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmI
         let missing: BTreeMap<_, _> = labels.iter().filter(|(key, _)| !present.contains_key(*key)).collect();
         let kept: BTreeMap<_, _> = present.iter().filter(|(key, _)| labels.contains_key(*key)).collect();
         if missing.is_empty() {
-            plan.compare_existing_object("labels of node", name, &json!(kept), &json!(labels));
+            plan.record_identical_or_different("labels of node", name, &json!(kept), &json!(labels));
         } else {
             plan.add_create_step("labels of node", name, shown.join(", "), json!({"ID": own.id, "Labels": missing}));
         }
@@ -170,7 +170,7 @@ fn plan_services(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInve
         match present.get(&name) {
             Some(old) => {
                 let old = normalize_spec(&make_spec_portable(&old["Spec"], &here.networks));
-                plan.compare_existing_object("service", &name, &old, &normalize_spec(&spec));
+                plan.record_identical_or_different("service", &name, &old, &normalize_spec(&spec));
             }
             None => {
                 plan.left.extend(migration_notes(&name, &spec));

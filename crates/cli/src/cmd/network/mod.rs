@@ -2,7 +2,7 @@
 
 mod packet_trace;
 
-use super::inspect::{NETWORK, inspect_with_query};
+use super::inspect::{NETWORK, inspect_with_query_parameter};
 use super::remove_named_objects;
 use crate::client::error_hints::reword_daemon_error;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
@@ -24,7 +24,7 @@ pub(crate) async fn dispatch(client: &Client, verb: NetworkCommand) -> CommandRe
         }
         NetworkCommand::Inspect(flags) => {
             let options = if flags.verbose { "verbose=true" } else { "" };
-            inspect_with_query(client, &flags.inspect, &NETWORK, options).await
+            inspect_with_query_parameter(client, &flags.inspect, &NETWORK, options).await
         }
         NetworkCommand::Ls(flags) => list_networks(client, &flags).await,
         NetworkCommand::Prune(flags) => {
@@ -47,8 +47,8 @@ pub(crate) async fn dispatch(client: &Client, verb: NetworkCommand) -> CommandRe
 async fn verify_network_state(client: &Client, flags: &NetworkVerifyFlags) -> CommandResult {
     let options = build_query_string(&[("all", if flags.all_nodes { "1" } else { "" })]);
     let verification =
-        client.get_decoded_with_json::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;
-    let lines = format_verification(&verification);
+        client.get_decoded_keeping_json::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;
+    let lines = format_network_verify_report(&verification);
     if flags.format == "json" {
         println!("{}", verification.json());
     } else {
@@ -63,12 +63,12 @@ async fn verify_network_state(client: &Client, flags: &NetworkVerifyFlags) -> Co
 
 /// Formats the result of `network verify` for one node or all nodes. Each line is paired with `false` if it reports a
 /// problem, and with `true` otherwise.
-fn format_verification(verification: &NetworkVerifyResponse) -> Vec<(String, bool)> {
-    let Some(nodes) = &verification.nodes else { return format_node_verification(verification, "") };
-    nodes.iter().flat_map(|node| format_node_verification(node, &format!("{}: ", node.hostname))).collect()
+fn format_network_verify_report(verification: &NetworkVerifyResponse) -> Vec<(String, bool)> {
+    let Some(nodes) = &verification.nodes else { return format_verify_report_for_node(verification, "") };
+    nodes.iter().flat_map(|node| format_verify_report_for_node(node, &format!("{}: ", node.hostname))).collect()
 }
 
-fn format_node_verification(node: &NetworkVerifyResponse, prefix: &str) -> Vec<(String, bool)> {
+fn format_verify_report_for_node(node: &NetworkVerifyResponse, prefix: &str) -> Vec<(String, bool)> {
     if let Some(error) = &node.error {
         return vec![(format!("{prefix}{}", reword_daemon_error(error)), false)];
     }
@@ -185,7 +185,7 @@ mod tests {
     use crate::response::decode_test_json;
 
     fn check(response: &Value, expect: &[(&str, bool)]) {
-        let lines = format_verification(&decode_test_json(response.clone()));
+        let lines = format_network_verify_report(&decode_test_json(response.clone()));
         let lines: Vec<(&str, bool)> = lines.iter().map(|(line, fine)| (line.as_str(), *fine)).collect();
         assert_eq!(lines, expect);
     }

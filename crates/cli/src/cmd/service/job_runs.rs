@@ -3,7 +3,7 @@
 use super::api_requests::fetch_service;
 use super::progress::wait_until_converged;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
-use crate::flags::service::{JobRunsFlags, RollbackOrRunFlags};
+use crate::flags::service::{JobRunsFlags, RollbackOrRunJobFlags};
 use crate::format::PrintableList;
 use crate::output::write_stdout_or_stderr;
 use crate::{Client, CommandError, CommandResult, humanize, raw_format, stream};
@@ -30,7 +30,7 @@ fn job_runs(service: &Service) -> &[JobRun] {
 }
 
 /// Runs a job now, and exits with its exit code.
-pub(super) async fn run_job(client: &Client, flags: &RollbackOrRunFlags) -> CommandResult {
+pub(super) async fn run_job(client: &Client, flags: &RollbackOrRunJobFlags) -> CommandResult {
     let name = &flags.service;
     let before = fetch_service(client, &flags.service).await?;
     client.post(&format!("/services/{}/run", encode_path_segment(name)), Value::Null).await?;
@@ -145,7 +145,7 @@ async fn print_task_output(client: &Client, task: &Task) -> CommandResult<Option
                 .read_until(b'\n', &mut line)
                 .await
                 .context("the log stream ended unexpectedly")?;
-            let (output, error) = split_error_frame(&line);
+            let (output, error) = split_off_trailing_daemon_error(&line);
             write_stdout_or_stderr(1, output)?;
             if error.is_some() {
                 return Ok(error.map(parse_error_reason));
@@ -166,7 +166,7 @@ async fn print_task_output(client: &Client, task: &Task) -> CommandResult<Option
 
 /// Splits a log line into the task's output and the daemon's error frame at its end, if there is one. This is needed
 /// because the daemon sends errors as multiplexed frames even in TTY output, which otherwise has no frames.
-fn split_error_frame(line: &[u8]) -> (&[u8], Option<&[u8]>) {
+fn split_off_trailing_daemon_error(line: &[u8]) -> (&[u8], Option<&[u8]>) {
     let is_frame = |at: &usize| {
         let rest = &line[*at..];
         rest.starts_with(&[ERROR_STREAM, 0, 0, 0])
@@ -190,8 +190,8 @@ mod tests {
     #[test]
     fn the_daemons_error_is_found_after_a_terminals_output() {
         let line = b"done\x03\0\0\0\0\0\0\x40warning: incomplete log stream. for the following reasons: node down";
-        let (output, error) = split_error_frame(line);
+        let (output, error) = split_off_trailing_daemon_error(line);
         assert_eq!((output, error.map(parse_error_reason)), (&b"done"[..], Some("node down".to_owned())));
-        assert_eq!(split_error_frame(b"\x03\0\0\0 binary output\n").1, None);
+        assert_eq!(split_off_trailing_daemon_error(b"\x03\0\0\0 binary output\n").1, None);
     }
 }

@@ -2,13 +2,13 @@
 
 pub(crate) mod api_requests;
 mod backup;
-mod extension_labels;
 mod inspect_pretty;
 mod job_runs;
 mod logs;
 pub(crate) mod progress;
 mod rebalance_and_explain;
 mod scale;
+mod skep_label_flags;
 pub(crate) mod spec_from_flags;
 mod update;
 
@@ -17,7 +17,7 @@ use super::inspect::{SERVICE, inspect_objects_of_kind};
 use super::{run_for_each_name, task_table};
 use crate::client::{RequestPayload, build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::service::{RollbackOrRunFlags, ServiceCommand, ServiceCreateFlags};
+use crate::flags::service::{RollbackOrRunJobFlags, ServiceCommand, ServiceCreateFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::flags::service_update::ServiceUpdateFlags;
 use crate::format::PrintableList;
@@ -178,7 +178,7 @@ async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {
     wait_for_convergence(client, &id, &flags.convergence).await
 }
 
-async fn rollback(client: &Client, flags: &RollbackOrRunFlags) -> CommandResult {
+async fn rollback(client: &Client, flags: &RollbackOrRunJobFlags) -> CommandResult {
     let (id, version, spec) = fetch_spec(client, &flags.service).await?;
     let path =
         format!("/services/{id}/update{}", build_query_string(&[("version", &version), ("rollback", "previous")]));
@@ -214,7 +214,7 @@ fn service_row(service: &Service, no_trunc: bool) -> Value {
     let spec = &service.spec;
     let id = if no_trunc { service.id.clone() } else { humanize::short_id(&service.id) };
     let image = spec.task_template.image().split('@').next().unwrap_or_default();
-    let mut published = extension_labels::format_https_routes(spec);
+    let mut published = skep_label_flags::format_https_routes(spec);
     published.extend(Some(format_ingress_ports(&service.endpoint.ports)).filter(|ports| !ports.is_empty()));
     json!({
         "ID": id, "Name": spec.name, "Mode": service_mode_name(&spec.mode), "Replicas": format_replicas(service), "Image": image,

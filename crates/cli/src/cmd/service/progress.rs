@@ -176,7 +176,7 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
         if task.status.state == "complete" {
             completed.insert(slot.clone());
         }
-        if is_desired_state_active(task) || is_exit_possibly_final(service, task) {
+        if is_desired_state_active(task) || has_exited_and_may_not_restart(service, task) {
             let known = slots.entry(slot).or_insert(task);
             if weight(task) > weight(known) {
                 *known = task;
@@ -211,7 +211,7 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
         is_job,
         updating,
         partial: per_node && (updating || slots.is_empty()),
-        ended: stopped_update_message(service).or(given_up),
+        ended: paused_or_rolled_back_message(service).or(given_up),
         wait: volume_wait_message(service, slots.values().copied()),
         error,
         slots: slots.into_iter().map(|(slot, task)| (slot, shown(task))).collect(),
@@ -227,7 +227,7 @@ fn volume_wait_message<'a>(service: &Service, tasks: impl Iterator<Item = &'a Ta
 }
 
 /// Returns the status message if the last update was paused or automatically rolled back.
-pub(crate) fn stopped_update_message(service: &Service) -> Option<String> {
+pub(crate) fn paused_or_rolled_back_message(service: &Service) -> Option<String> {
     let stopped = match service.update_state() {
         "paused" | "rollback_paused" => true,
         // Only a user-requested rollback leaves a previous spec.
@@ -244,7 +244,7 @@ fn is_desired_state_active(task: &Task) -> bool {
 
 /// Whether a task's exit may be final: it completed successfully, or it failed under a restart policy that limits
 /// restarts. The caller must still check that no newer task has replaced it.
-fn is_exit_possibly_final(service: &Service, task: &Task) -> bool {
+fn has_exited_and_may_not_restart(service: &Service, task: &Task) -> bool {
     let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(has_restart_limit);
     match task.status.state.as_str() {
         "complete" => task.desired_state != "remove",

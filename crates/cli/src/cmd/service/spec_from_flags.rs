@@ -44,8 +44,8 @@ pub(crate) fn build_spec(flags: &ServiceCreateFlags) -> Result<Value> {
     if !reserved.is_empty() {
         spec["TaskTemplate"]["Resources"]["Reservations"]["GenericResources"] = reserved.into();
     }
-    apply_common_flags(&mut spec, &flags.common)?;
-    super::extension_labels::update_https_routes(&mut spec, &flags.publish, &[])?;
+    apply_shared_create_update_flags(&mut spec, &flags.common)?;
+    super::skep_label_flags::update_https_routes(&mut spec, &flags.publish, &[])?;
     // A schedule implies job mode.
     if let (true, Some(replicas)) =
         (spec["Labels"]["skep.schedule"].is_string(), spec["Mode"]["Replicated"].get("Replicas"))
@@ -143,15 +143,15 @@ pub(crate) fn parse_network(text: &str) -> Result<Value> {
 
 pub(crate) fn parse_published_ports(given: &[String]) -> Result<Vec<Value>> {
     let mut all = Vec::new();
-    for text in given.iter().filter(|text| !super::extension_labels::is_https_route(text)) {
+    for text in given.iter().filter(|text| !super::skep_label_flags::is_https_route(text)) {
         all.extend(parse::parse_service_ports(text)?);
     }
     Ok(all)
 }
 
 /// Applies the flags that `create` and `update` share.
-pub(crate) fn apply_common_flags(spec: &mut Value, flags: &CommonServiceFlags) -> Result<()> {
-    super::extension_labels::apply_extension_flags(spec, &flags.own);
+pub(crate) fn apply_shared_create_update_flags(spec: &mut Value, flags: &CommonServiceFlags) -> Result<()> {
+    super::skep_label_flags::apply_skep_label_flags(spec, &flags.own);
     if let Some(mode) = &flags.endpoint_mode {
         spec["EndpointSpec"]["Mode"] = mode.clone().into();
     }
@@ -222,7 +222,7 @@ fn apply_log_flags(task: &mut Value, flags: &CommonServiceFlags) {
         None if task["LogDriver"].is_null() => task["LogDriver"] = json!({"Name": "json-file", "Options": {}}),
         None => {}
     }
-    edit_json_map(&mut task["LogDriver"]["Options"], &flags.log_opt, &[]);
+    remove_and_add_map_entries(&mut task["LogDriver"]["Options"], &flags.log_opt, &[]);
 }
 
 fn set_rollout_config_fields(spec: &mut Value, name: &str, fields: &[(&str, Option<Value>)]) {
@@ -332,7 +332,7 @@ pub(crate) async fn resolve_secret_or_config(client: &Client, given: &str, kind:
 }
 
 /// Removes the `remove` keys from a JSON map, then inserts the `KEY=value` pairs in `add`.
-pub(super) fn edit_json_map(map: &mut Value, add: &[String], remove: &[String]) {
+pub(super) fn remove_and_add_map_entries(map: &mut Value, add: &[String], remove: &[String]) {
     if add.is_empty() && remove.is_empty() {
         return;
     }
@@ -365,7 +365,7 @@ mod tests {
     #[test]
     fn update_flags_fill_the_other_defaults_in() {
         let mut spec = json!({});
-        apply_common_flags(
+        apply_shared_create_update_flags(
             &mut spec,
             &CommonServiceFlags { update_delay: Some("10s".into()), ..CommonServiceFlags::default() },
         )
@@ -383,7 +383,7 @@ mod tests {
             panic!("{flags:?}")
         };
         let mut spec = json!({ "TaskTemplate": task });
-        apply_common_flags(&mut spec, &flags.common).unwrap();
+        apply_shared_create_update_flags(&mut spec, &flags.common).unwrap();
         assert_eq!(&spec["TaskTemplate"], expect);
     }
 

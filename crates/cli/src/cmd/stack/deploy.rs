@@ -1,14 +1,14 @@
 //! `stack deploy`: creates missing objects, updates changed ones and leaves the rest alone.
 
-use super::list_objects::StoredService;
-use super::resolve_spec::{fetch_network_ids, resolve_spec};
+use super::list_objects::DeployedService;
+use super::resolve_ids_and_digests::{fetch_network_ids, resolve_spec};
 use super::{
     compose_files, dependencies, diff, list_objects, remove, spec_comparison, validate_stack_name, volume_conflicts,
     wait_for_tasks,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::cmd::conflict_retry::OUT_OF_SEQUENCE;
-use crate::cmd::service::progress::stopped_update_message;
+use crate::cmd::service::progress::paused_or_rolled_back_message;
 use crate::cmd::{print_warnings, pull_push};
 use crate::flags::stack::DeployFlags;
 use crate::table_cell::format_cell;
@@ -45,7 +45,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     if flags.prune {
         prune_services(client, name, &stack).await?;
     } else {
-        volume_conflicts::check_renamed_services(client, name, &stack).await?;
+        volume_conflicts::check_rename_volume_conflict(client, name, &stack).await?;
     }
     check_external_networks(client, &stack).await?;
     create_networks(client, name, &stack).await?;
@@ -100,7 +100,7 @@ async fn create_networks(client: &Client, name: &str, stack: &Stack) -> CommandR
 async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[SecretOrConfigSpec]) -> CommandResult {
     for object in wanted {
         let path = format!("/{kind}s/{}", encode_path_segment(&object.name));
-        match client.get_decoded_with_json::<SecretOrConfig>(&path).await {
+        match client.get_decoded_keeping_json::<SecretOrConfig>(&path).await {
             Ok(present) if present.spec.name == object.name => {
                 let same = spec_comparison::without_empty_fields(present.spec_json())
                     == spec_comparison::without_empty_fields(&object.body);
@@ -147,7 +147,7 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
             );
             if same
                 && !needs_forced_update(old, auth.is_some())
-                && super::resolve_spec::find_rebuilt_image(client, flags, old, &spec).await?.is_none()
+                && super::resolve_ids_and_digests::find_rebuilt_image(client, flags, old, &spec).await?.is_none()
             {
                 println!("Service {} (id: {}) is up to date", wanted.name, old.id);
                 continue;
@@ -163,13 +163,13 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
 /// rolled-back update, or to send fresh registry credentials. Credentials alone never cause a job to be updated,
 /// because that would run it again.
 fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
-    stopped_update_message(stored).is_some() || (has_credentials && stored.job_status.is_none())
+    paused_or_rolled_back_message(stored).is_some() || (has_credentials && stored.job_status.is_none())
 }
 
 async fn deploy_service(
     client: &Client,
     wanted: &StackService,
-    old: Option<&StoredService>,
+    old: Option<&DeployedService>,
     spec: Value,
     auth: Option<String>,
 ) -> CommandResult {

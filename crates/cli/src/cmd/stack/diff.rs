@@ -1,9 +1,9 @@
 //! `stack deploy --diff`: shows what a deployment would create, update and remove.
 
 use super::json_diff::{self, DiffLine};
-use super::{list_objects, resolve_spec, spec_comparison};
+use super::{list_objects, resolve_ids_and_digests, spec_comparison};
 use crate::client::encode_path_segment;
-use crate::cmd::service::progress::stopped_update_message;
+use crate::cmd::service::progress::paused_or_rolled_back_message;
 use crate::flags::stack::DeployFlags;
 use crate::{Client, CommandError, CommandResult};
 use console::style;
@@ -36,12 +36,12 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
         }
     }
     let present = list_objects::fetch_services_by_name(client, name).await?;
-    let networks = resolve_spec::fetch_network_ids(client).await?;
+    let networks = resolve_ids_and_digests::fetch_network_ids(client).await?;
     let names: BTreeMap<String, String> = networks.into_iter().map(|(name, id)| (id, name)).collect();
     for wanted in &stack.services {
         let old = present.get(&wanted.name);
         let to_come: Vec<&SecretOrConfigSpec> = stack.secrets.iter().chain(&stack.configs).collect();
-        let spec = resolve_spec::resolve_spec(client, flags, wanted, old, &to_come).await?;
+        let spec = resolve_ids_and_digests::resolve_spec(client, flags, wanted, old, &to_come).await?;
         let Some(old) = old else {
             print(format!("Service {} would be created", wanted.name), Vec::new());
             continue;
@@ -50,7 +50,7 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
             spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, &names))
         };
         let mut lines = json_diff::diff_fields(&comparable(old.spec_json()), &comparable(&spec));
-        if let Some(built) = resolve_spec::find_rebuilt_image(client, flags, old, &spec).await? {
+        if let Some(built) = resolve_ids_and_digests::find_rebuilt_image(client, flags, old, &spec).await? {
             lines.extend([
                 DiffLine::Removed(format!("ImageID: {}", old.pinned_image_id().unwrap_or_default())),
                 DiffLine::Added(format!("ImageID: {built}")),
@@ -58,7 +58,7 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
         }
         if !lines.is_empty() {
             print(format!("Service {} would be updated", wanted.name), lines);
-        } else if let Some(reason) = stopped_update_message(old) {
+        } else if let Some(reason) = paused_or_rolled_back_message(old) {
             print(format!("Service {} would resume its update, which stopped: {reason}", wanted.name), Vec::new());
         }
     }
@@ -85,7 +85,7 @@ async fn diff_secret_or_config(
     let name = &wanted.name;
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);
     let present = match client
-        .get_decoded_with_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name)))
+        .get_decoded_keeping_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name)))
         .await
     {
         Ok(present) if present.spec.name == *name => present,

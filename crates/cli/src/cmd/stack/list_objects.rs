@@ -1,7 +1,7 @@
 //! Lists the objects that have a stack's label.
 
 use crate::client::{build_query_string, encode_filters};
-use crate::response::DecodedWithJson;
+use crate::response::DecodedWithRawJson;
 use crate::{Client, CommandResult};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -34,16 +34,16 @@ pub(super) async fn list_stack_objects<T: DeserializeOwned>(
 }
 
 /// A stack's service as the daemon has stored it.
-pub(super) type StoredService = DecodedWithJson<Service>;
+pub(super) type DeployedService = DecodedWithRawJson<Service>;
 
 /// Fetches a stack's services, keyed by name.
 pub(super) async fn fetch_services_by_name(
     client: &Client,
     stack: &str,
-) -> CommandResult<BTreeMap<String, StoredService>> {
+) -> CommandResult<BTreeMap<String, DeployedService>> {
     let mut services = BTreeMap::new();
     for json in list_stack_objects::<Value>(client, "services", stack, &[]).await? {
-        let service = StoredService::decode(json)?;
+        let service = DeployedService::decode(json)?;
         services.insert(service.spec.name.clone(), service);
     }
     Ok(services)

@@ -8,7 +8,7 @@ mod diff;
 pub(crate) mod json_diff;
 mod list_objects;
 mod remove;
-mod resolve_spec;
+mod resolve_ids_and_digests;
 pub(crate) mod spec_comparison;
 mod volume_conflicts;
 mod wait_for_tasks;

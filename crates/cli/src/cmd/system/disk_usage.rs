@@ -62,7 +62,7 @@ fn image_table_row(image: &ImageSummary) -> Vec<String> {
         humanize::format_unix_time_ago(image.created, Utc::now()),
         format_size(image.size),
         format_size(image.shared_size),
-        size::format_decimal_precise(unique as f64),
+        size::format_decimal_four_digits(unique as f64),
         image.containers.to_string(),
     ]
 }
@@ -132,13 +132,13 @@ impl DiskUsageTotals {
     fn to_table_row(&self, kind: &str) -> Value {
         let bytes = self.bytes as f64;
         let free = self.reclaimable_bytes as f64;
-        let mut reclaimable = size::format_decimal_precise(free);
+        let mut reclaimable = size::format_decimal_four_digits(free);
         if bytes > 0.0 && kind != "Build Cache" {
             reclaimable.push_str(&format!(" ({}%)", (free * 100.0 / bytes) as i64));
         }
         json!({
             "Type": kind, "TotalCount": self.count.to_string(), "Active": self.active.to_string(),
-            "Size": size::format_decimal_precise(bytes), "Reclaimable": reclaimable,
+            "Size": size::format_decimal_four_digits(bytes), "Reclaimable": reclaimable,
         })
     }
 }

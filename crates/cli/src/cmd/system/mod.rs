@@ -31,7 +31,7 @@ pub(crate) async fn dispatch(client: &Client, verb: SystemCommand) -> CommandRes
 }
 
 /// Prints an object according to `--format`. `kind` is its Go type name for templates.
-fn print_formatted(kind: &str, value: &Value, format: &str) -> CommandResult {
+fn print_with_format_template(kind: &str, value: &Value, format: &str) -> CommandResult {
     match format {
         "json" => println!("{value}"),
         template => {
@@ -55,7 +55,7 @@ pub(crate) async fn show_version(client: &Client, format: &str) -> CommandResult
     });
     let server = client.get("/version").await;
     if !format.is_empty() {
-        return print_formatted("system.versionInfo", &json!({"Client": own, "Server": server?}), format);
+        return print_with_format_template("system.versionInfo", &json!({"Client": own, "Server": server?}), format);
     }
     println!("Client: skep\n Version:           {}\n API version:       1.50", env!("CARGO_PKG_VERSION"));
     println!(
@@ -76,7 +76,7 @@ pub(crate) async fn show_version(client: &Client, format: &str) -> CommandResult
 pub(crate) async fn show_info(client: &Client, format: &str) -> CommandResult {
     let info = client.get("/info").await?;
     if !format.is_empty() {
-        return print_formatted("system.dockerInfo", &add_client_info(info), format);
+        return print_with_format_template("system.dockerInfo", &add_client_info(info), format);
     }
     print_info(&decode(&info)?);
     Ok(())
@@ -287,7 +287,7 @@ async fn prune(client: &Client, flags: &SystemPruneFlags) -> CommandResult {
     }
     let (reclaimed, is_whole) = match flags.all_nodes {
         true => prune_on_all_nodes(client, &kinds).await?,
-        false => (prune_object_kinds(client, "", &kinds).await?, true),
+        false => (send_prune_requests(client, "", &kinds).await?, true),
     };
     println!("Total reclaimed space: {}", size::format_decimal(reclaimed));
     if is_whole { Ok(()) } else { Err(crate::CommandError::Code(1)) }
@@ -295,7 +295,7 @@ async fn prune(client: &Client, flags: &SystemPruneFlags) -> CommandResult {
 
 /// Sends one prune request for each entry of `kinds`, which pairs an object kind with its query string. `place` is the
 /// API path prefix that selects the node. Returns the bytes freed.
-async fn prune_object_kinds(client: &Client, place: &str, kinds: &[(&str, String)]) -> CommandResult<f64> {
+async fn send_prune_requests(client: &Client, place: &str, kinds: &[(&str, String)]) -> CommandResult<f64> {
     let mut reclaimed = 0.0;
     for (kind, options) in kinds {
         let report: PruneReport = client.post_decoded(&format!("{place}/{kind}/prune{options}"), Value::Null).await?;
@@ -313,7 +313,7 @@ async fn prune_on_all_nodes(client: &Client, kinds: &[(&str, String)]) -> Comman
     let mut is_whole = true;
     for node in nodes {
         println!("Node {}:", node.description.hostname);
-        match prune_object_kinds(client, &format!("/skep/nodes/{}", node.id), kinds).await {
+        match send_prune_requests(client, &format!("/skep/nodes/{}", node.id), kinds).await {
             Ok(bytes) => reclaimed += bytes,
             Err(failure) => {
                 eprintln!("{failure}");

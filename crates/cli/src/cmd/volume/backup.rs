@@ -42,7 +42,7 @@ impl VolumeLocation {
                 client.get_decoded::<ObjectId>(&format!("/nodes/{}", encode_path_segment(node))).await?.id
             }
             (None, None) => own_id.clone(),
-            (None, Some(all)) => choose_default_node(client, all, volume, &own_id).await?,
+            (None, Some(all)) => choose_default_node_for_volume(client, all, volume, &own_id).await?,
         };
         let there =
             if node_id == own_id { String::new() } else { format!("/skep/nodes/{}", encode_path_segment(&node_id)) };
@@ -63,7 +63,7 @@ impl VolumeLocation {
     }
 }
 
-async fn choose_default_node(
+async fn choose_default_node_for_volume(
     client: &Client,
     all: &[VolumeCopyRow],
     volume: &str,
@@ -97,7 +97,11 @@ async fn choose_default_node(
 
 /// Refuses to back up a node's copy of a volume if services use a different copy, unless the user chose that node with
 /// `--node`.
-async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &VolumeBackupFlags) -> CommandResult {
+async fn check_source_is_current_copy(
+    client: &Client,
+    place: &VolumeLocation,
+    flags: &VolumeBackupFlags,
+) -> CommandResult {
     let volume = &flags.volume;
     if place.is_worker {
         let status = client.get_decoded::<Volume>(&format!("/volumes/{}", encode_path_segment(volume))).await?.status;
@@ -134,11 +138,11 @@ async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &Vo
             copy.node_name()
         );
     }
-    if let Some(other) = find_other_service_volume(all, copy) {
+    if let Some(other) = find_other_volume_of_same_service(all, copy) {
         eprintln!(
             "WARNING: {} also uses volume {}, which is not in this backup. skep service backup saves all volumes of a \
              service at one instant.",
-            copy.describe_users(),
+            copy.format_used_by_services(),
             other.name()
         );
     }
@@ -146,7 +150,7 @@ async fn check_backup_source(client: &Client, place: &VolumeLocation, flags: &Vo
 }
 
 /// Finds another volume that is on the same node as the volume `copy` and is used by one of the same services.
-fn find_other_service_volume<'a>(all: &'a [VolumeCopyRow], copy: &VolumeCopyRow) -> Option<&'a VolumeCopyRow> {
+fn find_other_volume_of_same_service<'a>(all: &'a [VolumeCopyRow], copy: &VolumeCopyRow) -> Option<&'a VolumeCopyRow> {
     let services = copy.services();
     all.iter().find(|other| {
         other.name() != copy.name()
@@ -164,7 +168,7 @@ fn byte_progress_bar() -> ProgressBar {
 
 pub(super) async fn backup(client: &Client, flags: &VolumeBackupFlags) -> CommandResult {
     let place = VolumeLocation::find(client, &flags.volume, flags.node.as_ref()).await?;
-    check_backup_source(client, &place, flags).await?;
+    check_source_is_current_copy(client, &place, flags).await?;
     download_backup(client, &format!("{}{}", place.path, build_query_string(&[("command", &flags.command)])), flags)
         .await?;
     if let Some(id) = place.find_volume_copy(&flags.volume).and_then(VolumeCopyRow::record_id) {
@@ -224,10 +228,10 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> Comm
     if let Some(all) = &place.swarm {
         make_restored_copy_current(client, &place, flags).await?;
         let mut replaced = current_volume_copies(all, &flags.volume).into_iter();
-        if let Some(other) = replaced.find_map(|copy| find_other_service_volume(all, copy)) {
+        if let Some(other) = replaced.find_map(|copy| find_other_volume_of_same_service(all, copy)) {
             eprintln!(
                 "WARNING: {} also uses volume {}. If their data must match, restore both from the same backup.",
-                other.describe_users(),
+                other.format_used_by_services(),
                 other.name()
             );
         }

@@ -22,7 +22,7 @@ pub(super) async fn confirm_volume_removal(client: &Client, flags: &RemoveFlags)
     }
     let mut lost = list_unused_service_volumes(client, &[]).await?;
     lost.retain(|(name, _)| flags.names.contains(name));
-    if lost.is_empty() || ask_confirmation(false, &describe_removal(&lost)) {
+    if lost.is_empty() || ask_confirmation(false, &format_data_loss_warning(&lost)) {
         return Ok(());
     }
     Err(anyhow!("nothing was removed").into())
@@ -39,10 +39,10 @@ pub(super) async fn build_prune_warning(client: &Client, flags: &PruneFlags) -> 
     }
     let labels: Vec<String> = flags.filter.iter().filter(|filter| filter.starts_with("label=")).cloned().collect();
     let lost = list_unused_service_volumes(client, &labels).await?;
-    Ok(if lost.is_empty() { warning } else { format!("{warning}\n{}", describe_removal(&lost)) })
+    Ok(if lost.is_empty() { warning } else { format!("{warning}\n{}", format_data_loss_warning(&lost)) })
 }
 
-fn describe_removal(lost: &[(String, String)]) -> String {
+fn format_data_loss_warning(lost: &[(String, String)]) -> String {
     let lines: String = lost.iter().map(|(name, facts)| format!("\n  - {name} ({facts})")).collect();
     format!(
         "This deletes the data of services:{lines}\nA service that names one of these volumes waits until you restore or \
@@ -80,7 +80,7 @@ fn describe_volume_copy(copy: &VolumeCopyRow) -> String {
         return "the current copy is missing, so this may be the newest".to_owned();
     }
     let facts = [
-        copy.describe_users().replace(['(', ')'], ""),
+        copy.format_used_by_services().replace(['(', ')'], ""),
         copy.format_size(),
         format!("last backup: {}", copy.format_last_backup()),
     ];

@@ -80,7 +80,7 @@ impl VolumeCopyRow {
 
     /// Formats the names of the services that use the volume. If there are none, names the replica that used it last,
     /// as in `(was db.1)`.
-    pub(super) fn describe_users(&self) -> String {
+    pub(super) fn format_used_by_services(&self) -> String {
         let last_user = &self.0.last_user;
         match self.services().join(", ") {
             services if services.is_empty() && !last_user.is_empty() => format!("(was {last_user})"),
@@ -129,7 +129,7 @@ pub(super) async fn try_list_volume_copies(client: &Client) -> CommandResult<Opt
 pub(super) async fn list_swarm_volumes(client: &Client, flags: &ListFlags) -> CommandResult {
     let row = |copy: &VolumeCopyRow| {
         json!({
-            "Name": copy.name(), "ID": copy.record_id().unwrap_or_default(), "Node": copy.node_name(), "Owner": copy.describe_users(),
+            "Name": copy.name(), "ID": copy.record_id().unwrap_or_default(), "Node": copy.node_name(), "Owner": copy.format_used_by_services(),
             "Services": copy.services().join(", "), "Copy": copy.0.state, "Size": copy.format_size(),
             "LastBackup": copy.format_last_backup(), "Status": copy.format_status(),
         })
@@ -160,7 +160,7 @@ pub(crate) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Comman
     let id = client.get_decoded::<ObjectId>(&format!("/nodes/{}", encode_path_segment(node))).await?.id;
     for (copy, obstacle) in blocked.filter(|(copy, _)| copy.node_id() == id) {
         let volume = copy.name();
-        let owner = copy.describe_users();
+        let owner = copy.format_used_by_services();
         let node = copy.node_name();
         eprintln!("WARNING: volume {volume} cannot move, so {owner} stays on node {node} for now: {obstacle}");
     }

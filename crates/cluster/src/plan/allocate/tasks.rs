@@ -85,7 +85,7 @@ fn mark_task_pending(
         }
     }
     let now = draft.now;
-    draft.change_task(task, |task| {
+    draft.edit_task_in_place(task, |task| {
         task.attachments = attachments;
         task.endpoint = endpoint.clone();
         task.status.state = TaskState::Pending;

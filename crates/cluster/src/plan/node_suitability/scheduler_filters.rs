@@ -54,7 +54,7 @@ impl SchedulerFilters {
 
     /// Returns the first filter that rejects the node, which already runs `of_service` tasks of the service.
     pub(crate) fn find_failed_filter(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
-        self.first_failed_filter(load, of_service, node_accepts_new_tasks(&load.node))
+        self.failed_filter_given_readiness(load, of_service, node_accepts_new_tasks(&load.node))
     }
 
     /// Returns the first scheduler filter that rejects the node that has the task's volumes. Unlike
@@ -63,10 +63,10 @@ impl SchedulerFilters {
     pub(crate) fn failed_filter_ignoring_drain(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
-        self.first_failed_filter(load, of_service, is_up && node.spec.availability != Availability::Pause)
+        self.failed_filter_given_readiness(load, of_service, is_up && node.spec.availability != Availability::Pause)
     }
 
-    fn first_failed_filter(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<FailedFilter> {
+    fn failed_filter_given_readiness(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<FailedFilter> {
         let node: &Node = &load.node;
         let rules: [(bool, FailedFilter); 9] = [
             (is_ready, FailedFilter::Ready),
@@ -117,7 +117,9 @@ impl SchedulerFilters {
     }
 
     fn node_matches_constraints(&self, node: &Node) -> bool {
-        self.constraints.as_ref().is_some_and(|constraints| placement_constraint::node_satisfies_all(constraints, node))
+        self.constraints
+            .as_ref()
+            .is_some_and(|constraints| placement_constraint::node_satisfies_constraints(constraints, node))
     }
 
     fn are_host_ports_free(&self, load: &NodeLoad) -> bool {

@@ -51,7 +51,7 @@ pub(super) fn schedule_pending_tasks(draft: &mut DraftPlan<'_>, waiters: Waiting
 /// Returns the reason why a task must not be assigned to `node` yet, if another task there still writes to its volume.
 /// A task whose desired state is READY is exempt, because it only fetches its image and does not start until the other
 /// task has stopped.
-fn volume_writer_wait_reason(store: &Store, task: &Task, node: &str) -> Option<String> {
+fn reason_to_wait_for_volume_writer(store: &Store, task: &Task, node: &str) -> Option<String> {
     if task.desired_state < TaskState::Running {
         return None;
     }
@@ -64,7 +64,7 @@ fn volume_writer_wait_reason(store: &Store, task: &Task, node: &str) -> Option<S
 fn schedule_preassigned_task(draft: &mut DraftPlan<'_>, loads: &mut NodeLoads, task: &Task) {
     let filters = SchedulerFilters::for_task(&draft.store, task);
     let Some(at) = loads.index_of_node(task.node_id.as_str()) else { return };
-    if let Some(reason) = volume_writer_wait_reason(&draft.store, task, task.node_id.as_str()) {
+    if let Some(reason) = reason_to_wait_for_volume_writer(&draft.store, task, task.node_id.as_str()) {
         return mark_unschedulable(draft, task.id.as_str(), &format!("no suitable node ({reason})"));
     }
     let own = |other: &&Arc<Task>| other.service_id == task.service_id && other.is_active();
@@ -112,7 +112,8 @@ fn spread_tasks_over_nodes(
     let has_volumes = has_named_volume(&first.spec);
     let mut left = tasks.iter();
     while let Some(id) = left.as_slice().first() {
-        let writer = |node: &NodeId| volume_writer_wait_reason(&draft.store, draft.store.task(id)?, node.as_str());
+        let writer =
+            |node: &NodeId| reason_to_wait_for_volume_writer(&draft.store, draft.store.task(id)?, node.as_str());
         let fits = |at: usize| {
             filters.has_capacity_on_node(&loads.0[at], counts[at])
                 && !(has_volumes && writer(&loads.0[at].node.id).is_some())
@@ -145,7 +146,7 @@ fn spread_tasks_over_nodes(
 /// Explains which volume conflict keeps a task off the nodes that pass all filters.
 fn volume_conflict_reason(store: &Store, task: &str, suitable: &[&Node], stale: &BTreeSet<NodeId>) -> Option<String> {
     let task = store.task(task).filter(|_| !suitable.is_empty())?;
-    let writer = suitable.iter().find_map(|node| volume_writer_wait_reason(store, task, node.id.as_str()));
+    let writer = suitable.iter().find_map(|node| reason_to_wait_for_volume_writer(store, task, node.id.as_str()));
     writer.or_else(|| {
         let node = suitable.iter().find(|node| stale.contains(&node.id))?;
         let volume = SlotVolumeMounts::for_task(task)
@@ -173,7 +174,7 @@ fn assign_task_to_node(
         load.is_touched = true;
         draft.mark_node_tasks_changed(node.as_str());
     }
-    draft.change_task_without_dirtying_node(task, |task| {
+    draft.edit_task_without_dirtying_node(task, |task| {
         task.node_id.clone_from(node);
         task.resources = resources;
         task.status.state = TaskState::Assigned;

@@ -41,7 +41,7 @@ impl SpreadTree {
         let mut known: BTreeMap<(usize, String), usize> = BTreeMap::new();
         for (at, load) in loads.0.iter().enumerate() {
             let mut branch = 0;
-            tree.branches[0].add_node_counts(counts[at], load.active);
+            tree.branches[0].add_node_task_counts(counts[at], load.active);
             for key in spread {
                 let fresh = tree.branches.len();
                 let next = *known.entry((branch, load.spread_label_value(key).to_owned())).or_insert(fresh);
@@ -49,7 +49,7 @@ impl SpreadTree {
                     tree.branches.push(SpreadBranch::default());
                 }
                 branch = next;
-                tree.branches[branch].add_node_counts(counts[at], load.active);
+                tree.branches[branch].add_node_task_counts(counts[at], load.active);
             }
             if suit(at) {
                 tree.branches[branch].nodes.push(Reverse((failures[at], counts[at], load.active, at)));
@@ -98,7 +98,7 @@ impl SpreadTree {
 }
 
 impl SpreadBranch {
-    fn add_node_counts(&mut self, of_service: u32, active: u32) {
+    fn add_node_task_counts(&mut self, of_service: u32, active: u32) {
         self.of_service += of_service;
         self.active += u64::from(active);
         self.node_count += 1;

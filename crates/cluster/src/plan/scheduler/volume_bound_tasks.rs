@@ -1,6 +1,6 @@
 //! Schedules tasks that must run on the node that has their volumes.
 
-use super::{assign_task_to_node, mark_unschedulable, spread_tasks_over_nodes, volume_writer_wait_reason};
+use super::{assign_task_to_node, mark_unschedulable, reason_to_wait_for_volume_writer, spread_tasks_over_nodes};
 use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{self, NodeLoads, SchedulerFilters, node_display_name};
 use crate::plan::placement_constraint;
@@ -81,7 +81,7 @@ fn assign_to_volume_node(
     };
     let unfit = failed
         .map(|failed| node_suitability::format_failed_filter(failed, 1))
-        .or_else(|| old_task_wait_reason(&draft.store, task, node));
+        .or_else(|| reason_to_wait_for_old_task(&draft.store, task, node));
     if unfit.is_none() && !volumes::are_volumes_leaving_node(task, node) {
         let resources = load.reserve_resources(&filters.reservation);
         assign_task_to_node(
@@ -101,14 +101,14 @@ fn assign_to_volume_node(
 /// Returns the reason why a task must not be assigned to `node` yet, if an old task of the same slot, or another writer
 /// of its volume, has not stopped there. This can happen after the node was down. A task that is held in the READY
 /// state is exempt, so that it can already fetch its image.
-fn old_task_wait_reason(store: &Store, task: &Task, node: &Node) -> Option<String> {
+fn reason_to_wait_for_old_task(store: &Store, task: &Task, node: &Node) -> Option<String> {
     let is_held = task.replaces.is_some() && task.desired_state < TaskState::Running;
     let is_predecessor =
         |old: &Arc<Task>| (&old.service_id, old.slot) == (&task.service_id, task.slot) && is_task_stopping(old);
     let overlaps = !is_held && store.tasks_of_node(node.id.as_str()).any(is_predecessor);
     overlaps
         .then(|| "the former task has not stopped yet".to_owned())
-        .or_else(|| volume_writer_wait_reason(store, task, node.id.as_str()))
+        .or_else(|| reason_to_wait_for_volume_writer(store, task, node.id.as_str()))
 }
 
 fn describe_why_node_unusable(store: &Store, task: &Task, node: &Node, unfit: &str) -> String {
@@ -137,10 +137,11 @@ fn move_volumes_off_excluded_node(
     volumes: BTreeSet<String>,
 ) -> String {
     let volume = volumes.first().cloned().unwrap_or_default();
-    let outcome = match volume_affinity::relocate_volumes(draft, node, volumes, Some((service, task.slot)), None) {
-        RelocationOutcome::Moving(to) => format!("and moves to {to}"),
-        RelocationOutcome::Blocked(reason) => format!("and cannot move: {reason}"),
-    };
+    let outcome =
+        match volume_affinity::ensure_volume_move_started(draft, node, volumes, Some((service, task.slot)), None) {
+            RelocationOutcome::Moving(to) => format!("and moves to {to}"),
+            RelocationOutcome::Blocked(reason) => format!("and cannot move: {reason}"),
+        };
     format!("volume {volume} is on node {}, which the constraints exclude, {outcome}", node_display_name(node))
 }
 
@@ -164,7 +165,7 @@ fn move_volumes_to_one_node(
     }
     // If the constraints exclude both nodes, the volumes move to a third.
     let only = placement_constraint::node_satisfies_placement(&task.spec.placement, to).then_some(to);
-    match volume_affinity::relocate_volumes(draft, from, volumes, Some((service, task.slot)), only) {
+    match volume_affinity::ensure_volume_move_started(draft, from, volumes, Some((service, task.slot)), only) {
         RelocationOutcome::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),
         RelocationOutcome::Blocked(reason) => {
             format!("volume {volume} is on node {here}, and cannot join the other volumes on node {there}: {reason}")

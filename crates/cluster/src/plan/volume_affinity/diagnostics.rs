@@ -1,7 +1,7 @@
 //! Explains why a service's volumes cannot be used, and suggests a command for each remedy.
 
 use super::placement::{find_out_of_sync_volume_pair, volume_records_of_slot};
-use super::reuse_warnings::second_writer_warning;
+use super::reuse_warnings::other_service_writes_volume_warning;
 use crate::store::Store;
 use crate::volumes::{
     VolumeAvailability, concurrent_write_risk_warning, find_volume_record_on_node, has_volume_affinity,
@@ -26,7 +26,9 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<S
     }
     if let Some(task) = store.tasks_of_service(service.id.as_str()).find(|task| task.is_active()) {
         let records = volume_records_of_slot(store, service, task);
-        lines.extend(records.iter().filter_map(|record| second_writer_warning(store, service, task, record)));
+        lines.extend(
+            records.iter().filter_map(|record| other_service_writes_volume_warning(store, service, task, record)),
+        );
     }
     let tasks = store.tasks_of_service(service.id.as_str());
     let waiting = tasks.filter(|task| task.is_active() && task.status.state < TaskState::Assigned);
@@ -53,14 +55,14 @@ fn suggest_volume_mismatch_fixes(store: &Store, replaced: &Volume, kept: &Volume
     for (record, target) in [(replaced, kept), (kept, replaced)] {
         if store.node(target.node.as_str()).is_some_and(|node| has_alternative_volume_copy(store, record, node)) {
             let host = &target.hostname;
-            let from = format_from_node_flag(store, record);
+            let from = cli_flag_selecting_volume(store, record);
             lines.push(format!("to use the copies on node {host}: skep volume use{from} {} {host}", record.name));
         }
     }
     let name = &kept.name;
     let old_host = &kept.hostname;
     let new_host = &replaced.hostname;
-    let from = format_from_node_flag(store, kept);
+    let from = cli_flag_selecting_volume(store, kept);
     lines.push(format!(
         "to restore volume {name} too: skep volume restore --node {new_host} --from {old_host} {name} FILE"
     ));
@@ -96,7 +98,7 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
              newer copy, once its node is in the swarm"
         ),
     };
-    let from = format_from_node_flag(store, record);
+    let from = cli_flag_selecting_volume(store, record);
     let mut lines = vec![first];
     let others = store.nodes().filter(|node| has_alternative_volume_copy(store, record, node));
     lines.extend(others.take(LISTED_MAX).map(|node| {
@@ -110,7 +112,7 @@ fn suggest_recovery_commands(store: &Store, record: &Volume) -> Vec<String> {
 }
 
 /// Returns the `--from` flag that selects `record` in a command, or nothing if no other volume has its name.
-fn format_from_node_flag(store: &Store, record: &Volume) -> String {
+fn cli_flag_selecting_volume(store: &Store, record: &Volume) -> String {
     let is_ambiguous = store.volumes_by_name(&record.name).filter(|other| other.is_binding).count() > 1;
     if is_ambiguous { format!(" --from {}", record.hostname) } else { String::new() }
 }

@@ -6,8 +6,8 @@ use crate::service_label_parsing::STACK_LABEL;
 use crate::store::Store;
 use crate::volumes::{
     VolumeAvailability, allows_concurrent_writers, find_volume_record_on_node, has_incoming_volume_move,
-    has_pinned_user, has_volume_affinity, is_volume_copy_stale, is_volume_used_by_slot, node_has_current_copy,
-    node_has_volume, slots_mounting_volume, volume_availability, was_only_one_volume_replaced,
+    has_volume_affinity, is_used_by_service_with_affinity, is_volume_copy_stale, is_volume_pair_out_of_sync,
+    is_volume_used_by_slot, node_has_current_copy, node_has_volume, slots_mounting_volume, volume_availability,
 };
 use skep_model::Timestamp;
 use skep_model::id::NodeId;
@@ -51,10 +51,10 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
     let unusable = |node: &Node| {
         all_names.iter().find(|name| {
             has_conflicting_volume_on_node(store, node, name)
-                || (is_abandoned(name) && has_leftover_volume(store, node, name))
+                || (is_abandoned(name) && has_volume_of_removed_slot(store, node, name))
         })
     };
-    let found = match choose_node_to_gather_volumes(store, service, task, &placed) {
+    let found = match choose_node_to_colocate_volumes(store, service, task, &placed) {
         Some(found) => Some(found),
         None => match find_unrecorded_volumes(store, service, task, &|node| unusable(node).is_none()) {
             Ok(found) => found,
@@ -116,9 +116,9 @@ pub(crate) fn has_conflicting_volume_on_node(store: &Store, node: &Node, name: &
 }
 
 /// Whether `node` has a volume `name` with the data of a removed service or replica.
-fn has_leftover_volume(store: &Store, node: &Node, name: &str) -> bool {
+fn has_volume_of_removed_slot(store: &Store, node: &Node, name: &str) -> bool {
     find_volume_record_on_node(store, node, name).is_some_and(|record| {
-        record.is_binding && node_has_current_copy(record, node) && !has_pinned_user(store, record)
+        record.is_binding && node_has_current_copy(record, node) && !is_used_by_service_with_affinity(store, record)
     })
 }
 
@@ -141,7 +141,7 @@ fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
 /// replaced with it. Returns them in that order.
 pub(super) fn find_out_of_sync_volume_pair(records: &[Arc<Volume>]) -> Option<(&Volume, &Volume)> {
     records.iter().find_map(|replaced| {
-        let kept = records.iter().find(|kept| was_only_one_volume_replaced(replaced, kept))?;
+        let kept = records.iter().find(|kept| is_volume_pair_out_of_sync(replaced, kept))?;
         Some((&**replaced, &**kept))
     })
 }
@@ -160,7 +160,7 @@ pub(super) fn volumes_out_of_sync_reason(records: &[Arc<Volume>]) -> Option<Stri
 /// For a task whose volumes are on several nodes, chooses the node to move them all to, and returns it with the name of
 /// a volume that is there. Prefers a node that the constraints allow, then a node with volumes that must not be moved,
 /// then the node with the most data.
-fn choose_node_to_gather_volumes(
+fn choose_node_to_colocate_volumes(
     store: &Store,
     service: &Service,
     task: &Task,

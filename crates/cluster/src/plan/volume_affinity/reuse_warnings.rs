@@ -113,7 +113,8 @@ fn slot_volume_warnings(store: &Store, service: &Service, task: &Task) -> Vec<St
         }
         VolumePlacement::At { .. } | VolumePlacement::Anywhere { .. } => {}
     }
-    warnings.extend(records.iter().filter_map(|record| second_writer_warning(store, service, task, record)));
+    warnings
+        .extend(records.iter().filter_map(|record| other_service_writes_volume_warning(store, service, task, record)));
     warnings.extend(SlotVolumeMounts::for_task(task).volume_names().iter().filter_map(|volume| {
         let is_settled = records.iter().any(|record| record.name == *volume);
         if is_settled { None } else { new_empty_volume_warning(store, service, task, volume) }
@@ -122,7 +123,12 @@ fn slot_volume_warnings(store: &Store, service: &Service, task: &Task) -> Vec<St
 }
 
 /// Warns of another service that writes to a volume which `task` is going to write to as well.
-pub(super) fn second_writer_warning(store: &Store, service: &Service, task: &Task, record: &Volume) -> Option<String> {
+pub(super) fn other_service_writes_volume_warning(
+    store: &Store,
+    service: &Service,
+    task: &Task,
+    record: &Volume,
+) -> Option<String> {
     if allows_concurrent_writers(&service.spec)
         || !SlotVolumeMounts::for_task(task).writable_volume_names().contains(&record.name)
     {

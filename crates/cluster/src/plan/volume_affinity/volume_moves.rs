@@ -54,13 +54,13 @@ pub(crate) fn move_volumes_for_constraints(
     let mut volumes = volumes_pinning_task_to_node(&draft.store, task);
     let still_named = SlotVolumeMounts::for_service_slot(service, task.slot).volume_names();
     volumes.retain(|name| still_named.contains(name));
-    (!volumes.is_empty()).then(|| relocate_volumes(draft, &node, volumes, Some((service, task.slot)), None))
+    (!volumes.is_empty()).then(|| ensure_volume_move_started(draft, &node, volumes, Some((service, task.slot)), None))
 }
 
 /// Starts moving `volumes` off the node `from`, unless they are already moving. Other volumes that the same tasks mount
 /// are moved with them. `slot` is the replica that needs the move, or `None` if the node is being drained. If `only` is
 /// given, it is the only permitted target node.
-pub(crate) fn relocate_volumes(
+pub(crate) fn ensure_volume_move_started(
     draft: &mut DraftPlan<'_>,
     from: &Node,
     volumes: BTreeSet<String>,
@@ -368,7 +368,7 @@ fn move_volumes_off_node(draft: &mut DraftPlan<'_>, node: &Node) {
         let (same_unit, others): (Vec<_>, Vec<_>) =
             records.into_iter().partition(|other| volumes.contains(&other.name));
         records = others;
-        let outcome = match relocate_volumes(draft, node, volumes, None, None) {
+        let outcome = match ensure_volume_move_started(draft, node, volumes, None, None) {
             RelocationOutcome::Moving(to) => format!("moves from drained node {} to {to}", node_display_name(node)),
             RelocationOutcome::Blocked(reason) => {
                 format!("and its tasks stay on drained node {}: {reason}", node_display_name(node))

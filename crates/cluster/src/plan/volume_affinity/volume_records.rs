@@ -8,9 +8,9 @@ use crate::store::Store;
 use crate::store_command::{ObjectKey, ObjectKind, Write};
 use crate::version_compatibility;
 use crate::volumes::{
-    VolumeAvailability, apply_node_report, find_volume_record_on_node, has_volume_affinity, is_volume_copy_stale,
-    is_volume_used_by_slot, node_has_current_copy, node_has_volume, set_current_copy, slots_mounting_volume,
-    task_volumes_on_node, volume_availability,
+    VolumeAvailability, find_volume_record_on_node, has_volume_affinity, is_volume_copy_stale, is_volume_used_by_slot,
+    node_has_current_copy, node_has_volume, set_current_copy, slots_mounting_volume, task_volumes_on_node,
+    update_record_from_node_report, volume_availability,
 };
 use skep_model::Timestamp;
 use skep_model::feature_level::FeatureLevel;
@@ -147,7 +147,7 @@ fn record_volume_use(draft: &mut DraftPlan<'_>, service: &Service, slot: u64, no
         set_current_copy(&mut record, node, now);
     }
     record.node.clone_from(&node.id);
-    apply_node_report(&mut record, node);
+    update_record_from_node_report(&mut record, node);
     record.users.entry(user.clone()).or_default().insert(slot);
     record.is_binding |= has_volume_affinity(service);
     draft.put_volume(record);
@@ -196,7 +196,7 @@ pub(crate) fn bind_task_to_volume_copies(draft: &mut DraftPlan<'_>, service: &Se
         copies.extend(find_volume_record_on_node(&draft.store, &node, &name).map(|record| (name, record.copy)));
     }
     if !copies.is_empty() {
-        draft.change_task(task.id.as_str(), |task| task.volumes = copies);
+        draft.edit_task_in_place(task.id.as_str(), |task| task.volumes = copies);
     }
 }
 
@@ -281,7 +281,7 @@ pub(crate) fn update_volume_records_of_nodes(draft: &mut DraftPlan<'_>, nodes: &
 fn update_volume_record(draft: &mut DraftPlan<'_>, before: &Volume, node: Option<&Node>, tasks: &[Arc<Task>]) {
     let mut record = before.clone();
     if let Some(node) = node {
-        apply_node_report(&mut record, node);
+        update_record_from_node_report(&mut record, node);
     }
     match tasks.iter().filter(|task| task.is_active()).max_by(|a, b| task_age_sort_key(a).cmp(&task_age_sort_key(b))) {
         Some(task) => (record.last_user, record.idle_since) = (task.slot_name(), Timestamp::NEVER),
@@ -350,7 +350,7 @@ pub(crate) fn relink_volumes_of_rejoined_nodes(draft: &mut DraftPlan<'_>, change
         draft.add_action_to_report(|| format!("volume {id} is found again on node {}", node.id));
         draft.edit_volume(id.as_str(), |record| {
             record.node.clone_from(&node.id);
-            apply_node_report(record, &node);
+            update_record_from_node_report(record, &node);
         });
     }
 }

@@ -132,7 +132,7 @@ pub(super) fn secrets_and_configs_to_copy(project: &Project, node: &Node) -> Res
                 user: reference.get("uid").map_or(Ok(0), Node::as_unsigned)?,
                 group: reference.get("gid").map_or(Ok(0), Node::as_unsigned)?,
                 mode: reference.get("mode").map_or(Ok(MODE_DEFAULT), units::parse_file_mode)?,
-                content: secrets_and_configs::inline_content(project, section, &source, defined)?,
+                content: secrets_and_configs::read_inline_or_env_content(project, section, &source, defined)?,
             });
         }
     }

@@ -30,16 +30,16 @@ use std::collections::BTreeMap;
 pub struct SingleHostProject {
     pub name: String,
     /// The networks that at least one service uses.
-    pub networks: Vec<LocalNetwork>,
+    pub networks: Vec<SingleHostNetwork>,
     /// The volumes that at least one service uses.
-    pub volumes: Vec<LocalVolume>,
+    pub volumes: Vec<SingleHostVolume>,
     /// The services in dependency order.
     pub services: Vec<LocalService>,
 }
 
 /// A network to create, or an external one that must exist.
 #[derive(Debug, Clone)]
-pub struct LocalNetwork {
+pub struct SingleHostNetwork {
     /// The network's key in the compose file.
     pub key: String,
     pub name: String,
@@ -49,7 +49,7 @@ pub struct LocalNetwork {
 
 /// A volume to create, or an external one that must exist.
 #[derive(Debug, Clone)]
-pub struct LocalVolume {
+pub struct SingleHostVolume {
     /// The volume's key in the compose file.
     pub key: String,
     pub name: String,
@@ -153,10 +153,10 @@ fn convert_service(project: &Project, key: &str, files: &dyn FileReader) -> Loca
         platform: node.get_string_or_empty("platform"),
         scale: replica_count(node).unwrap_or(1),
         container_name: node.get("container_name").and_then(Node::as_text),
-        depends_on: project.valid_dependencies(key),
+        depends_on: project.dependencies_skipping_invalid(key),
         attach: true,
-        definition: serialize_definition(node),
-        written_definition: container_definition(node).to_string(),
+        definition: serialize_for_config_hash(node),
+        written_definition: per_container_settings_json(node).to_string(),
         ..LocalService::default()
     };
     if let Err(error) = validate_and_fill_service(project, node, files, &mut service) {
@@ -258,7 +258,7 @@ fn replica_count(node: &Node) -> Result<u64> {
 
 /// Returns a service's definition as JSON, without the keys that do not affect an individual container, such as `scale`
 /// and `profiles`.
-fn container_definition(node: &Node) -> Json {
+fn per_container_settings_json(node: &Node) -> Json {
     let mut json = node.to_json();
     if let Some(object) = json.as_object_mut() {
         object.retain(|key, _| !NON_DEFINING_KEYS.contains(&key.as_str()) && !key.starts_with("x-"));
@@ -277,10 +277,10 @@ fn container_definition(node: &Node) -> Json {
 ///
 /// The text does not identify the actual networks and volumes that the service uses, so callers must compare those
 /// separately.
-fn serialize_definition(node: &Node) -> String {
+fn serialize_for_config_hash(node: &Node) -> String {
     let mut node = node.clone();
     type_coercion::coerce_to_schema(&mut node, &ValueShape::Table(SERVICE));
-    container_definition(&node).to_string()
+    per_container_settings_json(&node).to_string()
 }
 
 /// Returns the name of a network or volume: its explicit name, or else `PROJECT_KEY`.

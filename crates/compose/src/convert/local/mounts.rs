@@ -1,6 +1,6 @@
 //! Converts a project's volumes and its containers' mounts.
 
-use super::{LocalVolume, network_or_volume_name};
+use super::{SingleHostVolume, network_or_volume_name};
 use crate::convert::{list_to_strings, mapping_to_string_map, set_if_some};
 use crate::error::Result;
 use crate::project::Project;
@@ -25,8 +25,8 @@ pub(super) fn used_volume_keys(service: &Node) -> impl Iterator<Item = String> {
 ///
 /// # Errors
 /// The volume is undefined, or a value has the wrong type.
-pub(super) fn convert_volume(project: &Project, key: &str, user: &Node) -> Result<LocalVolume> {
-    let node = project.require_definition("volumes", key, user)?;
+pub(super) fn convert_volume(project: &Project, key: &str, user: &Node) -> Result<SingleHostVolume> {
+    let node = project.require_top_level_definition("volumes", key, user)?;
     let driver = node.map(|node| node.get_string_or_empty("driver")).unwrap_or_default();
     let texts = |key: &str| mapping_to_string_map(node.and_then(|node| node.get(key)));
     let name = network_or_volume_name(project, node, key);
@@ -35,7 +35,7 @@ pub(super) fn convert_volume(project: &Project, key: &str, user: &Node) -> Resul
         "DriverOpts": texts("driver_opts"), "Labels": texts("labels"),
     });
     let external = node.map_or(Ok(false), |node| node.get_bool_or_false("external"))?;
-    Ok(LocalVolume { key: key.to_owned(), name, body: (!external).then_some(body) })
+    Ok(SingleHostVolume { key: key.to_owned(), name, body: (!external).then_some(body) })
 }
 
 fn is_volume_mount(node: &Node) -> bool {
@@ -221,7 +221,7 @@ pub(super) fn find_definition<'p>(
     node: &Node,
 ) -> Result<(String, Option<&'p Node>)> {
     let source = node.get_string_or_empty("source");
-    let defined = project.require_definition(section, &source, node)?;
+    let defined = project.require_top_level_definition(section, &source, node)?;
     Ok((source, defined))
 }
 

@@ -1,6 +1,6 @@
 //! Networks of a project, and how its containers connect to them.
 
-use super::{LocalNetwork, network_or_volume_name};
+use super::{SingleHostNetwork, network_or_volume_name};
 use crate::convert::{list_to_strings, mapping_to_string_map, networks as shared, set_if_some};
 use crate::error::Result;
 use crate::project::Project;
@@ -16,15 +16,15 @@ const DRIVER: &str = "bridge";
 ///
 /// # Errors
 /// The network is undefined, or a value is invalid.
-pub(super) fn convert_network(project: &Project, key: &str, user: &Node) -> Result<LocalNetwork> {
+pub(super) fn convert_network(project: &Project, key: &str, user: &Node) -> Result<SingleHostNetwork> {
     let node = if key == DEFAULT {
         project.find_definition("networks", key)
     } else {
-        project.require_definition("networks", key, user)?
+        project.require_top_level_definition("networks", key, user)?
     };
     let external = node.map_or(Ok(false), |node| node.get_bool_or_false("external"))?;
     let body = if external { None } else { Some(build_create_body(node)?) };
-    Ok(LocalNetwork { key: key.to_owned(), name: network_or_volume_name(project, node, key), body })
+    Ok(SingleHostNetwork { key: key.to_owned(), name: network_or_volume_name(project, node, key), body })
 }
 
 fn build_create_body(node: Option<&Node>) -> Result<Json> {

@@ -34,7 +34,7 @@ impl Project {
         let mut used: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
         for (key, service) in map.get_mut("services").and_then(|entry| entry.node.as_map_mut()).into_iter().flatten() {
             self.fill_service_defaults(key, &mut service.node);
-            collect_used_objects(&service.node, &mut used);
+            collect_top_level_references(&service.node, &mut used);
         }
         for section in OBJECTS {
             let names = used.remove(section).unwrap_or_default();
@@ -88,7 +88,7 @@ impl Project {
             }
         }
         let mut dependencies = map.get("depends_on").and_then(|given| given.node.as_map().cloned()).unwrap_or_default();
-        for dependency in self.valid_dependencies(key) {
+        for dependency in self.dependencies_skipping_invalid(key) {
             let condition = match dependency.condition {
                 DependsOnCondition::Started => "service_started",
                 DependsOnCondition::Healthy => "service_healthy",
@@ -109,7 +109,7 @@ impl Project {
     }
 }
 
-fn collect_used_objects(service: &Node, used: &mut BTreeMap<&str, BTreeSet<String>>) {
+fn collect_top_level_references(service: &Node, used: &mut BTreeMap<&str, BTreeSet<String>>) {
     let mut note = |section, names: Vec<String>| used.entry(section).or_default().extend(names);
     note("networks", networks::service_network_keys(service));
     note("volumes", mounts::used_volume_keys(service).collect());

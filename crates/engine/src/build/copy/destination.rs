@@ -5,7 +5,7 @@ use super::super::error::{BuildError, BuildResult};
 use super::super::size_limited_reader::SizeLimitedReader;
 use super::owner::{FileOwner, ROOT};
 use super::source::{ResolvedCopySource, SourceEntry, SourceFileType, SourceTree, open_decompressed};
-use super::{BuilderCompatMode, Chmod, CopyRequest};
+use super::{Chmod, CopyRequest, DockerfileDialect};
 use crate::image::unpack;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 use skep_model::Error;
@@ -148,7 +148,7 @@ struct DestinationWriter<'a> {
     /// The `--chown` owner, which overrides the owners of the sources.
     chown: Option<FileOwner>,
     chmod: Option<&'a Chmod>,
-    rules: BuilderCompatMode,
+    rules: DockerfileDialect,
     /// The path at which each hard-linked source file was first written, by the source's device and inode number, so
     /// that its other names can be linked to that copy.
     written: &'a RefCell<HashMap<(u64, u64), PathBuf>>,
@@ -221,7 +221,7 @@ impl DestinationWriter<'_> {
             Some(found) if found.is_dir() => {}
             // Keep an existing symlink to a directory.
             Some(found) if found.is_symlink() && path.is_dir() => return Ok(()),
-            Some(_) if self.rules == BuilderCompatMode::BuildKit => return Err(not_a_directory_error(path)),
+            Some(_) if self.rules == DockerfileDialect::BuildKit => return Err(not_a_directory_error(path)),
             Some(_) => {
                 remove_existing_file(path, present)?;
                 create_dir_with_mode(path, entry.mode)?;

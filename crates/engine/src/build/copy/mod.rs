@@ -10,7 +10,7 @@ mod source;
 
 pub(crate) use source::{SourceTree, is_archive};
 
-use super::BuilderCompatMode;
+use super::DockerfileDialect;
 use super::error::{BuildError, BuildResult};
 use super::mount_namespace::MountNamespace;
 use super::parse::Chmod;
@@ -46,7 +46,7 @@ impl BuildStepTempDirs {
 
 /// The file system that a `COPY` or `ADD` reads its sources from.
 #[derive(Debug, Clone)]
-pub(crate) enum SourceFilesystem {
+pub(crate) enum CopySourceFilesystem {
     /// The build context.
     Context(SourceTree),
     /// Layers of an image or an earlier stage, topmost first.
@@ -72,13 +72,13 @@ pub(crate) enum ExpandedCopySource {
 pub(crate) struct CopyRequest {
     /// `COPY` or `ADD`, for messages.
     pub(crate) keyword: &'static str,
-    pub(crate) origin: SourceFilesystem,
+    pub(crate) origin: CopySourceFilesystem,
     pub(crate) wanted: Vec<ExpandedCopySource>,
     /// The absolute destination path. A trailing slash means a directory.
     pub(crate) destination: String,
     pub(crate) chown: Option<String>,
     pub(crate) chmod: Option<Chmod>,
-    pub(crate) rules: BuilderCompatMode,
+    pub(crate) rules: DockerfileDialect,
     /// Whether to unpack archives. `None` is the default: `ADD` unpacks archives from the context.
     pub(crate) unpack: Option<bool>,
     /// The `--exclude` patterns, relative to each source.
@@ -113,11 +113,11 @@ pub(crate) fn copy_unless_cached<T>(
     };
     // The context is hashed in place. Step directories are needed only for a mount or a new layer.
     match &request.origin {
-        SourceFilesystem::Context(tree) => {
+        CopySourceFilesystem::Context(tree) => {
             let items = source::resolve_sources(tree, request).map_err(failed)?;
             copy_sources_unless_cached(space, request, tree, items, make_dirs, known).map_err(failed)
         }
-        SourceFilesystem::Image(layers) => {
+        CopySourceFilesystem::Image(layers) => {
             let dirs = make_dirs()?;
             let path = space.mount_read_only(layers, &dirs.from)?;
             let tree = SourceTree::open(&path, false)?;
@@ -173,7 +173,7 @@ pub(crate) fn create_dir_in_image(
     space.enter_chroot(&root)?;
     // An unknown user is reported later, by the command that runs as that user.
     let owner =
-        user.and_then(|user| owner::resolve_chown(user, BuilderCompatMode::BuildKit).ok()).unwrap_or(owner::ROOT);
+        user.and_then(|user| owner::resolve_chown(user, DockerfileDialect::BuildKit).ok()).unwrap_or(owner::ROOT);
     destination::create_dirs_with_owner(Path::new(path), owner)
 }
 

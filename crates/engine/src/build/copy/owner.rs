@@ -1,6 +1,6 @@
 //! Resolves `--chown` names using the image's `/etc/passwd` and `/etc/group`.
 
-use super::super::BuilderCompatMode;
+use super::super::DockerfileDialect;
 use super::super::error::{BuildError, BuildResult};
 use crate::sys::detached_mounts::read_regular_file;
 
@@ -22,7 +22,7 @@ const GROUP_ID: usize = 2;
 /// group, except that BuildKit semantics give a user name its primary group.
 ///
 /// The calling thread must be chrooted into the image, because this reads `/etc/passwd` and `/etc/group`.
-pub(crate) fn resolve_chown(chown: &str, rules: BuilderCompatMode) -> BuildResult<FileOwner> {
+pub(crate) fn resolve_chown(chown: &str, rules: DockerfileDialect) -> BuildResult<FileOwner> {
     parse_chown(chown, rules, || read_passwd_or_group("/etc/passwd"), || read_passwd_or_group("/etc/group"))
         .map_err(BuildError::Instruction)
 }
@@ -39,7 +39,7 @@ fn read_passwd_or_group(path: &str) -> String {
 
 fn parse_chown(
     chown: &str,
-    rules: BuilderCompatMode,
+    rules: DockerfileDialect,
     passwd: impl Fn() -> String,
     group: impl Fn() -> String,
 ) -> Result<FileOwner, String> {
@@ -47,7 +47,7 @@ fn parse_chown(
     let uid = parse_numeric_id(user)
         .or_else(|| find_id_by_name(&passwd(), user, USER_ID))
         .ok_or_else(|| format!("unable to convert uid/gid chown string to host mapping: can't find uid for user {user}: no such user: {user}"))?;
-    let has_own_group = group_name.is_empty() && rules == BuilderCompatMode::BuildKit;
+    let has_own_group = group_name.is_empty() && rules == DockerfileDialect::BuildKit;
     let group_name = if group_name.is_empty() { user } else { group_name };
     let gid = parse_numeric_id(group_name)
         .or_else(|| find_id_by_name(&passwd(), user, GROUP_ID).filter(|_| has_own_group))
@@ -77,7 +77,7 @@ mod tests {
     fn check(chown: &str, expect: Result<(u32, u32), &str>) {
         let passwd = || "root:x:0:0:root:/:/bin/sh\napp:x:1000:1001::/:\n".to_owned();
         let group = || "root:x:0:\napp:x:1001:\nweb:x:33:app\n".to_owned();
-        match (parse_chown(chown, BuilderCompatMode::Classic, passwd, group), expect) {
+        match (parse_chown(chown, DockerfileDialect::Classic, passwd, group), expect) {
             (Ok(owner), Ok(expect)) => assert_eq!((owner.uid, owner.gid), expect, "{chown}"),
             (Err(error), Err(part)) => assert!(error.contains(part), "{error}"),
             (got, _) => panic!("{chown}: {got:?}"),
@@ -88,7 +88,7 @@ mod tests {
     fn a_name_alone_stands_for_its_own_group_in_buildkit() {
         let passwd = || "app:x:55:66::/:\n".to_owned();
         let ids = |chown: &str| {
-            parse_chown(chown, BuilderCompatMode::BuildKit, passwd, String::new)
+            parse_chown(chown, DockerfileDialect::BuildKit, passwd, String::new)
                 .map(|owner| (owner.uid, owner.gid))
                 .ok()
         };

@@ -1,6 +1,6 @@
 //! Resolves the sources of `COPY` and `ADD` and hashes their contents.
 
-use super::super::BuilderCompatMode;
+use super::super::DockerfileDialect;
 use super::super::error::{BuildError, BuildResult};
 use super::owner::{self, FileOwner};
 use super::{CopyRequest, ExpandedCopySource};
@@ -255,7 +255,7 @@ pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> Build
                     _ => {}
                 }
             }
-            ExpandedCopySource::Path(text) if request.parents => items.extend(resolve_with_parent_dirs(tree, text)?),
+            ExpandedCopySource::Path(text) if request.parents => items.extend(resolve_copy_parents_source(tree, text)?),
             ExpandedCopySource::Path(text) => {
                 for path in expand_glob(tree, text)? {
                     let real =
@@ -266,10 +266,10 @@ pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> Build
             }
         }
     }
-    if items.is_empty() && request.rules == BuilderCompatMode::Classic {
+    if items.is_empty() && request.rules == DockerfileDialect::Classic {
         return Err(BuildError::Instruction("no source files were specified".to_owned()));
     }
-    if tree.0.is_context && request.rules == BuilderCompatMode::BuildKit {
+    if tree.0.is_context && request.rules == DockerfileDialect::BuildKit {
         items = items.into_iter().filter_map(ResolvedCopySource::without_fifos).collect();
     }
     apply_excludes(items, &request.excludes)
@@ -337,7 +337,7 @@ fn expand_glob(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
 /// Resolves a source of `COPY --parents`: returns the files that the path or glob `text` matches, together with their
 /// parent directories. The parents start at the root of `tree`, or after `/./` if `text` contains that. `**` matches
 /// any number of directories.
-fn resolve_with_parent_dirs(tree: &SourceTree, text: &str) -> BuildResult<Option<ResolvedCopySource>> {
+fn resolve_copy_parents_source(tree: &SourceTree, text: &str) -> BuildResult<Option<ResolvedCopySource>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
     let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean_path_lexically(base)) };
     let real = tree.resolve_symlinks(&base)?.ok_or_else(|| tree.not_found_error(&base.to_string_lossy()))?;

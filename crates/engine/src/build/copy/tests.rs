@@ -43,12 +43,12 @@ impl Bench {
     fn request(&self, keyword: &'static str, sources: &[&str], destination: &str) -> CopyRequest {
         CopyRequest {
             keyword,
-            origin: SourceFilesystem::Context(SourceTree::open(&self.context(""), true).unwrap()),
+            origin: CopySourceFilesystem::Context(SourceTree::open(&self.context(""), true).unwrap()),
             wanted: sources.iter().map(|s| ExpandedCopySource::Path((*s).to_owned())).collect(),
             destination: destination.to_owned(),
             chown: None,
             chmod: None,
-            rules: BuilderCompatMode::Classic,
+            rules: DockerfileDialect::Classic,
             unpack: None,
             excludes: Vec::new(),
             parents: false,
@@ -243,7 +243,7 @@ async fn the_builders_differ_in_pipes_and_in_directories_over_files() {
     nix::unistd::mkfifo(&bench.context("p/pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let buildkit = |bench: &Bench, source: &str| {
         let mut request = bench.request("COPY", &[source], "/o/");
-        request.rules = BuilderCompatMode::BuildKit;
+        request.rules = DockerfileDialect::BuildKit;
         request
     };
     assert_eq!(text(bench.copy(&["s"], "/o/").await.unwrap().join("o/dir/f")), "F");
@@ -341,7 +341,7 @@ async fn an_image_is_a_source_with_all_its_layers() {
     rustix::fs::mknodat(rustix::fs::CWD, above.join("d/gone"), whiteout, rustix::fs::Mode::empty(), 0).unwrap();
     symlink("/d/kept", above.join("link")).unwrap();
     let mut request = bench.request("COPY", &["/d", "/link"], "/to/");
-    request.origin = SourceFilesystem::Image(bench.layers.clone());
+    request.origin = CopySourceFilesystem::Image(bench.layers.clone());
     request.layers = Vec::new();
     let (upper, digest) = bench.run(request.clone()).await.unwrap();
     assert!(digest.starts_with("multi:"));
@@ -362,7 +362,7 @@ async fn files_of_an_image_keep_their_owners() {
     for (chown, expect) in [(None, (7, 8)), (None, (8, 8)), (Some("5:6"), (5, 6))] {
         std::os::unix::fs::chown(layer.join("s/f"), Some(expect.0), Some(8)).unwrap();
         let mut request = bench.request("COPY", &["/s"], "/o");
-        request.origin = SourceFilesystem::Image(bench.layers.clone());
+        request.origin = CopySourceFilesystem::Image(bench.layers.clone());
         request.chown = chown.map(str::to_owned);
         let (upper, digest) = bench.run(request).await.unwrap();
         let found = fs::metadata(upper.join("o/f")).unwrap();

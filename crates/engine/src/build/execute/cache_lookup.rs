@@ -76,9 +76,9 @@ impl StageBuilder<'_> {
             return Ok(Vec::new());
         }
         let images = self.build.builds.images();
-        let made = |image: &str| -> BuildResult<Vec<HistoryStep>> {
+        let made = |image: &str| -> BuildResult<Vec<ImageHistoryEntry>> {
             let entries = images.history(image)?.into_iter().rev();
-            Ok(entries.map(|entry| HistoryStep { by: entry.created_by, is_empty: entry.empty_layer }).collect())
+            Ok(entries.map(|entry| ImageHistoryEntry { by: entry.created_by, is_empty: entry.empty_layer }).collect())
         };
         let (so_far, layers) = match state.image.as_deref() {
             Some(image) => (made(image)?, images.resolve(image)?.diff_ids),
@@ -86,7 +86,7 @@ impl StageBuilder<'_> {
         };
         let mut found = Vec::new();
         for source in sources {
-            found.extend(next_step_if_history_matches(&so_far, &layers, &made(&source.id)?, &source.diff_ids));
+            found.extend(find_next_cache_from_step(&so_far, &layers, &made(&source.id)?, &source.diff_ids));
         }
         Ok(found)
     }
@@ -103,7 +103,7 @@ impl StageBuilder<'_> {
 
 /// One entry of an image's history.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct HistoryStep {
+struct ImageHistoryEntry {
     by: String,
     is_empty: bool,
 }
@@ -111,10 +111,10 @@ struct HistoryStep {
 /// Returns the next step of a `--cache-from` image, provided that the image begins with the steps that the stage has
 /// already built. `so_far` and `layers` are the stage's history and layers; `source` and `source_layers` are the
 /// image's. Pure.
-fn next_step_if_history_matches(
-    so_far: &[HistoryStep],
+fn find_next_cache_from_step(
+    so_far: &[ImageHistoryEntry],
     layers: &[String],
-    source: &[HistoryStep],
+    source: &[ImageHistoryEntry],
     source_layers: &[String],
 ) -> Option<CacheFromCandidate> {
     let (beginning, rest) = source.split_at_checked(so_far.len())?;
@@ -131,8 +131,8 @@ fn next_step_if_history_matches(
 mod tests {
     use super::*;
 
-    fn made(by: &str) -> HistoryStep {
-        HistoryStep { by: by.to_owned(), is_empty: by.starts_with('#') }
+    fn made(by: &str) -> ImageHistoryEntry {
+        ImageHistoryEntry { by: by.to_owned(), is_empty: by.starts_with('#') }
     }
 
     fn check(so_far: &[&str], layers: &[&str], expect: Option<(&str, Option<&str>)>) {
@@ -141,7 +141,7 @@ mod tests {
         let layers: Vec<_> = layers.iter().map(|layer| (*layer).to_owned()).collect();
         let expect =
             expect.map(|(by, layer)| CacheFromCandidate { created_by: by.into(), diff_id: layer.map(str::to_owned) });
-        assert_eq!(next_step_if_history_matches(&so_far, &layers, &source, &["1".to_owned(), "2".to_owned()]), expect);
+        assert_eq!(find_next_cache_from_step(&so_far, &layers, &source, &["1".to_owned(), "2".to_owned()]), expect);
     }
 
     #[test]

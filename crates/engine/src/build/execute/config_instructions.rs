@@ -80,12 +80,12 @@ impl ImageConfigEditor<'_> {
             Instruction::Env(pairs) => {
                 let pairs = self.expand_key_value_pairs(state, pairs)?;
                 pairs.iter().for_each(|(name, value)| set_env(&mut state.config, name, value));
-                format_key_value_history("ENV", &pairs)
+                format_key_value_history_entry("ENV", &pairs)
             }
             Instruction::Label(pairs) => {
                 let pairs = self.expand_key_value_pairs(state, pairs)?;
                 state.config.labels.extend(pairs.iter().cloned());
-                format_key_value_history("LABEL", &pairs)
+                format_key_value_history_entry("LABEL", &pairs)
             }
             Instruction::Cmd(command) => {
                 let words = command_to_argv(state, command);
@@ -196,7 +196,7 @@ pub(super) fn variable_lookup<'s>(
     }
 }
 
-fn format_key_value_history(keyword: &str, pairs: &[(String, String)]) -> String {
+fn format_key_value_history_entry(keyword: &str, pairs: &[(String, String)]) -> String {
     pairs.iter().fold(keyword.to_owned(), |text, (name, value)| format!("{text} {name}={value}"))
 }
 

@@ -7,18 +7,18 @@ use super::{
     StageImageAndConfig, StepToCommit, history_entry, random_container_id, remove_step_directory, wrap_expansion_error,
 };
 use crate::build::context_sources::ResolvedNamedContext;
-use crate::build::copy::{self, BuildStepTempDirs, CopyOutcome, CopyRequest, ExpandedCopySource, SourceFilesystem};
+use crate::build::copy::{self, BuildStepTempDirs, CopyOutcome, CopyRequest, CopySourceFilesystem, ExpandedCopySource};
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::parse::{Chmod, CopyOrAdd, CopySource};
 use crate::build::{
-    BuilderCompatMode, git, mount_namespace, stage_dependencies, step_cache, url_download, variable_expansion,
+    DockerfileDialect, git, mount_namespace, stage_dependencies, step_cache, url_download, variable_expansion,
 };
 use skep_model::dockerignore;
 use std::path::PathBuf;
 
 /// The resolved source of a `--from` option.
-pub(super) struct CopyFromSource {
-    pub(super) origin: SourceFilesystem,
+pub(super) struct ResolvedFromFlag {
+    pub(super) origin: CopySourceFilesystem,
     /// The source image's ID, for the cache key. Empty for a build context.
     pub(super) image: String,
 }
@@ -210,22 +210,25 @@ impl StageBuilder<'_> {
     }
 
     /// Resolves the `--from` of a `COPY` or a mount to a context, a stage or an image.
-    pub(super) async fn resolve_from_flag(&mut self, from: Option<&str>) -> BuildResult<CopyFromSource> {
+    pub(super) async fn resolve_from_flag(&mut self, from: Option<&str>) -> BuildResult<ResolvedFromFlag> {
         let build = self.build;
         let Some(from) = from else {
-            return Ok(CopyFromSource {
-                origin: SourceFilesystem::Context(build.files.context.clone()),
+            return Ok(ResolvedFromFlag {
+                origin: CopySourceFilesystem::Context(build.files.context.clone()),
                 image: String::new(),
             });
         };
         match build.find_named_context(from) {
             Some(ResolvedNamedContext::Files(tree)) => {
-                return Ok(CopyFromSource { origin: SourceFilesystem::Context(tree.clone()), image: String::new() });
+                return Ok(ResolvedFromFlag {
+                    origin: CopySourceFilesystem::Context(tree.clone()),
+                    image: String::new(),
+                });
             }
             Some(ResolvedNamedContext::Image(name)) => {
                 let image = self.find_or_pull_image(name, &build.options.platform, false).await?.id;
-                return Ok(CopyFromSource {
-                    origin: SourceFilesystem::Image(self.image_layer_dirs(Some(&image))?),
+                return Ok(ResolvedFromFlag {
+                    origin: CopySourceFilesystem::Image(self.image_layer_dirs(Some(&image))?),
                     image,
                 });
             }
@@ -241,8 +244,8 @@ impl StageBuilder<'_> {
         };
         let layers = self.image_layer_dirs(image.as_deref())?;
         // A stage that is still `scratch` has no ID, but its content is always the same.
-        Ok(CopyFromSource {
-            origin: SourceFilesystem::Image(layers),
+        Ok(ResolvedFromFlag {
+            origin: CopySourceFilesystem::Image(layers),
             image: image.unwrap_or_else(|| "scratch".to_owned()),
         })
     }
@@ -266,7 +269,7 @@ impl StageBuilder<'_> {
             history_entry::format_nop_history_entry(&state.shell(), &format!("WORKDIR {}", state.config.working_dir));
         let rules = self.build.options.rules;
         let user =
-            (rules == BuilderCompatMode::BuildKit && !state.config.user.is_empty()).then(|| state.config.user.clone());
+            (rules == DockerfileDialect::BuildKit && !state.config.user.is_empty()).then(|| state.config.user.clone());
         let owner = user.as_ref().map(|user| format!("of {user}"));
         let key = self.step_cache_key(state, &created_by, owner.as_deref().as_slice());
         if self.try_use_cached_step(state, &key, Some(&created_by)).await? {
@@ -329,7 +332,7 @@ fn copy_step_cache_key(state: &StageImageAndConfig, comment: &CopyHistoryEntry, 
     let created_by = comment.format_created_by(state, digest);
     let extra = [state.author.as_str()];
     step_cache::CacheKeyInputs {
-        parent: state.cache_key_parent(),
+        parent: state.parent_id_for_cache_key(),
         created_by: &created_by,
         config: &state.config,
         extra: &extra,

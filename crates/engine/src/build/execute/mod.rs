@@ -13,7 +13,7 @@ mod run_mounts;
 mod stage;
 
 use super::build_args::BuildArgs;
-use super::client::BuildClient;
+use super::client_secrets_and_auth::BuildClient;
 use super::context_sources::{self, ResolvedNamedContext};
 use super::copy::SourceTree;
 use super::error::{BuildError, BuildResult};
@@ -106,7 +106,7 @@ impl StageImageAndConfig {
 
     /// Returns the value that identifies the parent image in the next step's cache key. This is the current image's ID,
     /// or the platform if the stage is still at `scratch`.
-    fn cache_key_parent(&self) -> &str {
+    fn parent_id_for_cache_key(&self) -> &str {
         self.image.as_deref().unwrap_or(&self.platform)
     }
 

@@ -6,8 +6,8 @@ use super::{StageImageAndConfig, StepToCommit, config_instructions, history_entr
 use crate::binfmt_emulators;
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::output::short_id;
-use crate::build::parse::{RunInstruction, ShellOrExecCommand, command_with_heredocs};
-use crate::build::{BuilderCompatMode, ImageBuilder};
+use crate::build::parse::{RunInstruction, ShellOrExecCommand, inline_heredocs_into_command};
+use crate::build::{DockerfileDialect, ImageBuilder};
 use crate::container::{AttachOptions, OutputStreamKind, RemoveOptions, WaitCondition};
 use crate::image::NewLayer;
 use crate::rootfs::mount_points;
@@ -45,7 +45,7 @@ impl RunCommand {
     fn from_instruction(state: &StageImageAndConfig, run: &RunInstruction) -> Self {
         match &run.command {
             ShellOrExecCommand::Shell(text) if !run.heredocs.is_empty() => {
-                let content = command_with_heredocs(text, &run.heredocs);
+                let content = inline_heredocs_into_command(text, &run.heredocs);
                 if content.starts_with("#!") {
                     let name = run.heredocs.first().map(|heredoc| heredoc.name.clone()).unwrap_or_default();
                     return Self::Script { name, content };
@@ -77,7 +77,7 @@ impl StageBuilder<'_> {
         let created_by = history_entry::format_run_history_entry(&words, &self.args, &visible);
         let (mounts, identity) = self.resolve_mounts(state, run).await?;
         let network = run.network.as_deref();
-        let keeps_volumes = self.build.options.rules == BuilderCompatMode::BuildKit;
+        let keeps_volumes = self.build.options.rules == DockerfileDialect::BuildKit;
         let mut extra = vec!["run", network.unwrap_or_default(), &identity];
         if keeps_volumes && !state.config.volumes.is_empty() {
             extra.push("with what is in volumes");
@@ -198,12 +198,13 @@ impl StageBuilder<'_> {
         let layers = builds.images().layer_dirs(image)?;
         let mounts: Vec<String> = info.mounts.iter().map(|mount| mount.destination.clone()).chain(targets).collect();
         let looked = upper.clone();
-        let looking =
-            tokio::task::spawn_blocking(move || mount_points::find_created_mount_points(&looked, &layers, &mounts));
+        let looking = tokio::task::spawn_blocking(move || {
+            mount_points::find_runtime_created_mount_points(&looked, &layers, &mounts)
+        });
         let made = looking
             .await
             .map_err(|e| BuildError::wrap_io_error("inspect a step's changes")(std::io::Error::other(e)))?;
-        Ok(builds.images().commit_upper_dir_excluding(Some(image), &upper, made).await?)
+        Ok(builds.images().commit_upper_dir_excluding_paths(Some(image), &upper, made).await?)
     }
 
     async fn run_container_until_exit(&mut self, id: &ContainerId, command: &str) -> BuildResult<()> {

@@ -3,14 +3,14 @@
 use super::StageImageAndConfig;
 use super::stage::StageBuilder;
 use crate::build::cache_mounts::{CacheLocks, CacheMount, CacheMountSpec};
-use crate::build::client::SECRET_BYTES_MAX;
-use crate::build::copy::{self, SourceFilesystem};
+use crate::build::client_secrets_and_auth::SECRET_BYTES_MAX;
+use crate::build::copy::{self, CopySourceFilesystem};
 use crate::build::error::{BuildError, BuildResult};
 use crate::build::parse::{CacheSharing, RunInstruction, RunMount, RunMountKind};
 use crate::build::ssh_agent::ForwardedAgentSocket;
 use crate::build::{layer_path_lookup, variable_expansion};
 use crate::paths::normalize_absolute_path;
-use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayMountPoint};
+use skep_model::container::{HostConfig, InjectedFile, Mount, MountKind, OverlayfsMountPoint};
 use skep_model::shim_protocol::supports_lowerdir_append;
 use skep_model::stored::UnknownFields;
 use std::collections::BTreeSet;
@@ -64,7 +64,7 @@ pub(super) struct StepMounts {
     binds: Vec<(usize, Mount)>,
     /// The position of the mount being prepared among the instruction's `--mount` flags.
     place: usize,
-    overlays: Vec<OverlayMountPoint>,
+    overlays: Vec<OverlayfsMountPoint>,
     pub(super) files: Vec<InjectedFile>,
     /// Environment variables set only for this command.
     pub(super) env: Vec<(String, String)>,
@@ -161,10 +161,10 @@ impl StageBuilder<'_> {
         }
         let source = self.resolve_from_flag(mount.from.as_deref()).await?;
         match source.origin {
-            SourceFilesystem::Image(layers) => {
+            CopySourceFilesystem::Image(layers) => {
                 Ok((Some(MountSource::Layers(layers)), format!("{} {}", source.image, mount.source)))
             }
-            SourceFilesystem::Context(tree) => {
+            CopySourceFilesystem::Context(tree) => {
                 let path = mount.source.clone();
                 let hashing = tokio::task::spawn_blocking(move || copy::resolve_and_hash_path(&tree, &path));
                 let (digest, path) = hashing.await.map_err(|error| {
@@ -358,7 +358,7 @@ async fn prepare_bind_mount(step_mounts: &mut StepMounts, resolved: ResolvedMoun
                 made(&upper)?;
                 made(&work)?;
                 layer_path_lookup::copy_owner_and_mode(&upper, &lower[0])?;
-                step_mounts.overlays.push(OverlayMountPoint {
+                step_mounts.overlays.push(OverlayfsMountPoint {
                     target,
                     lower,
                     writable: (!read_only).then_some((upper, work)),

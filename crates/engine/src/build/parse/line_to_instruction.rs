@@ -75,7 +75,7 @@ fn parse_instruction(line: &LogicalLine, escape: char) -> Result<Instruction, Pa
         parsed.next();
     }
     match parsed.next() {
-        Some(Ok(found)) => convert_instruction(found, line),
+        Some(Ok(found)) => instruction_from_ast(found, line),
         Some(Err(error)) => Err(failed(&error)),
         None => Err(at(format!("unknown instruction: {keyword}"))),
     }
@@ -137,7 +137,7 @@ fn to_docker_error_message(keyword: &str, rest: &str, error: &syntax::Error) -> 
     }
 }
 
-fn convert_instruction(found: syntax::Instruction<'_>, line: &LogicalLine) -> Result<Instruction, ParseError> {
+fn instruction_from_ast(found: syntax::Instruction<'_>, line: &LogicalLine) -> Result<Instruction, ParseError> {
     use syntax::Instruction as Found;
     let at = |message: String| ParseError::at_line(line.number, message);
     let one = |keyword: &str, value: String| {
@@ -146,9 +146,9 @@ fn convert_instruction(found: syntax::Instruction<'_>, line: &LogicalLine) -> Re
     Ok(match found {
         Found::From(from) => convert_from_instruction(from, line.number)?,
         Found::Run(run) => {
-            let flags = convert_flags(&run.options);
+            let flags = flags_from_ast(&run.options);
             let (network, mounts) = parse_run_flags(&flags, line.number)?;
-            let command = match convert_command(run.arguments) {
+            let command = match command_from_ast(run.arguments) {
                 // The crate strips a leading here-document, so take the command from the joined line.
                 ShellOrExecCommand::Shell(_) if !line.heredocs.is_empty() => {
                     ShellOrExecCommand::Shell(text_after_flags(&line.text, flags.len()))
@@ -160,17 +160,17 @@ fn convert_instruction(found: syntax::Instruction<'_>, line: &LogicalLine) -> Re
             };
             Instruction::Run(RunInstruction { command, heredocs: line.heredocs.clone(), network, mounts })
         }
-        Found::Cmd(cmd) => Instruction::Cmd(convert_command(cmd.arguments)),
-        Found::Entrypoint(entrypoint) => Instruction::Entrypoint(convert_command(entrypoint.arguments)),
-        Found::Shell(shell) => Instruction::Shell(shell.arguments.into_iter().map(unescaped_to_string).collect()),
+        Found::Cmd(cmd) => Instruction::Cmd(command_from_ast(cmd.arguments)),
+        Found::Entrypoint(entrypoint) => Instruction::Entrypoint(command_from_ast(entrypoint.arguments)),
+        Found::Shell(shell) => Instruction::Shell(shell.arguments.into_iter().map(to_trimmed_string).collect()),
         Found::Copy(copy) => convert_copy_or_add(false, &copy.options, copy.src, copy.dest, line)?,
         Found::Add(add) => convert_copy_or_add(true, &add.options, add.src, add.dest, line)?,
-        Found::Workdir(workdir) => Instruction::Workdir(one("WORKDIR", unescaped_to_string(workdir.arguments))?),
-        Found::User(user) => Instruction::User(one("USER", unescaped_to_string(user.arguments))?),
-        Found::Expose(expose) => Instruction::Expose(expose.arguments.into_iter().map(unescaped_to_string).collect()),
-        Found::Volume(volume) => Instruction::Volume(convert_volumes(volume.arguments, line.number)?),
-        Found::Stopsignal(signal) => Instruction::StopSignal(one("STOPSIGNAL", unescaped_to_string(signal.arguments))?),
-        Found::Maintainer(maintainer) => Instruction::Maintainer(unescaped_to_string(maintainer.name)),
+        Found::Workdir(workdir) => Instruction::Workdir(one("WORKDIR", to_trimmed_string(workdir.arguments))?),
+        Found::User(user) => Instruction::User(one("USER", to_trimmed_string(user.arguments))?),
+        Found::Expose(expose) => Instruction::Expose(expose.arguments.into_iter().map(to_trimmed_string).collect()),
+        Found::Volume(volume) => Instruction::Volume(volume_paths_from_ast(volume.arguments, line.number)?),
+        Found::Stopsignal(signal) => Instruction::StopSignal(one("STOPSIGNAL", to_trimmed_string(signal.arguments))?),
+        Found::Maintainer(maintainer) => Instruction::Maintainer(to_trimmed_string(maintainer.name)),
         Found::Healthcheck(check) => Instruction::Healthcheck(convert_healthcheck(check, line.number)?),
         // Either handled before the crate is called, or newer than this builder.
         other => {
@@ -181,11 +181,11 @@ fn convert_instruction(found: syntax::Instruction<'_>, line: &LogicalLine) -> Re
     })
 }
 
-fn unescaped_to_string(value: syntax::UnescapedString<'_>) -> String {
+fn to_trimmed_string(value: syntax::UnescapedString<'_>) -> String {
     value.value.trim().to_owned()
 }
 
-fn convert_command(found: syntax::Command<'_>) -> ShellOrExecCommand {
+fn command_from_ast(found: syntax::Command<'_>) -> ShellOrExecCommand {
     match found {
         syntax::Command::Exec(words) => {
             ShellOrExecCommand::Exec(words.value.into_iter().map(|word| word.value.into_owned()).collect())
@@ -196,7 +196,7 @@ fn convert_command(found: syntax::Command<'_>) -> ShellOrExecCommand {
     }
 }
 
-fn convert_flags(found: &[syntax::Flag<'_>]) -> Vec<(String, Option<String>)> {
+fn flags_from_ast(found: &[syntax::Flag<'_>]) -> Vec<(String, Option<String>)> {
     found.iter().map(|f| (f.name.value.to_string(), f.value.as_ref().map(|v| v.value.to_string()))).collect()
 }
 
@@ -215,7 +215,7 @@ fn require_flag_value<'a>(name: &str, value: &'a Option<String>, line: usize) ->
 
 fn convert_from_instruction(from: syntax::FromInstruction<'_>, line: usize) -> Result<Instruction, ParseError> {
     let mut platform = None;
-    for (name, value) in &convert_flags(&from.options) {
+    for (name, value) in &flags_from_ast(&from.options) {
         match name.as_str() {
             "platform" => platform = Some(require_flag_value(name, value, line)?.to_owned()),
             _ => return Err(ParseError::at_line(line, format!("Unknown flag: {name}"))),
@@ -231,7 +231,7 @@ fn convert_from_instruction(from: syntax::FromInstruction<'_>, line: usize) -> R
             return Err(ParseError::at_line(line, message));
         }
     }
-    Ok(Instruction::From { image: unescaped_to_string(from.image), name, platform })
+    Ok(Instruction::From { image: to_trimmed_string(from.image), name, platform })
 }
 
 /// Parses the `--network` and `--mount` flags of a `RUN`.
@@ -271,8 +271,8 @@ fn convert_copy_or_add<'a>(
     destination: syntax::UnescapedString<'_>,
     line: &LogicalLine,
 ) -> Result<Instruction, ParseError> {
-    let mut transfer = CopyOrAdd::new(add, unescaped_to_string(destination));
-    apply_copy_flags(&mut transfer, &convert_flags(options), line.number)?;
+    let mut transfer = CopyOrAdd::new(add, to_trimmed_string(destination));
+    apply_copy_flags(&mut transfer, &flags_from_ast(options), line.number)?;
     let mut heredocs = line.heredocs.iter();
     for source in sources {
         transfer.sources.push(match source {
@@ -324,10 +324,10 @@ fn parse_bool_flag(name: &str, value: Option<&str>, line: usize) -> Result<bool,
     }
 }
 
-fn convert_volumes(found: syntax::JsonOrStringArray<'_, 1>, line: usize) -> Result<Vec<String>, ParseError> {
+fn volume_paths_from_ast(found: syntax::JsonOrStringArray<'_, 1>, line: usize) -> Result<Vec<String>, ParseError> {
     let words: Vec<String> = match found {
-        syntax::JsonOrStringArray::Json(words) => words.value.into_iter().map(unescaped_to_string).collect(),
-        syntax::JsonOrStringArray::String(words) => words.into_iter().map(unescaped_to_string).collect(),
+        syntax::JsonOrStringArray::Json(words) => words.value.into_iter().map(to_trimmed_string).collect(),
+        syntax::JsonOrStringArray::String(words) => words.into_iter().map(to_trimmed_string).collect(),
     };
     if words.is_empty() {
         return Err(ParseError::at_line(line, "VOLUME requires at least one argument"));
@@ -345,7 +345,7 @@ fn convert_healthcheck(found: syntax::HealthcheckInstruction<'_>, line: usize) -
         syntax::HealthcheckArguments::None { .. } => return Ok(HealthcheckSpec::None),
         _ => return Err(at("Unknown type in HEALTHCHECK (try CMD)".into())),
     };
-    let command = convert_command(arguments);
+    let command = command_from_ast(arguments);
     if command == ShellOrExecCommand::Shell(String::new()) {
         return Err(at("Missing command after HEALTHCHECK CMD".into()));
     }
@@ -354,7 +354,7 @@ fn convert_healthcheck(found: syntax::HealthcheckInstruction<'_>, line: usize) -
     let mut start_period = None;
     let mut start_interval = None;
     let mut retries = None;
-    for (name, value) in &convert_flags(&found.options) {
+    for (name, value) in &flags_from_ast(&found.options) {
         let value = require_flag_value(name, value, line)?;
         match name.as_str() {
             "interval" => interval = Some(parse_health_duration(name, value).map_err(at)?),
@@ -382,7 +382,7 @@ fn parse_health_duration(name: &str, value: &str) -> Result<Duration, String> {
 
 /// Returns the shell command of a `RUN` with here-documents. If the command is nothing but `<<NAME`, that
 /// here-document's body is the command. Otherwise the bodies are appended to the command for the shell to read.
-pub(crate) fn command_with_heredocs(command: &str, heredocs: &[Heredoc]) -> String {
+pub(crate) fn inline_heredocs_into_command(command: &str, heredocs: &[Heredoc]) -> String {
     let alone = !command.contains(char::is_whitespace) && command.starts_with("<<");
     match heredocs {
         [only] if alone => only.content.clone(),

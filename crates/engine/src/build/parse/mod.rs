@@ -14,7 +14,7 @@ pub(crate) use chmod::Chmod;
 pub(crate) use instruction::{
     BuildStep, CopyOrAdd, CopySource, HealthcheckSpec, Instruction, RunInstruction, ShellOrExecCommand,
 };
-pub(crate) use line_to_instruction::command_with_heredocs;
+pub(crate) use line_to_instruction::inline_heredocs_into_command;
 pub(crate) use logical_lines::{DOCKERFILE_BYTES_MAX, LogicalLine};
 pub(crate) use run_mount::{CacheSharing, RunMount, RunMountKind};
 

@@ -99,13 +99,13 @@ fn heredocs_reach_run_and_copy() {
         panic!("not a RUN")
     };
     assert_eq!(text, "<<EOF");
-    assert_eq!(line_to_instruction::command_with_heredocs(&text, &heredocs), "echo a\n");
+    assert_eq!(line_to_instruction::inline_heredocs_into_command(&text, &heredocs), "echo a\n");
     let Instruction::Run(RunInstruction { command: ShellOrExecCommand::Shell(text), heredocs, .. }) =
         one("RUN --network=none cat <<A <<B > /x\n1\nA\n2\nB")
     else {
         panic!("not a RUN")
     };
-    assert_eq!(line_to_instruction::command_with_heredocs(&text, &heredocs), "cat <<A <<B > /x\n1\nA\n2\nB\n");
+    assert_eq!(line_to_instruction::inline_heredocs_into_command(&text, &heredocs), "cat <<A <<B > /x\n1\nA\n2\nB\n");
     let Instruction::Transfer(copy) = one("COPY <<a.txt <<'b' x /d/\nA\na.txt\nB\nb") else { panic!("not a COPY") };
     assert_eq!(copy.destination, "/d/");
     let [CopySource::Inline(a), CopySource::Inline(b), CopySource::Path(x)] = copy.sources.as_slice() else {

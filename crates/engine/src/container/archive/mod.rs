@@ -171,7 +171,7 @@ impl ContainerFileOperations {
             let upper = dir_walk::open_root_dir(&overlay.upper).map_err(|e| Error::internal(e.to_string()))?;
             let mut out = Vec::new();
             collect_upper_dir_changes(&upper, Path::new(""), &image, &mut out)?;
-            let made = mount_points::find_created_mount_points(&overlay.upper, &overlay.lower, &[]);
+            let made = mount_points::find_runtime_created_mount_points(&overlay.upper, &overlay.lower, &[]);
             out.retain(|change| !made.contains(Path::new(change.path.trim_start_matches('/'))));
             out.sort();
             Ok(out)

@@ -6,7 +6,7 @@ use skep_model::{Error, Result};
 
 const DEPTH_MAX: usize = 32;
 
-enum OpenYamlListOrMap {
+enum UnfinishedYamlCollection {
     List(Vec<Value>),
     Map(Map<String, Value>, Option<String>),
 }
@@ -16,7 +16,7 @@ enum OpenYamlListOrMap {
 /// # Errors
 /// The text is malformed, uses aliases or is nested too deeply.
 pub(super) fn yaml_to_json(text: &str) -> Result<Value> {
-    let mut open: Vec<OpenYamlListOrMap> = Vec::new();
+    let mut open: Vec<UnfinishedYamlCollection> = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, _) = event.map_err(|error| Error::invalid(error.to_string()))?;
         let value = match event {
@@ -25,16 +25,16 @@ pub(super) fn yaml_to_json(text: &str) -> Result<Value> {
                 return Err(Error::invalid(format!("more than {DEPTH_MAX} levels of nesting")));
             }
             Event::SequenceStart { .. } => {
-                open.push(OpenYamlListOrMap::List(Vec::new()));
+                open.push(UnfinishedYamlCollection::List(Vec::new()));
                 continue;
             }
             Event::MappingStart { .. } => {
-                open.push(OpenYamlListOrMap::Map(Map::new(), None));
+                open.push(UnfinishedYamlCollection::Map(Map::new(), None));
                 continue;
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match open.pop() {
-                Some(OpenYamlListOrMap::List(items)) => Value::Array(items),
-                Some(OpenYamlListOrMap::Map(map, _)) => Value::Object(map),
+                Some(UnfinishedYamlCollection::List(items)) => Value::Array(items),
+                Some(UnfinishedYamlCollection::Map(map, _)) => Value::Object(map),
                 None => continue,
             },
             Event::Alias { .. } => return Err(Error::invalid("aliases are not supported")),
@@ -42,8 +42,8 @@ pub(super) fn yaml_to_json(text: &str) -> Result<Value> {
         };
         match open.last_mut() {
             None => return Ok(value),
-            Some(OpenYamlListOrMap::List(items)) => items.push(value),
-            Some(OpenYamlListOrMap::Map(map, key)) => match key.take() {
+            Some(UnfinishedYamlCollection::List(items)) => items.push(value),
+            Some(UnfinishedYamlCollection::Map(map, key)) => match key.take() {
                 Some(name) => {
                     map.insert(name, value);
                 }

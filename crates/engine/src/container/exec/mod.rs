@@ -225,7 +225,7 @@ impl ExecRunner {
         let user = user::resolve_user(wanted, &info.host.group_add, &passwd, &group)?;
         let process = spec::oci_process_for_exec(info, &exec.config, &user, &info.config.hostname, &self.kernel)?;
         shim_client::write_json_atomically(&run_dir.join("process.json"), &process)?;
-        let confinement = confinement::exec_confinement(&info.host, exec.config.privileged, &self.kernel)?;
+        let confinement = confinement::exec_caps_and_seccomp(&info.host, exec.config.privileged, &self.kernel)?;
         let config = ShimConfig {
             container_id: info.id.0.clone(),
             target: ShimProcessKind::Exec { container_root: self.paths.container_run_dir(&info.id) },

@@ -73,7 +73,7 @@ impl ContainerLifecycle {
         let frozen = self.freeze_with_lock_held(container).await;
         if !matches!(frozen, Ok(true)) {
             // Pausing can fail after the processes have been frozen.
-            self.resume_with_lock_held(container).await;
+            self.unpause_and_remove_backup_marker(container).await;
         }
         frozen
     }
@@ -82,7 +82,7 @@ impl ContainerLifecycle {
     pub(crate) async fn end_backup_pause(&self, pause: BackupPauseHandle) {
         let _owned = pause.container.lock().await;
         if !pause.interrupted.is_cancelled() && self.decrement_backup_pause_count(&pause.container.info().id) {
-            self.resume_with_lock_held(&pause.container).await;
+            self.unpause_and_remove_backup_marker(&pause.container).await;
         }
     }
 
@@ -95,7 +95,7 @@ impl ContainerLifecycle {
         count.backups == 0 && pauses.remove(id).is_some_and(|count| !count.is_paused_by_user)
     }
 
-    async fn resume_with_lock_held(&self, container: &Container) {
+    async fn unpause_and_remove_backup_marker(&self, container: &Container) {
         let id = container.info().id.clone();
         if container.info().state.status == ContainerStatus::Paused {
             if let Err(error) = self.thaw_with_lock_held(container).await {
@@ -123,7 +123,7 @@ impl ContainerLifecycle {
 
     /// Fails the volume backups that rely on this container being paused. Called when the container is about to resume,
     /// because its writes would make those backups inconsistent.
-    pub(super) fn fail_backups_needing_pause(&self, id: &ContainerId) {
+    pub(super) fn fail_backups_relying_on_pause(&self, id: &ContainerId) {
         if let Some(count) = lock_ignoring_poison(&self.backup_pauses).remove(id) {
             count.interrupted.cancel();
             self.remove_backup_pause_marker(id.as_str());
@@ -137,7 +137,7 @@ impl ContainerLifecycle {
             match self.registry.find(&id) {
                 Ok(container) => {
                     let _owned = container.lock().await;
-                    self.resume_with_lock_held(&container).await;
+                    self.unpause_and_remove_backup_marker(&container).await;
                 }
                 Err(_) => self.remove_backup_pause_marker(&id),
             }

@@ -67,7 +67,7 @@ impl ContainerLifecycle {
         let ContainerSpec { name, config, mut host, networks, plugin, without_image_volumes, files, image_id: _ } =
             spec;
         // Most containers are started right after creation.
-        shim_client::warm_up_cgroup_lock();
+        shim_client::warm_up_cgroup_migration_lock();
         let own_volumes = without_image_volumes.then(|| config.volumes.clone());
         let mut config = config_merge::merge_with_image_config(config, &image.config);
         config.volumes = own_volumes.unwrap_or(config.volumes);
@@ -109,7 +109,7 @@ impl ContainerLifecycle {
             self.roll_back_create(&info).await;
             return Err(error);
         }
-        reservation.0.make_permanent();
+        reservation.0.keep_name_reserved();
         self.registry.insert(Container::new(info.clone(), files));
         self.events.emit_container_event(&info, "create", &[]);
         Ok((id, warnings))

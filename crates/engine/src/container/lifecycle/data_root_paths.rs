@@ -35,7 +35,7 @@ impl ContainerLifecycle {
         }
         for point in info.mounts.iter_mut().filter(|point| point.kind == MountKind::Volume) {
             if let Some(source) =
-                self.volumes.mount_source_in_new_data_root(&point.name, Path::new(&point.source), &old_root)
+                self.volumes.rebase_mount_source_on_data_root(&point.name, Path::new(&point.source), &old_root)
             {
                 point.source = source.to_string_lossy().into_owned();
                 changed = true;

@@ -50,7 +50,7 @@ impl ContainerLifecycle {
             };
             // Exit handling must not be cancelled halfway, so daemon shutdown waits for it.
             let tasks = this.tasks.clone();
-            tasks.spawn_delaying_shutdown(async move { this.handle_process_exit(container, started, record).await });
+            tasks.spawn_awaited_at_shutdown(async move { this.handle_process_exit(container, started, record).await });
         });
     }
 
@@ -162,7 +162,7 @@ impl ContainerLifecycle {
                 () = cancelled.cancelled() => {}
                 () = tokio::time::sleep(backoff) => {
                     let tasks = this.tasks.clone();
-                    tasks.spawn_delaying_shutdown(async move { this.restart_now(container).await });
+                    tasks.spawn_awaited_at_shutdown(async move { this.restart_now(container).await });
                 }
             }
         });

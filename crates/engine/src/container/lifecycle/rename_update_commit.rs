@@ -28,7 +28,7 @@ impl ContainerLifecycle {
         let mut after = (*before).clone();
         after.name = new_name.to_owned();
         state_file::save_container_record(&self.paths.container_dir(&before.id), &after, true)?;
-        reservation.make_permanent();
+        reservation.keep_name_reserved();
         self.registry.release_name(&before.name);
         let info = container.update_info(|info| info.name = new_name.to_owned());
         let info = self.rename_endpoints(&container, &info).await;
@@ -87,7 +87,7 @@ impl ContainerLifecycle {
         let mut warnings = Vec::new();
         let before = &before.host.resources;
         let after = &after.host.resources;
-        let mut files = cgroup_limit_writes(before, after, self.kernel.cgroup_v2);
+        let mut files = plan_cgroup_limit_writes(before, after, self.kernel.cgroup_v2);
         if after.blkio_weight != before.blkio_weight {
             match resources::io_weight_cgroup_values(after.blkio_weight, || self.kernel.io_weight_files()) {
                 writes if writes.is_empty() => warnings.push(resources::NO_IO_WEIGHT.into()),
@@ -186,10 +186,10 @@ impl ContainerLifecycle {
         let looked = upper.clone();
         let layers = self.images.layer_dirs(&info.image_id)?;
         let looking =
-            tokio::task::spawn_blocking(move || mount_points::find_created_mount_points(&looked, &layers, &[]));
+            tokio::task::spawn_blocking(move || mount_points::find_runtime_created_mount_points(&looked, &layers, &[]));
         let made = looking.await.map_err(|e| Error::internal(e.to_string()))?;
         image.parent = Some(info.image_id.clone());
-        image.layer = Some(self.images.commit_upper_dir_excluding(Some(&info.image_id), &upper, made).await?);
+        image.layer = Some(self.images.commit_upper_dir_excluding_paths(Some(&info.image_id), &upper, made).await?);
         Ok(())
     }
 
@@ -235,14 +235,14 @@ fn merge_resources(before: &Resources, wanted: &Resources) -> Resources {
     out
 }
 
-type CgroupWrites = Vec<(&'static str, String)>;
+type CgroupFileValues = Vec<(&'static str, String)>;
 
 /// Returns the cgroup files and values to write to change a container's limits from `before` to `after`. They are
 /// grouped by controller, in an order that the kernel accepts.
-fn cgroup_limit_writes(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static str, CgroupWrites)> {
+fn plan_cgroup_limit_writes(before: &Resources, after: &Resources, v2: bool) -> Vec<(&'static str, CgroupFileValues)> {
     let mut out = Vec::new();
     if (after.memory_bytes, after.memory_swap_bytes) != (before.memory_bytes, before.memory_swap_bytes) {
-        out.push(("memory", memory_limit_writes(before, after, v2)));
+        out.push(("memory", plan_memory_limit_writes(before, after, v2)));
     }
     if after.memory_reservation_bytes != before.memory_reservation_bytes {
         let file = if v2 { "memory.low" } else { "memory.soft_limit_in_bytes" };
@@ -252,7 +252,7 @@ fn cgroup_limit_writes(before: &Resources, after: &Resources, v2: bool) -> Vec<(
         && resources::cpu_quota(before) != Some((quota, period))
     {
         let limit = if quota < 0 { "max".to_owned() } else { quota.to_string() };
-        let writes: CgroupWrites = if v2 {
+        let writes: CgroupFileValues = if v2 {
             vec![("cpu.max", format!("{limit} {period}"))]
         } else {
             vec![("cpu.cfs_period_us", period.to_string()), ("cpu.cfs_quota_us", quota.to_string())]
@@ -260,7 +260,7 @@ fn cgroup_limit_writes(before: &Resources, after: &Resources, v2: bool) -> Vec<(
         out.push(("cpu", writes));
     }
     if after.cpu_shares != before.cpu_shares {
-        let writes: CgroupWrites = if v2 {
+        let writes: CgroupFileValues = if v2 {
             vec![("cpu.weight", cpu_shares_to_weight(after.cpu_shares).to_string())]
         } else {
             vec![("cpu.shares", after.cpu_shares.to_string())]
@@ -282,7 +282,7 @@ fn cgroup_limit_writes(before: &Resources, after: &Resources, v2: bool) -> Vec<(
     out
 }
 
-fn memory_limit_writes(before: &Resources, after: &Resources, v2: bool) -> CgroupWrites {
+fn plan_memory_limit_writes(before: &Resources, after: &Resources, v2: bool) -> CgroupFileValues {
     let swap = resources::memory_swap_limit(after);
     if v2 {
         let swap = if swap < 0 { "max".to_owned() } else { (swap - after.memory_bytes).max(0).to_string() };
@@ -334,16 +334,16 @@ mod tests {
         let before = Resources { memory_bytes: 100, nano_cpus: 5, ..Default::default() };
         let after = merge_resources(&before, &Resources { cpu_quota_us: 5000, ..Default::default() });
         assert_eq!((after.memory_bytes, after.nano_cpus, after.cpu_quota_us), (100, 0, 5000));
-        assert!(cgroup_limit_writes(&before, &before, false).is_empty());
+        assert!(plan_cgroup_limit_writes(&before, &before, false).is_empty());
     }
 
     #[test]
     fn memory_grows_from_the_outside_in() {
         let small = Resources { memory_bytes: 100, ..Default::default() };
         let large = Resources { memory_bytes: 200, ..Default::default() };
-        assert_eq!(memory_limit_writes(&small, &large, false)[0].0, "memory.memsw.limit_in_bytes");
-        assert_eq!(memory_limit_writes(&large, &small, false)[0].0, "memory.limit_in_bytes");
-        assert_eq!(memory_limit_writes(&Resources::default(), &small, false)[0].0, "memory.limit_in_bytes");
+        assert_eq!(plan_memory_limit_writes(&small, &large, false)[0].0, "memory.memsw.limit_in_bytes");
+        assert_eq!(plan_memory_limit_writes(&large, &small, false)[0].0, "memory.limit_in_bytes");
+        assert_eq!(plan_memory_limit_writes(&Resources::default(), &small, false)[0].0, "memory.limit_in_bytes");
         assert_eq!(
             (cpu_shares_to_weight(2), cpu_shares_to_weight(1024), cpu_shares_to_weight(262_144)),
             (1, 100, 10_000)

@@ -61,7 +61,7 @@ impl ContainerLifecycle {
             Ok(started) => {
                 let container = Container::new(info, Vec::new());
                 self.registry.insert(container.clone());
-                self.adopt_or_record_exit(&container, started).await;
+                self.reconnect_to_shim_or_record_exit(&container, started).await;
             }
             Err(error) => {
                 // Whether it runs is unknown until that file can be read again.
@@ -73,7 +73,11 @@ impl ContainerLifecycle {
 
     /// Resumes monitoring a container that a previous daemon started, if its shim is alive. Otherwise records the
     /// container's exit.
-    async fn adopt_or_record_exit(self: &Arc<Self>, container: &Arc<Container>, started: Option<ProcessStartRecord>) {
+    async fn reconnect_to_shim_or_record_exit(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+        started: Option<ProcessStartRecord>,
+    ) {
         let info = container.info();
         let run_dir = self.paths.container_run_dir(&info.id);
         let alive = started.as_ref().is_some_and(|s| process::is_alive(s.shim_pid, s.shim_start_ticks));
@@ -137,7 +141,7 @@ impl ContainerLifecycle {
             if info.host.auto_remove {
                 let this = self.clone();
                 removals.push(
-                    self.tasks.spawn_delaying_shutdown(async move { this.auto_remove_after_exit(&container).await }),
+                    self.tasks.spawn_awaited_at_shutdown(async move { this.auto_remove_after_exit(&container).await }),
                 );
             } else if should_start_with_daemon(&info) && !self.is_host_shutting_down() {
                 starts.push(info);
@@ -163,7 +167,7 @@ impl ContainerLifecycle {
                 join_all(awaited.iter().map(CancellationToken::cancelled)).await;
                 this.networks.wait_for_swarm_networks(&info).await;
                 let tasks = this.tasks.clone();
-                tasks.spawn_delaying_shutdown(async move {
+                tasks.spawn_awaited_at_shutdown(async move {
                     this.start_by_restart_policy(&info.id).await;
                     drop(done);
                 });

@@ -31,7 +31,7 @@ impl ContainerLifecycle {
         let container = self.registry.find(name)?;
         self.reject_if_host_shutting_down()?;
         // Check early, so that a rejected start does not wait for a backup.
-        check_not_running(status_after_pending_operation(&container).await)?;
+        check_not_running(wait_for_settled_status(&container).await)?;
         let volumes = self.lock_volumes_for_start(&container.info()).await;
         let mut owned = container.lock().await;
         self.reject_if_host_shutting_down()?;
@@ -152,7 +152,7 @@ impl ContainerLifecycle {
                     return Err(start_error_to_exit_record(error));
                 }
             };
-            let result = self.try_start_with_network(container, info, &plan, &run_dir).await;
+            let result = self.spawn_shim_and_start_process(container, info, &plan, &run_dir).await;
             if result.is_err() {
                 self.networks.roll_back_network_setup(info, &plan).await;
                 self.volumes.release_container_volumes(info).await;
@@ -162,7 +162,7 @@ impl ContainerLifecycle {
         })
     }
 
-    async fn try_start_with_network(
+    async fn spawn_shim_and_start_process(
         self: &Arc<Self>,
         container: &Arc<Container>,
         info: &ContainerInfo,
@@ -170,7 +170,7 @@ impl ContainerLifecycle {
         run_dir: &Path,
     ) -> Result<ProcessStartRecord, ExitRecord> {
         // The shim joins cgroups in about 10 ms. Warm up again, since the container may have been created long ago.
-        shim_client::warm_up_cgroup_lock();
+        shim_client::warm_up_cgroup_migration_lock();
         remove_run_dir(run_dir);
         let subpaths = VolumeSubpathMounts::for_container(&self.volumes, info, run_dir)
             .await
@@ -195,7 +195,7 @@ impl ContainerLifecycle {
 }
 
 /// Returns a container's status after any operation in progress has finished.
-async fn status_after_pending_operation(container: &Container) -> ContainerStatus {
+async fn wait_for_settled_status(container: &Container) -> ContainerStatus {
     let _owned = container.lock().await;
     container.info().state.status
 }

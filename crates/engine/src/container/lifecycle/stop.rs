@@ -57,7 +57,7 @@ impl ContainerLifecycle {
         Ok(())
     }
 
-    async fn send_signal_with_event(&self, info: &ContainerInfo, signal: i32) -> Result<()> {
+    async fn send_signal_and_emit_kill_event(&self, info: &ContainerInfo, signal: i32) -> Result<()> {
         self.send_signal(info, signal).await?;
         self.events.emit_container_event(info, "kill", &[("signal", &signal.to_string())]);
         Ok(())
@@ -92,7 +92,7 @@ impl ContainerLifecycle {
             let _ = ended.wait_for(|snapshot| !snapshot.info.state.status.is_running()).await;
         };
         tokio::pin!(ended);
-        self.send_signal_with_event(&info, signal.unwrap_or_else(|| stop_signal(&info))).await?;
+        self.send_signal_and_emit_kill_event(&info, signal.unwrap_or_else(|| stop_signal(&info))).await?;
         if info.state.status == ContainerStatus::Paused {
             self.thaw(container).await?;
         }
@@ -107,7 +107,7 @@ impl ContainerLifecycle {
                 }
             }
         }
-        self.send_signal_with_event(&container.info(), SIGKILL).await?;
+        self.send_signal_and_emit_kill_event(&container.info(), SIGKILL).await?;
         tokio::time::timeout(KILL_TIMEOUT, ended).await.map_err(|_| {
             Error::internal(format!(
                 "cannot stop container: {}: tried to kill container, but did not receive an exit event",
@@ -271,7 +271,7 @@ impl ContainerLifecycle {
         if info.state.status != ContainerStatus::Paused {
             return Ok(());
         }
-        self.fail_backups_needing_pause(&info.id);
+        self.fail_backups_relying_on_pause(&info.id);
         self.thaw_with_lock_held(container).await
     }
 

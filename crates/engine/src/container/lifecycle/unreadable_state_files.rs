@@ -69,7 +69,7 @@ fn recover_damaged_state_file(id: &ContainerId, error: &UnreadableFileError) -> 
     info.host.cgroup_parent = take_field_or_default(&mut host, "cgroup_parent");
     info.host.network_mode = take_field_or_default(&mut host, "network_mode");
     info.state.error = format!("its record {} cannot be read ({})", error.path.display(), error.why);
-    info.unreadable = Some(skep_model::container::UnreadableRecord {
+    info.unreadable = Some(skep_model::container::UnreadableContainerRecord {
         reason: info.state.error.clone(),
         knows_mounts: mounts.is_some(),
     });

@@ -2,7 +2,7 @@
 
 use super::encode::{GelfCompression, LogWireFormat};
 use crate::container::log_options::{
-    log_option_value, parse_syslog_facility, parse_syslog_format, render_log_tag, selected_labels_and_env,
+    labels_and_env_to_log, log_option_value, parse_syslog_facility, parse_syslog_format, render_log_tag,
     split_syslog_address,
 };
 use serde_json::{Map, Value};
@@ -130,7 +130,7 @@ fn gelf_destination(info: &ContainerInfo) -> Result<LogDestination> {
     .into_iter()
     .map(|(name, value)| (name.to_owned(), value.into()))
     .collect();
-    fields.extend(selected_labels_and_env(info).into_iter().map(|(name, value)| (format!("_{name}"), value.into())));
+    fields.extend(labels_and_env_to_log(info).into_iter().map(|(name, value)| (format!("_{name}"), value.into())));
     Ok(LogDestination { target, format: LogWireFormat::Gelf { fields, compression } })
 }
 
@@ -156,7 +156,7 @@ fn fluentd_destination(info: &ContainerInfo) -> Result<LogDestination> {
     let is = |name: &str| log_option_value(config, name) == "true";
     let format = LogWireFormat::Fluentd {
         tag: render_log_tag(log_option_value(config, "tag"), info)?,
-        fields: selected_labels_and_env(info).into_iter().chain(own).collect(),
+        fields: labels_and_env_to_log(info).into_iter().chain(own).collect(),
         has_nanoseconds: is("fluentd-sub-second-precision"),
         wants_ack: is("fluentd-request-ack"),
     };

@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Restrictions that the shim applies before the process runs.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ProcessConfinement {
+pub(crate) struct CapabilitiesAndSeccomp {
     pub(crate) capabilities: BTreeSet<String>,
     /// The seccomp profile in OCI form; `None` allows every system call.
     pub(crate) seccomp: Option<Value>,
@@ -23,7 +23,7 @@ pub(crate) struct ProcessConfinement {
 ///
 /// # Errors
 /// An option is invalid, or the seccomp profile cannot be parsed.
-pub(crate) fn container_confinement(host: &HostConfig, kernel: &KernelFeatures) -> Result<ProcessConfinement> {
+pub(crate) fn container_caps_and_seccomp(host: &HostConfig, kernel: &KernelFeatures) -> Result<CapabilitiesAndSeccomp> {
     let capabilities = capabilities::effective_capabilities(host, &kernel.capabilities)?;
     let security = parse_security_options(&host.security_opt)?;
     let seccomp = match &security.seccomp_profile {
@@ -33,7 +33,7 @@ pub(crate) fn container_confinement(host: &HostConfig, kernel: &KernelFeatures) 
         Some(text) => Some(seccomp::parse_custom_profile(text, &capabilities)?),
         None => Some(seccomp::default_profile(&capabilities)),
     };
-    Ok(ProcessConfinement { capabilities, seccomp })
+    Ok(CapabilitiesAndSeccomp { capabilities, seccomp })
 }
 
 /// Returns the capabilities and seccomp profile of an exec. Even a privileged exec keeps its container's seccomp
@@ -41,14 +41,14 @@ pub(crate) fn container_confinement(host: &HostConfig, kernel: &KernelFeatures) 
 ///
 /// # Errors
 /// A security option is invalid, or the seccomp profile cannot be parsed.
-pub(crate) fn exec_confinement(
+pub(crate) fn exec_caps_and_seccomp(
     host: &HostConfig,
     privileged: bool,
     kernel: &KernelFeatures,
-) -> Result<ProcessConfinement> {
-    let of_container = container_confinement(host, kernel)?;
+) -> Result<CapabilitiesAndSeccomp> {
+    let of_container = container_caps_and_seccomp(host, kernel)?;
     let capabilities = if privileged { kernel.capabilities.clone() } else { of_container.capabilities };
-    Ok(ProcessConfinement { capabilities, ..of_container })
+    Ok(CapabilitiesAndSeccomp { capabilities, ..of_container })
 }
 
 /// Stores a seccomp profile in `directory` unless it is already there. The file name is a hash of the content and of
@@ -123,14 +123,14 @@ mod tests {
     #[test]
     fn a_privileged_container_has_no_filter_and_a_privileged_exec_keeps_its_own() {
         let privileged = HostConfig { privileged: true, ..HostConfig::default() };
-        assert_eq!(container_confinement(&privileged, &kernel()).unwrap().seccomp, None);
+        assert_eq!(container_caps_and_seccomp(&privileged, &kernel()).unwrap().seccomp, None);
         let profile = r#"seccomp={"defaultAction": "SCMP_ACT_ALLOW"}"#.to_owned();
         let named = HostConfig { security_opt: vec![profile], ..privileged };
-        assert!(container_confinement(&named, &kernel()).unwrap().seccomp.is_some());
+        assert!(container_caps_and_seccomp(&named, &kernel()).unwrap().seccomp.is_some());
         let plain = HostConfig::default();
-        let exec = exec_confinement(&plain, true, &kernel()).unwrap();
+        let exec = exec_caps_and_seccomp(&plain, true, &kernel()).unwrap();
         assert_eq!(exec.capabilities, kernel().capabilities);
-        assert_eq!(exec.seccomp, container_confinement(&plain, &kernel()).unwrap().seccomp);
+        assert_eq!(exec.seccomp, container_caps_and_seccomp(&plain, &kernel()).unwrap().seccomp);
         assert!(exec.seccomp.is_some());
     }
 

@@ -12,7 +12,7 @@ use crate::sys::kernel_features::KernelFeatures;
 use crate::sys::mount_propagation;
 use serde_json::{Value, json};
 use skep_model::Result;
-use skep_model::container::{BindRecursion, ContainerInfo, ExecConfig, MountKind, OverlayMountPoint};
+use skep_model::container::{BindRecursion, ContainerInfo, ExecConfig, MountKind, OverlayfsMountPoint};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -60,7 +60,7 @@ pub(crate) struct ContainerNamespaces {
 
 /// A host file or directory to bind-mount into the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct HostPathBind {
+pub(crate) struct HostBindMount {
     pub(crate) source: String,
     pub(crate) target: String,
     pub(crate) readonly: bool,
@@ -73,7 +73,7 @@ pub(crate) struct OciSpecInput<'a> {
     pub(crate) kernel: &'a KernelFeatures,
     pub(crate) namespaces: &'a ContainerNamespaces,
     /// Files to mount, such as `/etc/hosts`, secrets and configs.
-    pub(crate) files: &'a [HostPathBind],
+    pub(crate) files: &'a [HostBindMount],
     /// Extra environment variables as `NAME=value`, such as secrets, that are not stored in the container's state file.
     pub(crate) variables: &'a [String],
     /// For each tmpfs mount target, the permission bits of the image's directory at that path.
@@ -356,7 +356,7 @@ fn user_requested_mounts(info: &ContainerInfo, covered_modes: &BTreeMap<String, 
 
 /// Returns an OCI overlay mount. Each layer gets its own mount option, because the runtime passes options to the kernel
 /// one at a time and each is limited to 255 bytes.
-fn overlay_mount(point: &OverlayMountPoint) -> Value {
+fn overlay_mount(point: &OverlayfsMountPoint) -> Value {
     let mut options: Vec<String> = point.lower.iter().map(|path| format!("lowerdir+={}", path.display())).collect();
     match &point.writable {
         Some((upper, work)) => {

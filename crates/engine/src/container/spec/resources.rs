@@ -96,7 +96,7 @@ pub(crate) fn oci_resource_limits(
         "blockIO",
         block_io_limits(resources, v1_weight),
     );
-    if let Some(files) = cgroup_v2_overrides(resources, &weights, kernel) {
+    if let Some(files) = cgroup_v2_swap_and_io_overrides(resources, &weights, kernel) {
         out.insert("unified".into(), files);
     }
     if resources.blkio_weight > 0 && weights.is_empty() {
@@ -150,7 +150,11 @@ fn memory_limits(resources: &Resources, kernel: &KernelFeatures) -> Option<Value
 
 /// Returns values to write directly to cgroup v2 files, for two limits that libcontainer gets wrong: it ignores a swap
 /// limit of zero, and it overflows when converting the I/O weight.
-fn cgroup_v2_overrides(resources: &Resources, weights: &[(&str, String)], kernel: &KernelFeatures) -> Option<Value> {
+fn cgroup_v2_swap_and_io_overrides(
+    resources: &Resources,
+    weights: &[(&str, String)],
+    kernel: &KernelFeatures,
+) -> Option<Value> {
     let mut files: Map<String, Value> =
         weights.iter().map(|(file, text)| ((*file).into(), text.clone().into())).collect();
     if has_cgroup_controller(kernel, "memory")
@@ -385,7 +389,7 @@ pub(crate) mod tests {
         let kernel = KernelFeatures { cgroup_v2: true, ..kernel() };
         for (weight, expected) in [(10, "1"), (500, "4950"), (1000, "10000")] {
             let weights = io_weight_cgroup_values(weight, || vec!["io.weight", "io.bfq.weight"]);
-            let files = cgroup_v2_overrides(&Resources::default(), &weights, &kernel).unwrap();
+            let files = cgroup_v2_swap_and_io_overrides(&Resources::default(), &weights, &kernel).unwrap();
             assert_eq!(files, json!({"io.weight": expected, "io.bfq.weight": weight.to_string()}));
         }
     }

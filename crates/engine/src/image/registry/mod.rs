@@ -29,7 +29,7 @@ impl ImageStore {
         let registries = self.registry_config();
         let reference = ImageReference::parse(reference)?.with_default_tag();
         let ask = |client, wanted| Box::pin(query_manifest_digest(client, wanted)) as BoxFuture<'static, _>;
-        Box::pin(query_with_mirrors(&registries, &reference, auth.as_ref(), ask)).await
+        Box::pin(query_mirrors_then_registry(&registries, &reference, auth.as_ref(), ask)).await
     }
 
     /// Returns the paths of the `VOLUME` instructions of an image in its registry, without pulling its layers.
@@ -41,7 +41,7 @@ impl ImageStore {
         let registries = self.registry_config();
         let reference = ImageReference::parse(reference)?.with_default_tag();
         let ask = |client, wanted| Box::pin(query_image_volume_paths(client, wanted)) as BoxFuture<'static, _>;
-        Box::pin(query_with_mirrors(&registries, &reference, auth.as_ref(), ask)).await
+        Box::pin(query_mirrors_then_registry(&registries, &reference, auth.as_ref(), ask)).await
     }
 }
 
@@ -51,14 +51,14 @@ pub(crate) fn fetch_remote_descriptor<'a>(
     reference: &'a ImageReference,
     auth: Option<&'a RegistryAuth>,
 ) -> BoxFuture<'a, Result<RemoteDescriptor>> {
-    Box::pin(query_with_mirrors(registries, reference, auth, |client, wanted| {
+    Box::pin(query_mirrors_then_registry(registries, reference, auth, |client, wanted| {
         Box::pin(query_descriptor(client, wanted))
     }))
 }
 
 /// Runs the manifest query `ask` against the mirrors and then the registry itself. A pull uses the same order, so the
 /// query describes the image that a pull would get.
-async fn query_with_mirrors<T>(
+async fn query_mirrors_then_registry<T>(
     registries: &RegistrySettings,
     reference: &ImageReference,
     auth: Option<&RegistryAuth>,

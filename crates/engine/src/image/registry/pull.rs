@@ -4,7 +4,7 @@ use super::super::config::ImageConfig;
 use super::super::error::ImageError;
 use super::super::index;
 use super::super::manifest::{self, Descriptor, Manifest, ManifestOrList, Platform};
-use super::super::peer_transfer::{ImageMetadata, PeerLayerSource};
+use super::super::peer_transfer::{ImageConfigAndManifests, PeerLayerSource};
 use super::super::store::{ContentStore, GcProtectionGuard};
 use super::download::download_blob;
 use super::{remove_transfer_leftovers, report_progress, run_on_blocking_pool, try_report_progress};
@@ -48,7 +48,7 @@ pub(crate) fn pull_image<'a>(
             // Credentials are for the registry, not for its mirrors.
             match pull.pull_from_registry_or_mirror(&mirror, None).await {
                 Ok(id) => return Ok(id),
-                Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_generic_error()),
+                Err(RegistryError::Cancelled) => return Err(RegistryError::Cancelled.into_error_without_image_name()),
                 Err(failure) => {
                     tracing::warn!(mirror = mirror.place, %failure, "a request to a registry mirror failed")
                 }
@@ -163,7 +163,7 @@ impl ImagePull<'_> {
             chain_ids(diff_ids).iter().map(|chain_id| self.store.protect_from_gc(chain_id)).collect();
         if let Some(nearer) = self.nearer {
             nearer
-                .fetch_layers(&ImageMetadata {
+                .fetch_layers(&ImageConfigAndManifests {
                     config: blob.clone(),
                     manifests: bodies.to_vec(),
                     diff_ids: diff_ids.clone(),

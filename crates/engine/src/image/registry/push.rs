@@ -71,7 +71,7 @@ pub(crate) fn push_tag<'a>(
             [] => push.push_image(&image, &ConfigBlob::for_image(store, &image)?, Some(&tag)).await,
             several => push.push_manifest_list(several, &tag).await,
         };
-        let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_generic_error)?;
+        let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_error_without_image_name)?;
         let name = ImageReference { tag: None, digest: Some(digest.to_string()), ..reference.clone() };
         let changed = Arc::clone(store);
         run_on_blocking_pool(move || {
@@ -86,7 +86,7 @@ pub(crate) fn push_tag<'a>(
         .await?;
         report_progress(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
         let pushed = Progress::Pushed { tag, digest: digest.to_string(), size };
-        progress.send(pushed).await.map_err(|_| RegistryError::Cancelled.into_generic_error())
+        progress.send(pushed).await.map_err(|_| RegistryError::Cancelled.into_error_without_image_name())
     })
 }
 
@@ -113,7 +113,7 @@ pub(crate) async fn push_plugin(
     let config = ConfigBlob { blob: config, media_type: Some(PLUGIN_CONFIG) };
     let tag = reference.tag.clone().unwrap_or_default();
     let pushed = push.push_image(&image, &config, Some(&tag)).await;
-    let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_generic_error)?;
+    let PushedManifest { digest, size, .. } = pushed.map_err(RegistryError::into_error_without_image_name)?;
     report_progress(progress, None, &format!("{tag}: digest: {digest} size: {size}"), 0, 0).await?;
     Ok(())
 }

@@ -32,7 +32,7 @@ fn load_volume_record(directory: &Path, name: &str) -> Option<StoredVolume> {
     let path = directory.join(RECORD);
     let error = match state_file::read_json::<StoredVolume>(&path) {
         Ok(Some(record)) if record.info.name == name => {
-            return Some(update_mount_point_to_data_root(directory, record));
+            return Some(rebase_mount_point_on_data_root(directory, record));
         }
         Ok(Some(_)) if has_removal_suffix(name) => {
             remove_dir_best_effort(directory);
@@ -57,7 +57,7 @@ fn load_volume_record(directory: &Path, name: &str) -> Option<StoredVolume> {
 
 /// Corrects the mount point in a volume's metadata after the data root has moved. The correction is also saved to disk,
 /// because older versions of skep use the stored path as it is.
-fn update_mount_point_to_data_root(directory: &Path, mut record: StoredVolume) -> StoredVolume {
+fn rebase_mount_point_on_data_root(directory: &Path, mut record: StoredVolume) -> StoredVolume {
     let stored = Path::new(&record.info.mountpoint);
     let data = directory.join(DATA);
     if record.info.driver == "local" && stored.ends_with(DATA) && stored != data {

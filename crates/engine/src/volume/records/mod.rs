@@ -4,7 +4,7 @@ mod load;
 
 use super::local_driver_mount;
 use super::mount_dirs::VolumeMountPoints;
-use super::secret_options::{self, DriverOptions, OptionsEncryptionKey};
+use super::password_options::{self, DriverOptions, OptionsEncryptionKey};
 use crate::dir_cleanup::{REMOVING_SUFFIX, remove_dir_tree};
 use crate::mutex::lock_ignoring_poison;
 use crate::{dedicated_thread, state_file};
@@ -77,7 +77,7 @@ impl VolumeRecordStore {
         options: &DriverOptions,
         use_for: VolumeOwnership<'_>,
     ) -> Result<(VolumeInfo, bool)> {
-        let shown = secret_options::mask_secrets(options);
+        let shown = password_options::mask_secrets(options);
         let sealed_options = if shown == *options { String::new() } else { self.key.encrypt(&volume.name, options)? };
         let mut table = lock_ignoring_poison(&self.table);
         if let Some(volume) = table.get(&volume.name) {

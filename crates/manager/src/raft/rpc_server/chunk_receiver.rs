@@ -14,7 +14,7 @@ use tonic::{Request, Status, Streaming};
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The response stream: an acknowledgement for each chunk, then the response to the whole message.
-pub(crate) type ChunkResponses = Pin<Box<dyn Stream<Item = Result<CarriedAnswer, Status>> + Send>>;
+pub(crate) type ChunkResponseStream = Pin<Box<dyn Stream<Item = Result<CarriedAnswer, Status>> + Send>>;
 
 /// A partly received chunked message.
 struct PartialMessage {
@@ -31,7 +31,7 @@ pub(super) fn receive_chunks(
     service: RaftService,
     parts: Streaming<CarriedPart>,
     purposes: &'static [Purpose],
-) -> ChunkResponses {
+) -> ChunkResponseStream {
     let arriving = PartialMessage { service, parts, purposes, purpose: purposes[0], head: None, data: Vec::new() };
     Box::pin(futures_util::stream::try_unfold(Some(arriving), |arriving| async move {
         let Some(mut arriving) = arriving else { return Ok(None) };

@@ -15,7 +15,7 @@ use skep_cluster::store::Store;
 use skep_cluster::{edit, volumes};
 use skep_model::Timestamp;
 use skep_model::node::Node;
-use skep_model::node_inventory::NodeInventory;
+use skep_model::node_images_and_volumes::NodeInventory;
 use skep_model::task::Task;
 use skep_model::volume::{VolumeCopy, VolumeMove, VolumeMovePhase};
 use skep_model::volume_mounts::SlotVolumeMounts;

@@ -13,7 +13,7 @@ use crate::build::error::{BuildError, BuildResult};
 use crate::build::output::StageProgressReporter;
 use crate::build::parse::{self, BuildStep, Instruction};
 use crate::build::{stage_dependencies, step_cache, variable_expansion};
-use crate::image::normalize_platform_unless_host;
+use crate::image::normalize_platform_empty_if_host;
 
 /// The `PATH` for images that do not set one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -156,14 +156,14 @@ impl<'b> StageBuilder<'b> {
         let mut state = match parent {
             Some(state) => StageImageAndConfig { has_own_cmd: false, ..state },
             None if name == SCRATCH => StageImageAndConfig {
-                platform: normalize_platform_unless_host(&platform)?,
+                platform: normalize_platform_empty_if_host(&platform)?,
                 ..StageImageAndConfig::default()
             },
             None => match build.find_named_context(name) {
                 Some(ResolvedNamedContext::Files(tree)) => {
                     let layer = build.builds.images().commit_upper_dir(None, tree.path()).await?;
                     let mut state = StageImageAndConfig {
-                        platform: normalize_platform_unless_host(&platform)?,
+                        platform: normalize_platform_empty_if_host(&platform)?,
                         ..StageImageAndConfig::default()
                     };
                     let created_by = format!("FROM {name}");
@@ -240,7 +240,7 @@ impl<'b> StageBuilder<'b> {
         let author = [state.author.as_str()];
         let extra: Vec<&str> = author.iter().chain(extra).copied().collect();
         step_cache::CacheKeyInputs {
-            parent: state.cache_key_parent(),
+            parent: state.parent_id_for_cache_key(),
             created_by,
             config: &state.config,
             extra: &extra,

@@ -29,17 +29,17 @@ pub(crate) async fn verify_network_state(state: State<ApiBackend>, query: QueryP
     if !query.get_bool("all") {
         return verify_local_network_state(state).await;
     }
-    let responses = query_all_nodes(&state.0.swarm.manager_handle()?, PATH).await;
+    let responses = get_json_from_all_nodes(&state.0.swarm.manager_handle()?, PATH).await;
     ok_json(&json!({ "Nodes": responses }))
 }
 
 /// Sends a GET request for `path` to every node. Returns the responses, each with its node's ID and hostname, in the
 /// order in which the manager lists the nodes.
-pub(super) async fn query_all_nodes(control: &ControlApi, path: &str) -> Vec<Value> {
+pub(super) async fn get_json_from_all_nodes(control: &ControlApi, path: &str) -> Vec<Value> {
     let asked = control.nodes().into_iter().map(|node| {
         let control = control.clone();
         async move {
-            let queried = tokio::time::timeout(NODE_TIMEOUT, query_node(&control, &node, path)).await;
+            let queried = tokio::time::timeout(NODE_TIMEOUT, get_json_from_node(&control, &node, path)).await;
             let late = || Err(Error::unavailable("it did not respond in time"));
             let mut facts =
                 queried.unwrap_or_else(|_| late()).unwrap_or_else(|error| json!({ "Error": error.message }));
@@ -79,7 +79,7 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
     }))
 }
 
-async fn query_node(control: &ControlApi, node: &Node, path: &str) -> Result<Value> {
+async fn get_json_from_node(control: &ControlApi, node: &Node, path: &str) -> Result<Value> {
     let response = node_forwarding::http_get_from_node(control, &node.id, &format!("/v{API_VERSION}{path}")).await?;
     let status = response.status();
     let malformed = || Error::internal("its response is malformed");

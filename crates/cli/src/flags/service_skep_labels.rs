@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct SkepServiceFlags {
+pub(crate) struct SkepLabelFlags {
     /// Run a job at these times (cron's five fields, @daily, @every 2h)
     #[arg(long)]
     schedule: Option<String>,
@@ -73,7 +73,7 @@ pub(crate) struct SkepServiceFlags {
     security_opt: Vec<String>,
 }
 
-impl SkepServiceFlags {
+impl SkepLabelFlags {
     /// Converts the flags that were given to service labels, as `(skep.FLAG, value)` pairs.
     pub(crate) fn to_labels(&self) -> impl Iterator<Item = (String, String)> {
         let list = |given: &[String]| (!given.is_empty()).then(|| given.join(","));

@@ -1,6 +1,6 @@
 //! skep extensions for live monitoring: the resource usage of nodes and tasks, and change notifications.
 
-use super::networks_verify::query_all_nodes;
+use super::verify_kernel_network_state::get_json_from_all_nodes;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::node_forwarding::is_task_container;
@@ -26,7 +26,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// containers. CPU times and request counts are cumulative, so clients must sample twice to get rates.
 pub(crate) async fn get_resource_usage(State(backend): State<ApiBackend>) -> HandlerResult {
     if let Ok(control) = backend.swarm.manager_handle() {
-        return ok_json(&json!({"Nodes": query_all_nodes(&control, LOAD_PATH).await}));
+        return ok_json(&json!({"Nodes": get_json_from_all_nodes(&control, LOAD_PATH).await}));
     }
     let mut own = measure_resource_usage(&backend, |_| true).await?;
     own["ID"] = json!(backend.swarm.status().node_id);

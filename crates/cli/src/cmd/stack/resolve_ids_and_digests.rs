@@ -1,6 +1,6 @@
 //! Completes a stack's service specs with the IDs and digests that only the daemon knows.
 
-use super::list_objects::StoredService;
+use super::list_objects::DeployedService;
 use crate::client::encode_path_segment;
 use crate::cmd::{pull_push, service};
 use crate::flags::stack::DeployFlags;
@@ -19,7 +19,7 @@ pub(super) async fn resolve_spec(
     client: &Client,
     flags: &DeployFlags,
     wanted: &StackService,
-    old: Option<&StoredService>,
+    old: Option<&DeployedService>,
     to_come: &[&SecretOrConfigSpec],
 ) -> CommandResult<Value> {
     let mut spec = wanted.spec.clone();
@@ -38,7 +38,7 @@ async fn resolve_image(
     client: &Client,
     flags: &DeployFlags,
     wanted: &StackService,
-    old: Option<&StoredService>,
+    old: Option<&DeployedService>,
     spec: &mut Value,
 ) -> CommandResult {
     let unchanged = old.filter(|old| old.spec.labels.get(IMAGE_LABEL) == Some(&wanted.image));
@@ -67,7 +67,7 @@ async fn resolve_image(
 pub(super) async fn find_rebuilt_image(
     client: &Client,
     flags: &DeployFlags,
-    old: &StoredService,
+    old: &DeployedService,
     spec: &Value,
 ) -> CommandResult<Option<String>> {
     let image = format_cell(&spec["TaskTemplate"]["ContainerSpec"]["Image"]);

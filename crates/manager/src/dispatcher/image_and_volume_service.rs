@@ -12,7 +12,9 @@ use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::image::ImageReference;
 use skep_model::node::{Node, NodeState, Role};
-use skep_model::node_inventory::{ImageRequest, ImageSource, ImagesByNode, NodeInventory, normalise_image_name};
+use skep_model::node_images_and_volumes::{
+    ImageRequest, ImageSource, ImagesByNode, NodeInventory, normalise_image_name,
+};
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
 use skep_proto::dispatcher::inventories_client::InventoriesClient;
@@ -41,7 +43,7 @@ type ChunkSender = mpsc::Sender<Result<TunnelPiece, Status>>;
 
 /// The gRPC service to which nodes report their images and volumes, and from which they request images. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct InventoryService {
+pub(crate) struct ImageAndVolumeService {
     replicator: RaftNode,
     identity: Identity,
     tunnels: NodeTunnels,
@@ -63,7 +65,7 @@ impl Drop for ImageTransferGuard<'_> {
     }
 }
 
-impl InventoryService {
+impl ImageAndVolumeService {
     pub(crate) fn new(replicator: RaftNode, identity: Identity, tunnels: NodeTunnels, stop: CancellationToken) -> Self {
         Self { replicator, identity, tunnels, known: Arc::default(), stop }
     }
@@ -217,7 +219,7 @@ impl InventoryService {
 }
 
 #[tonic::async_trait]
-impl inventories_server::Inventories for InventoryService {
+impl inventories_server::Inventories for ImageAndVolumeService {
     type FetchStream = ReceiverStream<Result<TunnelPiece, Status>>;
 
     async fn report(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {

@@ -7,7 +7,7 @@ const MIDDLE_BYTES: usize = 19;
 
 /// An id stored inline, because pointer chasing would dominate lookups among a million tasks. Sorts like the id's text.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct InlineId {
+pub(super) struct TableKey {
     /// The id's first bytes as a zero-padded big-endian number, so that nearly all ids can be compared by this integer
     /// alone.
     start: u64,
@@ -18,7 +18,7 @@ pub(super) struct InlineId {
     len: u8,
 }
 
-impl InlineId {
+impl TableKey {
     pub(super) fn new(text: &str) -> Self {
         let (head, tail) = text.as_bytes().split_at(text.len().min(HEAD_BYTES));
         let (first, second) = head.split_at(head.len().min(START_BYTES));
@@ -46,8 +46,8 @@ mod tests {
         let long = "x".repeat(HEAD_BYTES);
         let texts = ["", "a", "a\0", "ab", "b", &long, &format!("{long}a"), &format!("{long}b"), "y", "é"];
         for pair in texts.windows(2) {
-            assert!(InlineId::new(pair[0]) < InlineId::new(pair[1]), "{pair:?}");
-            assert_eq!(InlineId::new(pair[0]), InlineId::new(pair[0]));
+            assert!(TableKey::new(pair[0]) < TableKey::new(pair[1]), "{pair:?}");
+            assert_eq!(TableKey::new(pair[0]), TableKey::new(pair[0]));
         }
     }
 }

@@ -11,13 +11,13 @@ const FOREIGN_BRIDGES: &str = "foreign_bridges";
 const BLOCKED: &str = "blocked_links";
 
 /// The interfaces that the host was already forwarding for before skep, for IPv4 and IPv6. `None` means all interfaces.
-pub type ForwardingInterfaces<'a> = [Option<BTreeSet<&'a str>>; 2];
+pub type PreexistingForwardingLinks<'a> = [Option<BTreeSet<&'a str>>; 2];
 
 /// Keeps the host from routing between interfaces that are unrelated to skep. Adds the necessary sets and chains to
 /// `table`, and returns the rules for its forward chain. Routing stays allowed for `routed`, the interfaces that
 /// forwarded packets before skep did, and for `ours`, skep's own interfaces.
 pub(super) fn add_rules_blocking_host_routing(
-    routed: &ForwardingInterfaces<'_>,
+    routed: &PreexistingForwardingLinks<'_>,
     ours: &[&str],
     table: &mut Table,
 ) -> Vec<Rule> {
@@ -58,7 +58,7 @@ fn block_forwarding_rules() -> Vec<Rule> {
 
 /// Returns the (input, output) interface pairs between which skep's rules recently blocked forwarding. `table` must
 /// have been read from the kernel.
-pub fn blocked_link_pairs(table: &Table) -> Vec<(String, String)> {
+pub fn recently_blocked_iif_oif_pairs(table: &Table) -> Vec<(String, String)> {
     let keys = table.sets.get(BLOCKED).into_iter().flat_map(|set| set.elements.keys());
     keys.filter_map(|key| key.split_at_checked(INTERFACE_NAME_LENGTH))
         .map(|(from, to)| (decode_string(from), decode_string(to)))

@@ -1,6 +1,6 @@
 //! Applies the flags for skep-specific service settings, which are stored as `skep.*` labels.
 
-use crate::flags::service_extensions::SkepServiceFlags;
+use crate::flags::service_skep_labels::SkepLabelFlags;
 use crate::table_cell::format_cell;
 use anyhow::Result;
 use serde_json::Value;
@@ -14,7 +14,7 @@ pub(super) fn is_https_route(published: &str) -> bool {
     published.ends_with(HTTPS)
 }
 
-pub(super) fn apply_extension_flags(spec: &mut Value, flags: &SkepServiceFlags) {
+pub(super) fn apply_skep_label_flags(spec: &mut Value, flags: &SkepLabelFlags) {
     flags.to_labels().for_each(|(label, value)| set_label(spec, &label, value));
 }
 

@@ -16,7 +16,7 @@ const JOBS_MAX: usize = 64;
 /// limits CPU use, because the kernel scans its whole table for each deletion, which takes milliseconds.
 const PAUSE_FACTOR: u32 = 4;
 
-enum BackgroundJob {
+enum DeferredCleanupJob {
     /// Closes a namespace's netlink sockets. This is slow after a ruleset change: closing blocks until no CPU uses the
     /// old rules, and blocks other ruleset changes meanwhile.
     Close(NamespaceHandle),
@@ -26,11 +26,11 @@ enum BackgroundJob {
 }
 
 /// Handle to the background thread, which runs jobs soon after they are queued and batches similar ones.
-pub struct BackgroundJobs {
-    jobs: SyncSender<BackgroundJob>,
+pub struct DeferredCleanupQueue {
+    jobs: SyncSender<DeferredCleanupJob>,
 }
 
-impl BackgroundJobs {
+impl DeferredCleanupQueue {
     /// Starts the background thread.
     ///
     /// # Errors
@@ -45,15 +45,15 @@ impl BackgroundJobs {
     }
 
     pub fn queue_namespace_close(&self, netns: NamespaceHandle) {
-        self.enqueue(BackgroundJob::Close(netns));
+        self.enqueue(DeferredCleanupJob::Close(netns));
     }
 
     /// Queues the deletion of these UDP conntrack entries.
     pub fn queue_conntrack_deletion(&self, flows: ConntrackSocket, stale: BTreeSet<StaleFlowFilter>) {
-        self.enqueue(BackgroundJob::Forget { flows, stale });
+        self.enqueue(DeferredCleanupJob::Forget { flows, stale });
     }
 
-    fn enqueue(&self, job: BackgroundJob) {
+    fn enqueue(&self, job: DeferredCleanupJob) {
         // Sending cannot fail: the thread exits only when this sender is dropped.
         let _ = self.jobs.send(job);
     }
@@ -81,7 +81,7 @@ impl PendingFlowDeletions {
     }
 }
 
-fn run_job_thread(queue: &Receiver<BackgroundJob>) {
+fn run_job_thread(queue: &Receiver<DeferredCleanupJob>) {
     let mut forgotten = PendingFlowDeletions::default();
     let mut rested_at = Instant::now();
     loop {
@@ -92,8 +92,8 @@ fn run_job_thread(queue: &Receiver<BackgroundJob>) {
             queue.recv_timeout(rest)
         };
         match job {
-            Ok(BackgroundJob::Close(netns)) => drop(netns),
-            Ok(BackgroundJob::Forget { flows, stale }) => forgotten.add(flows, stale),
+            Ok(DeferredCleanupJob::Close(netns)) => drop(netns),
+            Ok(DeferredCleanupJob::Forget { flows, stale }) => forgotten.add(flows, stale),
             Err(reason) => {
                 let begin = Instant::now();
                 forgotten.flush();

@@ -27,7 +27,8 @@ pub(super) struct ProjectContainer {
     pub(super) networks: BTreeMap<String, String>,
     /// The name and target path of each mounted volume.
     pub(super) volumes: Vec<(String, String)>,
-    /// IDs of the containers whose namespaces or volumes this one uses. Filled in by [`load_shared_container_ids`].
+    /// IDs of the containers whose namespaces or volumes this one uses. Filled in by
+    /// [`fetch_namespace_and_volume_owners`].
     pub(super) shares: BTreeSet<String>,
     pub(super) shares_missing_container: bool,
     /// The container's entry in the response of `GET /containers/json`.
@@ -54,7 +55,7 @@ pub(super) async fn list_project_containers(client: &Client, project: &str) -> C
 ///
 /// # Errors
 /// The daemon returns an error other than "not found".
-pub(super) async fn load_shared_container_ids(
+pub(super) async fn fetch_namespace_and_volume_owners(
     client: &Client,
     seen: &mut [ProjectContainer],
     services: &BTreeSet<String>,
@@ -62,7 +63,7 @@ pub(super) async fn load_shared_container_ids(
     let known: BTreeSet<String> = seen.iter().map(|one| one.id.clone()).collect();
     for one in seen.iter_mut().filter(|one| services.contains(&one.service)) {
         let Some(whole) = inspect_container(client, &one.id).await? else { continue };
-        for reference in shared_namespaces::referenced_containers(&whole) {
+        for reference in shared_namespaces::namespace_and_volume_owners(&whole) {
             if !known.contains(&reference) {
                 // A container of another project, referenced by ID or name.
                 one.shares_missing_container |= inspect_container(client, &reference).await?.is_none();

@@ -11,7 +11,7 @@ const TASKS_PREFIX: &str = "tasks.";
 /// Returns a DNS entry `tasks.NAME` for each service with tasks that have started but do not listen yet. Without this
 /// entry, the name would resolve only to the tasks that the load balancer already uses. Each entry has the form of a
 /// service without a VIP, because nodes of every version treat that as a plain DNS name.
-pub(super) fn build_tasks_dns_entries(store: &Store, services: &[DesiredService]) -> Vec<DesiredService> {
+pub(super) fn dns_entries_with_starting_tasks(store: &Store, services: &[DesiredService]) -> Vec<DesiredService> {
     let is_early = |backend: &ServiceBackend| {
         backend.weight == 0 && store.task(backend.task.as_str()).is_some_and(|task| is_started_but_not_listening(task))
     };

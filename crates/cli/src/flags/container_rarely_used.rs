@@ -3,7 +3,7 @@
 use clap::Args;
 
 #[derive(Args, Debug, Default)]
-pub(crate) struct AdvancedContainerFlags {
+pub(crate) struct RarelyUsedContainerFlags {
     /// Option of the storage driver (size=10G)
     #[arg(long)]
     pub(crate) storage_opt: Vec<String>,

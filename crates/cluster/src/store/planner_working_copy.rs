@@ -1,10 +1,10 @@
 //! Methods with which a planner changes its private copy of the store. They check no invariants, and set no versions or
 //! timestamps.
 
-use super::inline_id::InlineId;
 use super::secondary_indices::{
-    indexed_node_id, network_vni, node_addresses, service_ingress_ports, service_vips, task_addresses,
+    assigned_node_id_or_empty, network_vni, node_addresses, service_ingress_ports, service_vips, task_addresses,
 };
+use super::table_key::TableKey;
 use super::{AddressOwner, Store};
 use crate::store_command::{Object, Write};
 use skep_model::task::Task;
@@ -13,19 +13,19 @@ use std::sync::Arc;
 
 impl Store {
     /// Adds a task that is not there yet.
-    pub(crate) fn insert_task_unchecked(&mut self, task: Task) {
+    pub(crate) fn insert_task_in_working_copy(&mut self, task: Task) {
         self.indices.reindex_task(None, Some(&task));
-        self.tables.tasks.insert(InlineId::new(task.id.as_str()), Arc::new(task));
+        self.tables.tasks.insert(TableKey::new(task.id.as_str()), Arc::new(task));
     }
 
     /// Changes a task in place, copying it only if a snapshot shares it. Its id and service must not change.
-    pub(crate) fn change_task_unchecked(&mut self, id: &str, change: impl FnOnce(&mut Task)) -> Option<&Task> {
+    pub(crate) fn edit_task_in_working_copy(&mut self, id: &str, change: impl FnOnce(&mut Task)) -> Option<&Task> {
         let task = Arc::make_mut(self.tables.tasks.get_mut(id)?);
-        let unassigned = indexed_node_id(task).is_empty();
+        let unassigned = assigned_node_id_or_empty(task).is_empty();
         let addresses = task_addresses(task);
         change(task);
         // A task never changes its node once assigned.
-        if unassigned && !indexed_node_id(task).is_empty() {
+        if unassigned && !assigned_node_id_or_empty(task).is_empty() {
             self.indices.index_task_assignment(task);
         }
         if addresses != task_addresses(task) {
@@ -35,19 +35,19 @@ impl Store {
     }
 
     /// Removes a task from the table without updating the indices. The working copy is unusable afterwards.
-    pub(crate) fn take_task_unchecked(&mut self, id: &str) -> Option<Arc<Task>> {
+    pub(crate) fn take_task_without_reindexing(&mut self, id: &str) -> Option<Arc<Task>> {
         self.tables.tasks.take(id)
     }
 
     /// Whether any write claims an address, port or VNI that another object holds, so that the order of writes matters.
-    pub(crate) fn has_resource_conflict(&self, writes: &[Write]) -> bool {
+    pub(crate) fn any_write_has_allocation_conflict(&self, writes: &[Write]) -> bool {
         writes.iter().any(|write| match write {
-            Write::Put { object, .. } => self.conflicts_with_allocations(object),
+            Write::Put { object, .. } => self.claims_taken_address_port_or_vni(object),
             Write::Remove { .. } => false,
         })
     }
 
-    fn conflicts_with_allocations(&self, object: &Object) -> bool {
+    fn claims_taken_address_port_or_vni(&self, object: &Object) -> bool {
         match object {
             Object::Task(task) => {
                 let addresses = task_addresses(task);

@@ -15,7 +15,7 @@ pub const IMAGE_PORT: u16 = 7946;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeInventory {
-    pub images: Vec<InventoryImage>,
+    pub images: Vec<ImageOnNode>,
     /// Named volumes whose content is on the node's own disk.
     pub volumes: BTreeSet<String>,
     /// Details of each volume in `volumes`. Nodes older than version 0.4 send none.
@@ -32,9 +32,9 @@ pub type ChainIdPrefix = u64;
 /// An image in a node's inventory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct InventoryImage {
+pub struct ImageOnNode {
     pub id: String,
-    /// Digest of the image's layers and settings; see [`ExactImageRef::content`].
+    /// Digest of the image's layers and settings; see [`PinnedImageRef::content`].
     pub content: String,
     /// The image's references, as `name:tag` or `name@digest` in Docker's short form.
     pub names: Vec<String>,
@@ -50,12 +50,12 @@ pub struct InventoryImage {
 }
 
 /// The image inventory of each node.
-pub type ImagesByNode = BTreeMap<NodeId, Vec<InventoryImage>>;
+pub type ImagesByNode = BTreeMap<NodeId, Vec<ImageOnNode>>;
 
 /// Identifies the exact image that a service's tasks must run. It is used when the service's tag is in no registry, and
 /// was instead resolved to an image on one of the nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
-pub struct ExactImageRef {
+pub struct PinnedImageRef {
     pub id: String,
     /// Digest of the image's layers and settings. Identical builds on two nodes have different ids but the same content
     /// digest.
@@ -66,10 +66,10 @@ pub struct ExactImageRef {
     pub unknown: UnknownFields,
 }
 
-impl InventoryImage {
+impl ImageOnNode {
     /// Whether this is the image that a task needs. If the task is pinned to an exact build (`pin`), only that build
     /// matches. Otherwise any image named `image` does.
-    pub fn matches_task_image(&self, image: &str, pin: Option<&ExactImageRef>) -> bool {
+    pub fn matches_task_image(&self, image: &str, pin: Option<&PinnedImageRef>) -> bool {
         match pin {
             Some(pin) => self.id == pin.id || self.content == pin.content,
             None => normalise_image_name(image).is_some_and(|name| self.names.contains(&name)),
@@ -84,17 +84,17 @@ impl InventoryImage {
 
     /// Returns when this image was given the name `image`. Unset if it lacks that name or is only a copy from another
     /// node.
-    pub fn time_tagged_as(&self, image: &str) -> Timestamp {
+    pub fn tag_timestamp(&self, image: &str) -> Timestamp {
         let name = normalise_image_name(image).filter(|name| self.names.contains(name));
         name.map_or(Timestamp::NEVER, |name| self.tagged_at.get(&name).copied().unwrap_or(self.named_at))
     }
 
-    pub fn to_exact_image_ref(&self) -> ExactImageRef {
-        ExactImageRef { id: self.id.clone(), content: self.content.clone(), ..ExactImageRef::default() }
+    pub fn to_pinned_image_ref(&self) -> PinnedImageRef {
+        PinnedImageRef { id: self.id.clone(), content: self.content.clone(), ..PinnedImageRef::default() }
     }
 }
 
-/// Normalises a reference to the form in [`InventoryImage::names`]: by digest if it has one, otherwise by tag.
+/// Normalises a reference to the form in [`ImageOnNode::names`]: by digest if it has one, otherwise by tag.
 pub fn normalise_image_name(image: &str) -> Option<String> {
     let reference = ImageReference::parse(image).ok()?.with_default_tag();
     let tag = reference.tag.clone().filter(|_| reference.digest.is_none());
@@ -116,11 +116,11 @@ pub fn find_most_recently_tagged<'a, R: Ord>(
     images_by_node: &'a ImagesByNode,
     image: &str,
     rank: impl Fn(&NodeId) -> R,
-) -> Option<(&'a NodeId, &'a InventoryImage)> {
+) -> Option<(&'a NodeId, &'a ImageOnNode)> {
     let name = normalise_image_name(image)?;
     let all = images_by_node.iter().flat_map(|(node, images)| images.iter().map(move |held| (node, held)));
-    let named = all.filter(|(_, held)| held.names.contains(&name) && held.time_tagged_as(image).is_set());
-    named.max_by_key(|(node, held)| (rank(node), held.time_tagged_as(image)))
+    let named = all.filter(|(_, held)| held.names.contains(&name) && held.tag_timestamp(image).is_set());
+    named.max_by_key(|(node, held)| (rank(node), held.tag_timestamp(image)))
 }
 
 /// A node's request for the image of one of its tasks.
@@ -157,14 +157,14 @@ pub struct ImageSource {
 mod tests {
     use super::*;
 
-    fn held(id: &str, names: &[&str], named_at: i64) -> InventoryImage {
+    fn held(id: &str, names: &[&str], named_at: i64) -> ImageOnNode {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        InventoryImage {
+        ImageOnNode {
             id: id.into(),
             content: format!("of {id}"),
             names,
             named_at: Timestamp(named_at),
-            ..InventoryImage::default()
+            ..ImageOnNode::default()
         }
     }
 
@@ -196,9 +196,9 @@ mod tests {
                 && image.matches_task_image("library/web:1", None)
         );
         assert!(!image.matches_task_image(&format!("web:1@{digest}"), None));
-        assert!(!image.matches_task_image("web:1", Some(&held("2", &[], 0).to_exact_image_ref())));
+        assert!(!image.matches_task_image("web:1", Some(&held("2", &[], 0).to_pinned_image_ref())));
         assert!(
-            image.matches_task_image("gone", Some(&ExactImageRef { id: "3".into(), ..image.to_exact_image_ref() }))
+            image.matches_task_image("gone", Some(&PinnedImageRef { id: "3".into(), ..image.to_pinned_image_ref() }))
         );
         assert!(image.is_in_repository_of("team/web:2") && !image.is_in_repository_of("web:1"));
     }
