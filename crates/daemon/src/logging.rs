@@ -5,12 +5,11 @@ use skep_recurring::KeyedLogLimiter;
 use std::io::IsTerminal;
 use std::sync::OnceLock;
 use std::time::Instant;
-use tracing::subscriber::Interest;
-use tracing::{Event, Level, Metadata};
-use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets};
-use tracing_subscriber::layer::{Context, Filter, SubscriberExt};
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{Layer, Registry, fmt, reload};
+use tracing_subscriber::{Layer, fmt, reload};
 
 /// The name prefix of all skep crates.
 const CRATE_PREFIX: &str = "skep";
@@ -34,9 +33,7 @@ pub(crate) fn init_with_level(level: Level, format: LogFormat) {
         LogFormat::Text => fmt::layer().with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr).boxed(),
     };
     // A second call in the same process fails, which leaves the first setup in place.
-    let _ = tracing_subscriber::registry()
-        .with(layer.with_filter(FilterExt::<Registry>::and(filter, RaftLogLimiter::default())))
-        .try_init();
+    let _ = tracing_subscriber::registry().with(filter).with(RaftLogLimiter::default()).with(layer).try_init();
     let _ = SET_LEVEL.set(Box::new(move |level| {
         if let Err(error) = handle.reload(log_filter(level)) {
             tracing::warn!(%error, "cannot change the log level");
@@ -61,27 +58,17 @@ fn log_filter(level: Level) -> Targets {
 struct RaftLogLimiter(KeyedLogLimiter<&'static str>);
 
 impl RaftLogLimiter {
-    fn admits(&self, target: &str, statement: &'static str, now: Instant) -> bool {
+    fn should_log(&self, target: &str, statement: &'static str, now: Instant) -> bool {
         !target.starts_with(RAFT) || self.0.record_failure(&statement, "", now).is_some()
     }
 }
 
-impl<S> Filter<S> for RaftLogLimiter {
-    fn enabled(&self, _: &Metadata<'_>, _: &Context<'_, S>) -> bool {
-        true
-    }
-
-    fn callsite_enabled(&self, _: &'static Metadata<'static>) -> Interest {
-        Interest::always()
-    }
-
-    fn max_level_hint(&self) -> Option<LevelFilter> {
-        Some(LevelFilter::TRACE)
-    }
-
-    fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
+// This must not be a per-layer filter: one that rejects in `event_enabled` leaves tracing-subscriber's thread-local
+// state set, and the next event then panics in a debug build.
+impl<S: Subscriber> Layer<S> for RaftLogLimiter {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         // An event's name consists of its file and line.
-        self.admits(event.metadata().target(), event.metadata().name(), Instant::now())
+        self.should_log(event.metadata().target(), event.metadata().name(), Instant::now())
     }
 }
 
@@ -107,9 +94,9 @@ mod tests {
     fn only_repeated_openraft_lines_are_dropped() {
         let limiter = RaftLogLimiter::default();
         let now = Instant::now();
-        assert!(limiter.admits("openraft::core", "a", now));
-        assert!(!limiter.admits("openraft::core", "a", now));
-        assert!(limiter.admits("openraft::core", "b", now));
-        assert!(limiter.admits("skep_manager", "a", now));
+        assert!(limiter.should_log("openraft::core", "a", now));
+        assert!(!limiter.should_log("openraft::core", "a", now));
+        assert!(limiter.should_log("openraft::core", "b", now));
+        assert!(limiter.should_log("skep_manager", "a", now));
     }
 }
