@@ -15,7 +15,7 @@ use std::time::Duration;
 const SETTLE_MAX: Duration = Duration::from_secs(180);
 const BACKUPS: &str = "/var/lib/backups";
 
-/// Forms a swarm of three managers, with both images on the first.
+/// Forms a swarm of three managers, with both images on each.
 pub(super) fn prepare(lab: &Lab) -> Result<()> {
     lab.form_swarm(3, &["--dispatcher-heartbeat", "2s"])?;
     all_ready(lab, 3)?;
@@ -30,6 +30,9 @@ pub(super) fn prepare(lab: &Lab) -> Result<()> {
         fs::create_dir_all(&context)?;
         fs::write(context.join("Dockerfile"), dockerfile)?;
         skep.ok(&["build", "-t", name, &context.to_string_lossy()])?;
+        // A built image is copied only to nodes that run it, so it could otherwise be lost with the first node.
+        run(&skep, &format!("service create --quiet --name copy-{name} --mode global-job {name} true"))?;
+        run(&skep, &format!("service rm copy-{name}"))?;
     }
     run(&skep, "network create --driver overlay back").map(drop)
 }
