@@ -118,7 +118,7 @@ pub(crate) fn is_volume_pair_out_of_sync(replaced: &Volume, kept: &Volume) -> bo
         && replaced.users.iter().any(also_used_kept)
 }
 
-/// Lists the sets of volumes that one slot or task uses on `node`.
+/// Returns one set of volume names for each recorded slot and each active task on `node`.
 fn volume_names_per_slot_on_node(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
     let mut by_slot = BTreeMap::<(&str, u64), BTreeSet<String>>::new();
     for record in store.volumes_of_node(node.id.as_str()).filter(|record| node_has_current_copy(record, node)) {
