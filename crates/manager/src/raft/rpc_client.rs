@@ -285,7 +285,11 @@ impl RaftTransport {
     }
 
     fn record_failure(&self, member: u64, reason: &str) {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).insert(member, reason.to_owned());
+        let previous = self.failures.lock().unwrap_or_else(PoisonError::into_inner).insert(member, reason.to_owned());
+        // Warnings are rate-limited, so they can take a minute to show a new reason.
+        if previous.as_deref() != Some(reason) {
+            tracing::debug!(member, reason, "a call to a manager failed");
+        }
     }
 
     fn record_response(&self, member: u64, cut_off: Vec<u64>) {
