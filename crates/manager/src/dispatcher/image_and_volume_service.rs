@@ -30,6 +30,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long the leader waits for a node that has just become ready to report its images for the first time.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
+/// While the leader waits for first image reports, how often it checks whether an awaited manager is unreachable.
+const REACHABILITY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for receiving an image request, and for fetching the leader's inventory list.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a node waits for other nodes' pulls before pulling itself, in case they are slow.
@@ -137,9 +139,29 @@ impl ImageAndVolumeService {
         let awaited: Vec<NodeId> = new.map(|node| node.id.clone()).collect();
         drop(store);
         let mut known = self.known.subscribe();
-        let all = known.wait_for(|known| awaited.iter().all(|node| known.images_by_node.contains_key(node)));
-        // Slower nodes are left out.
-        drop(timeout(FIRST_REPORT_MAX, all).await);
+        let deadline = Instant::now() + FIRST_REPORT_MAX;
+        while !awaited.is_empty() && Instant::now() < deadline {
+            // The previous leader is often dead, and waiting for it would delay the first writes after a failover.
+            let unreachable = self.unreachable_managers();
+            let all_reported = known.wait_for(|known| {
+                awaited.iter().all(|node| known.images_by_node.contains_key(node) || unreachable.contains(node))
+            });
+            if timeout(REACHABILITY_POLL_INTERVAL, all_reported).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Lists the managers to which a Raft call has failed, and which have not responded recently.
+    fn unreachable_managers(&self) -> Vec<NodeId> {
+        let reachable = self.replicator.members_responding_within(FIRST_REPORT_MAX);
+        let members = self.replicator.members();
+        let has_failed = |id: u64| !reachable.contains(&id) && self.replicator.last_rpc_error(id).is_some();
+        members
+            .voters_and_learners()
+            .filter(|(id, _)| has_failed(**id))
+            .map(|(_, member)| member.node_id.clone())
+            .collect()
     }
 
     fn require_leadership(&self) -> Result<(), Status> {

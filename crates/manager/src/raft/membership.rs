@@ -110,7 +110,8 @@ impl RaftNode {
         self.network.cut_off_peers_by_member()
     }
 
-    fn members_responding_within(&self, age: Duration) -> BTreeSet<u64> {
+    /// Lists the members that have acknowledged a heartbeat of this leader within the last `age`.
+    pub(crate) fn members_responding_within(&self, age: Duration) -> BTreeSet<u64> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let responded = metrics.heartbeat.iter().flatten();
