@@ -114,9 +114,15 @@ async fn pause_and_unpause() {
     let id = machine.start(shell("while :; do echo x; sleep 0.02; done")).await;
     machine.engine.pause_container(&id.0).await.unwrap();
     assert_eq!(machine.engine.inspect_container(&id.0).unwrap().state.status, ContainerStatus::Paused);
-    let length = machine.log_of(&id).await.len();
-    tokio::time::sleep(Duration::from_millis(100)).await;
-    assert_eq!(machine.log_of(&id).await.len(), length);
+    // The monitor is not frozen, so output from before the pause can still reach the log.
+    for attempt in 1.. {
+        let length = machine.log_of(&id).await.len();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        if machine.log_of(&id).await.len() == length {
+            break;
+        }
+        assert!(attempt < 4, "the paused container keeps writing");
+    }
     machine.engine.unpause_container(&id.0).await.unwrap();
     let log = machine.engine.inspect_container(&id.0).unwrap().log_path.clone();
     let before = std::fs::metadata(&log).unwrap().len();
