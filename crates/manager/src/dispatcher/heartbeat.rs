@@ -121,7 +121,8 @@ async fn write_node_states(
             }
             Ok(((), writes))
         });
-        if let Err(error) = recorded.await
+        // A stopping manager waits for its sessions to close, but may never learn that this write was committed.
+        if let Some(Err(error)) = replicator.stop_token().run_until_cancelled(recorded).await
             && sessions.troubles.record_failure(&error, std::time::Instant::now()).is_some()
         {
             tracing::warn!(%error, ?state, "cannot record the state of nodes");
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
     use crate::config::SwarmInitOptions;
     use crate::manager::Manager;
-    use crate::partition_tests::{admitted, config};
+    use crate::partition_tests::{admitted, config, three};
     use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
     use skep_proto::dispatcher::{HeartbeatRequest, SessionRequest};
 
@@ -167,5 +168,23 @@ mod tests {
         client.heartbeat(HeartbeatRequest { session_id }).await.unwrap();
         assert_eq!(state(), NodeState::Ready);
         manager.shutdown().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_stopping_manager_does_not_wait_to_record_a_closed_session() {
+        let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+        let (first, others) = three(&dirs).await;
+        let replicator = first.replicator().clone();
+        replicator.simulate_partition(true);
+        let sessions = SessionRegistry::default();
+        let nodes = [replicator.node_id()];
+        let mut recording =
+            Box::pin(set_state_of_sessionless_nodes(&replicator, &sessions, &nodes, NodeState::Disconnected, ""));
+        assert!(futures_util::poll!(&mut recording).is_pending());
+        replicator.stop_token().cancel();
+        assert!(futures_util::poll!(&mut recording).is_ready());
+        for manager in others.into_iter().chain([first]) {
+            manager.shutdown().await;
+        }
     }
 }

@@ -236,7 +236,7 @@ impl Manager {
         address: SocketAddr,
         advertise_addr: String,
     ) -> Self {
-        let stop = CancellationToken::new();
+        let stop = replicator.stop_token().clone();
         let tunnels = NodeTunnels::new(replicator.clone(), identity.clone(), stop.clone());
         let inventories =
             ImageAndVolumeService::new(replicator.clone(), identity.clone(), tunnels.clone(), stop.clone());

@@ -57,6 +57,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
+use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 use type_config::{LogEntryApplyResult, Proposal};
 
@@ -142,6 +143,7 @@ pub(crate) struct RaftNode {
     changing: Arc<Mutex<()>>,
     snapshot_file: SnapshotFile,
     log_closed: watch::Receiver<()>,
+    stop: CancellationToken,
 }
 
 impl RaftNode {
@@ -175,7 +177,19 @@ impl RaftNode {
         let contact = LastLeaderContact::default();
         let won = LeadershipStartTime::default();
         let dir = dir.to_owned();
-        Ok(Self { raft, dir, store, network, contact, won, leadership, changing, snapshot_file, log_closed })
+        Ok(Self {
+            raft,
+            dir,
+            store,
+            network,
+            contact,
+            won,
+            leadership,
+            changing,
+            snapshot_file,
+            log_closed,
+            stop: CancellationToken::new(),
+        })
     }
 
     /// Makes the stopped manager in `dir` the only member of its swarm.
@@ -234,6 +248,11 @@ impl RaftNode {
 
     pub(crate) fn store(&self) -> &StoreHandle {
         &self.store
+    }
+
+    /// The token that is cancelled when the manager stops. From then on this member receives no more entries.
+    pub(crate) fn stop_token(&self) -> &CancellationToken {
+        &self.stop
     }
 
     pub(crate) fn grpc_service(&self) -> RaftService {
