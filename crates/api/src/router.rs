@@ -3,6 +3,7 @@
 use crate::backend::ApiBackend;
 use crate::drain_request_body::drain_body_on_drop;
 use crate::node_forwarding::TaskRequestForwarder;
+use crate::read_freshness::catch_up_or_mark_stale;
 use crate::request_log::log_request;
 use crate::route::{
     build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec, images,
@@ -10,7 +11,6 @@ use crate::route::{
     resource_usage_and_change_feed, secrets, service_backups, service_logs, services, swarm, swarm_backup, system,
     verify_kernel_network_state, volume_backup_and_move, volumes,
 };
-use crate::stale_read_warning::add_stale_warning_header;
 use crate::version::{VersionMiddleware, page_not_found_response};
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::{from_fn, from_fn_with_state, map_request};
@@ -30,7 +30,7 @@ pub fn build_router(backend: ApiBackend) -> Router {
             network_routes()
                 .merge(swarm_routes())
                 .merge(service_routes())
-                .route_layer(from_fn_with_state(backend.clone(), add_stale_warning_header)),
+                .route_layer(from_fn_with_state(backend.clone(), catch_up_or_mark_stale)),
         )
         .fallback(page_not_found_response)
         .method_not_allowed_fallback(page_not_found_response)

@@ -45,4 +45,4 @@ pub use control::{
     VolumeBackupPlan, backup_plan, labels_without_effect, parse_tag_poll_interval, service_https_routes, volumes,
 };
 pub use manager::Manager;
-pub use raft::{DumpSummary, RaftStatusSummary};
+pub use raft::{DumpSummary, RaftStatusSummary, ReadFreshness};

@@ -37,7 +37,7 @@ const METHODS: [&str; 11] = [
     "/skep.dispatcher.v1.Dispatcher/AttachContainers",
 ];
 /// Methods that only managers may call.
-const MANAGERS_METHODS: [&str; 10] = [
+const MANAGERS_METHODS: [&str; 11] = [
     "/skep.dispatcher.v1.Dispatcher/ReachNode",
     "/skep.raft.v1.Raft/AppendEntries",
     "/skep.raft.v1.Raft/Vote",
@@ -48,6 +48,7 @@ const MANAGERS_METHODS: [&str; 10] = [
     "/skep.raft.v1.Raft/Leave",
     "/skep.raft.v1.Raft/BeginAnew",
     "/skep.raft.v1.Raft/Propose",
+    "/skep.raft.v1.Raft/ReadIndex",
 ];
 
 static PANICS: AtomicUsize = AtomicUsize::new(0);

@@ -219,6 +219,12 @@ pub(crate) async fn update(
     // Specs returned by the API always include the runtime. Specs built from a file never do.
     let should_resolve = body.task_template.runtime.is_empty() || query.get_bool("resolveImage");
     let mut spec = body.into_model()?;
+    // The client may have read the service from a manager that is ahead of this one.
+    if let Ok(version) = query.swarm_object_version()
+        && !control.service(&name).is_ok_and(|service| service.meta.version >= version)
+    {
+        control.catch_up_for_read().await;
+    }
     spec.task.container.pull_auth = match pull_auth_from_headers(&headers) {
         Some(auth) => auth,
         None => stored_pull_auth(&*control.service(&name)?, query.get("registryAuthFrom"))?,

@@ -2,7 +2,7 @@
 //! leader that wrote it may be gone.
 
 use super::ControlApi;
-use crate::raft::{LeadershipState, NO_LEADER, RaftStatusSummary};
+use crate::raft::{LeadershipState, NO_LEADER, RaftStatusSummary, ReadFreshness};
 use futures_util::future::BoxFuture;
 use sha2::{Digest, Sha256};
 use skep_model::id::NodeId;
@@ -47,6 +47,12 @@ impl ControlApi {
             LeadershipState::Us | LeadershipState::Other(_) => Ok(()),
             LeadershipState::NoLeader { .. } => Err(Error::unavailable(NO_LEADER)),
         }
+    }
+
+    /// Waits until this manager's store has every write that any manager has acknowledged so far. Gives up promptly
+    /// without a leader, and after a few seconds if this manager cannot catch up.
+    pub fn catch_up_for_read(&self) -> BoxFuture<'_, ReadFreshness> {
+        Box::pin(self.replicator.catch_up_for_read())
     }
 
     /// Removes this manager from Raft, transferring leadership if needed, before it leaves the swarm or demotes itself.

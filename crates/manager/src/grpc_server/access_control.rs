@@ -60,6 +60,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
     ("/skep.raft.v1.Raft/Leave", AllowedCallers::PresentManager),
     ("/skep.raft.v1.Raft/BeginAnew", AllowedCallers::PresentManager),
     ("/skep.raft.v1.Raft/Propose", AllowedCallers::PresentManager),
+    ("/skep.raft.v1.Raft/ReadIndex", AllowedCallers::PresentManager),
     ("/skep.raft.v1.Raft/Carry", AllowedCallers::Manager),
     ("/skep.raft.v1.Raft/CarryWrite", AllowedCallers::PresentManager),
 ];

@@ -22,6 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a new leader to apply all earlier committed entries. After a timeout, it checks its leadership and waits
 /// again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A leader counts as lost once there has been none for this long. A leadership transfer takes less time.
+const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
 
 /// The leader, as this manager sees it.
 #[derive(Debug, Clone, PartialEq)]
@@ -97,6 +99,25 @@ impl RaftNode {
         let mut leadership = self.watch_leadership();
         let changed = leadership.wait_for(|now| (*now == LeadershipState::Us) != was_leader).await;
         changed.map(|_| !was_leader).map_err(|_| Error::internal("Raft has stopped"))
+    }
+
+    /// Waits until there has been no leader for [`LEADERLESS_GRACE`], or this manager stops.
+    pub(crate) async fn wait_until_leader_is_lost(&self) {
+        let mut leadership = self.watch_leadership();
+        loop {
+            let lost_at = match *leadership.borrow_and_update() {
+                LeadershipState::NoLeader { since } => {
+                    Some(since + self.network.timeouts().scale_timeout(LEADERLESS_GRACE))
+                }
+                LeadershipState::Us | LeadershipState::Other(_) => None,
+            };
+            tokio::select! {
+                () = tokio::time::sleep_until(lost_at.unwrap_or_else(Instant::now)), if lost_at.is_some() => return,
+                () = self.stop.cancelled() => return,
+                // This cannot fail, because `self` holds the sender.
+                _ = leadership.changed() => {}
+            }
+        }
     }
 
     /// Keeps [`Self::watch_leadership`] up to date until `stop` is cancelled or Raft fails.

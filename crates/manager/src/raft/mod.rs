@@ -18,6 +18,7 @@ mod member_connections;
 pub(crate) mod member_id;
 mod membership;
 mod optimistic_write;
+mod read_index;
 mod record_encryption;
 mod rpc_client;
 mod rpc_server;
@@ -67,6 +68,7 @@ pub(crate) use dump::dump_raft_dir;
 pub(crate) use leadership::LeadershipState;
 pub(crate) use membership::MembershipError;
 pub(crate) use optimistic_write::commit_with_conflict_retry;
+pub use read_index::ReadFreshness;
 pub(crate) use rpc_client::{ANY_MEMBER, RAFT_MESSAGE_BYTES_MAX};
 pub(crate) use rpc_server::RaftService;
 pub(crate) use type_config::{RaftMember, RaftMembers};
@@ -143,6 +145,7 @@ pub(crate) struct RaftNode {
     changing: Arc<Mutex<()>>,
     snapshot_file: SnapshotFile,
     log_closed: watch::Receiver<()>,
+    read_rounds: Arc<read_index::ReadIndexRounds>,
     stop: CancellationToken,
 }
 
@@ -188,6 +191,7 @@ impl RaftNode {
             changing,
             snapshot_file,
             log_closed,
+            read_rounds: Arc::default(),
             stop: CancellationToken::new(),
         })
     }

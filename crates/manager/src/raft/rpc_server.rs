@@ -220,6 +220,12 @@ impl Raft for RaftService {
         }
     }
 
+    async fn read_index(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
+        self.validated_message_body(request, false)?;
+        let index = self.replicator.read_index_for_follower().await?;
+        self.encode_response(Ok::<_, Status>(index))
+    }
+
     async fn propose(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let command: Command = self.decode_large_message(request, false).await?;
         match self.replicator.raft.client_write(Proposal(Arc::new(command))).await {

@@ -27,6 +27,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         run: tasks_outlive_their_managers,
         every_client: false,
     },
+    Scenario {
+        name: "a_write_is_read_at_once_through_every_manager",
+        options: || Options::for_test(3),
+        run: a_write_is_read_at_once_through_every_manager,
+        every_client: false,
+    },
 ];
 
 /// Rounds in a normal run; `SKEP_TEST_ROUNDS` asks for more.
@@ -176,4 +182,16 @@ fn tasks_outlive_their_managers(lab: &mut Lab) -> Result<()> {
     same("killed")?;
     manager.ok(&["service", "scale", "--detach", "web=6"])?;
     settled(manager, "web", 6).map(drop)
+}
+
+fn a_write_is_read_at_once_through_every_manager(lab: &mut Lab) -> Result<()> {
+    formed(lab, 3)?;
+    for round in 0..90 {
+        let name = format!("s{round}");
+        let (status, text) = write(lab.node(1 + round % 3), &name)?;
+        ensure!(status == 201, "{status} {text}");
+        let service = lab.node(1 + round / 3 % 3).get(&format!("/services/{name}"))?;
+        ensure!(service["Spec"]["Name"] == name, "{service}");
+    }
+    Ok(())
 }

@@ -1,0 +1,50 @@
+//! Makes reads of the swarm's state current, and adds a `Warning` header to those that may be stale.
+
+use crate::backend::ApiBackend;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use http::{HeaderValue, Method, header};
+use skep_manager::ReadFreshness;
+use skep_model::network::NetworkScope;
+
+/// The `Warning` header values for stale responses: code, agent and text (RFC 7234, section 5.5).
+const NO_LEADER_WARNING: &str = "110 - \"the swarm does not have a leader: this may be stale\"";
+const LAGGING_WARNING: &str = "110 - \"this manager has not caught up with the leader: this may be stale\"";
+
+/// Middleware that lets this manager catch up with the leader before a read. If it cannot, the read is served from its
+/// own store and marked as stale.
+pub(crate) async fn catch_up_or_mark_stale(
+    State(backend): State<ApiBackend>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let control = match backend.swarm.manager_handle() {
+        Ok(control) if reads_swarm_state(&backend, &request) => control,
+        Ok(_) | Err(_) => return next.run(request).await,
+    };
+    let warning = match control.catch_up_for_read().await {
+        ReadFreshness::Current | ReadFreshness::Unconfirmed => return next.run(request).await,
+        ReadFreshness::NoLeader => NO_LEADER_WARNING,
+        ReadFreshness::Lagging => LAGGING_WARNING,
+    };
+    let mut response = next.run(request).await;
+    if response.status().is_success() || response.status() == http::StatusCode::NOT_FOUND {
+        response.headers_mut().insert(header::WARNING, HeaderValue::from_static(warning));
+    }
+    response
+}
+
+fn reads_swarm_state(backend: &ApiBackend, request: &Request) -> bool {
+    let uri = request.uri();
+    if request.method() != Method::GET {
+        return uri.path() == "/swarm/backup";
+    }
+    // A local network takes precedence over a swarm network of the same name, unless the request names the scope.
+    let is_local = |name: &str| {
+        !name.is_empty()
+            && backend.engine.network_inspect(name).is_ok_and(|network| network.scope == NetworkScope::Local)
+    };
+    uri.query().is_some_and(|query| query.contains("scope=swarm"))
+        || !uri.path().strip_prefix("/networks/").is_some_and(is_local)
+}
