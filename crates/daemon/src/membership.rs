@@ -5,6 +5,7 @@ mod address_change;
 mod announce_leader_address;
 mod init;
 mod join;
+mod leave_raft;
 pub(crate) mod preconditions;
 mod unlock;
 
@@ -16,6 +17,7 @@ use crate::manager_supervisor::{
 use crate::netd_adapter::NetdAdapter;
 use crate::swarm_settings::{CERTIFICATES, SwarmDirectory, SwarmSettings, unreadable_file_error};
 use ipnet::IpNet;
+use leave_raft::{leave_raft, wait_for_demotion};
 use preconditions::check_may_leave;
 use skep_agent::{
     Agent, AgentConfig, EngineExecutor, Executor, HostShutdown, NetworkAttachments, NodeTemplateFields, ProxyCommand,
@@ -36,8 +38,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
-/// How long a manager that is leaving the swarm waits for the other managers to remove it from Raft.
-const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to start this node's agent and manager from its saved swarm settings. Retrying helps because
 /// the cause of a failure, such as a full disk, may be temporary.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
@@ -467,31 +467,6 @@ impl MembershipController {
     fn local_network_subnets(&self) -> Vec<IpNet> {
         let networks = self.deps.engine.network_list();
         networks.iter().flat_map(|network| network.spec.ipam.iter().filter_map(|ipam| ipam.subnet)).collect()
-    }
-}
-
-/// If this node is being demoted from manager to worker, waits until that has finished, because the node may not leave
-/// the swarm before then. A user can ask too early, since the node is listed as a worker shortly before the demotion is
-/// complete.
-async fn wait_for_demotion(participant: &JoinedNode) {
-    let stored = participant.manager_handle().and_then(|control| control.node(participant.node_id.as_str()).ok());
-    // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.
-    let reported = participant.view.borrow().node.as_ref().map(|node| node.spec.role);
-    if [stored.map(|node| node.spec.role), reported].contains(&Some(Role::Worker)) {
-        let mut manager = participant.manager.clone();
-        let worker = manager.wait_for(|manager| !manager.wanted);
-        let _ended = tokio::time::timeout(RETIRE_TIMEOUT, worker).await;
-    }
-}
-
-/// Asks the other managers to remove this manager from the Raft group before the node leaves the swarm. If the request
-/// fails, it remains a member that they list as unreachable.
-async fn leave_raft(participant: &JoinedNode) {
-    let Some(control) = participant.manager_handle() else { return };
-    let retired = tokio::time::timeout(RETIRE_TIMEOUT, control.leave_raft()).await;
-    match retired.unwrap_or_else(|_| Err(Error::unavailable("no response in time"))) {
-        Ok(()) => {}
-        Err(error) => tracing::warn!(%error, "this manager is leaving without being removed from Raft"),
     }
 }
 

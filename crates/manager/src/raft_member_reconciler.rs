@@ -49,7 +49,7 @@ pub(crate) async fn run_member_reconciler(
         let announced = announce_own_address(&replicator, &members, &own, &troubles).await;
         let leads = replicator.is_leader();
         if leads {
-            manager_status::record_manager_status(&replicator, &members, &troubles.record).await;
+            manager_status::record_manager_status(&replicator, &troubles.record).await;
             remove_demoted_members(&replicator, &troubles).await;
             if stepped_aside.is_none_or(|at| at.elapsed() > LEADER_TRANSFER_INTERVAL)
                 && let Some(better) = find_better_connected_leader(

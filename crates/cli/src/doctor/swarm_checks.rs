@@ -73,7 +73,26 @@ fn node_name(node: &Value) -> String {
 }
 
 fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
-    let managers: Vec<&Value> = array_items(&facts.nodes).filter(|node| node["ManagerStatus"].is_object()).collect();
+    let managers =
+        array_items(&facts.nodes).filter(|node| node["ManagerStatus"].is_object() || node["Spec"]["Role"] == "manager");
+    let votes =
+        |node: &&Value| matches!(node["ManagerStatus"]["Reachability"].as_str(), Some("reachable" | "unreachable"));
+    let (voters, joining): (Vec<&Value>, Vec<&Value>) = managers.partition(votes);
+    let mut found = check_quorum(facts, &voters);
+    found.extend(joining.into_iter().map(|node| {
+        Finding::failed(
+            Severity::Warning,
+            "managers",
+            format!("{} is promoted, but does not vote yet", node_name(node)),
+            "it does not count for the quorum",
+            "wait until it has received the swarm's state; if this lasts, open 2377/tcp there and see its log",
+        )
+    }));
+    found
+}
+
+/// Checks how many of the voting `managers` may still fail.
+fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
     let is_away = |node: &&&Value| node["ManagerStatus"]["Reachability"] != "reachable";
     let away: Vec<String> = managers
         .iter()
@@ -243,6 +262,19 @@ mod tests {
             &["warning node n2: down (heartbeat failure)"],
         );
         check(|facts| facts.nodes = json!([facts.nodes[0], facts.nodes[1]]), &["warning managers: 2 managers"]);
+    }
+
+    #[test]
+    fn only_voters_count_as_managers() {
+        for status in [Value::Null, json!({"Reachability": "unknown"})] {
+            check(
+                |facts| {
+                    facts.nodes[2]["Spec"] = json!({"Role": "manager"});
+                    facts.nodes[2]["ManagerStatus"] = status;
+                },
+                &["warning managers: 2 managers", "warning managers: n3 is promoted, but does not vote yet"],
+            );
+        }
     }
 
     #[test]

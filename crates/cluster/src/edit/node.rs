@@ -31,7 +31,11 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     }
     let mut node = (**present).clone();
     node.spec = NodeSpec { unknown: node.spec.unknown, ..spec };
-    Ok(vec![Write::put(Object::Node(Arc::new(node)))])
+    let mut writes = vec![Write::put(Object::Node(Arc::new(node)))];
+    if demoted {
+        writes.extend(version_checks_of_remaining_voters(store, present));
+    }
+    Ok(writes)
 }
 
 /// Removes a node from the swarm. The leader then marks its tasks as orphaned and replaces them. If the node is a
@@ -55,7 +59,9 @@ pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>
         return Err(precondition_error(format!("node {id} is not down and can't be removed")));
     }
     let key = ObjectKey::new(ObjectKind::Node, id.as_str());
-    Ok(vec![Write::Remove { key, expected: node.meta.version }])
+    let mut writes = vec![Write::Remove { key, expected: node.meta.version }];
+    writes.extend(version_checks_of_remaining_voters(store, node));
+    Ok(writes)
 }
 
 /// Records that a node with a manager certificate is joining Raft, or has a new address.
@@ -75,7 +81,8 @@ pub fn admit_manager_to_raft(store: &Store, id: &NodeId, raft_id: u64, address: 
         raft_id,
         address: address.to_owned(),
         leader,
-        reachable: true,
+        // A request from the node does not show that the leader reaches it.
+        reachable: before_here.is_some_and(|status| status.reachable),
         learner,
         unknown: UnknownFields::NONE,
     };
@@ -107,9 +114,25 @@ fn has_quorum_without_node(store: &Store, leaving: &Node) -> bool {
     if manager_status_if_voter(leaving).is_none() {
         return true;
     }
-    let others = store.nodes().filter(|node| node.id != leaving.id).filter_map(|node| manager_status_if_voter(node));
+    let others = remaining_voters(store, leaving).filter_map(|node| manager_status_if_voter(node));
     let (total, reachable) = others.fold((0, 0), |(total, up), status| (total + 1, up + usize::from(status.reachable)));
     has_quorum(total, reachable)
+}
+
+/// Returns writes that change nothing, but make the command fail if a voter that the quorum check counted has changed.
+/// Without them, two managers that demote each other at the same time would both succeed.
+fn version_checks_of_remaining_voters(store: &Store, leaving: &Node) -> Vec<Write> {
+    if manager_status_if_voter(leaving).is_none() {
+        return Vec::new();
+    }
+    remaining_voters(store, leaving).map(|node| Write::put(Object::Node(node.clone()))).collect()
+}
+
+/// Iterates over the voters that remain once `leaving` and the managers that are already demoted have left Raft.
+fn remaining_voters<'a>(store: &'a Store, leaving: &'a Node) -> impl Iterator<Item = &'a Arc<Node>> {
+    store.managers().filter(|node| {
+        node.id != leaving.id && node.spec.role == Role::Manager && manager_status_if_voter(node).is_some()
+    })
 }
 
 fn manager_status_if_voter(node: &Node) -> Option<&ManagerStatus> {

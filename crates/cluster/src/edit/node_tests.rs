@@ -143,3 +143,31 @@ fn only_another_users_change_is_in_the_way_of_a_change() {
     assert_eq!(world.store.node("n4").unwrap().description.hostname, "renamed", "nothing is written back");
     assert!(promote(&world.store).unwrap_err().message.ends_with("update out of sequence"));
 }
+
+#[test]
+fn a_voter_that_is_already_demoted_does_not_count() {
+    let mut world = managers(4, &["n1", "n2", "n3"]);
+    set_role(&mut world, "n3", Role::Worker).unwrap();
+    assert_eq!(set_role(&mut world, "n2", Role::Worker).unwrap_err().message, QUORUM);
+}
+
+#[test]
+fn of_two_concurrent_demotions_only_one_is_applied() {
+    let mut world = managers(2, &["n1", "n2"]);
+    let [first, second] = ["n1", "n2"].map(|id| {
+        let node = world.store.node(id).unwrap();
+        let spec = NodeSpec { role: Role::Worker, ..node.spec.clone() };
+        update_node(&world.store, &node.id, node.meta.version, spec).unwrap()
+    });
+    world.apply_writes(first).unwrap();
+    assert!(world.apply_writes(second).is_err());
+}
+
+#[test]
+fn an_admitted_manager_is_not_reachable_yet() {
+    let mut world = managers(1, &["n1"]);
+    set_role(&mut world, "n2", Role::Manager).unwrap();
+    let writes = admit_manager_to_raft(&world.store, &"n2".into(), 2, "10.0.0.2:2377").unwrap();
+    world.apply_writes(writes).unwrap();
+    assert!(!world.store.node("n2").unwrap().manager_status.as_ref().unwrap().reachable);
+}

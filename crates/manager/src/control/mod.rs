@@ -4,6 +4,7 @@
 //! `name` arguments take a full id, an exact name or a unique id prefix. Errors use Docker's wording (`service x not
 //! found`, `rpc error: code = ... desc = ...`).
 
+mod demotion;
 mod images_and_jobs;
 mod name_resolution;
 mod object_changes;
@@ -24,7 +25,7 @@ use skep_cluster::store_command::Write;
 use skep_cluster::{Store, plan};
 use skep_model::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use skep_model::network::NetworkSpec;
-use skep_model::node::{Node, NodeSpec, Role};
+use skep_model::node::{Node, NodeSpec};
 use skep_model::secret::{Config, ConfigSpec, Secret, SecretSpec};
 use skep_model::service::{ClusterNetwork, Service, ServiceSpec};
 use skep_model::task::Task;
@@ -133,15 +134,28 @@ impl ControlApi {
         self.find_node(&store, name).map(|node| self.live_raft_status().update_manager_status(node))
     }
 
+    /// Updates a node's spec. A demotion waits for promotions in progress, and returns once the node no longer votes.
     pub async fn update_node(&self, name: &str, version: u64, spec: NodeSpec) -> Result<()> {
-        if spec.role == Role::Worker {
-            crate::raft::manager_status::refresh_manager_status(&self.replicator).await;
+        let demoted = self
+            .find_node(&self.store_snapshot(), name)
+            .ok()
+            .filter(|node| demotion::is_demotion(node, &spec))
+            .map(|node| node.id.clone());
+        if let Some(id) = &demoted {
+            Box::pin(self.wait_for_pending_promotions(id)).await;
         }
         self.commit_user_request(|store, _, _| {
-            let id = self.find_node(store, name)?.id.clone();
-            Ok(((), edit::update_node(store, &id, version, spec.clone())?))
+            let node = self.find_node(store, name)?;
+            if demotion::is_demotion(node, &spec) {
+                demotion::require_no_pending_promotion(store, &node.id)?;
+            }
+            Ok(((), edit::update_node(store, &node.id, version, spec.clone())?))
         })
-        .await
+        .await?;
+        match &demoted {
+            Some(id) => self.wait_until_out_of_raft(id).await,
+            None => Ok(()),
+        }
     }
 
     pub async fn remove_node(&self, name: &str, force: bool) -> Result<()> {

@@ -24,7 +24,7 @@ impl LeaderAndReachableMembers {
         let Some(stored) = &node.manager_status else { return node.clone() };
         let leader = self.leader.as_ref() == Some(&node.id);
         let responds = self.reachable.as_ref().map_or(stored.reachable, |seen| seen.contains(&stored.raft_id));
-        let status = ManagerStatus { leader, reachable: leader || responds, ..stored.clone() };
+        let status = ManagerStatus { leader, reachable: leader || (responds && !stored.learner), ..stored.clone() };
         if status == *stored {
             return node.clone();
         }

@@ -17,7 +17,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// writes the status. On a follower, it waits until the leader has written the current voters.
 pub(crate) async fn refresh_manager_status(replicator: &RaftNode) {
     if replicator.is_leader() {
-        return record_manager_status(replicator, &replicator.members(), &LogLimiter::default()).await;
+        return record_manager_status(replicator, &LogLimiter::default()).await;
     }
     let mut version = replicator.store().watch_applied_index();
     let recorded = async {
@@ -44,10 +44,13 @@ fn are_voters_recorded_in_store(store: &Store, members: &RaftMembers) -> bool {
 }
 
 /// Writes the members' status to their node objects. Runs on the leader.
-pub(crate) async fn record_manager_status(replicator: &RaftNode, members: &RaftMembers, troubles: &LogLimiter) {
-    let reachable = replicator.members_reachable_from_leader();
+pub(crate) async fn record_manager_status(replicator: &RaftNode, troubles: &LogLimiter) {
     let recorded = commit_with_conflict_retry(replicator, |store, _, _| {
-        Ok(((), manager_status_updates(store, members, &reachable)))
+        // A retry may run after the membership or the leader has changed.
+        if !replicator.is_leader() {
+            return Ok(((), Vec::new()));
+        }
+        Ok(((), manager_status_updates(store, &replicator.members(), &replicator.members_reachable_from_leader())))
     });
     if let Err(error) = recorded.await
         && troubles.record_failure(&error, std::time::Instant::now()).is_some()
@@ -64,7 +67,8 @@ fn manager_status_updates(store: &Store, members: &RaftMembers, reachable: &BTre
             raft_id: *id,
             address: member.address.clone(),
             leader: members.leader == Some(*id),
-            reachable: reachable.contains(id),
+            // Operators count the reachable managers to judge the quorum, so a learner is not one of them.
+            reachable: reachable.contains(id) && members.voters.contains_key(id),
             learner: members.learners.contains_key(id),
             unknown: UnknownFields::NONE,
         })

@@ -25,6 +25,8 @@ const REACHABLE_WITHIN: Duration = Duration::from_secs(2);
 const TRANSFER_TARGET_SEEN_WITHIN: Duration = Duration::from_millis(300);
 /// Timeout for committing a membership change.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a change of the voters waits for a quorum of the new voters to respond.
+const NEW_QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for another manager to become leader.
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a join request, measured from the last contact with the leader.
@@ -256,6 +258,7 @@ impl RaftNode {
         tracing::debug!("added as a learner; waiting until it has caught up");
         self.wait_for_learner_catch_up(join.raft_id).await?;
         self.change_membership(ChangeMembers::AddVoterIds([join.raft_id].into()), true).await?;
+        super::manager_status::refresh_manager_status(self).await;
         let name = node_name_by_id(&self.store.snapshot(), &join.member.node_id);
         tracing::info!(manager = name, address = join.member.address, "a manager has joined");
         Ok(())
@@ -348,9 +351,37 @@ impl RaftNode {
         retain: bool,
     ) -> Result<(), MembershipError> {
         let _changing = self.changing.lock().await;
+        self.confirm_quorum_after_change(&change).await?;
         tracing::debug!(?change, "changing the membership");
         let made = self.retry_change_while_leader(|| self.raft.change_membership(change.clone(), retain));
         map_membership_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| membership_timeout_error())?)
+    }
+
+    /// Waits until a quorum of the voters that `change` results in has acknowledged a new heartbeat. Raft needs that
+    /// quorum as soon as the change is in the log, and a manager that has just died still counts as reachable.
+    async fn confirm_quorum_after_change(
+        &self,
+        change: &ChangeMembers<u64, RaftMember>,
+    ) -> Result<(), MembershipError> {
+        let present: BTreeSet<u64> = self.members().voters.into_keys().collect();
+        let voters = match change {
+            ChangeMembers::AddVoterIds(added) if !added.is_empty() => &present | added,
+            ChangeMembers::RemoveVoters(removed) => &present - removed,
+            _ => return Ok(()),
+        };
+        let begin = tokio::time::Instant::now();
+        let deadline = begin + self.network.timeouts().scale_timeout(NEW_QUORUM_TIMEOUT);
+        let mut metrics = self.raft.metrics();
+        loop {
+            metrics.borrow_and_update();
+            let responding = self.members_responding_within(begin.elapsed());
+            if edit::has_quorum(voters.len(), voters.intersection(&responding).count()) {
+                return Ok(());
+            }
+            if !matches!(tokio::time::timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
+                return Err(membership_refused_error("too few managers respond to have a quorum after the change"));
+            }
+        }
     }
 
     /// Runs the membership `change`, and retries it while openraft answers that there is no leader although this

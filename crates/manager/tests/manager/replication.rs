@@ -373,3 +373,44 @@ async fn a_follower_names_the_leader_to_agents_who_find_the_next_one_there() {
     second.shutdown().await;
     third.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_demotion_waits_until_a_promoted_node_votes() {
+    let dirs = dirs(4);
+    let [first, second, third] = three(&dirs).await;
+    let control = first.control_api();
+    let through = [first.advertise_addr().to_owned()];
+    let promoted = join(&through[0], &control.join_tokens().unwrap().manager).await.unwrap();
+    let third_id = third.identity().node_id();
+    let demoting = async {
+        set_role(&control, &third_id, Role::Worker).await.unwrap();
+        let status = |id: &NodeId| control.node(id.as_str()).unwrap().manager_status.clone();
+        assert!(status(&promoted.node_id()).is_some_and(|status| !status.learner));
+        assert_eq!(status(&third_id), None);
+    };
+    let joining = async {
+        // A demotion that did not wait would be committed among these writes.
+        for number in 0..20 {
+            control.create_service(service(&format!("s{number}"), 0)).await.unwrap();
+        }
+        assert_eq!(control.node(third_id.as_str()).unwrap().spec.role, Role::Manager);
+        Manager::join_raft(config(dirs[3].path()), promoted.clone(), &through).await.unwrap()
+    };
+    let ((), fourth) = tokio::join!(Box::pin(demoting), Box::pin(joining));
+    for manager in [fourth, third, second, first] {
+        manager.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_demotion_right_after_another_manager_died_keeps_the_quorum() {
+    let dirs = dirs(3);
+    let [first, second, third] = three(&dirs).await;
+    let control = first.control_api();
+    third.shutdown().await;
+    let error = set_role(&control, &second.identity().node_id(), Role::Worker).await.unwrap_err();
+    assert!(error.message.contains("quorum"), "{error}");
+    control.create_service(service("after", 0)).await.unwrap();
+    second.shutdown().await;
+    first.shutdown().await;
+}

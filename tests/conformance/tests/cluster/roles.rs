@@ -32,6 +32,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         run: jobs_run_to_their_end,
         every_client: true,
     },
+    Scenario {
+        name: "a_manager_is_replaced_without_a_pause",
+        options: || Options::for_test(4),
+        run: a_manager_is_replaced_without_a_pause,
+        every_client: false,
+    },
 ];
 
 fn promotion_and_demotion(lab: &mut Lab) -> Result<()> {
@@ -186,4 +192,25 @@ fn jobs_run_to_their_end(lab: &mut Lab) -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+fn a_manager_is_replaced_without_a_pause(lab: &mut Lab) -> Result<()> {
+    formed(lab, 3)?;
+    let first = lab.node(1);
+    let fourth = lab.node(4);
+    // The leader cannot reach the new manager, which therefore cannot become a voter.
+    let block = "table inet own { chain in { type filter hook input priority 0; tcp dport 2377 drop; }; }";
+    fourth.inside_ok(&["nft", block])?;
+    first.ok(&["node", "promote", "h4"])?;
+    std::thread::scope(|scope| {
+        let demotion = scope.spawn(|| lab.node(2).ok(&["node", "demote", "h3"]));
+        crate::swarm::logged(fourth, "Managers call each other")?;
+        let seen = nodes(first)?;
+        ensure!(!demotion.is_finished() && !seen[3].ends_with(" Reachable"), "{seen:?}");
+        fourth.inside_ok(&["nft", "delete table inet own"])?;
+        demotion.join().unwrap()
+    })?;
+    lab.cut(&[2, 3])?;
+    crate::swarm::create_patiently(first, "after", &["--replicas", "0", "busybox", "true"])?;
+    lab.mend(&[2, 3])
 }
