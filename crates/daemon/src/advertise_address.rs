@@ -210,9 +210,10 @@ fn resolve_ip_or_interface(host: &str, interfaces: &[NetworkInterface], bad: &st
     }
 }
 
-fn split_host_port(text: &str, default: u16) -> Result<(&str, u16)> {
-    if text.parse::<IpAddr>().is_ok() {
-        return Ok((text, default));
+pub(crate) fn split_host_port(text: &str, default: u16) -> Result<(&str, u16)> {
+    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    if bare.parse::<IpAddr>().is_ok() {
+        return Ok((bare, default));
     }
     match text.rsplit_once(':') {
         Some((host, port)) => {
@@ -227,7 +228,7 @@ fn split_host_port(text: &str, default: u16) -> Result<(&str, u16)> {
 fn interface_address(name: &str, interfaces: &[NetworkInterface]) -> Result<Option<IpAddr>> {
     let Some(interface) = interfaces.iter().find(|interface| interface.name == name) else { return Ok(None) };
     let family = |v4: bool| -> Result<Option<IpAddr>> {
-        let mut addresses = interface.addresses.iter().filter(|ip| ip.is_ipv4() == v4 && (v4 || !is_link_local(ip)));
+        let mut addresses = interface.addresses.iter().filter(|ip| ip.is_ipv4() == v4 && !is_link_local(ip));
         let first = addresses.next().copied();
         match (first, addresses.next()) {
             (Some(first), Some(second)) => {
@@ -242,7 +243,11 @@ fn interface_address(name: &str, interfaces: &[NetworkInterface]) -> Result<Opti
     match (family(true)?, family(false)?) {
         (Some(v4), _) => Ok(Some(v4)),
         (None, Some(v6)) => Ok(Some(v6)),
-        (None, None) => Err(Error::invalid(format!("interface {name} has no usable IPv4 or IPv6 address"))),
+        // An IPv4 link-local address is the last resort. An IPv6 one is unusable without its zone.
+        (None, None) => match interface.addresses.iter().find(|ip| ip.is_ipv4()) {
+            Some(link_local) => Ok(Some(*link_local)),
+            None => Err(Error::invalid(format!("interface {name} has no usable IPv4 or IPv6 address"))),
+        },
     }
 }
 
@@ -283,7 +288,7 @@ fn multiple_addresses_error(a: (&str, IpAddr), b: (&str, IpAddr)) -> Error {
     ))
 }
 
-fn is_link_local(ip: &IpAddr) -> bool {
+pub(crate) fn is_link_local(ip: &IpAddr) -> bool {
     match ip {
         IpAddr::V4(v4) => v4.is_link_local(),
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
@@ -387,6 +392,8 @@ mod tests {
         check("10.1.2.3", &one(), Ok("10.1.2.3:2377"));
         check("10.1.2.3:5000", &one(), Ok("10.1.2.3:5000"));
         check("fd00::1", &one(), Ok("[fd00::1]:2377"));
+        check("[fd00::1]", &one(), Ok("[fd00::1]:2377"));
+        check("eth0", &[interface("eth0", &["169.254.7.7", "10.0.0.1"])], Ok("10.0.0.1:2377"));
         check("[fd00::1]:5000", &one(), Ok("[fd00::1]:5000"));
         check("0.0.0.0", &one(), Err("advertise address must be a non-zero IP address"));
         check("no-such-interface", &one(), Err("advertise address must be a non-zero IP address"));
@@ -411,6 +418,7 @@ mod tests {
         {
             assert_eq!(normalize_manager_address(text).unwrap(), expect);
         }
+        assert_eq!(normalize_manager_address("[::1]").unwrap(), "[::1]:2377");
         assert!(normalize_manager_address("").is_err());
         assert!(normalize_manager_address("h:port").is_err());
     }

@@ -366,7 +366,7 @@ impl MembershipController {
         let config = self.manager_config(&settings);
         // The local manager, if there is one, knows how to reach the others.
         let is_manager = manager.is_some() || Manager::has_resumable_raft_state(&config);
-        let own = is_manager.then(|| local_manager_address(settings.listen_addr).to_string());
+        let own = is_manager.then(|| local_manager_address(settings.bind_address()).to_string());
         let managers = own.into_iter().chain(settings.managers.clone()).collect();
         if let Err(error) = self.deps.engine.ensure_gateway_network().await {
             // Tasks that need the network try to create it again.
@@ -375,7 +375,7 @@ impl MembershipController {
         let description = host_info::watch_node_description(self.deps.system.clone(), self.deps.engine.clone()).await;
         let executor = self.build_task_executor(identity.node_id()).with_swarm_membership(
             identity.clone(),
-            settings.listen_addr.ip(),
+            settings.bind_address().ip(),
             description.clone(),
         );
         let started = Agent::start(AgentConfig {
@@ -383,7 +383,7 @@ impl MembershipController {
             identity: identity.clone(),
             certificates: self.certificate_store(),
             managers,
-            listen_addr: Some(settings.listen_addr),
+            listen_addr: Some(settings.bind_address()),
             description,
             data_path_address: settings.data_path_addr.clone(),
             executor: Arc::new(executor),
@@ -456,7 +456,7 @@ impl MembershipController {
     fn manager_config(&self, settings: &SwarmSettings) -> ManagerConfig {
         ManagerConfig {
             state_dir: self.deps.store.directory().to_owned(),
-            listen_addr: settings.listen_addr,
+            listen_addr: settings.bind_address(),
             advertise_addr: settings.advertise_addr.clone(),
             vault: self.vault.clone(),
         }

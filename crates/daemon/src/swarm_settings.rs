@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use skep_model::{Error, Result};
 use skep_os::AtomicFile;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -40,6 +40,16 @@ pub(crate) struct SwarmSettings {
 }
 
 impl SwarmSettings {
+    /// Returns the address to listen on. Clients send `0.0.0.0` when the user names none, so on a node that advertises
+    /// an IPv6 address it stands for `[::]`.
+    pub(crate) fn bind_address(&self) -> SocketAddr {
+        let advertises_ipv6 = matches!(self.advertise_addr.parse(), Ok(SocketAddr::V6(_)));
+        if advertises_ipv6 && self.listen_addr.ip().is_unspecified() {
+            return (Ipv6Addr::UNSPECIFIED, self.listen_addr.port()).into();
+        }
+        self.listen_addr
+    }
+
     /// Sets the advertised address and remembers the previous one.
     pub(crate) fn set_advertise_address(&mut self, address: String) {
         if address != self.advertise_addr {

@@ -1,5 +1,5 @@
 //! Reconciles Raft membership with the store. The leader records which managers lead and are reachable, and removes
-//! demoted managers from Raft. Every manager tracks the others' addresses and announces its own.
+//! demoted managers from Raft. Every manager tracks the others' addresses.
 
 use crate::raft::{MembershipError, RaftMember, RaftMembers, RaftNode, manager_status};
 use crate::store_handle::StoreChangeEvent;
@@ -15,7 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How often the leader checks reachability, and a follower retries announcing a new address.
+/// How often the leader checks reachability.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between leadership transfers to a better-connected manager. Keeps leadership from circling when no
 /// manager reaches all others.
@@ -24,18 +24,12 @@ const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
 /// Rate limiters for logging the repeated failures of each step of the membership reconciler.
 #[derive(Default)]
 struct FailureLogLimiters {
-    announce: LogLimiter,
     record: LogLimiter,
     dismiss: LogLimiter,
 }
 
-/// Reconciles Raft membership with the store until `stop` is cancelled or Raft fails. `own` is this manager's node id
-/// and address.
-pub(crate) async fn run_member_reconciler(
-    replicator: RaftNode,
-    own: RaftMember,
-    stop: CancellationToken,
-) -> Result<(), Error> {
+/// Reconciles Raft membership with the store until `stop` is cancelled or Raft fails.
+pub(crate) async fn run_member_reconciler(replicator: RaftNode, stop: CancellationToken) -> Result<(), Error> {
     let mut changes = replicator.store().subscribe_to_changes();
     let mut followed = RaftMembers::default();
     let mut stepped_aside: Option<Instant> = None;
@@ -46,7 +40,6 @@ pub(crate) async fn run_member_reconciler(
             replicator.update_member_addresses(&members);
             followed = members.clone();
         }
-        let announced = announce_own_address(&replicator, &members, &own, &troubles).await;
         let leads = replicator.is_leader();
         if leads {
             manager_status::record_manager_status(&replicator, &troubles.record).await;
@@ -67,8 +60,8 @@ pub(crate) async fn run_member_reconciler(
                 }
             }
         }
-        // A sole, announced leader has nothing to poll.
-        let settled = announced && members.voters_and_learners().count() <= 1 && leads;
+        // A sole leader has nothing to poll.
+        let settled = members.voters_and_learners().count() <= 1 && leads;
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             changed = replicator.wait_for_members_change(&members) => changed?,
@@ -88,37 +81,6 @@ async fn wait_for_role_change(changes: &mut broadcast::Receiver<StoreChangeEvent
             Err(RecvError::Closed) => std::future::pending().await,
         }
     }
-}
-
-/// Announces this manager's address if it has changed. Returns whether the Raft membership has the current address.
-async fn announce_own_address(
-    replicator: &RaftNode,
-    members: &RaftMembers,
-    own: &RaftMember,
-    troubles: &FailureLogLimiters,
-) -> bool {
-    let known = members.voters.get(&replicator.raft_id());
-    if known.is_none_or(|known| known == own) {
-        return true;
-    }
-    if replicator.is_leader() {
-        let announced = replicator.set_own_address(own.clone()).await;
-        if let Err(error) = &announced
-            && troubles.announce.record_failure(error, std::time::Instant::now()).is_some()
-        {
-            tracing::warn!(%error, "cannot announce this manager's new address");
-        }
-        return announced.is_ok();
-    }
-    // The leader may be unknown until it can reach us, so ask any voter.
-    let others = members.voters.iter().filter(|(id, _)| **id != replicator.raft_id());
-    for (id, other) in others {
-        match replicator.request_to_join_raft(*id, &other.address, own.clone(), None).await {
-            Ok(()) => return true,
-            Err(error) => tracing::debug!(%error, "cannot announce this manager's new address"),
-        }
-    }
-    false
 }
 
 /// The leader's next step to remove a demoted member.

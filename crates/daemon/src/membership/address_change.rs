@@ -2,7 +2,9 @@
 
 use super::preconditions::{not_in_swarm_error, not_ready_error};
 use super::{JoinedNode, MembershipController, MembershipState};
-use crate::advertise_address::{self, IpAndPort, NetworkInterface, strip_port};
+use crate::advertise_address::{
+    self, DEFAULT_PORT, IpAndPort, NetworkInterface, is_link_local, split_host_port, strip_port,
+};
 use crate::swarm_settings::SwarmSettings;
 use skep_api::backend::AddressChangeRequest;
 use skep_model::{Error, Result};
@@ -168,8 +170,7 @@ fn is_address_gone(settings: &SwarmSettings, interfaces: &[NetworkInterface]) ->
 /// Returns whether the value `named` of a flag such as `--advertise-addr` leaves the IP address to be detected. That is
 /// the case if it is empty or an interface name rather than an IP address.
 fn is_auto_detected(named: &str) -> bool {
-    let host = named.rsplit_once(':').map_or(named, |(host, _)| host);
-    named.parse::<IpAddr>().is_err() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
+    !split_host_port(named, DEFAULT_PORT).is_ok_and(|(host, _)| host.parse::<IpAddr>().is_ok())
 }
 
 /// Returns the settings with the automatically detected addresses updated to `found`.
@@ -189,7 +190,21 @@ fn replace_detected_addresses(
             Err(_) => return present.clone(),
         }
     }
+    if is_fallback_address(&present.advertise_addr, &moved.advertise_addr)
+        || is_fallback_address(&present.data_path_addr, &moved.data_path_addr)
+    {
+        return present.clone();
+    }
     moved
+}
+
+/// Returns whether `found` is merely what a host is left with while it has lost its DHCP lease for `previous`: a
+/// link-local address, or one of the other IP family. The node would keep such an address after the lease is back.
+fn is_fallback_address(previous: &str, found: &str) -> bool {
+    let [Ok(previous), Ok(found)] = [previous, found].map(|address| strip_port(address).parse::<IpAddr>()) else {
+        return false;
+    };
+    !is_link_local(&previous) && (is_link_local(&found) || found.is_ipv4() != previous.is_ipv4())
 }
 
 #[cfg(test)]
@@ -231,6 +246,7 @@ mod tests {
             (Some("10.0.0.3"), Some("10.0.0.3"), false),
             (Some("10.0.0.3:2377"), Some("10.0.0.3"), false),
             (Some("[fd00::1]:2377"), Some("fd00::1"), false),
+            (Some("[fd00::1]"), Some("fd00::1"), false),
             (None, None, false),
         ] {
             let settings = joined(advertise, data_path);
@@ -248,5 +264,14 @@ mod tests {
         assert_eq!((now.advertise_addr.as_str(), now.data_path_addr.as_str()), ("10.0.0.33:2377", "10.0.0.3"));
         let waits = replace_detected_addresses(&joined(Some(""), Some("eth1")), found, &interfaces("10.0.0.33"));
         assert_eq!(waits, joined(Some(""), Some("eth1")));
+    }
+
+    #[test]
+    fn a_node_without_its_lease_keeps_its_address() {
+        let settings = joined(Some("eth0"), Some(""));
+        for address in ["169.254.7.7", "fd00::3"] {
+            let found = IpAndPort { ip: address.parse().unwrap(), port: 2377 };
+            assert_eq!(replace_detected_addresses(&settings, found, &interfaces(address)), settings);
+        }
     }
 }

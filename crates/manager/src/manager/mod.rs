@@ -287,8 +287,9 @@ impl Manager {
         }));
         loops.spawn(run_until_cancelled(
             stop.clone(),
-            raft_member_reconciler::run_member_reconciler(replicator.clone(), own, stop.clone()),
+            raft_member_reconciler::run_member_reconciler(replicator.clone(), stop.clone()),
         ));
+        loops.spawn(run_until_cancelled(stop.clone(), replicator.clone().run_address_announcer(own)));
         let tended = replicator.clone();
         let tend_stop = stop.clone();
         loops.spawn(run_until_cancelled(stop.clone(), async move { tended.run_leadership_tracking(&tend_stop).await }));

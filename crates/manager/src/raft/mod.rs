@@ -1,6 +1,7 @@
 //! Raft replication. This module opens the log, runs openraft, and is the only one that proposes entries.
 
 mod adaptive_timeouts;
+mod address_announcer;
 mod async_runtime;
 mod chunked_transfer;
 mod cluster_epoch;

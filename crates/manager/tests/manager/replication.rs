@@ -414,3 +414,28 @@ async fn a_demotion_right_after_another_manager_died_keeps_the_quorum() {
     second.shutdown().await;
     first.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_recovers_from_announcing_a_wrong_address() {
+    let dirs = dirs(3);
+    let [first, second, third] = three(&dirs).await;
+    let control = first.control_api();
+    let identity = third.identity().clone();
+    let right = again(dirs[2].path(), &third);
+    let wrong =
+        ManagerConfig { advertise_addr: settled_config(dirs[2].path()).listen_addr.to_string(), ..right.clone() };
+    let status = || control.node(identity.node_id().as_str()).unwrap().manager_status.clone().unwrap();
+    third.shutdown().await;
+    // It listens at neither address, so the entry with the wrong one cannot reach it.
+    let wrong = ManagerConfig { listen_addr: config(dirs[2].path()).listen_addr, ..wrong };
+    let third = Manager::open_existing(wrong, identity.clone()).await.unwrap();
+    eventually("the wrong address is recorded", || status().address == third.advertise_addr() && !status().reachable)
+        .await;
+    third.shutdown().await;
+
+    let third = Manager::open_existing(right, identity.clone()).await.unwrap();
+    eventually("it is reachable again", || status().address == third.advertise_addr() && status().reachable).await;
+    for manager in [third, second, first] {
+        manager.shutdown().await;
+    }
+}

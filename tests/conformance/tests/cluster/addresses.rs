@@ -37,6 +37,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         run: client_in_gateway_range,
         every_client: false,
     },
+    Scenario {
+        name: "managers_that_advertise_ipv6_listen_on_it",
+        options: || Options::for_test(2),
+        run: managers_that_advertise_ipv6_listen_on_it,
+        every_client: false,
+    },
 ];
 
 /// Changes a node's address, as a DHCP server would.
@@ -198,4 +204,23 @@ fn client_in_gateway_range(lab: &mut Lab) -> Result<()> {
     let gateway = lab.node(2).get("/networks/docker_gwbridge")?;
     ensure!(gateway["IPAM"]["Config"][0]["Subnet"] == "172.18.0.0/16", "{gateway}");
     all_answer(lab, "172.18.0.100")
+}
+
+fn managers_that_advertise_ipv6_listen_on_it(lab: &mut Lab) -> Result<()> {
+    let first = lab.node(1);
+    first.ok(&["swarm", "init", "--advertise-addr", &first.address_ipv6()])?;
+    let token = first.ok(&["swarm", "join-token", "--quiet", "manager"])?;
+    lab.node(2).ok(&["swarm", "join", "--token", &token, &format!("[{}]", first.address_ipv6())])?;
+    knows_manager(first, &format!("[{}]", lab.node(2).address_ipv6()))?;
+    all_ready(lab, 2)
+}
+
+fn a_manager_returns_from_a_wrong_address(lab: &mut Lab) -> Result<()> {
+    formed(lab, 3)?;
+    let third = lab.node(3);
+    for address in ["10.99.0.77", &third.address()] {
+        third.with(Client::skep()).ok(&["swarm", "address", "--advertise-addr", address])?;
+        knows_manager(lab.node(1), address)?;
+    }
+    all_ready(lab, 3)
 }
