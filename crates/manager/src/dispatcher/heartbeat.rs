@@ -13,10 +13,18 @@ use tokio_util::sync::CancellationToken;
 
 /// The heartbeat period to use until the swarm's settings are in the store.
 const PERIOD_DEFAULT: Duration = Duration::from_secs(5);
+/// Number of heartbeat periods after a failover at which silent managers are declared down. Any other node is down two
+/// to three periods after it is lost, depending on when it sent its last heartbeat.
+const SILENT_MANAGER_PERIODS: f64 = 2.25;
+/// An election counts as a failover if the previous leader was heard from within this time. After a longer outage or a
+/// restart of all managers, the missing ones may be about to return.
+const FAILOVER_MAX: Duration = Duration::from_secs(10);
+const DOWN_MESSAGE: &str = "heartbeat failure";
 
 enum HeartbeatLoopEvent {
     Leadership(bool),
     Expired,
+    SilentManagersDue,
     Stop,
 }
 
@@ -32,11 +40,13 @@ pub(crate) async fn run_heartbeat_monitor(
     stop: &CancellationToken,
 ) -> Result<(), Error> {
     let mut leads = false;
+    let mut failover_at = None;
     loop {
         let event = tokio::select! {
             () = stop.cancelled() => HeartbeatLoopEvent::Stop,
             change = replicator.wait_for_leadership_change(leads) => HeartbeatLoopEvent::Leadership(change?),
             () = sessions.wait_for_next_expiry() => HeartbeatLoopEvent::Expired,
+            () = wait_for_silent_manager_deadline(replicator, failover_at) => HeartbeatLoopEvent::SilentManagersDue,
         };
         match event {
             HeartbeatLoopEvent::Stop => {
@@ -45,27 +55,52 @@ pub(crate) async fn run_heartbeat_monitor(
             }
             HeartbeatLoopEvent::Leadership(now_leads) => {
                 leads = now_leads;
+                failover_at = (leads && replicator.heard_leader_within(FAILOVER_MAX)).then(Instant::now);
                 if !leads {
                     sessions.clear();
                 } else {
                     mark_nodes_unknown(replicator, sessions).await;
                 }
             }
+            HeartbeatLoopEvent::SilentManagersDue => {
+                failover_at = None;
+                mark_silent_managers_down(replicator, sessions).await;
+            }
             HeartbeatLoopEvent::Expired => {
                 let expired = sessions.remove_expired(configured_heartbeat_period(replicator), Instant::now());
                 if leads {
-                    set_state_of_sessionless_nodes(
-                        replicator,
-                        sessions,
-                        &expired,
-                        NodeState::Down,
-                        "heartbeat failure",
-                    )
-                    .await;
+                    set_state_of_sessionless_nodes(replicator, sessions, &expired, NodeState::Down, DOWN_MESSAGE).await;
                 }
             }
         }
     }
+}
+
+/// Waits until [`SILENT_MANAGER_PERIODS`] have passed since `failover_at`, or forever if that is `None`.
+async fn wait_for_silent_manager_deadline(replicator: &RaftNode, failover_at: Option<Instant>) {
+    let Some(failover_at) = failover_at else { return std::future::pending().await };
+    // An operator may lengthen the period meanwhile.
+    let deadline = || failover_at + configured_heartbeat_period(replicator).mul_f64(SILENT_MANAGER_PERIODS);
+    while Instant::now() < deadline() {
+        tokio::time::sleep_until(deadline()).await;
+    }
+}
+
+/// Marks managers as down that have neither opened a session nor responded to Raft, such as a lost leader. Other nodes
+/// get more time, because they have to find the new leader, whereas the leader itself calls the managers.
+async fn mark_silent_managers_down(replicator: &RaftNode, sessions: &SessionRegistry) {
+    if !replicator.is_leader() {
+        return;
+    }
+    let mut responding = replicator.members_responding_within(configured_heartbeat_period(replicator) * 2);
+    responding.extend(replicator.members_reachable_from_leader());
+    let mut silent = Vec::new();
+    for (id, member) in replicator.members().voters {
+        if !responding.contains(&id) && sessions.remove_if_never_connected(&member.node_id) {
+            silent.push(member.node_id);
+        }
+    }
+    set_state_of_sessionless_nodes(replicator, sessions, &silent, NodeState::Down, DOWN_MESSAGE).await;
 }
 
 /// After a leader change, marks all nodes that are not down as unknown until they open a session.
@@ -135,7 +170,7 @@ mod tests {
     use super::*;
     use crate::config::SwarmInitOptions;
     use crate::manager::Manager;
-    use crate::partition_tests::{admitted, config, three};
+    use crate::partition_tests::{admitted, config, eventually, three};
     use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
     use skep_proto::dispatcher::{HeartbeatRequest, SessionRequest};
 
@@ -183,6 +218,20 @@ mod tests {
         assert!(futures_util::poll!(&mut recording).is_pending());
         replicator.stop_token().cancel();
         assert!(futures_util::poll!(&mut recording).is_ready());
+        for manager in others.into_iter().chain([first]) {
+            manager.shutdown().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_lost_leader_is_down_while_other_nodes_may_still_reconnect() {
+        let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+        let (first, others) = three(&dirs).await;
+        admitted(&first, "outside-raft").await;
+        first.replicator().simulate_partition(true);
+        let state = |node: &str| others[0].control_api().node(node).unwrap().status.state;
+        eventually("the lost leader is down", || state(first.identity().node_id().as_str()) == NodeState::Down).await;
+        assert_eq!(["second", "third", "outside-raft"].map(state), [NodeState::Unknown; 3]);
         for manager in others.into_iter().chain([first]) {
             manager.shutdown().await;
         }

@@ -16,6 +16,9 @@ use tonic::Status;
 const MISSED_HEARTBEATS_MAX: u32 = 3;
 /// Number of heartbeat periods that nodes get to reconnect after a leader change.
 const PERIODS_OF_GRACE: u32 = 6;
+/// Minimum time that nodes get to reconnect after a leader change. An agent needs up to ten seconds to notice that its
+/// leader has vanished, and a short heartbeat period does not shorten its timeouts.
+const GRACE_MIN: Duration = Duration::from_secs(12);
 
 /// The sessions of all agents, with their heartbeat deadlines.
 #[derive(Default)]
@@ -140,7 +143,7 @@ impl SessionRegistry {
 
     /// Sets a deadline for these nodes to open a session, and returns those that have none yet.
     pub(crate) fn set_reconnect_deadline(&self, nodes: Vec<NodeId>, period: Duration, now: Instant) -> Vec<NodeId> {
-        let deadline = now + period * PERIODS_OF_GRACE;
+        let deadline = now + (period * PERIODS_OF_GRACE).max(GRACE_MIN);
         let mut table = self.lock_table();
         let missing: Vec<NodeId> = nodes.into_iter().filter(|node| !table.nodes.contains_key(node)).collect();
         for node in &missing {
@@ -173,6 +176,12 @@ impl SessionRegistry {
             }
         }
         expired
+    }
+
+    /// Stops waiting for `node` if it has opened no session since the leader change, and returns whether that was so.
+    pub(crate) fn remove_if_never_connected(&self, node: &NodeId) -> bool {
+        let mut table = self.lock_table();
+        table.nodes.get(node).is_some_and(|entry| entry.session.is_none()) && table.nodes.remove(node).is_some()
     }
 
     /// Ends all sessions: this manager is not the leader any more.
@@ -318,5 +327,21 @@ mod tests {
         sessions.open_or_resume(&node("early"), "", Duration::from_millis(5), Instant::now());
         tokio::time::timeout(PERIOD, sessions.wait_for_next_expiry()).await.unwrap();
         assert_eq!(sessions.remove_expired(Duration::ZERO, Instant::now()), [node("early")]);
+    }
+
+    #[test]
+    fn a_short_period_leaves_agents_time_to_notice_a_vanished_leader() {
+        let sessions = SessionRegistry::default();
+        let start = Instant::now();
+        sessions.set_reconnect_deadline(vec![node("a")], PERIOD / 10, start);
+        assert!(sessions.remove_expired(PERIOD / 10, after(start, 11)).is_empty());
+    }
+
+    #[test]
+    fn a_node_that_has_reconnected_keeps_its_own_deadline() {
+        let sessions = SessionRegistry::default();
+        sessions.set_reconnect_deadline(vec![node("back"), node("lost")], PERIOD, Instant::now());
+        sessions.open_or_resume(&node("back"), "", PERIOD, Instant::now());
+        assert_eq!(["back", "lost"].map(|name| sessions.remove_if_never_connected(&node(name))), [false, true]);
     }
 }

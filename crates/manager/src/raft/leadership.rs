@@ -204,7 +204,12 @@ impl RaftNode {
 
     /// Whether a leader was heard from recently enough to be presumed alive.
     pub(super) fn heard_leader_recently(&self) -> bool {
-        self.contact.get().is_some_and(|at| at.elapsed() < self.network.timeouts().scale_timeout(SILENCE_MAX))
+        self.heard_leader_within(self.network.timeouts().scale_timeout(SILENCE_MAX))
+    }
+
+    /// Whether another manager was heard from as the leader within the last `age`.
+    pub(crate) fn heard_leader_within(&self, age: Duration) -> bool {
+        self.contact.get().is_some_and(|at| at.elapsed() < age)
     }
 
     fn publish_leadership(&self, leadership: LeadershipState) {

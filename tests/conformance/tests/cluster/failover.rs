@@ -1,7 +1,7 @@
 //! Tests of managers that crash, are partitioned, or are lost permanently.
 
 use crate::Scenario;
-use crate::swarm::{all_ready, create, formed, leader, running, settled};
+use crate::swarm::{all_ready, create, formed, ids_beside, leader, running, settled, settled_without};
 use crate::writer::{Writers, same_state};
 use crate::{rounds, say};
 use anyhow::{Result, ensure};
@@ -31,6 +31,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "a_write_is_read_at_once_through_every_manager",
         options: || Options::for_test(3),
         run: a_write_is_read_at_once_through_every_manager,
+        every_client: false,
+    },
+    Scenario {
+        name: "only_a_lost_leaders_tasks_are_replaced",
+        options: || Options::for_test(4),
+        run: only_a_lost_leaders_tasks_are_replaced,
         every_client: false,
     },
 ];
@@ -194,4 +200,23 @@ fn a_write_is_read_at_once_through_every_manager(lab: &mut Lab) -> Result<()> {
         ensure!(service["Spec"]["Name"] == name, "{service}");
     }
     Ok(())
+}
+
+fn only_a_lost_leaders_tasks_are_replaced(lab: &mut Lab) -> Result<()> {
+    formed(lab, 3)?;
+    create(lab.node(1), "web", &["--replicas", "4", "busybox", "sleep", "100000"])?;
+    let before = settled(lab.node(1), "web", 4)?;
+    let restarted = leader(lab, lab.node(1))?;
+    restarted.stop_daemon()?;
+    restarted.start_daemon()?;
+    all_ready(lab, 3)?;
+
+    let lost = leader(lab, lab.node(1))?;
+    lab.cut(&[lost.number()])?;
+    let begin = Instant::now();
+    let after = settled_without(lab.node(lost.number() % 3 + 1), "web", 4, lost.name())?;
+    say(&format!("a lost leader's tasks run elsewhere after {:?}", begin.elapsed()));
+    let kept = ids_beside(&before, lost.name());
+    ensure!(kept.iter().all(|id| after.iter().any(|task| task.id == *id)), "{before:?} {after:?}");
+    lab.mend(&[lost.number()])
 }
