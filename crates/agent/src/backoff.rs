@@ -6,15 +6,19 @@ use std::time::Duration;
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(8);
+/// The delay and the number of the quick retries on a manager node. Together they outlast an election.
+const QUICK_DELAY: Duration = Duration::from_millis(30);
+const QUICK_RETRIES_MAX: u32 = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct JitteredBackoff {
     ceiling: Backoff,
+    quick_retries_left: u32,
 }
 
 impl Default for JitteredBackoff {
     fn default() -> Self {
-        Self { ceiling: Backoff::new(DELAY_MIN, DELAY_MAX) }
+        Self { ceiling: Backoff::new(DELAY_MIN, DELAY_MAX), quick_retries_left: 0 }
     }
 }
 
@@ -25,9 +29,20 @@ impl JitteredBackoff {
         self.ceiling.next_delay().mul_f64(random.random_range(0.5..=1.0))
     }
 
+    /// Like [`Self::next_delay`], but the first delays after a success are short. This is for the agents of managers:
+    /// a new leader waits for their image reports before it creates a service, and they are too few to overload it.
+    pub(crate) fn next_delay_on_manager(&mut self, random: &mut impl Rng) -> Duration {
+        if self.quick_retries_left == 0 {
+            return self.next_delay(random);
+        }
+        self.quick_retries_left -= 1;
+        QUICK_DELAY.mul_f64(random.random_range(0.5..=1.0))
+    }
+
     /// Resets the delay after a success.
     pub(crate) fn reset(&mut self) {
         self.ceiling.reset();
+        self.quick_retries_left = QUICK_RETRIES_MAX;
     }
 }
 
@@ -48,5 +63,15 @@ mod tests {
         assert!(backoff.next_delay(&mut random) >= DELAY_MAX / 2);
         backoff.reset();
         assert!(backoff.next_delay(&mut random) <= DELAY_MIN);
+    }
+
+    #[test]
+    fn a_manager_retries_quickly_during_an_election_and_then_backs_off() {
+        let mut random = rand::rngs::StdRng::seed_from_u64(7);
+        let mut backoff = JitteredBackoff::default();
+        backoff.reset();
+        let delays: Vec<Duration> = (0..100).map(|_| backoff.next_delay_on_manager(&mut random)).collect();
+        let quick: Duration = delays.iter().take_while(|delay| **delay <= QUICK_DELAY).sum();
+        assert!(quick > Duration::from_secs(1) && delays[99] >= DELAY_MAX / 2, "{delays:?}");
     }
 }

@@ -12,7 +12,7 @@ use crate::status_queue::StatusQueue;
 use crate::swarm_view::SwarmView;
 use crate::task_db::TaskDb;
 use skep_identity::root_cause_message;
-use skep_model::node::{GrantedAttachments, Node, NodeDescription};
+use skep_model::node::{GrantedAttachments, Node, NodeDescription, Role};
 use skep_model::{Error, ErrorKind};
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{
@@ -144,8 +144,13 @@ impl SessionLoop {
                 tracing::info!(manager = address, reason = %ended, "there is no session with a manager");
             }
             self.handle_session_end(&ended);
+            let is_manager = self.view.borrow().node.as_ref().is_some_and(|node| node.role == Role::Manager);
+            let delay = match is_manager {
+                true => backoff.next_delay_on_manager(&mut rand::rng()),
+                false => backoff.next_delay(&mut rand::rng()),
+            };
             tokio::select! {
-                () = tokio::time::sleep(backoff.next_delay(&mut rand::rng())) => {}
+                () = tokio::time::sleep(delay) => {}
                 Some(address) = self.notices.recv() => {
                     if self.managers.add(&address) {
                         tracing::info!(address, "a manager has moved");

@@ -62,24 +62,49 @@ pub async fn resolve_node_built_image(
     present: Option<&Service>,
     trigger: ImageLookupTrigger,
 ) -> NodeBuiltImageLookupResult {
-    let container = &spec.task.container;
-    let image = container.image.as_str();
+    resolve_and_list_node_built_image(engine, control, spec, present, trigger).await.0
+}
+
+/// Like [`resolve_node_built_image`], but also returns the nodes' images of that name if the leader listed them, so
+/// that the caller need not ask it again.
+pub async fn resolve_and_list_node_built_image(
+    engine: &Engine,
+    control: &ControlApi,
+    spec: &ServiceSpec,
+    present: Option<&Service>,
+    trigger: ImageLookupTrigger,
+) -> (NodeBuiltImageLookupResult, Option<ImagesByNode>) {
+    let image = spec.task.container.image.as_str();
     // A node with an older version would ignore the pin and run whatever it has under that name.
     if image.contains('@') || image.is_empty() || control.feature_level() < FeatureLevel::INVENTORIES {
-        return NodeBuiltImageLookupResult::Needless;
+        return (NodeBuiltImageLookupResult::Needless, None);
     }
     let mut images_by_node = match list_nodes_with_image(control, image).await {
         Ok(images_by_node) => images_by_node,
         Err(error) => {
-            return NodeBuiltImageLookupResult::Unknown {
-                reason: format!("cannot look for builds of image {image}: {error}"),
-            };
+            let reason = format!("cannot look for builds of image {image}: {error}");
+            return (NodeBuiltImageLookupResult::Unknown { reason }, None);
         }
     };
     // A build that just finished on this node may not have been reported yet.
     images_by_node.insert(control.node_id().clone(), engine.images().describe_image_for_leader(image));
+    let chosen = choose_build(engine, control, spec, present, trigger, &images_by_node).await;
+    (chosen, Some(images_by_node))
+}
+
+/// Decides which of the builds in `images_by_node` the service should run, if any.
+async fn choose_build(
+    engine: &Engine,
+    control: &ControlApi,
+    spec: &ServiceSpec,
+    present: Option<&Service>,
+    trigger: ImageLookupTrigger,
+    images_by_node: &ImagesByNode,
+) -> NodeBuiltImageLookupResult {
+    let container = &spec.task.container;
+    let image = container.image.as_str();
     let find = |node: &NodeId| control.node(node.as_str()).ok();
-    let Some((node, held)) = find_preferred_image_build(&images_by_node, spec, find) else {
+    let Some((node, held)) = find_preferred_image_build(images_by_node, spec, find) else {
         return NodeBuiltImageLookupResult::Nowhere;
     };
     if held.is_in_repository_of(image) {
@@ -103,7 +128,7 @@ pub async fn resolve_node_built_image(
     }
     let hostname = &node.description.hostname;
     if let Some(service) = present
-        && Box::pin(downgrade_check::is_downgrade(control, service, image, &pin, &images_by_node)).await
+        && Box::pin(downgrade_check::is_downgrade(control, service, image, &pin, images_by_node)).await
     {
         let reason = format!(
             "service {} keeps its build of {image}, because the one on node {hostname} is older. To run the older \
@@ -119,8 +144,12 @@ pub async fn resolve_node_built_image(
 async fn list_nodes_with_image(control: &ControlApi, image: &str) -> skep_model::Result<ImagesByNode> {
     let deadline = Instant::now() + LEADER_WAIT_MAX;
     loop {
+        let leader_change = control.next_leader_change();
         match Box::pin(control.images_by_node(image)).await {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(LEADER_RETRY_PAUSE).await,
+            Err(_) if Instant::now() < deadline => {
+                // Retry with a new leader at once, and with the same one after the pause.
+                let _ = tokio::time::timeout(LEADER_RETRY_PAUSE, leader_change).await;
+            }
             result => return result,
         }
     }

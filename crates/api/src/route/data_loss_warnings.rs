@@ -3,7 +3,7 @@
 use crate::backend::ApiBackend;
 use skep_manager::ControlApi;
 use skep_model::container::{Mount, MountKind};
-use skep_model::node_images_and_volumes::has_registry_host;
+use skep_model::node_images_and_volumes::{ImagesByNode, has_registry_host};
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
 use skep_operations::node_built_images::pull_credentials_to_registry_auth;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +15,13 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns warnings about data that a service would lose when its tasks are replaced. The image in `spec` must already
 /// be resolved. There are no warnings if only the replica count differs from the previous spec, `before`.
+/// `listed` holds the nodes' images of that name, if the caller has already asked the leader for them.
 pub(super) async fn collect_data_loss_warnings(
     backend: &ApiBackend,
     control: &ControlApi,
     spec: &ServiceSpec,
     before: Option<&ServiceSpec>,
+    listed: Option<ImagesByNode>,
 ) -> Vec<String> {
     if before.is_some_and(|before| before.task == spec.task && before.mode != spec.mode) {
         return Vec::new();
@@ -29,7 +31,8 @@ pub(super) async fn collect_data_loss_warnings(
     let may_ask_registry = before
         .map(|before| &before.task.container)
         .is_none_or(|before| before.image != container.image || before.mounts != container.mounts);
-    let mut warnings = image_volume_warnings(backend, control, spec, may_ask_registry).await;
+    let volumes = find_image_volume_paths(backend, control, container, listed, may_ask_registry).await;
+    let mut warnings = unmounted_volume_warnings(spec, &volumes.unwrap_or_default());
     if !spec.mode.is_one_task_per_node() && !control.is_constrained_to_one_node(&spec.task.placement) {
         let bound = container.mounts.iter().filter(|mount| is_host_directory_volume(backend, mount));
         warnings.extend(bound.map(|mount| host_directory_warning(&spec.name, &mount.source)));
@@ -45,7 +48,7 @@ pub(super) async fn image_volume_warnings(
     spec: &ServiceSpec,
     may_ask_registry: bool,
 ) -> Vec<String> {
-    let volumes = find_image_volume_paths(backend, control, &spec.task.container, may_ask_registry).await;
+    let volumes = find_image_volume_paths(backend, control, &spec.task.container, None, may_ask_registry).await;
     unmounted_volume_warnings(spec, &volumes.unwrap_or_default())
 }
 
@@ -55,6 +58,7 @@ async fn find_image_volume_paths(
     backend: &ApiBackend,
     control: &ControlApi,
     container: &TaskContainerSpec,
+    listed: Option<ImagesByNode>,
     may_ask_registry: bool,
 ) -> Option<BTreeSet<String>> {
     let image = container.image.as_str();
@@ -67,7 +71,10 @@ async fn find_image_volume_paths(
         return Some(local.config.volumes);
     }
     let unknown = |error: &skep_model::Error| tracing::debug!(%error, image, "the volumes of an image are not known");
-    let reported = tokio::time::timeout(LOOKUP_TIMEOUT, control.images_by_node(image)).await.ok()?;
+    let reported = match listed {
+        Some(listed) => Ok(listed),
+        None => tokio::time::timeout(LOOKUP_TIMEOUT, control.images_by_node(image)).await.ok()?,
+    };
     let images_by_node = reported.inspect_err(unknown).unwrap_or_default();
     let copies = images_by_node
         .into_values()

@@ -18,12 +18,14 @@ use serde_json::json;
 use skep_engine::image::RegistryAuth;
 use skep_manager::ControlApi;
 use skep_model::container::MountKind;
-use skep_model::node_images_and_volumes::normalise_image_name;
+use skep_model::node_images_and_volumes::{ImagesByNode, normalise_image_name};
 use skep_model::service::{ClusterNetwork, PullCredentials, Service as Model, ServiceMode, ServiceSpec as ModelSpec};
 use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
-use skep_operations::node_built_images::{ImageLookupTrigger, NodeBuiltImageLookupResult, resolve_node_built_image};
+use skep_operations::node_built_images::{
+    ImageLookupTrigger, NodeBuiltImageLookupResult, resolve_and_list_node_built_image, resolve_node_built_image,
+};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -110,7 +112,7 @@ async fn resolve_image_and_collect_warnings(
     let same = present.filter(|present| {
         normalise_image_name(&present.spec.task.container.image) == normalise_image_name(&container.image)
     });
-    let pinned = resolve_service_image_id(backend, control, spec, same, should_resolve).await;
+    let (pinned, listed) = resolve_service_image_id(backend, control, spec, same, should_resolve).await;
     let mut all = ineffective_setting_warnings(spec, &control.networks());
     all.extend(pinned.warning_for_user(&container.image));
     all.extend(image_mount_warnings(backend, control, spec, before).await);
@@ -119,30 +121,31 @@ async fn resolve_image_and_collect_warnings(
     all.extend(control.cronjob_warnings(spec, present));
     spec.task.container.image_pin =
         pinned.into_exact_image_for_spec(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
-    all.extend(Box::pin(collect_data_loss_warnings(backend, control, spec, before)).await);
+    all.extend(Box::pin(collect_data_loss_warnings(backend, control, spec, before, listed)).await);
     Ok(all)
 }
 
 /// Looks among the images built on nodes for the one that a service should run. `same` is the existing service, if its
 /// image name is unchanged. In that case the lookup happens only for a forced update or a redeploy (`should_resolve`),
-/// so that scaling and other edits never roll out a different image.
+/// so that scaling and other edits never roll out a different image. Also returns the nodes' images of that name, if
+/// the leader listed them.
 async fn resolve_service_image_id(
     backend: &ApiBackend,
     control: &ControlApi,
     spec: &ModelSpec,
     same: Option<&Model>,
     should_resolve: bool,
-) -> NodeBuiltImageLookupResult {
+) -> (NodeBuiltImageLookupResult, Option<ImagesByNode>) {
     let unforced = same.map(|same| &same.spec).filter(|same| same.task.force_update == spec.task.force_update);
     if unforced.is_some() && !should_resolve {
-        return NodeBuiltImageLookupResult::Nowhere;
+        return (NodeBuiltImageLookupResult::Nowhere, None);
     }
-    match resolve_node_built_image(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
+    match resolve_and_list_node_built_image(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
-        NodeBuiltImageLookupResult::To { worker: None, .. }
+        (NodeBuiltImageLookupResult::To { worker: None, .. }, listed)
             if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) =>
         {
-            NodeBuiltImageLookupResult::Nowhere
+            (NodeBuiltImageLookupResult::Nowhere, listed)
         }
         pinned => pinned,
     }

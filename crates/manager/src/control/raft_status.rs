@@ -38,6 +38,15 @@ impl ControlApi {
         self.replicator.leader().map(|leader| leader.node_id)
     }
 
+    /// Returns a future that resolves once the leader has changed since this call.
+    pub fn next_leader_change(&self) -> BoxFuture<'_, ()> {
+        let mut leadership = self.replicator.watch_leadership();
+        Box::pin(async move {
+            // This cannot fail, because `self` holds the sender.
+            let _ = leadership.changed().await;
+        })
+    }
+
     /// Checks that the swarm has a leader. Without one, reads may be stale and writes are rejected.
     ///
     /// # Errors

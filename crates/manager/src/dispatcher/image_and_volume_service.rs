@@ -135,7 +135,9 @@ impl ImageAndVolumeService {
         let may_report = store.nodes().filter(|node| {
             node.status.state != NodeState::Down && node.feature_level() >= Some(FeatureLevel::INVENTORIES)
         });
-        let new = may_report.filter(|node| now.duration_since(node.status.since) < FIRST_REPORT_MAX);
+        // Right after an election, the store still has the nodes' states from the previous leader.
+        let is_new_leader = self.replicator.was_elected_within(FIRST_REPORT_MAX);
+        let new = may_report.filter(|node| is_new_leader || now.duration_since(node.status.since) < FIRST_REPORT_MAX);
         let awaited: Vec<NodeId> = new.map(|node| node.id.clone()).collect();
         drop(store);
         let mut known = self.known.subscribe();
@@ -306,5 +308,37 @@ impl inventories_server::Inventories for ImageAndVolumeService {
         self.require_leadership()?;
         let image: String = decode(&request.into_inner().value)?;
         Ok(Response::new(Encoded { value: encode(&self.images_by_node_on_leader(&image).await) }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition_tests::{eventually, three};
+    use futures_util::FutureExt;
+    use skep_model::node::NodeDescription;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_a_live_managers_first_report_is_waited_for() {
+        let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+        let (first, mut others) = three(&dirs).await;
+        let replicator = first.replicator();
+        let stop = CancellationToken::new();
+        let tunnels = NodeTunnels::new(replicator.clone(), first.identity().clone(), stop.clone());
+        let service = ImageAndVolumeService::new(replicator.clone(), first.identity().clone(), tunnels, stop);
+        others.pop().unwrap().shutdown().await;
+        eventually("the third is unreachable", || service.unreachable_managers() == ["third".into()]).await;
+
+        let description = NodeDescription { engine_version: "28.2.2+skep-0.4.0".into(), ..NodeDescription::default() };
+        for (node, is_awaited) in [("third", false), ("second", true)] {
+            let connected = commit_with_conflict_retry(replicator, |store, _, _| {
+                Ok(((), skep_cluster::edit::mark_node_ready(store, &node.into(), description.clone(), "", "")?))
+            });
+            connected.await.unwrap();
+            assert_eq!(service.wait_for_first_image_reports().now_or_never().is_none(), is_awaited, "{node}");
+        }
+        for manager in others.into_iter().chain([first]) {
+            manager.shutdown().await;
+        }
     }
 }

@@ -207,6 +207,11 @@ impl RaftNode {
         self.heard_leader_within(self.network.timeouts().scale_timeout(SILENCE_MAX))
     }
 
+    /// Whether this manager became the leader of several members within the last `age`.
+    pub(crate) fn was_elected_within(&self, age: Duration) -> bool {
+        self.won.was_elected_within(age)
+    }
+
     /// Whether another manager was heard from as the leader within the last `age`.
     pub(crate) fn heard_leader_within(&self, age: Duration) -> bool {
         self.contact.get().is_some_and(|at| at.elapsed() < age)
