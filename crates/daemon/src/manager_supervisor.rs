@@ -128,7 +128,11 @@ async fn supervise_manager(
             }
         };
         let delay = backoff.next_delay();
-        tracing::error!(%error, retry_in = ?delay, "the manager is down");
+        if Manager::is_planned_rejoin(&error) {
+            tracing::info!(reason = %error, "restarting the manager");
+        } else {
+            tracing::error!(%error, retry_in = ?delay, "the manager is down");
+        }
         state.send_replace(LocalManagerStatus { wanted: true, control: None, error: error.message });
         tokio::select! {
             () = tokio::time::sleep(delay) => {}

@@ -355,6 +355,12 @@ impl Manager {
         }
     }
 
+    /// Whether `failure`, from [`Self::wait_for_failure`], only means that the manager must be restarted to receive the
+    /// leader's store.
+    pub fn is_planned_rejoin(failure: &Error) -> bool {
+        failure.message == raft::REJOIN_REASON
+    }
+
     /// Transfers leadership if this manager is the leader, then stops all loops and Raft. Acknowledged writes are safe
     /// even without a clean shutdown.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
@@ -440,7 +446,9 @@ async fn supervise_loops(
         }
     };
     if !stop.is_cancelled() {
-        tracing::error!(error = %reason, "the manager has failed");
+        if !Manager::is_planned_rejoin(&reason) {
+            tracing::error!(error = %reason, "the manager has failed");
+        }
         failed.send_replace(Some(reason));
         stop.cancel();
     }

@@ -72,6 +72,7 @@ pub(crate) use optimistic_write::commit_with_conflict_retry;
 pub use read_index::ReadFreshness;
 pub(crate) use rpc_client::{ANY_MEMBER, RAFT_MESSAGE_BYTES_MAX};
 pub(crate) use rpc_server::RaftService;
+pub(crate) use store_divergence::REJOIN_REASON;
 pub(crate) use type_config::{RaftMember, RaftMembers};
 
 /// Interval between Raft heartbeats for managers in one data centre. Together with the election timeouts below, it

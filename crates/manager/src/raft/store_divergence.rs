@@ -29,6 +29,9 @@ const COST_SHARE: u32 = 100;
 /// How often this manager compares its store's digest with the one that the leader last reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The message of the error with which a manager stops in order to replace its store.
+pub(crate) const REJOIN_REASON: &str = "its store differed from the leader's: it rejoins with the leader's store";
+
 /// The outcome of asking to be removed from Raft.
 #[derive(Debug, PartialEq, Eq)]
 enum MemberRemovalOutcome {
@@ -81,8 +84,7 @@ impl RaftNode {
                         release = self.request_removal_for_rejoin(&own).await?;
                     }
                     if release == MemberRemovalOutcome::Done {
-                        let reason = "its store differed from the leader's: it rejoins with the leader's store";
-                        return Err(Error::internal(reason));
+                        return Err(Error::internal(REJOIN_REASON));
                     }
                 }
             }
@@ -115,7 +117,23 @@ impl RaftNode {
             let index = ours.index;
             let digest = ours.digest;
             let expected = theirs.digest;
-            tracing::error!(leader = name, index, digest, expected, "this manager has not stored what the leader has");
+            if unusable_state_recovery::rejoined_recently(&self.dir) {
+                tracing::error!(
+                    leader = name,
+                    index,
+                    digest,
+                    expected,
+                    "this manager's store differs from the leader's again"
+                );
+            } else {
+                tracing::warn!(
+                    leader = name,
+                    index,
+                    digest,
+                    expected,
+                    "this manager's store differs from the leader's, which is expected once after an upgrade from 0.1"
+                );
+            }
         }
         true
     }
