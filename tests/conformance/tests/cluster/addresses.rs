@@ -43,6 +43,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         run: managers_that_advertise_ipv6_listen_on_it,
         every_client: false,
     },
+    Scenario {
+        name: "a_manager_returns_from_a_wrong_address",
+        options: || Options::for_test(3),
+        run: a_manager_returns_from_a_wrong_address,
+        every_client: false,
+    },
 ];
 
 /// Changes a node's address, as a DHCP server would.
