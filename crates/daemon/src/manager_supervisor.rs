@@ -5,6 +5,7 @@ use crate::advertise_address::source_ip_towards_managers;
 use futures_util::FutureExt;
 use skep_agent::SwarmView;
 use skep_engine::Engine;
+use skep_engine::sys::allocator::stop_retaining_large_blocks;
 use skep_identity::Identity;
 use skep_manager::{ControlApi, Manager, ManagerConfig};
 use skep_model::node::Role;
@@ -74,6 +75,8 @@ impl ManagerSupervisor {
 
     /// Shuts the manager down.
     pub(crate) async fn shutdown(self) {
+        // The agent's database is closed too, and is opened again after an address change or the next join.
+        stop_retaining_large_blocks();
         self.stop.cancel();
         if let Err(error) = self.task.await {
             tracing::error!(%error, "the manager's supervisor panicked");
@@ -107,6 +110,7 @@ async fn supervise_manager(
             let ended = wait_for_stop_reason(&running, &params, &mut renewed, &stop).await;
             let wanted = !matches!(ended, ManagerStopReason::Demoted);
             state.send_replace(LocalManagerStatus { wanted, ..LocalManagerStatus::default() });
+            stop_retaining_large_blocks();
             running.shutdown().await;
             match ended {
                 ManagerStopReason::Stop => return,
@@ -127,6 +131,8 @@ async fn supervise_manager(
                 Err(error) => error,
             }
         };
+        // Each attempt opens and closes the Raft log.
+        stop_retaining_large_blocks();
         let delay = backoff.next_delay();
         if Manager::is_planned_rejoin(&error) {
             tracing::info!(reason = %error, "restarting the manager");

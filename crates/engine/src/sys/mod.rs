@@ -1,6 +1,7 @@
 //! The engine's low-level system calls, including those without a safe wrapper, and host probing at startup.
 #![allow(unsafe_code)]
 
+pub mod allocator;
 pub(crate) mod detached_mounts;
 pub mod disk_space;
 pub mod kernel_features;

@@ -2,7 +2,7 @@
 
 use crate::Scenario;
 use crate::swarm::{all_ready, create, formed, leader, nodes, nodes_become, settled, settled_without};
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use skep_conformance::{Client, Lab, Options, wait};
 use skep_lab::client::success;
 use std::process::Command;
@@ -36,6 +36,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         name: "a_manager_is_replaced_without_a_pause",
         options: || Options::for_test(4),
         run: a_manager_is_replaced_without_a_pause,
+        every_client: false,
+    },
+    Scenario {
+        name: "role_changes_do_not_pile_up_memory",
+        options: || Options::for_test(2),
+        run: role_changes_do_not_pile_up_memory,
         every_client: false,
     },
 ];
@@ -213,4 +219,23 @@ fn a_manager_is_replaced_without_a_pause(lab: &mut Lab) -> Result<()> {
     lab.cut(&[2, 3])?;
     crate::swarm::create_patiently(first, "after", &["--replicas", "0", "busybox", "true"])?;
     lab.mend(&[2, 3])
+}
+
+fn role_changes_do_not_pile_up_memory(lab: &mut Lab) -> Result<()> {
+    const GROWTH_KIB_MAX: u64 = 14 * 1024;
+    formed(lab, 1)?;
+    let node = lab.node(2);
+    let status_path = format!("/proc/{}/status", node.role_pids("daemon")?[0]);
+    let mut sizes_kib: Vec<u64> = Vec::new();
+    for _ in 0..12 {
+        lab.node(1).ok(&["node", "promote", "h2"])?;
+        wait::until("the new manager", || nodes(node))?;
+        let status = std::fs::read_to_string(&status_path)?;
+        let size = status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1);
+        sizes_kib.push(size.context("no RssAnon")?.parse()?);
+        lab.node(1).ok(&["node", "demote", "h2"])?;
+        wait::until("a worker", || node.refused(&["node", "ls"]))?;
+    }
+    ensure!(sizes_kib.iter().all(|size| *size < sizes_kib[0] + GROWTH_KIB_MAX), "{sizes_kib:?}");
+    Ok(())
 }
