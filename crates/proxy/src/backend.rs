@@ -1,6 +1,8 @@
 //! A proxy backend and its connection pool. A backend is a task on this node or the proxy of another node.
 
 use crate::body::RequestBody;
+use crate::peer_monitor::{PeerMonitor, RequestInFlight};
+use crate::peer_stream::PeerStream;
 use crate::process_watch::ProcessWatch;
 use crate::worker_threads;
 use http::{Request, Response};
@@ -14,6 +16,7 @@ use skep_model::id::TaskId;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -54,6 +57,8 @@ pub(crate) struct Backend {
     /// One connection pool per worker thread.
     pools: Vec<Mutex<ConnectionPool>>,
     failed_at: RwLock<Option<Instant>>,
+    /// Set if the backend is another node.
+    monitor: Option<Arc<PeerMonitor>>,
 }
 
 #[derive(Default)]
@@ -76,6 +81,17 @@ pub(crate) struct SendFailure {
 pub(crate) struct BackendLease {
     backend: Arc<Backend>,
     connection: Option<http1::SendRequest<RequestBody>>,
+    _in_flight: Option<RequestInFlight>,
+}
+
+/// How a request is sent, and what may happen to it if its backend's node goes silent.
+pub(crate) struct SendOptions<F> {
+    /// Whether to use HTTP/2 instead of HTTP/1.1.
+    pub(crate) is_grpc: bool,
+    /// Whether the request may go to another backend although this one may have received it.
+    pub(crate) is_repeatable: bool,
+    /// Returns whether another backend could take the request.
+    pub(crate) has_alternative: F,
 }
 
 impl Drop for BackendLease {
@@ -102,7 +118,12 @@ impl Backend {
         if let BackendAddress::Task(task, _) = &place {
             in_use.send_modify(|in_use| *in_use.entry(task.clone()).or_default() += 1);
         }
+        let monitor = match place {
+            BackendAddress::Node(address) => Some(PeerMonitor::start(address)),
+            BackendAddress::Task(..) => None,
+        };
         Self {
+            monitor,
             place,
             process,
             tls,
@@ -116,16 +137,24 @@ impl Backend {
         self.pools[worker_threads::current_worker_index()].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn has_failed_recently(&self) -> bool {
-        self.failed_at.read().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < FAILURE_COOLDOWN)
+    /// Whether the backend's node is silent, or a connection to the backend has failed recently.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.monitor.as_ref().is_some_and(|monitor| monitor.is_silent())
+            || self
+                .failed_at
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .is_some_and(|at| at.elapsed() < FAILURE_COOLDOWN)
     }
 
-    /// Sends a request over HTTP/1.1, or over HTTP/2 if `is_grpc` is set.
     pub(crate) async fn send_request(
         self: Arc<Self>,
         request: Request<RequestBody>,
-        is_grpc: bool,
+        options: SendOptions<impl Fn() -> bool>,
     ) -> Result<(Response<Incoming>, BackendLease), Box<SendFailure>> {
+        let SendOptions { is_grpc, is_repeatable, has_alternative } = options;
+        let in_flight = self.monitor.as_ref().map(|monitor| monitor.begin_request());
+        let may_repeat = || is_repeatable && has_alternative();
         let unreached = |request, error: io::Error| {
             *self.failed_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
             Box::new(SendFailure { unsent: Some(request), was_reused: false, reason: error.to_string() })
@@ -135,32 +164,59 @@ impl Backend {
             let was_reused = known.is_some();
             let mut shared = match known {
                 Some(shared) => shared,
-                None => match Box::pin(self.connect_http2()).await {
+                None => match self.unless_silent(Box::pin(self.connect_http2()), &has_alternative).await.flatten() {
                     Ok(shared) => shared,
                     Err(error) => return Err(unreached(request, error)),
                 },
             };
-            (shared.try_send_request(request).await, None, was_reused)
+            let response = pin!(shared.try_send_request(request));
+            (self.unless_silent(response, may_repeat).await, None, was_reused)
         } else {
             let known = self.take_idle_connection();
             let was_reused = known.is_some();
             let mut connection = match known {
                 Some(connection) => connection,
-                None => match Box::pin(self.connect_http1()).await {
+                None => match self.unless_silent(Box::pin(self.connect_http1()), &has_alternative).await.flatten() {
                     Ok(connection) => connection,
                     Err(error) => return Err(unreached(request, error)),
                 },
             };
-            (connection.try_send_request(request).await, Some(connection), was_reused)
+            let outcome = self.unless_silent(pin!(connection.try_send_request(request)), may_repeat).await;
+            (outcome, Some(connection), was_reused)
         };
         match outcome {
-            Ok(response) => Ok((response, BackendLease { backend: self, connection })),
-            Err(mut error) => Err(Box::new(SendFailure {
+            Ok(Ok(response)) => {
+                if let Some(monitor) = &self.monitor {
+                    monitor.record_response();
+                }
+                Ok((response, BackendLease { backend: self, connection, _in_flight: in_flight }))
+            }
+            Err(silence) => Err(Box::new(SendFailure { unsent: None, was_reused: false, reason: silence.to_string() })),
+            Ok(Err(mut error)) => Err(Box::new(SendFailure {
                 unsent: error.take_message(),
                 was_reused,
                 reason: error.into_error().to_string(),
             })),
         }
+    }
+
+    /// Awaits `work`, but fails if the backend's node goes silent and `may_give_up` returns true at that time.
+    async fn unless_silent<T>(
+        &self,
+        mut work: impl Future<Output = T> + Unpin,
+        may_give_up: impl Fn() -> bool,
+    ) -> io::Result<T> {
+        if let Some(monitor) = &self.monitor {
+            tokio::select! {
+                biased;
+                outcome = &mut work => return Ok(outcome),
+                () = monitor.wait_until_silent() => {}
+            }
+            if may_give_up() {
+                return Err(io::Error::other("its node does not respond"));
+            }
+        }
+        Ok(work.await)
     }
 
     fn take_idle_connection(&self) -> Option<http1::SendRequest<RequestBody>> {
@@ -196,10 +252,9 @@ impl Backend {
             // goes to the right task.
             self.check_process_alive()?;
             stream.set_nodelay(true)?;
-            if matches!(self.place, BackendAddress::Task(..)) {
-                return Ok(Box::new(stream) as Box<dyn BackendStream>);
-            }
+            let Some(monitor) = &self.monitor else { return Ok(Box::new(stream) as Box<dyn BackendStream>) };
             enable_keepalive(&stream)?;
+            let stream = PeerStream::new(stream, monitor.next_loss());
             let name = ServerName::try_from(PEER_NAME).map_err(io::Error::other)?;
             let connector = TlsConnector::from(self.tls[usize::from(is_http2)].clone());
             io::Result::Ok(Box::new(connector.connect(name, stream).await?))

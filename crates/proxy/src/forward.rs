@@ -1,12 +1,13 @@
 //! Handles the proxy's incoming requests. The proxy answers plain HTTP requests itself, and forwards HTTPS requests to
 //! a backend.
 
-use crate::backend::{Backend, BackendAddress, BackendLease};
+use crate::backend::{Backend, BackendAddress, BackendLease, SendOptions};
 use crate::body::{ByteCounter, RequestBody, ResponseBody};
-use crate::headers::{self, HOPS, RemotePeer, RequestRoutingInfo};
+use crate::headers::{self, HOPS, NO_LOCAL_TASK, RemotePeer, RequestRoutingInfo};
 use crate::path_routing::RouteError;
 use crate::proxy_state::ProxyState;
 use crate::request_counters::RequestCounters;
+use crate::routing_table::RouteEntry;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{Either, Full};
@@ -193,8 +194,22 @@ async fn send_with_retries(
             BackendAddress::Task(..) => request.headers_mut().remove(HOPS),
         };
         let again = is_repeatable.then(|| (request.method().clone(), request.version(), request.headers().clone()));
-        let failure = match backend.clone().send_request(request, facts.is_grpc).await {
-            Ok(answer) => return Ok(answer),
+        let has_alternative =
+            || with_route(state, (host, uri.path()), |route| route.has_working_backend(&tried)) == Ok(true);
+        let options = SendOptions { is_grpc: facts.is_grpc, is_repeatable, has_alternative };
+        let failure = match backend.clone().send_request(request, options).await {
+            Ok((mut response, lease)) => {
+                let lacks_task = response.headers_mut().remove(NO_LOCAL_TASK).is_some();
+                if let BackendAddress::Node(node) = place {
+                    // The response is valid even if its route has been removed meanwhile.
+                    let _no_route =
+                        with_route(state, (host, uri.path()), |route| route.record_node_response(node, lacks_task));
+                    if facts.hops > 0 {
+                        response.headers_mut().insert(NO_LOCAL_TASK, HeaderValue::from_static("1"));
+                    }
+                }
+                return Ok((response, lease));
+            }
             Err(failure) => *failure,
         };
         tracing::debug!(host, ?place, reason = failure.reason, "a backend sent no response");
@@ -213,20 +228,27 @@ async fn send_with_retries(
     Err(NO_RESPONSE)
 }
 
+/// Calls `read` with the current route of a host and a normalized path.
+fn with_route<T>(
+    state: &ProxyState,
+    (host, path): (&str, &str),
+    read: impl FnOnce(&RouteEntry) -> T,
+) -> Result<T, ProxyError> {
+    let table = state.routing_table().ok_or(NO_ROUTE)?;
+    match table.find_route(host, path).map_err(routing_error)? {
+        (route, sent) if sent == path => Ok(read(route)),
+        // The host's routes have changed since the path was normalized for them.
+        _ => Err(AMBIGUOUS),
+    }
+}
+
 async fn choose_backend(
     state: &ProxyState,
     (host, path): (&str, &str),
     facts: &RequestRoutingInfo,
     tried: &[BackendAddress],
 ) -> Result<Arc<Backend>, ProxyError> {
-    let look = || {
-        let table = state.routing_table().ok_or(NO_ROUTE)?;
-        match table.find_route(host, path).map_err(routing_error)? {
-            (routed, sent) if sent == path => Ok(routed.choose_backend(facts.client, facts.hops, tried)),
-            // The host's routes have changed since the path was normalized for them.
-            _ => Err(AMBIGUOUS),
-        }
-    };
+    let look = || with_route(state, (host, path), |route| route.choose_backend(facts.client, facts.hops, tried));
     match look()? {
         Some(backend) => return Ok(backend),
         None if !tried.is_empty() => return Err(NO_RESPONSE),

@@ -12,6 +12,8 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// The header that counts the proxies a request has passed through. Sent only between proxies.
 pub(crate) const HOPS: HeaderName = HeaderName::from_static("skep-hops");
+/// The response header with which a proxy tells another that it has no task for the request's route.
+pub(crate) const NO_LOCAL_TASK: HeaderName = HeaderName::from_static("skep-no-local-task");
 
 /// The remote end of an incoming connection.
 #[derive(Debug, Clone, Copy)]

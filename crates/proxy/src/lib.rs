@@ -13,6 +13,8 @@ pub mod fuzzing;
 mod headers;
 mod listener;
 mod path_routing;
+mod peer_monitor;
+mod peer_stream;
 mod process_watch;
 mod proxy_state;
 mod request_counters;

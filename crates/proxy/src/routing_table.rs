@@ -16,11 +16,14 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, Instant};
 
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 const ALPN_HTTP1: &[u8] = b"http/1.1";
+/// Time after which a node that had no task for a route is tried again. Its table may only have been late.
+const NO_TASK_COOLDOWN: Duration = Duration::from_secs(5);
 
 pub(crate) struct RoutingTable {
     /// The routes of each host, longest path first.
@@ -52,6 +55,9 @@ pub(crate) struct RouteEntry {
     /// that node's proxy, which can therefore appear several times.
     backends: Vec<Arc<Backend>>,
     turn: AtomicUsize,
+    /// The nodes whose last response said that they have no task for this route, and when. Without a leader, nothing else
+    /// reports that their tasks have ended.
+    nodes_without_task: RwLock<BTreeMap<SocketAddr, Instant>>,
 }
 
 fn build_tls_server_config(pem: &SecretBytes, source: &str, only_peers: bool) -> Result<Arc<ServerConfig>> {
@@ -118,8 +124,13 @@ impl RoutingTable {
                 };
                 Arc::clone(backends.entry(place.clone()).or_insert_with(|| known.unwrap_or_else(new)))
             };
-            let routed =
-                RouteEntry { backends: places.map(backend).collect(), site, counts, turn: AtomicUsize::default() };
+            let routed = RouteEntry {
+                backends: places.map(backend).collect(),
+                site,
+                counts,
+                turn: AtomicUsize::default(),
+                nodes_without_task: RwLock::default(),
+            };
             routes.entry(routed.site.route.host.clone()).or_default().push(routed);
         }
         routes.values_mut().for_each(|routes| routes.sort_by_key(|routed| usize::MAX - routed.site.route.path.len()));
@@ -170,8 +181,17 @@ impl RouteEntry {
         let is_own = |backend: &&Arc<Backend>| matches!(backend.place, BackendAddress::Task(..));
         let only_own = hops > 1 || (hops == 1 && self.backends.iter().filter(is_open).any(|backend| is_own(&backend)));
         let open = self.backends.iter().filter(is_open).filter(|backend| !only_own || is_own(backend));
-        let all_fail = open.clone().all(|backend| backend.has_failed_recently());
-        let mut best = open.filter(|backend| all_fail || !backend.has_failed_recently());
+        let nodes_without_task = self.nodes_without_task.read().unwrap_or_else(PoisonError::into_inner);
+        // Only a first hop tries such a node again, because the node can still pass that request on.
+        let lacks_task = |backend: &Backend| match &backend.place {
+            BackendAddress::Node(node) => {
+                nodes_without_task.get(node).is_some_and(|at| hops > 0 || at.elapsed() < NO_TASK_COOLDOWN)
+            }
+            BackendAddress::Task(..) => false,
+        };
+        let penalty = |backend: &Arc<Backend>| (backend.is_failing(), lacks_task(backend));
+        let lowest_penalty = open.clone().map(penalty).min()?;
+        let mut best = open.clone().filter(|backend| penalty(backend) <= lowest_penalty);
         let turn = if self.site.by_source {
             // All nodes must agree, whichever compiler built them, so the algorithm is named.
             let mut hasher = SipHasher13::new();
@@ -182,7 +202,24 @@ impl RouteEntry {
         } else {
             self.turn.fetch_add(1, Ordering::Relaxed)
         };
-        let at = turn.checked_rem(best.clone().count())?;
-        best.nth(at).cloned()
+        // Another thread may change the penalties between the passes.
+        let chosen = turn.checked_rem(best.clone().count()).and_then(|at| best.nth(at));
+        chosen.or_else(|| open.min_by_key(|backend| penalty(backend))).cloned()
+    }
+
+    pub(crate) fn has_working_backend(&self, tried: &[BackendAddress]) -> bool {
+        let mut untried = self.backends.iter().filter(|backend| !tried.contains(&backend.place));
+        untried.any(|backend| !backend.is_failing() && !backend.process.has_exited())
+    }
+
+    /// Records whether another node had to pass a request on because it `lacks_task`.
+    pub(crate) fn record_node_response(&self, node: SocketAddr, lacks_task: bool) {
+        let lacked_task = self.nodes_without_task.read().unwrap_or_else(PoisonError::into_inner).contains_key(&node);
+        let nodes = || self.nodes_without_task.write().unwrap_or_else(PoisonError::into_inner);
+        if lacks_task {
+            nodes().insert(node, Instant::now());
+        } else if lacked_task {
+            nodes().remove(&node);
+        }
     }
 }

@@ -1,0 +1,160 @@
+//! Detects that another node has stopped responding while requests are being sent to it.
+//!
+//! Proxies reach each other on port 443 and not through the tunnels, so they probe that port themselves. A probe is a TCP
+//! handshake, which the node's kernel completes or refuses whatever its processes are doing. Responses to requests count
+//! as probes, so neither a busy node nor an unused one is probed.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// Interval between checks whether the node has responded.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of checks after the last request for which a node is still watched.
+const IDLE_CHECKS_MAX: u32 = 40;
+/// Interval between probes while none succeeds. Probes are counted instead of time, so that a pause of this process is
+/// not taken for the node's silence.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const PROBES_UNTIL_SILENT: u32 = 5;
+const PROBES_UNTIL_LOST: u32 = 26;
+const LOST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Minimum time between any two probes of this proxy, which bounds their cost however many nodes there are.
+const PROBE_SPACING: Duration = Duration::from_millis(2);
+
+/// Held for [`PROBE_SPACING`] before each probe.
+static PROBE_RATE_LIMIT: Mutex<()> = Mutex::const_new(());
+
+/// The reachability of another node's proxy.
+#[derive(Default)]
+pub(crate) struct PeerMonitor {
+    is_silent: watch::Sender<bool>,
+    /// Signals each time the node has been silent for five seconds.
+    losses: watch::Sender<()>,
+    has_responded: AtomicBool,
+    /// Wakes the monitoring task. The monitor, that task and each request in flight hold one reference.
+    wakeup: Arc<Notify>,
+}
+
+/// Keeps a node watched for as long as a request to it is in flight.
+pub(crate) struct RequestInFlight {
+    _wakeup: Arc<Notify>,
+}
+
+impl PeerMonitor {
+    /// Starts a task that watches `address` until the monitor is dropped.
+    pub(crate) fn start(address: SocketAddr) -> Arc<Self> {
+        let monitor = Arc::new(Self::default());
+        tokio::spawn(watch_peer(Arc::downgrade(&monitor), monitor.wakeup.clone(), address));
+        monitor
+    }
+
+    pub(crate) fn begin_request(&self) -> RequestInFlight {
+        self.wakeup.notify_one();
+        RequestInFlight { _wakeup: self.wakeup.clone() }
+    }
+
+    pub(crate) fn record_response(&self) {
+        self.has_responded.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        *self.is_silent.borrow()
+    }
+
+    pub(crate) async fn wait_until_silent(&self) {
+        self.is_silent.subscribe().wait_for(|is_silent| *is_silent).await.expect("`self` holds the sender");
+    }
+
+    /// Returns a future that completes when the node is next found to be lost.
+    pub(crate) fn next_loss(&self) -> impl Future<Output = ()> + use<> {
+        let mut losses = self.losses.subscribe();
+        async move {
+            if losses.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    fn take_response(&self) -> bool {
+        self.has_responded.swap(false, Ordering::Relaxed)
+    }
+}
+
+impl Drop for PeerMonitor {
+    fn drop(&mut self) {
+        self.wakeup.notify_one();
+    }
+}
+
+/// Runs until the monitor is dropped, and then returns `None`.
+async fn watch_peer(monitor: Weak<PeerMonitor>, wakeup: Arc<Notify>, address: SocketAddr) -> Option<()> {
+    while monitor.strong_count() > 0 {
+        wakeup.notified().await;
+        let mut idle_checks = 0;
+        while idle_checks < IDLE_CHECKS_MAX {
+            sleep(CHECK_INTERVAL).await;
+            if monitor.upgrade()?.take_response() {
+                idle_checks = 0;
+                continue;
+            }
+            probe_until_response(&monitor, address).await?;
+            sleep(CHECK_INTERVAL).await;
+            let has_requests = Arc::strong_count(&wakeup) > 2;
+            idle_checks = if has_requests { 0 } else { idle_checks + 2 };
+        }
+    }
+    None
+}
+
+async fn probe_until_response(monitor: &Weak<PeerMonitor>, address: SocketAddr) -> Option<()> {
+    let mut probes = JoinSet::new();
+    let mut sent = 0_u32;
+    loop {
+        let turn = PROBE_RATE_LIMIT.lock().await;
+        sleep(PROBE_SPACING).await;
+        drop(turn);
+        probes.spawn(probe(address));
+        sent = sent.saturating_add(1);
+        let interval = if sent <= PROBES_UNTIL_LOST { RETRY_INTERVAL } else { LOST_RETRY_INTERVAL };
+        let succeeded = timeout(interval, first_success(&mut probes)).await.is_ok();
+        let monitor = monitor.upgrade()?;
+        if succeeded || monitor.take_response() {
+            if monitor.is_silent.send_replace(false) {
+                tracing::info!(%address, "another node's proxy responds again");
+            }
+            return Some(());
+        }
+        if sent == PROBES_UNTIL_SILENT {
+            tracing::warn!(%address, "another node's proxy does not respond; requests avoid it");
+            monitor.is_silent.send_replace(true);
+        } else if sent == PROBES_UNTIL_LOST {
+            monitor.losses.send_replace(());
+        }
+    }
+}
+
+async fn first_success(probes: &mut JoinSet<bool>) {
+    while let Some(outcome) = probes.join_next().await {
+        if matches!(outcome, Ok(true)) {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Returns false if the node did not respond. A refusal is a response, and a local error, such as a lack of file
+/// descriptors, must not count against the node.
+async fn probe(address: SocketAddr) -> bool {
+    match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
+        Ok(Ok(_connection)) => true,
+        Ok(Err(error)) => !matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable),
+        Err(_elapsed) => false,
+    }
+}

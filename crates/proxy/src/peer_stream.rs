@@ -1,0 +1,67 @@
+//! A TCP connection to another node that fails when that node is lost. This ends the requests, streams and WebSockets on
+//! it, so that their clients reconnect.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+pub(crate) struct PeerStream {
+    stream: TcpStream,
+    /// Completes when the node is lost, and is `None` afterwards.
+    loss: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+impl PeerStream {
+    pub(crate) fn new(stream: TcpStream, loss: impl Future<Output = ()> + Send + 'static) -> Self {
+        Self { stream, loss: Some(Box::pin(loss)) }
+    }
+
+    /// Turns a pending operation into an error once the node is lost.
+    fn fail_if_lost<T>(&mut self, operation: Poll<io::Result<T>>, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+        if operation.is_ready() || self.loss.as_mut().is_some_and(|loss| loss.as_mut().poll(context).is_pending()) {
+            return operation;
+        }
+        self.loss = None;
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, "the node has not responded for 5 s")))
+    }
+}
+
+impl AsyncRead for PeerStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        self.fail_if_lost(read, context)
+    }
+}
+
+impl AsyncWrite for PeerStream {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.fail_if_lost(written, context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
