@@ -1,7 +1,7 @@
 //! Determines which nodes a command affects, so that only their assignments are recomputed. It must account for every
 //! input of [`crate::node_assignments`], or a node would miss a change.
 
-use crate::https_routing_table::has_https_routes;
+use crate::https_routing_table::{has_https_routes, may_still_serve, routing_depends_on_volumes};
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening, may_task_hold_addresses,
 };
@@ -45,7 +45,7 @@ enum ObjectBeforeCommand {
     /// A secret or config, and whether it existed.
     File(bool),
     Cluster,
-    /// A volume. Its previous state is not needed, because nodes learn of volumes only through their tasks.
+    /// A volume. Its previous state is not needed.
     Volume,
 }
 
@@ -72,7 +72,7 @@ impl ObjectsBeforeCommand {
         let mut audience = AffectedNodes::default();
         for (key, known) in &self.0 {
             match known {
-                ObjectBeforeCommand::Volume => {}
+                ObjectBeforeCommand::Volume => audience.everyone |= routing_depends_on_volumes(after),
                 ObjectBeforeCommand::Node(old) => audience.add_for_node_change(after, &key.id, old.as_deref()),
                 ObjectBeforeCommand::Service(old) => {
                     audience.add_for_service_change(old.as_deref(), after.service(&key.id).map(|s| &**s))
@@ -199,7 +199,7 @@ fn manager_role_fields(node: &Node) -> Option<impl PartialEq + use<'_>> {
 fn node_fields_seen_by_peers(node: &Node) -> impl PartialEq + use<'_> {
     let addresses = &node.description.addresses;
     let attachments = (&node.attachments, &node.attachments_ipv6);
-    (&node.data_path_address, addresses, attachments, node.status.state == NodeState::Down)
+    (&node.data_path_address, addresses, attachments, node.status.state == NodeState::Down, node.feature_level())
 }
 
 /// Returns the fields of a task that are visible to other nodes.
@@ -207,7 +207,8 @@ fn task_fields_seen_by_peers(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
     let has_names = status.state == TaskState::Running || is_started_but_not_listening(task);
     let aliases = has_names.then(|| (status.state, container_aliases(task)));
-    (status.has_ipv6(), may_task_hold_addresses(task), aliases, accepts_new_connections(task), &task.attachments)
+    let serves = (accepts_new_connections(task), may_still_serve(task));
+    (status.has_ipv6(), may_task_hold_addresses(task), aliases, serves, &task.attachments)
 }
 
 #[cfg(test)]

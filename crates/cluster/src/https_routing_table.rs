@@ -2,15 +2,18 @@
 
 use crate::service_label_parsing;
 use crate::store::Store;
+use crate::volumes::{is_volume_copy_stale, task_volumes_on_node};
 use skep_model::cluster::SecretBytes;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::{
     ACCOUNT_SECRET, HttpsRoute, PEER_SECRET, ProxyRoutingTable, ROUTES_LABEL, RouteBackend, RouteWithBackends,
     SECRET_LABEL, THUMBPRINT_LABEL, certificate_secret_name,
 };
-use skep_model::node::Node;
+use skep_model::node::{Node, NodeState};
 use skep_model::service::Service;
-use skep_model::task::Task;
+use skep_model::task::{Task, TaskState};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Whether a service has HTTPS routes. Labels stored by an older manager were never validated and are ignored.
 pub(crate) fn has_https_routes(service: &Service) -> bool {
@@ -40,8 +43,13 @@ pub(crate) fn build_proxy_table(
     for service in store.services().filter(|service| has_https_routes(service)) {
         let given = &service.spec.labels;
         let Ok((body_bytes_max, timeout)) = service_label_parsing::parse_https_limits(given) else { continue };
-        let tasks = store.tasks_of_service(service.id.as_str()).filter(|task| takes_requests(task));
-        let tasks: Vec<RouteBackend> = tasks.filter_map(|task| task_to_proxy_backend(store, node, task)).collect();
+        let mut tasks: Vec<_> =
+            store.tasks_of_service(service.id.as_str()).filter(|task| takes_requests(task)).collect();
+        if tasks.is_empty() {
+            tasks = unreplaced_tasks_on_down_nodes(store, service);
+        }
+        let tasks: Vec<RouteBackend> =
+            tasks.into_iter().filter_map(|task| task_to_proxy_backend(store, node, task)).collect();
         let own = service_label_parsing::non_empty_label(given, SECRET_LABEL)
             .and_then(|name| service_label_parsing::find_referenced_secret(store, given, name));
         for route in service_https_routes(service) {
@@ -69,6 +77,43 @@ pub(crate) fn build_proxy_table(
     table
 }
 
+/// Returns the tasks that were running when their node went down, unless the service has a task on another node. Perhaps
+/// only the node's daemon is down, and its proxy still serves them. A service that has moved never falls back to them,
+/// because their data may be outdated.
+fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) -> Vec<&'a Arc<Task>> {
+    let placed = || store.tasks_of_service(service.id.as_str()).filter(|task| is_placed(task));
+    let is_down =
+        |task: &Task| store.node(task.node_id.as_str()).is_some_and(|node| node.status.state == NodeState::Down);
+    // Two tasks in one slot mean that the first was replaced before the second one's node went down too.
+    let mut slots = BTreeSet::new();
+    let is_alone_in_slot = |task: &Arc<Task>| task.slot == 0 || slots.insert(task.slot);
+    if !placed().all(|task| is_down(task)) || !placed().all(is_alone_in_slot) {
+        return Vec::new();
+    }
+    placed().filter(|task| may_still_serve(task) && !has_replaced_volume(store, task)).collect()
+}
+
+fn has_replaced_volume(store: &Store, task: &Task) -> bool {
+    let Some(node) = store.node(task.node_id.as_str()) else { return true };
+    task.volumes.keys().chain(&task_volumes_on_node(task, node)).any(|name| is_volume_copy_stale(store, node, name))
+}
+
+/// Whether a change to a volume's record can change any routing table.
+pub(crate) fn routing_depends_on_volumes(store: &Store) -> bool {
+    store.nodes().any(|node| node.status.state == NodeState::Down)
+        && store.services().any(|service| has_https_routes(service))
+}
+
+/// Whether the task has been assigned to a node and is not known to have ended.
+fn is_placed(task: &Task) -> bool {
+    task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
+}
+
+/// Whether the task was healthy at its node's last report, and has not been scaled away.
+pub(crate) fn may_still_serve(task: &Task) -> bool {
+    task.status.state == TaskState::Running && !task.status.draining && task.desired_state <= TaskState::Shutdown
+}
+
 fn task_to_proxy_backend(store: &Store, own: &Node, task: &Task) -> Option<RouteBackend> {
     let mut entry = RouteBackend { task: task.id.clone(), ..RouteBackend::default() };
     if task.node_id == own.id {
@@ -77,4 +122,26 @@ fn task_to_proxy_backend(store: &Store, own: &Node, task: &Task) -> Option<Route
         entry.address = Some(store.node(task.node_id.as_str())?.data_path_address.parse().ok()?);
     }
     Some(entry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TestCluster, replicated_spec};
+
+    #[test]
+    fn a_task_on_a_down_node_is_a_last_resort_until_it_is_replaced() {
+        let mut world = TestCluster::with_nodes(2);
+        world.set_node_state("n2", NodeState::Down);
+        let id = world.create_service(replicated_spec("web", 1));
+        world.run_until_idle();
+        let last_resorts = |world: &mut TestCluster, node, state| {
+            world.set_node_state(node, state);
+            world.plan_until_idle();
+            unreplaced_tasks_on_down_nodes(&world.store, world.store.service(id.as_str()).unwrap()).len()
+        };
+        assert_eq!(last_resorts(&mut world, "n1", NodeState::Down), 1);
+        assert_eq!(last_resorts(&mut world, "n2", NodeState::Ready), 0);
+        assert_eq!(last_resorts(&mut world, "n2", NodeState::Down), 0);
+    }
 }
