@@ -3,14 +3,14 @@
 use crate::executor::Executor;
 use crate::swarm_view::SwarmView;
 use crate::task_readiness::drain_timeout;
-use skep_model::id::{NetworkId, TaskId};
-use skep_model::network_state::{ClusterNetState, IngressBackend};
+use skep_model::id::NetworkId;
+use skep_model::network_state::ClusterNetState;
 use skep_model::service::PublishMode;
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use skep_recurring::{Backoff, LogLimiter};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -33,8 +33,6 @@ struct AppliedNetworkState {
 #[derive(Debug)]
 pub(crate) struct NetworkReconciler {
     wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
-    /// This node's tasks that have terminated but that the managers still list as load balancer backends.
-    ended: Mutex<BTreeSet<TaskId>>,
     applied: watch::Sender<AppliedNetworkState>,
     /// The generation (sequence number) of the newest assignments that this node has received.
     assigned: watch::Sender<u64>,
@@ -50,7 +48,6 @@ impl NetworkReconciler {
     pub(crate) fn new() -> Self {
         Self {
             wanted: watch::Sender::new(None),
-            ended: Mutex::default(),
             applied: watch::Sender::default(),
             assigned: watch::Sender::default(),
             awaited: watch::Sender::default(),
@@ -121,28 +118,13 @@ impl NetworkReconciler {
     }
 
     /// Replaces the desired network state.
-    pub(crate) fn set_desired_state(&self, mut state: ClusterNetState) {
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
-        ended.retain(|task| is_active_backend(&state, task));
-        ended.iter().for_each(|task| remove_backend(&mut state, task));
+    pub(crate) fn set_desired_state(&self, state: ClusterNetState) {
         self.wanted.send_if_modified(|wanted| {
             let changed = wanted.as_deref() != Some(&state);
             if changed {
                 *wanted = Some(Arc::new(state));
             }
             changed
-        });
-    }
-
-    /// Removes a terminated task from this node's load balancers and DNS. This is done locally because the managers,
-    /// which do the same for all nodes, cannot act without a quorum.
-    pub(crate) fn remove_ended_task(&self, task: &TaskId) {
-        let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
-        self.wanted.send_if_modified(|wanted| {
-            let Some(state) = wanted.as_mut().filter(|state| is_active_backend(state, task)) else { return false };
-            remove_backend(Arc::make_mut(state), task);
-            ended.insert(task.clone());
-            true
         });
     }
 
@@ -261,25 +243,6 @@ impl NetworkReconciler {
     }
 }
 
-/// Whether this node's load balancers send new connections to the local task `task`. False if the task is already
-/// draining.
-fn is_active_backend(state: &ClusterNetState, task: &TaskId) -> bool {
-    let mut behind_names = state.services.iter().flat_map(|service| &service.backends);
-    let mut behind_ports = state.ingress.iter().flat_map(|port| &port.backends);
-    behind_names.any(|backend| backend.task == *task && backend.weight > 0)
-        || behind_ports
-            .any(|backend| matches!(backend, IngressBackend::Local { task: own, draining: false, .. } if own == task))
-}
-
-fn remove_backend(state: &mut ClusterNetState, task: &TaskId) {
-    for service in &mut state.services {
-        service.backends.retain(|backend| backend.task != *task);
-    }
-    for port in &mut state.ingress {
-        port.backends.retain(|backend| !matches!(backend, IngressBackend::Local { task: own, .. } if own == task));
-    }
-}
-
 /// Whether a load balancer on any node may forward connections to the task.
 pub(crate) fn is_load_balanced(task: &Task) -> bool {
     let published = task.endpoint.ports.iter().any(|port| port.publish_mode == PublishMode::Ingress);
@@ -386,34 +349,5 @@ mod tests {
         reconciler.record_assigned_generation(9);
         reconciler.wait_until_drained_or_timeout(&task, Duration::from_millis(5)).await;
         assert_eq!(*reconciler.everywhere.borrow(), 8, "given up");
-    }
-
-    #[test]
-    fn an_ended_task_stays_out_of_the_balancers_while_managers_still_list_it() {
-        let local = |task: &str| IngressBackend::Local {
-            task: task.into(),
-            container: task.into(),
-            draining: false,
-            target_port: None,
-        };
-        let listing = |generation, tasks: &[&str]| {
-            let port = DesiredIngressPort {
-                service: "web".into(),
-                published_port: 8080,
-                target_port: 80,
-                protocol: skep_model::network::Protocol::Tcp,
-                by_source: false,
-                backends: tasks.iter().copied().map(local).collect(),
-            };
-            ClusterNetState { generation, ingress: vec![port], ..ClusterNetState::default() }
-        };
-        let reconciler = NetworkReconciler::new();
-        reconciler.set_desired_state(listing(1, &["a", "b"]));
-        reconciler.remove_ended_task(&"a".into());
-        assert_eq!(reconciler.wanted.borrow().as_deref(), Some(&listing(1, &["b"])));
-        reconciler.set_desired_state(listing(2, &["a", "b", "c"]));
-        assert_eq!(reconciler.wanted.borrow().as_deref(), Some(&listing(2, &["b", "c"])));
-        reconciler.set_desired_state(listing(3, &["b"]));
-        assert!(reconciler.ended.lock().unwrap().is_empty());
     }
 }

@@ -185,9 +185,6 @@ impl TaskLoop {
             self.failures = 0;
         }
         self.task.status = status;
-        if self.task.status.state.is_terminal() {
-            self.shared.network.remove_ended_task(&self.task.id);
-        }
         // If this write fails, the state can be recovered from the container after a restart.
         self.log_db_write_result(self.shared.db.put_task(&self.task).await);
         self.status.send_replace(self.task.status.clone());

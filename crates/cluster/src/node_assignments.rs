@@ -7,6 +7,7 @@ use crate::store::{AddressOwner, Store};
 use ipnet::IpNet;
 use ring::hmac;
 use skep_model::cluster::SecretBytes;
+use skep_model::feature_level::FeatureLevel;
 use skep_model::https_routing::ProxyRoutingTable;
 use skep_model::id::{NetworkId, NodeId};
 use skep_model::network::{NetworkSpec, mac_from_ip};
@@ -206,12 +207,21 @@ fn remote_endpoints(
         let others = holders.into_iter().filter(|(node, _)| node.id != own.id);
         let endpoints = others.filter_map(|(node, addresses)| {
             let tunnel = data_path_address(node)?;
-            let mac = mac_from_ip(*addresses.first()?);
-            Some(RemoteEndpoint { addresses, mac, tunnel })
+            let first = *addresses.first()?;
+            let responds_to_probes = responds_to_probes(node, network, first);
+            Some(RemoteEndpoint { addresses, mac: mac_from_ip(first), tunnel, responds_to_probes })
         });
         remotes.insert(network.id.clone(), endpoints.collect());
     }
     remotes
+}
+
+/// Whether `address` is a load balancer from which other nodes can expect responses to their probes. A node that is down
+/// is excluded, because its host may have joined again as a new node with the same tunnel address.
+fn responds_to_probes(node: &Node, network: &ClusterNetwork, address: IpAddr) -> bool {
+    node.attachments.get(&network.id).is_some_and(|balancer| balancer.addr() == address)
+        && node.status.state != NodeState::Down
+        && (!network.spec.ingress || node.feature_level() >= Some(FeatureLevel::PEER_PROBES))
 }
 
 type NodeWithAddresses<'a> = (&'a Arc<Node>, Vec<IpAddr>);

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+pub mod peer_health;
 pub mod state_delta;
 
 /// The bridge network used for tasks' outbound traffic and for published ports.
@@ -234,6 +235,13 @@ pub enum IngressBackend {
     },
 }
 
+impl IngressBackend {
+    pub fn task(&self) -> &TaskId {
+        let (Self::Local { task, .. } | Self::Remote { task, .. }) = self;
+        task
+    }
+}
+
 /// A port published through the routing mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DesiredIngressPort {
@@ -257,6 +265,9 @@ pub struct RemoteEndpoint {
     pub mac: [u8; 6],
     /// Tunnel endpoint address of the remote node.
     pub tunnel: IpAddr,
+    /// Whether the endpoint is a node's load balancer that responds to netd's probes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub responds_to_probes: bool,
 }
 
 /// Pairwise encryption keys, by peer node address.
@@ -320,6 +331,7 @@ pub struct NetdStatus {
     pub counters: NetdCounters,
     /// Conflicts with the host's setup, found by the last verification.
     pub host_findings: Vec<HostNetworkConflict>,
+    pub peers: peer_health::PeerHealth,
 }
 
 /// A conflict between the host's own network setup and skep's, reported by `skep doctor`.

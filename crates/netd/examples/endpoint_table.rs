@@ -214,7 +214,12 @@ fn task_backend(service: u32, slot: u32, task: u32) -> ServiceBackend {
 
 fn remote_endpoint(task: u32, node: u32) -> RemoteEndpoint {
     let own = u32_to_ip(TASKS + task);
-    RemoteEndpoint { addresses: vec![own], mac: mac_from_ip(own), tunnel: u32_to_ip(0x0a63_0001 + node) }
+    RemoteEndpoint {
+        addresses: vec![own],
+        mac: mac_from_ip(own),
+        tunnel: u32_to_ip(0x0a63_0001 + node),
+        responds_to_probes: false,
+    }
 }
 
 fn u32_to_ip(number: u32) -> IpAddr {

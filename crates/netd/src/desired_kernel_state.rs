@@ -37,6 +37,11 @@ const OVERLAY_MTU: u32 = 1450;
 /// The bridge's name in an overlay's namespace.
 pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
+/// The sysctl for how long conntrack keeps an idle connection that one side has closed. With the kernel's default, a
+/// client that closes its sending side loses a response that takes more than a minute.
+pub const HALF_CLOSED_TIMEOUT_KEY: &str = "net.netfilter.nf_conntrack_tcp_timeout_close_wait";
+pub const HALF_CLOSED_TIMEOUT_DEFAULT_S: &str = "60";
+pub const HALF_CLOSED_TIMEOUT_S: &str = "3600";
 
 /// Properties of the host, such as IPv6 support, that affect which kernel state netd must create.
 pub struct HostNetworkProperties<'a> {
@@ -57,6 +62,8 @@ pub struct HostNetworkProperties<'a> {
     pub foreign_tunnels: &'a BTreeMap<String, TunnelId>,
     /// Whether a downgrade to a version before 0.4 is being prepared.
     pub prepares_downgrade: bool,
+    /// Whether the host's operator has set [`HALF_CLOSED_TIMEOUT_KEY`], which netd then leaves alone.
+    pub has_custom_half_closed_timeout: bool,
 }
 
 impl HostNetworkProperties<'_> {
@@ -160,6 +167,9 @@ pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkP
         let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
         host.table = Some(table);
         host.guard = guard;
+        if !ingress.is_empty() && !circumstances.has_custom_half_closed_timeout {
+            host.optional_sysctls.insert(HALF_CLOSED_TIMEOUT_KEY.into(), HALF_CLOSED_TIMEOUT_S.into());
+        }
         if balanced.is_some() {
             let settings = circumstances.balancer.required_sysctls().iter();
             host.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
@@ -218,6 +228,7 @@ fn build_host_nft_and_ipvs_rules(
     } else {
         circumstances.balancer.routing_mesh_ipvs_services(ingress, &hops, circumstances.enabled_ip_families())
     };
+    let balanced = balanced.map(|services| desired.health.without_suspended_destinations(&NamespaceId::Host, services));
     let confined = internal_network_isolation::egress_blocked_endpoints(desired);
     let facts = rules::host_table::HostTableInputs {
         ingress,
@@ -391,13 +402,19 @@ fn network_mtu(network: &DesiredNetwork, circumstances: &HostNetworkProperties<'
         (0, NetworkKind::Bridge { .. }) => BRIDGE_MTU,
         // Inherit the parent link's MTU.
         (0, NetworkKind::Direct { .. }) => 0,
-        // Never exceed the default, because the path at the other end may have a smaller MTU.
-        (0, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => {
-            let usual = if network.encrypted { ipsec::mtu_with_encryption(OVERLAY_MTU) } else { OVERLAY_MTU };
-            circumstances.underlay.map_or(usual, |underlay| usual.min(underlay.max_mtu_for_network(network)))
-        }
+        (_, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => tunnel_mtu(network, circumstances.underlay),
         (mtu, _) => mtu,
     }
+}
+
+/// Returns the MTU of an overlay or of the routing mesh on this node.
+pub(crate) fn tunnel_mtu(network: &DesiredNetwork, underlay: Option<UnderlayLink>) -> u32 {
+    if network.mtu != 0 {
+        return network.mtu;
+    }
+    // Never exceed the default, because the path at the other end may have a smaller MTU.
+    let usual = if network.encrypted { ipsec::mtu_with_encryption(OVERLAY_MTU) } else { OVERLAY_MTU };
+    underlay.map_or(usual, |underlay| usual.min(underlay.max_mtu_for_network(network)))
 }
 
 /// Splits a VLAN link name into its parent and VLAN ID: `eth0.50` is VLAN 50 on `eth0`.

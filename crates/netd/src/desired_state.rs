@@ -1,16 +1,18 @@
 //! netd's desired state: the local networks and endpoints from the engine, and the swarm's network state from the
 //! agent. It is validated and persisted, so that netd can resume on its own after being killed.
 
+use crate::backend_health::BackendHealth;
 use crate::kernel_state::SysctlChanges;
 use crate::kernel_state::{FORWARDING_IPV4, FORWARDING_IPV6};
 use crate::nft::expression::IpFamily;
 use serde::{Deserialize, Serialize};
 use skep_model::error::{Error, Result};
-use skep_model::id::NetworkId;
+use skep_model::id::{ContainerId, NetworkId};
+use skep_model::network::Protocol;
 use skep_model::network_state::state_delta::ClusterNetDelta;
 use skep_model::network_state::{
-    ClusterNetState, ConnectContainerRequest, DesiredEndpoint, DesiredNetwork, LocalNetState, NetworkKind,
-    PeerEncryptionKeys, RemoteEndpoint,
+    ClusterNetState, ConnectContainerRequest, DesiredEndpoint, DesiredIngressPort, DesiredNetwork, LocalNetState,
+    NetworkKind, PeerEncryptionKeys, RemoteEndpoint,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -52,9 +54,34 @@ pub struct DesiredState {
     /// Internal networks that had endpoints when the swarm's network state last changed. They are remembered because
     /// the swarm may withdraw a network before its tasks have stopped, and those tasks must not gain external access.
     pub internal_networks: BTreeSet<NetworkId>,
+    pub health: BackendHealth,
+    pub ipv6_relay_ports: Vec<Ipv6RelayPort>,
+}
+
+/// The port in a task's namespace on which netd accepts the IPv6 clients of a published port, because the task listens on
+/// IPv4 only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ipv6RelayPort {
+    pub container: ContainerId,
+    pub protocol: Protocol,
+    pub published_port: u16,
+    pub relay_port: u16,
 }
 
 impl DesiredState {
+    /// Returns the endpoint through which the routing mesh reaches a container.
+    pub fn gateway_bridge_endpoint(&self, container: &ContainerId) -> Option<&DesiredEndpoint> {
+        let is_bridge = |id| self.network(id).is_some_and(|network| matches!(network.kind, NetworkKind::Bridge { .. }));
+        self.local.endpoints.iter().find(|endpoint| endpoint.container == *container && is_bridge(&endpoint.network))
+    }
+
+    pub fn ipv6_relay_port(&self, container: &ContainerId, port: &DesiredIngressPort) -> Option<u16> {
+        let mut relays = self.ipv6_relay_ports.iter().filter(|relay| relay.container == *container);
+        let relay =
+            relays.find(|relay| relay.protocol == port.protocol && relay.published_port == port.published_port)?;
+        Some(relay.relay_port)
+    }
+
     /// Finds a local or swarm network by id.
     pub fn network(&self, id: &NetworkId) -> Option<&DesiredNetwork> {
         self.networks().find(|network| network.id == *id)
@@ -315,6 +342,7 @@ mod tests {
             addresses: vec![[10, 0, 1, address].into()],
             mac: [2, 0, 0, 0, 0, address],
             tunnel: [192, 168, 0, node].into(),
+            responds_to_probes: false,
         };
         let state = |generation, remotes| {
             let remotes = [(NetworkId::from("n"), remotes)].into();

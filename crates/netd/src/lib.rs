@@ -5,7 +5,10 @@
 //! ([`server`]) and serves DNS queries ([`dns`]). Decisions are pure functions: [`desired_kernel_state`] computes the
 //! target state, [`kernel::read_state`] reads the actual state, and [`kernel_state_diff`] derives the operations. The
 //! same desired state always leads to the same kernel state, and stopping netd leaves the kernel unchanged.
+//!
+//! Another thread probes the other nodes ([`peer_probes`]). Its results narrow the backends ([`backend_health`]).
 
+pub mod backend_health;
 pub mod client;
 pub mod desired_kernel_state;
 pub mod desired_state;
@@ -15,6 +18,7 @@ pub mod host_firewall;
 pub mod ingress_port;
 pub mod internal_network_isolation;
 pub mod ipsec;
+mod ipv6_relays;
 pub mod ipvs;
 pub mod kernel;
 mod kernel_op_description;
@@ -25,7 +29,9 @@ pub mod namespace_names;
 pub mod nft;
 pub mod nlattr;
 pub mod packet_path_trace;
+pub mod peer_probes;
 pub mod port_reservations;
+pub mod probe_frames;
 mod reconcile_failures;
 pub mod routing_mesh;
 pub mod rules;

@@ -13,14 +13,12 @@ use crate::port_reservations::HostPort;
 use crate::routing_mesh::RoutingMesh;
 use crate::rules::{anti_spoofing, first_address_in_family, protocol_number};
 use crate::{kernel_state_diff, nft::expression::IpFamily};
-use skep_model::id::ServiceId;
-use skep_model::network_state::{
-    DesiredEndpoint, DesiredIngressPort, DesiredService, IngressBackend, NetworkKind, ServiceBackend,
-};
+use skep_model::id::{NetworkId, ServiceId, TaskId};
+use skep_model::network_state::{DesiredEndpoint, DesiredIngressPort, DesiredService, IngressBackend, ServiceBackend};
 use skep_model::packet_path_trace::{
     BackendPathTrace, IngressPortTrace, LinkCounters, NetworkPathTrace, RouteToBackend, ServicePathTrace,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
@@ -64,6 +62,8 @@ fn trace_network(facts: &TraceInputs<'_>, service: &DesiredService) -> NetworkPa
     let netns = NamespaceId::Overlay(service.network.clone());
     let name = facts.desired.network(&service.network).map(|network| network.name.clone()).unwrap_or_default();
     let seen = facts.seen.namespaces.get(&netns);
+    let mut problems = namespace_problems(facts, &netns);
+    problems.extend(backend_problems(facts, &service.network, service.backends.iter().map(|backend| &backend.task)));
     NetworkPathTrace {
         network: service.network.clone(),
         name,
@@ -76,7 +76,7 @@ fn trace_network(facts: &TraceInputs<'_>, service: &DesiredService) -> NetworkPa
             .map(anti_spoofing::dropped_frame_count)
             .unwrap_or_default(),
         backends: service.backends.iter().map(|backend| trace_backend(facts, &netns, service, backend)).collect(),
-        problems: namespace_problems(facts, &netns),
+        problems,
     }
 }
 
@@ -152,6 +152,27 @@ fn ingress_port_problems(facts: &TraceInputs<'_>, port: &DesiredIngressPort) -> 
     let mut problems = namespace_problems(facts, &NamespaceId::Host);
     let is_it = |taken: &HostPort| taken.protocol == port.protocol && taken.address.port() == port.published_port;
     problems.extend(facts.taken_ports.iter().filter(|(taken, _)| is_it(taken)).map(|(_, why)| why.clone()));
+    if let Some(mesh) = RoutingMesh::from_desired_state(facts.desired) {
+        problems.extend(backend_problems(facts, &mesh.network.id, port.backends.iter().map(IngressBackend::task)));
+    }
+    problems
+}
+
+/// Names the `tasks` that this node avoids although the managers list them.
+fn backend_problems<'a>(
+    facts: &TraceInputs<'_>,
+    network: &NetworkId,
+    tasks: impl Iterator<Item = &'a TaskId>,
+) -> BTreeSet<String> {
+    let health = &facts.desired.health;
+    let mut problems = BTreeSet::new();
+    for task in tasks {
+        if health.has_ended(task) {
+            problems.insert(format!("task {task} has ended and gets no connections"));
+        } else if health.is_unreachable(network, task) {
+            problems.insert(format!("the node of task {task} does not respond, so new connections prefer other tasks"));
+        }
+    }
     problems
 }
 
@@ -162,12 +183,7 @@ fn trace_ingress_backend(
 ) -> BackendPathTrace {
     let (task, draining, found) = match backend {
         IngressBackend::Local { task, container, draining, target_port } => {
-            let on_bridge = |endpoint: &&DesiredEndpoint| {
-                let network = facts.desired.network(&endpoint.network);
-                endpoint.container == *container
-                    && network.is_some_and(|network| matches!(network.kind, NetworkKind::Bridge { .. }))
-            };
-            let endpoint = facts.desired.local.endpoints.iter().find(on_bridge);
+            let endpoint = facts.desired.gateway_bridge_endpoint(container);
             let found = endpoint.map(|endpoint| {
                 let addresses =
                     FAMILIES.into_iter().filter_map(|family| first_address_in_family(&endpoint.addresses, family));
@@ -198,7 +214,7 @@ fn trace_ingress_backend(
 }
 
 /// Returns a task's name from any network that it is a backend on.
-fn task_name(facts: &TraceInputs<'_>, task: &skep_model::id::TaskId) -> String {
+fn task_name(facts: &TraceInputs<'_>, task: &TaskId) -> String {
     let mut backends = facts.desired.cluster.services.iter().flat_map(|service| &service.backends);
     backends.find(|backend| backend.task == *task).map(|backend| backend.name.clone()).unwrap_or_default()
 }

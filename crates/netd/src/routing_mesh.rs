@@ -98,7 +98,7 @@ impl<'a> RoutingMesh<'a> {
 
 /// Returns the number that identifies a node in the routing mesh, which is the host part of its `address` on the
 /// ingress `network`.
-fn node_number_from_address(network: &DesiredNetwork, address: IpAddr) -> Option<u16> {
+pub(crate) fn node_number_from_address(network: &DesiredNetwork, address: IpAddr) -> Option<u16> {
     let subnet = network.subnets.iter().find(|subnet| subnet.net.contains(&address))?.net;
     let (IpAddr::V4(address), IpNet::V4(subnet)) = (address, subnet) else { return None };
     let [_, _, high, low] = (u32::from(address) - u32::from(subnet.network())).to_be_bytes();

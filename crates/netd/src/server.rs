@@ -1,6 +1,7 @@
 //! The gRPC server on netd's Unix socket. It decodes requests, passes them to the worker and waits for the response.
 
 use crate::client::{MESSAGE_BYTES_MAX, error_to_status};
+use crate::peer_probes::PeerProber;
 use crate::worker::ReconcileWorker;
 use crate::worker_command::{WorkerCommand, WorkerEvent};
 use crate::{NetdConfig, kernel};
@@ -29,6 +30,7 @@ pub(crate) async fn run_server(config: NetdConfig) -> Result<()> {
     let changed = Arc::new(AtomicBool::new(false));
     let worker = ReconcileWorker::open(&config, changed.clone(), tokio::runtime::Handle::current())?;
     let listener = bind_unix_socket(&config.socket)?;
+    let prober_ended = spawn_prober(worker.create_prober(), inputs.clone())?;
     let (finished, mut worker_ended) = oneshot::channel();
     std::thread::Builder::new().name("worker".into()).spawn(move || {
         worker.run(queue);
@@ -48,6 +50,7 @@ pub(crate) async fn run_server(config: NetdConfig) -> Result<()> {
     tokio::select! {
         outcome = server => outcome.map_err(|error| Error::internal(format!("the socket failed: {error}"))),
         _ = &mut worker_ended => Err(Error::internal("the worker ended")),
+        _ = prober_ended => Err(Error::internal("the thread that probes other nodes ended")),
         _ = terminate.recv() => Ok(()),
         _ = interrupt.recv() => Ok(()),
     }
@@ -78,6 +81,17 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener> {
     std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(0o600))?;
     std::fs::rename(&temporary, path)?;
     Ok(listener)
+}
+
+/// Starts the probing thread. The returned channel closes when the thread ends, also by a panic. netd must then restart,
+/// because a silent node would otherwise never be used again.
+fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<WorkerEvent>) -> Result<oneshot::Receiver<()>> {
+    let (running, ended) = oneshot::channel();
+    std::thread::Builder::new().name("probes".into()).spawn(move || {
+        prober.run(&worker);
+        drop(running);
+    })?;
+    Ok(ended)
 }
 
 /// Starts a thread that notifies the worker of kernel changes. At most one notification is pending at a time.
@@ -132,8 +146,8 @@ impl Netd for NetdGrpcService {
     }
 
     async fn attach(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
-        let wish = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| WorkerCommand::Connect(wish, reply)).await.map(ack_response)
+        let endpoints = codec::decode(&request.into_inner().body)?;
+        self.send_command(|reply| WorkerCommand::Connect(endpoints, reply)).await.map(ack_response)
     }
 
     async fn detach(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {

@@ -125,19 +125,19 @@ async fn proxy_udp(socket: UdpSocket, target: SocketAddr) {
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     loop {
         let (length, client) = tokio::select! {
-                            Some(gone) = reply_tasks.join_next() => {
-                                // A task that panicked only leaks its own client slot.
-                                if let Ok(client) = gone {
-        clients.remove(&client);
-        }
-                                continue;
-                            }
-                            received = socket.recv_from(&mut buffer) => match received {
-                                Ok(received) => received,
-                                // The error reports an earlier response that could not be delivered.
-                                Err(_) => continue,
-                            },
-                        };
+            Some(gone) = reply_tasks.join_next() => {
+                // A task that panicked only leaks its own client slot.
+                if let Ok(client) = gone {
+                    clients.remove(&client);
+                }
+                continue;
+            }
+            received = socket.recv_from(&mut buffer) => match received {
+                Ok(received) => received,
+                // The error reports an earlier response that could not be delivered.
+                Err(_) => continue,
+            },
+        };
         let upstream = match clients.get(&client) {
             Some(known) => known.upstream.clone(),
             None => match connect_udp(target).await {

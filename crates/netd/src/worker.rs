@@ -1,21 +1,24 @@
 //! The worker thread, sole owner of the desired state and of kernel access. It handles commands, reconciles the kernel,
 //! repairs external changes and retries failed operations.
 
-use crate::desired_kernel_state::{HostNetworkProperties, UnderlayLink};
+use crate::NetdConfig;
+use crate::desired_kernel_state::{
+    HALF_CLOSED_TIMEOUT_DEFAULT_S, HALF_CLOSED_TIMEOUT_KEY, HALF_CLOSED_TIMEOUT_S, HostNetworkProperties, UnderlayLink,
+};
 use crate::desired_state::DesiredState;
 use crate::desired_state::state_files::StateFiles;
 use crate::dns::DnsResolvers;
+use crate::ipv6_relays::Ipv6Relays;
 use crate::kernel::apply_ops::KernelNetworkHandle;
 use crate::kernel::{sysctl, xfrm};
-use crate::kernel_state::{DesiredKernelState, FlowDestinations, NamespaceId, ObservedKernelState};
-use crate::kernel_state_diff::{self, KernelOp};
+use crate::kernel_state::{FlowDestinations, NamespaceId};
 use crate::load_balancer::LoadBalancer;
 use crate::nft::table::{Table, TableFamily};
-use crate::port_reservations::{self, ReservedPorts};
+use crate::peer_probes::{PeerProber, ProberHandle};
+use crate::port_reservations::ReservedPorts;
 use crate::reconcile_failures::ReconcileFailures;
 use crate::rules::encrypted_tunnels::TunnelId;
 use crate::worker_command::{WorkerCommand, WorkerEvent, send_reply};
-use crate::{NetdConfig, internal_network_isolation, namespace_names};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::network_state::{DesiredNetwork, HostNetworkConflict, LocalNetState, NetworkKind};
@@ -58,10 +61,12 @@ enum ReconcileCause {
     Drift,
 }
 
+mod backend_health;
 mod balancer_selection;
 mod cluster_state;
 mod container_endpoints;
 mod diagnostics;
+mod full_reconciliation;
 mod host_firewall;
 mod state_recovery;
 mod sysctls;
@@ -76,7 +81,11 @@ pub struct ReconcileWorker {
     kernel: KernelNetworkHandle,
     ports: ReservedPorts,
     resolvers: DnsResolvers,
+    ipv6_relays: Ipv6Relays,
     balancer: Box<dyn LoadBalancer>,
+    prober: Arc<ProberHandle>,
+    /// When the destinations of lost nodes return to IPVS.
+    ipvs_suspension_end: Option<Instant>,
     /// The link that carries the tunnels, as of the last reconciliation.
     underlay: Option<UnderlayLink>,
     /// The local source address of tunnel packets; see [`HostNetworkProperties::source`].
@@ -86,7 +95,7 @@ pub struct ReconcileWorker {
     /// Whether a downgrade to a version before 0.4 is being prepared.
     prepares_downgrade: bool,
     /// The endpoints that currently get no default route, as last returned by
-    /// [`internal_network_isolation::endpoints_without_default_route`].
+    /// [`crate::internal_network_isolation::endpoints_without_default_route`].
     routeless: BTreeSet<EndpointId>,
     /// Host configuration conflicts found by the last verification.
     host_findings: Vec<HostNetworkConflict>,
@@ -96,7 +105,7 @@ pub struct ReconcileWorker {
     runtime: tokio::runtime::Handle,
     /// The nftables tables as last written, so that only differences need to be sent.
     tables: BTreeMap<(NamespaceId, TableFamily), Table>,
-    /// The UDP destinations that currently have DNAT rules: see [`DesiredKernelState::udp_destinations`].
+    /// The UDP destinations that currently have DNAT rules.
     udp_destinations: FlowDestinations,
     kernel_changed: Arc<AtomicBool>,
     repairs: u64,
@@ -130,8 +139,11 @@ impl ReconcileWorker {
             kernel: KernelNetworkHandle::open(config.overlay_netns_directory())?,
             ports: ReservedPorts::new(runtime.clone()),
             resolvers: DnsResolvers::new(runtime.clone(), desired.clone()),
+            ipv6_relays: Ipv6Relays::new(runtime.clone()),
             desired,
             balancer,
+            prober: Arc::default(),
+            ipvs_suspension_end: None,
             underlay: None,
             source: None,
             foreign_tunnels: BTreeMap::new(),
@@ -158,10 +170,17 @@ impl ReconcileWorker {
         Ok(worker)
     }
 
+    /// Creates the prober that works on this worker's desired state.
+    pub fn create_prober(&self) -> PeerProber {
+        PeerProber::new(self.prober.clone(), self.desired.clone(), self.overlay_directory.clone())
+    }
+
     /// Processes inputs until all senders are dropped.
     pub fn run(mut self, mut inputs: mpsc::Receiver<WorkerEvent>) {
         loop {
-            let wait = self.next_wakeup_time().saturating_duration_since(Instant::now());
+            let next_check = self.next_check_time();
+            let wakeup = self.ipvs_suspension_end.map_or(next_check, |end| end.min(next_check));
+            let wait = wakeup.saturating_duration_since(Instant::now());
             let runtime = self.runtime.clone();
             let received = runtime.block_on(async { tokio::time::timeout(wait, inputs.recv()).await });
             match received {
@@ -171,16 +190,24 @@ impl ReconcileWorker {
                     }
                 }
                 Ok(Some(WorkerEvent::KernelChanged)) => self.record_kernel_change(),
+                Ok(Some(WorkerEvent::ProbeResults(results))) => self.apply_probe_results(*results),
+                Ok(Some(WorkerEvent::ContainersExited(containers))) => {
+                    if self.withdraw_exited_containers(&containers) {
+                        self.save_backend_health();
+                    }
+                }
                 Ok(None) => return,
                 Err(_) => {}
             }
-            if Instant::now() >= self.next_wakeup_time() {
+            self.end_ipvs_suspension_if_due();
+            if Instant::now() >= self.next_check_time() {
+                self.with_desired_state_mut(|desired| desired.health.forget_unlisted_tasks(&desired.cluster));
                 self.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Drift);
             }
         }
     }
 
-    fn next_wakeup_time(&self) -> Instant {
+    fn next_check_time(&self) -> Instant {
         let regular = if self.failing.has_nothing_to_retry() { FULL_CHECK_INTERVAL } else { RETRY_INTERVAL };
         let regular = self.last_check + regular.max(self.pause_between_drift_checks());
         self.next_check.map_or(regular, |check| check.min(regular))
@@ -215,6 +242,7 @@ impl ReconcileWorker {
             WorkerCommand::RemoveNetwork(id, reply) => send_reply(reply, self.remove_network(&id)),
             WorkerCommand::Connect(request, reply) => send_reply(reply, self.connect_container(&request)),
             WorkerCommand::Disconnect(id, reply) => {
+                self.withdraw_exited_containers(&[id.clone()].into());
                 send_reply(reply, self.disconnect_endpoints_where(|endpoint| endpoint.container == id))
             }
             WorkerCommand::RenameEndpoints(names, reply) => send_reply(reply, self.set_endpoint_dns_names(&names)),
@@ -302,134 +330,14 @@ impl ReconcileWorker {
         Ok(())
     }
 
-    /// Reads the kernel state, compares it with the desired state and applies the difference. Returns the operations
-    /// that newly failed.
-    fn reconcile_kernel_state(&mut self, scope: ReconcileScope, cause: ReconcileCause) -> Vec<(KernelOp, String)> {
-        let _span = tracing::debug_span!("reconcile", ?scope, ?cause).entered();
-        let started = Instant::now();
-        self.reconcile_dns_resolvers();
-        self.detect_underlay();
-        let wanted_ports =
-            self.with_desired_state(|desired| port_reservations::desired_host_ports(desired, is_host_ipv6_enabled()));
-        self.failing.ports = self.ports.reconcile(&wanted_ports);
-        let was_held = self.failing.hold.is_some();
-        self.failing.hold = self.reconcile_pause_reason();
-        if let Some(reason) = self.failing.hold {
-            if !was_held {
-                tracing::warn!("{reason}");
-            }
-            self.last_check = Instant::now();
-            self.next_check = None;
-            self.check_deadline = None;
-            return Vec::new();
-        }
-        let needs_route = self.refresh_no_default_route_endpoints();
-        let scope = if was_held || needs_route { ReconcileScope::Everything } else { scope };
-        let mut wanted = self.compute_desired_kernel_state();
-        if self.save_or_restore_original_sysctls(&wanted) {
-            wanted = self.compute_desired_kernel_state();
-        }
-        self.failing.impossible = std::mem::take(&mut wanted.impossible);
-        if scope == ReconcileScope::Networks {
-            wanted.namespaces.retain(|netns, _| !matches!(netns, NamespaceId::Container(_)));
-        }
-        let new_failures = match self.kernel.observe_all_namespaces(&wanted) {
-            // The rules depend on the host's other VXLAN links, so start over.
-            Ok(seen) if self.record_non_skep_vxlan_links(&seen) => return self.reconcile_kernel_state(scope, cause),
-            Ok(seen) => {
-                self.failing.unreadable.clone_from(&seen.unreadable);
-                self.update_drop_counters(&seen);
-                self.apply_kernel_diff(&wanted, &seen, cause)
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the kernel's network state");
-                self.failing.ops.insert("reading the kernel".into(), error.to_string());
-                Vec::new()
-            }
-        };
-        self.reconcile_host_firewall();
-        let names = self
-            .with_desired_state(|desired| namespace_names::desired_namespace_names(desired, &self.overlay_directory));
-        if let Err(error) = namespace_names::reconcile_namespace_mounts(&self.names_directory, &names) {
-            tracing::warn!(%error, "cannot create the names of the networks' namespaces");
-        }
-        self.last_check = Instant::now();
-        if scope == ReconcileScope::Everything {
-            self.last_check_took = started.elapsed();
-            self.next_check = None;
-            self.check_deadline = None;
-        }
-        new_failures
-    }
-
-    /// Recomputes which endpoints get no default route because their container's networks are all internal. Returns
-    /// whether any endpoint that had no default route must now get it.
-    fn refresh_no_default_route_endpoints(&mut self) -> bool {
-        let now = self.with_desired_state(internal_network_isolation::endpoints_without_default_route);
-        let before = std::mem::replace(&mut self.routeless, now);
-        let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);
-        self.with_desired_state(|desired| desired.local.endpoints.iter().any(|endpoint| is_affected(&endpoint.id)))
-    }
-
-    fn apply_kernel_diff(
-        &mut self,
-        wanted: &DesiredKernelState,
-        seen: &ObservedKernelState,
-        cause: ReconcileCause,
-    ) -> Vec<(KernelOp, String)> {
-        // If container namespaces were not observed, the diff neither creates nor removes their ports.
-        let ops = kernel_state_diff::diff_against_observed(wanted, seen);
-        let failed = self.kernel.apply_ops(&ops);
-        let failed_ops: BTreeSet<String> = failed.iter().map(|(op, _)| op.to_string()).collect();
-        for op in ops.iter().filter(|op| cause == ReconcileCause::Drift && !failed_ops.contains(&op.to_string())) {
-            self.repairs += 1;
-            tracing::warn!(repaired = %op, "the kernel's network state was different");
-        }
-        self.update_nft_table_cache(wanted, seen, &failed);
-        let is_made = |netns: &NamespaceId| !failed.iter().any(|(op, _)| op.netns() == Some(netns));
-        let udp_destinations = wanted.udp_destinations.iter().filter(|(netns, ..)| is_made(netns)).cloned().collect();
-        let before = self.udp_destinations.clone();
-        self.update_udp_dnat_destinations(&before, udp_destinations);
-        let before = std::mem::take(&mut self.failing.ops);
-        let mut new = Vec::new();
-        for (op, error) in failed {
-            let text = op.to_string();
-            let reason = error.to_string();
-            if !before.contains_key(&text) {
-                tracing::warn!(op = %op.action(), %error, "cannot change the kernel's network state, trying again");
-                new.push((op, reason.clone()));
-            }
-            self.failing.ops.insert(text, reason);
-        }
-        new
-    }
-
-    /// Updates the cache of the nftables tables that are now in the kernel.
-    fn update_nft_table_cache(
-        &mut self,
-        wanted: &DesiredKernelState,
-        seen: &ObservedKernelState,
-        failed: &[(KernelOp, std::io::Error)],
-    ) {
-        let has_failed = |netns: &NamespaceId, which: TableFamily| {
-            failed.iter().any(
-                |(op, _)| matches!(op, KernelOp::Rules { netns: other, family, .. } if other == netns && *family == which),
-            )
-        };
-        let namespaces = seen.namespaces.keys().chain(wanted.namespaces.keys());
-        for netns in namespaces.filter(|netns| !matches!(netns, NamespaceId::Container(_))) {
-            let want = wanted.namespaces.get(netns);
-            for family in [TableFamily::Inet, TableFamily::Bridge] {
-                let table = want.and_then(|want| match (netns, family) {
-                    // Only the host's table and the bridge tables are updated incrementally from the cache.
-                    (NamespaceId::Host, TableFamily::Inet) => want.table.clone(),
-                    (_, TableFamily::Inet) => None,
-                    (_, TableFamily::Bridge) => want.guard.clone(),
-                });
-                match table.filter(|_| !has_failed(netns, family)) {
-                    Some(table) => self.tables.insert((netns.clone(), family), table),
-                    None => self.tables.remove(&(netns.clone(), family)),
-                };
+    /// Lets `update` start or stop IPv6 relays, and records their ports for the rules.
+    fn update_ipv6_relays(&mut self, update: impl FnOnce(&mut Ipv6Relays, &DesiredState)) {
+        update(&mut self.ipv6_relays, &self.desired.read().unwrap_or_else(PoisonError::into_inner));
+        let ports = self.ipv6_relays.ports();
+        if self.with_desired_state(|desired| desired.ipv6_relay_ports != ports) {
+            self.with_desired_state_mut(|desired| desired.ipv6_relay_ports = ports);
+            if let Err(error) = self.save_local_state() {
+                tracing::warn!(%error, "cannot save the ports of IPv6 relays; a restarted netd will choose others");
             }
         }
     }
@@ -475,6 +383,7 @@ impl ReconcileWorker {
             foreign_ports: self.ports.used_by_other_programs(),
             foreign_tunnels: &self.foreign_tunnels,
             prepares_downgrade: self.prepares_downgrade,
+            has_custom_half_closed_timeout: has_custom_half_closed_timeout(),
         }
     }
 
@@ -496,7 +405,9 @@ impl ReconcileWorker {
     }
 
     fn with_desired_state_mut<T>(&self, change: impl FnOnce(&mut DesiredState) -> T) -> T {
-        change(&mut self.desired.write().unwrap_or_else(PoisonError::into_inner))
+        let result = change(&mut self.desired.write().unwrap_or_else(PoisonError::into_inner));
+        self.prober.notify_of_change(self.underlay);
+        result
     }
 
     fn try_edit_desired_state<T>(&self, change: impl FnOnce(&mut DesiredState) -> Result<T>) -> Result<T> {
@@ -518,4 +429,9 @@ fn is_br_netfilter_enabled() -> bool {
 fn is_host_ipv6_enabled() -> bool {
     let is_on = |which| sysctl::read_sysctl(&format!("net/ipv6/conf/{which}/disable_ipv6")).as_deref() == Some("0");
     ["all", "default"].into_iter().all(is_on)
+}
+
+fn has_custom_half_closed_timeout() -> bool {
+    let timeout = sysctl::read_sysctl(HALF_CLOSED_TIMEOUT_KEY);
+    timeout.is_some_and(|timeout| timeout != HALF_CLOSED_TIMEOUT_DEFAULT_S && timeout != HALF_CLOSED_TIMEOUT_S)
 }

@@ -1,5 +1,6 @@
 //! Commands for netd's worker thread.
 
+use crate::backend_health::ProbeResults;
 use skep_model::error::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::state_delta::ClusterNetDelta;
@@ -7,6 +8,7 @@ use skep_model::network_state::{
     ClusterNetState, ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState, NetdStatus,
 };
 use skep_model::packet_path_trace::ServicePathTrace;
+use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 use tracing::{Span, debug_span};
 
@@ -78,4 +80,7 @@ pub fn send_reply<T>(reply: ReplySender<T>, result: Result<T>) {
 pub enum WorkerEvent {
     Command(Box<WorkerCommand>),
     KernelChanged,
+    ProbeResults(Box<ProbeResults>),
+    /// The network namespaces of these tasks' containers have disappeared.
+    ContainersExited(BTreeSet<ContainerId>),
 }

@@ -339,7 +339,12 @@ mod tests {
     fn only_the_change_of_a_network_is_sent() {
         let remote = |last: u8| {
             let addresses = vec![[10, 0, 1, last].into()];
-            RemoteEndpoint { addresses, mac: [2, 0, 0, 0, 0, last], tunnel: [192, 168, 0, last].into() }
+            RemoteEndpoint {
+                addresses,
+                mac: [2, 0, 0, 0, 0, last],
+                tunnel: [192, 168, 0, last].into(),
+                responds_to_probes: false,
+            }
         };
         let with = |lasts: std::ops::Range<u8>| {
             let remotes = [("net".into(), lasts.map(remote).collect())].into();

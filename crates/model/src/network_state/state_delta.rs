@@ -365,6 +365,7 @@ mod tests {
                 addresses: vec![address(*last)],
                 mac: [2, 66, 10, 0, 0, *last],
                 tunnel: address(200),
+                responds_to_probes: false,
             };
             state.services.push(DesiredService {
                 id: (*id).into(),

@@ -99,6 +99,8 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
             keys: PeerEncryptionKeys::new(),
         },
         tunnels: affected_tunnel_peers(desired, change),
+        ipv6_relay_ports: desired.ipv6_relay_ports.clone(),
+        health: desired.health.clone(),
         ..DesiredState::default()
     }
 }
@@ -196,6 +198,7 @@ mod tests {
             addresses: vec![address],
             mac: mac_from_ip(address),
             tunnel: IpAddr::from([10, 99, 0, node]),
+            responds_to_probes: false,
         };
         let id = |task: u8| TaskId(format!("t{task}"));
         let ingress_backend = |task: u8| match node(task) {
@@ -304,6 +307,7 @@ mod tests {
                 foreign_ports: &BTreeSet::new(),
                 foreign_tunnels: &BTreeMap::new(),
                 prepares_downgrade: false,
+                has_custom_half_closed_timeout: false,
             };
             let mut tasks = 0x0421_u16;
             let mut apart = 0;

@@ -7,7 +7,7 @@ use crate::port_reservations::ProtocolAndPort;
 use crate::routing_mesh::RoutingMesh;
 use crate::rules::first_address_in_family;
 use skep_model::id::{ContainerId, ServiceId};
-use skep_model::network_state::{DesiredEndpoint, DesiredIngressPort, IngressBackend, NetworkKind};
+use skep_model::network_state::{DesiredIngressPort, IngressBackend};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -52,8 +52,9 @@ fn build_ingress_port<'a>(
     let mut local = Vec::new();
     let mut draining = Vec::new();
     let mut remote = Vec::new();
+    let mut unreachable = Vec::new();
     let published_port = port.published_port;
-    for backend in &port.backends {
+    for backend in port.backends.iter().filter(|backend| !desired.health.has_ended(backend.task())) {
         match backend {
             IngressBackend::Local { task, container, draining: is_draining, target_port } => {
                 let addresses = gateway_bridge_addresses(desired, container);
@@ -63,21 +64,30 @@ fn build_ingress_port<'a>(
                         .push(format!("ingress {published_port}: task {task} has no endpoint on the gateway bridge"));
                 }
                 let target_port = target_port.unwrap_or(port.target_port);
-                let targets = addresses.into_iter().map(|address| ForwardTarget { address, port: target_port });
+                let ipv6_port = desired.ipv6_relay_port(container, port).unwrap_or(target_port);
+                let port_at = |address: IpAddr| if address.is_ipv4() { target_port } else { ipv6_port };
+                let targets = addresses.into_iter().map(|address| ForwardTarget { address, port: port_at(address) });
                 if *is_draining { &mut draining } else { &mut local }.extend(targets);
             }
             IngressBackend::Remote { task, node_address, ipv6 } => {
                 let families = if *ipv6 { &[IpFamily::V4, IpFamily::V6][..] } else { &[IpFamily::V4] };
                 let hops = families.iter().filter_map(|family| mesh?.peer_mesh_address(*node_address, *family));
-                let before = remote.len();
-                remote.extend(hops.map(|address| ForwardTarget { address, port: published_port }));
-                if remote.len() == before {
+                let is_unreachable = mesh.is_some_and(|mesh| desired.health.is_unreachable(&mesh.network.id, task));
+                let targets = if is_unreachable { &mut unreachable } else { &mut remote };
+                let before = targets.len();
+                targets.extend(hops.map(|address| ForwardTarget { address, port: published_port }));
+                if targets.len() == before {
                     let on = format!("is on a node that this one does not know as {node_address}");
                     impossible.push(format!("ingress {published_port}: task {task} {on}"));
                 }
             }
         }
     }
+    // The probes may be wrong, so an address family without a reachable target tries the unreachable ones.
+    unreachable
+        .retain(|target| !local.iter().chain(&remote).any(|other| other.address.is_ipv4() == target.address.is_ipv4()));
+    let all_unreachable = !unreachable.is_empty();
+    remote.extend(unreachable);
     local.sort_unstable();
     draining.sort_unstable();
     remote.sort_unstable();
@@ -104,6 +114,7 @@ fn build_ingress_port<'a>(
         by_source: port.by_source,
         is_foreign: false,
         everywhere: local,
+        all_unreachable,
         here,
         draining,
         fresh,
@@ -112,13 +123,7 @@ fn build_ingress_port<'a>(
 
 /// Returns a container's addresses on the gateway bridge, at most one per address family.
 fn gateway_bridge_addresses(desired: &DesiredState, container: &ContainerId) -> Vec<IpAddr> {
-    let on_bridge = |endpoint: &&DesiredEndpoint| {
-        endpoint.container == *container
-            && desired
-                .network(&endpoint.network)
-                .is_some_and(|network| matches!(network.kind, NetworkKind::Bridge { .. }))
-    };
-    let endpoint = desired.local.endpoints.iter().find(on_bridge);
+    let endpoint = desired.gateway_bridge_endpoint(container);
     let of = |family| endpoint.and_then(|endpoint| first_address_in_family(&endpoint.addresses, family));
     [IpFamily::V4, IpFamily::V6].into_iter().filter_map(of).collect()
 }

@@ -32,8 +32,9 @@ pub(super) fn add_overlay_namespace(
         return;
     }
     let id = NamespaceId::Overlay(network.id.clone());
-    let services: Vec<&DesiredService> =
-        desired.cluster.services.iter().filter(|service| service.network == network.id).collect();
+    let listed = desired.cluster.services.iter().filter(|service| service.network == network.id);
+    let balanced: Vec<_> = listed.map(|service| desired.health.apply_to_service(service)).collect();
+    let services: Vec<&DesiredService> = balanced.iter().map(|balanced| &*balanced.service).collect();
     let own = desired.cluster.load_balancer_addresses.get(&network.id).copied();
     let mut netns = DesiredNamespace::default();
     netns.links.insert(LOOPBACK.into(), preexisting_link_config());
@@ -65,10 +66,15 @@ pub(super) fn add_overlay_namespace(
     let per_family = [IpFamily::V4, IpFamily::V6]
         .into_iter()
         .filter_map(|family| sources.iter().copied().find(|address| IpFamily::from_address(*address) == family));
-    netns.table = Some(circumstances.balancer.nftables_rules(&services, &per_family.collect::<Vec<_>>()));
+    let mut table = circumstances.balancer.nftables_rules(&services, &per_family.collect::<Vec<_>>());
+    for unreachable in balanced.iter().filter(|balanced| balanced.all_unreachable) {
+        rules::overlay_vips::balance_only_new_connections(&unreachable.service, &mut table);
+    }
+    netns.table = Some(table);
     let endpoints = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == network.id);
     netns.guard = Some(rules::anti_spoofing::build_anti_spoofing_table(endpoints));
-    netns.balanced = circumstances.balancer.vip_ipvs_services(&services);
+    let ipvs = circumstances.balancer.vip_ipvs_services(&services);
+    netns.balanced = ipvs.map(|services| desired.health.without_suspended_destinations(&id, services));
     let settings = circumstances.balancer.required_sysctls().iter();
     netns.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
     for service in services {
@@ -138,6 +144,7 @@ fn add_overlay_sysctls(network: &DesiredNetwork, netns: &mut DesiredNamespace) {
         ("net.ipv4.ip_early_demux", "0"),
     ];
     netns.sysctls.extend(settings.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    netns.optional_sysctls.insert(super::HALF_CLOSED_TIMEOUT_KEY.into(), super::HALF_CLOSED_TIMEOUT_S.into());
     // Bridged frames must not pass the balancer's rules as if they were routed.
     for key in ["net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"] {
         netns.optional_sysctls.insert(key.into(), "0".into());

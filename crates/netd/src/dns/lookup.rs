@@ -102,22 +102,22 @@ fn lookup_service_addresses(desired: &DesiredState, network: &DesiredNetwork, na
     let is_called = |service: &DesiredService, name: &str| {
         service.name.eq_ignore_ascii_case(name) || service.aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name))
     };
-    let mut called: Vec<IpAddr> = Vec::new();
-    let mut is_known = false;
-    for service in services().filter(|service| is_called(service, name)) {
-        is_known = true;
-        if service.vips().next().is_none() {
-            called.extend(running_task_addresses(service));
-        }
-        called.extend(service.vips());
-    }
-    if is_known {
-        return Some(called);
+    let usable_addresses = |backends: &mut dyn Iterator<Item = &ServiceBackend>| -> Vec<IpAddr> {
+        desired.health.usable_backends(&network.id, backends).iter().map(|backend| backend.address).collect()
+    };
+    let called: Vec<&DesiredService> = services().filter(|service| is_called(service, name)).collect();
+    if !called.is_empty() {
+        let without_vip = called.iter().copied().filter(|service| service.vips().next().is_none());
+        let mut addresses = usable_addresses(&mut without_vip.flat_map(active_backends));
+        addresses.extend(called.iter().flat_map(|service| service.vips()));
+        return Some(addresses);
     }
     if let Some(service) = name.strip_prefix(TASKS_PREFIX)
         && services().any(|other| is_called(other, service))
     {
-        return Some(services().filter(|other| is_called(other, service)).flat_map(running_task_addresses).collect());
+        return Some(usable_addresses(
+            &mut services().filter(|other| is_called(other, service)).flat_map(active_backends),
+        ));
     }
     let has_name = |backend: &&ServiceBackend| {
         let mut own = std::iter::once(&backend.name).chain(&backend.aliases);
@@ -126,8 +126,8 @@ fn lookup_service_addresses(desired: &DesiredState, network: &DesiredNetwork, na
     let tasks: Vec<&ServiceBackend> = services().flat_map(|service| &service.backends).filter(has_name).collect();
     // A task and the one that it replaces may have the same host name.
     let any_running = tasks.iter().any(|task| task.weight > 0);
-    let meant = tasks.iter().filter(|task| task.weight > 0 || !any_running);
-    (!tasks.is_empty()).then(|| meant.map(|task| task.address).collect())
+    let mut meant = tasks.iter().copied().filter(|task| task.weight > 0 || !any_running);
+    (!tasks.is_empty()).then(|| usable_addresses(&mut meant))
 }
 
 fn services_on_network<'a>(
@@ -137,9 +137,9 @@ fn services_on_network<'a>(
     desired.cluster.services.iter().filter(move |service| service.network == network.id)
 }
 
-/// The addresses of the tasks that take new connections.
-fn running_task_addresses(service: &DesiredService) -> impl Iterator<Item = IpAddr> {
-    service.backends.iter().filter(|backend: &&ServiceBackend| backend.weight > 0).map(|backend| backend.address)
+/// Returns the backends that take new connections, according to the managers.
+fn active_backends(service: &DesiredService) -> impl Iterator<Item = &ServiceBackend> {
+    service.backends.iter().filter(|backend| backend.weight > 0)
 }
 
 fn lookup_endpoint_addresses(desired: &DesiredState, network: &DesiredNetwork, name: &str) -> Option<Vec<IpAddr>> {

@@ -46,6 +46,8 @@ const SCHEDULER_SOURCE_HASH: &str = "mh";
 const ADDRESS_LENGTH: usize = 16;
 /// A service flag that the kernel sets for its own bookkeeping.
 const FLAG_HASHED: u32 = 2;
+/// The flag `mh-fallback`. Without it, a client whose destination has weight 0 is refused instead of sent to another.
+const FLAG_FALLBACK: u32 = 8;
 /// A placeholder weight for an IPVS destination whose settings in the kernel are not netd's. No desired destination has
 /// this weight, so the destination is seen as different and corrected.
 const WEIGHT_ALTERED: u32 = u32::MAX;
@@ -100,8 +102,8 @@ fn encode_service_config_command(command: u8, service: IpvsServiceId, by_source:
     attrs.put_nested(ATTR_SERVICE, |a| {
         write_service_attrs(a, service);
         a.put_string(SERVICE_SCHEDULER, if by_source { SCHEDULER_SOURCE_HASH } else { SCHEDULER_ROUND_ROBIN });
-        // No flags set, with a mask that covers all of them.
-        a.put_bytes(SERVICE_FLAGS, &[0, 0, 0, 0, 255, 255, 255, 255]).put_u32(SERVICE_TIMEOUT, 0);
+        let flags_and_mask = [service_flags(by_source), u32::MAX].map(u32::to_ne_bytes);
+        a.put_bytes(SERVICE_FLAGS, flags_and_mask.as_flattened()).put_u32(SERVICE_TIMEOUT, 0);
         let netmask = if service.family == IpFamily::V4 { u32::MAX } else { 128 };
         a.put_u32(SERVICE_NETMASK, netmask);
     });
@@ -155,7 +157,11 @@ pub fn decode_service(payload: &[u8]) -> Option<(IpvsServiceId, Option<bool>)> {
         Some(SCHEDULER_SOURCE_HASH) => Some(true),
         _ => None,
     };
-    Some((service, by_source.filter(|_| flags & !FLAG_HASHED == 0)))
+    Some((service, by_source.filter(|by_source| flags & !FLAG_HASHED == service_flags(*by_source))))
+}
+
+fn service_flags(by_source: bool) -> u32 {
+    if by_source { FLAG_FALLBACK } else { 0 }
 }
 
 /// Decodes a destination and its weight from a dump.

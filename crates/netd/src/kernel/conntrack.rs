@@ -1,9 +1,9 @@
-//! Reads conntrack flows and deletes stale UDP ones. Otherwise the kernel would keep sending a client's datagrams to
-//! the old destination for as long as they arrive.
+//! Reads conntrack flows and deletes stale ones. Otherwise the kernel would keep sending a client's packets to the old
+//! destination for as long as they arrive.
 
 use crate::kernel::netlink::{NetlinkRequest, NetlinkResponse, NetlinkSocket};
 use crate::kernel::rtnetlink_codec::parse_ip;
-use crate::nft::expression::{IpFamily, PROTOCOL_UDP};
+use crate::nft::expression::{IpFamily, PROTOCOL_TCP, PROTOCOL_UDP};
 use crate::nlattr::{NetlinkAttrWriter, decode_u32_be, parse_attribute_map};
 use crate::routing_mesh::is_mesh_address;
 use crate::socket_helpers::wildcard_address;
@@ -18,6 +18,11 @@ const DELETE: u16 = 2;
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const STATUS: u16 = 3;
+const PROTOCOL_INFO: u16 = 4;
+const PROTOCOL_INFO_TCP: u16 = 1;
+const TCP_STATE: u16 = 1;
+/// The last conntrack state of a TCP connection before either side has closed it.
+const TCP_ESTABLISHED: u8 = 3;
 const ZONE: u16 = 18;
 const STATUS_SEEN_REPLY: u32 = 0x2;
 const STATUS_SNAT: u32 = 0x10;
@@ -30,17 +35,22 @@ const DELETIONS_PER_SEND: usize = 64;
 /// Selects flows by an address and optionally a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StaleFlowFilter {
-    /// Flows that were translated to this destination.
+    /// UDP flows that were translated to this destination.
     TranslatedTo(IpAddr, Option<u16>),
-    /// Flows to this destination that were not NATed. The address `0.0.0.0` or `::` matches any destination address.
+    /// UDP flows to this destination that were not NATed. The address `0.0.0.0` or `::` matches any address.
     UntranslatedTo(IpAddr, Option<u16>),
+    /// TCP connections that were translated to this address. Closing ones are spared, because a RST could make the client
+    /// discard the end of a complete response.
+    OpenTcpTo(IpAddr),
+    /// TCP connections that were translated to this address and have had no response.
+    UnansweredTcpTo(IpAddr),
 }
 
-/// Deletes these UDP flows and returns how many there were.
+/// Deletes these flows and returns how many there were.
 ///
 /// # Errors
 /// A netlink request failed; a flow that ended by itself meanwhile is no error.
-pub fn delete_stale_udp_flows(socket: &mut NetlinkSocket, stale: &BTreeSet<StaleFlowFilter>) -> io::Result<usize> {
+pub fn delete_stale_flows(socket: &mut NetlinkSocket, stale: &BTreeSet<StaleFlowFilter>) -> io::Result<usize> {
     let flows = socket.dump(&NetlinkRequest::new(SUBSYSTEM | GET, 0, &[0; HEADER], &NetlinkAttrWriter::new()))?;
     let deletions: Vec<_> = flows.iter().filter_map(|flow| build_delete_request_if_stale(flow, stale)).collect();
     let mut deleted = 0;
@@ -113,7 +123,13 @@ impl ConntrackFlow {
         self.status & STATUS_SEEN_REPLY != 0
     }
 
-    fn matches_any_filter(&self, stale: &BTreeSet<StaleFlowFilter>) -> bool {
+    fn matches_tcp_filter(&self, stale: &BTreeSet<StaleFlowFilter>) -> bool {
+        let backend = self.reply_source.ip();
+        let is_unanswered = !self.has_seen_reply() && stale.contains(&StaleFlowFilter::UnansweredTcpTo(backend));
+        self.status & STATUS_DNAT != 0 && (is_unanswered || stale.contains(&StaleFlowFilter::OpenTcpTo(backend)))
+    }
+
+    fn matches_udp_filter(&self, stale: &BTreeSet<StaleFlowFilter>) -> bool {
         let original_destination = self.original_destination;
         let reply_source = self.reply_source;
         if self.status & STATUS_DNAT != 0 {
@@ -132,11 +148,23 @@ impl ConntrackFlow {
     }
 }
 
+fn tcp_state(response: &NetlinkResponse) -> Option<u8> {
+    let flow = parse_attribute_map(&response.body, HEADER);
+    let protocols = parse_attribute_map(flow.get(&PROTOCOL_INFO)?, 0);
+    parse_attribute_map(protocols.get(&PROTOCOL_INFO_TCP)?, 0).get(&TCP_STATE)?.first().copied()
+}
+
 fn build_delete_request_if_stale(
     response: &NetlinkResponse,
     stale: &BTreeSet<StaleFlowFilter>,
 ) -> Option<NetlinkRequest> {
-    parse_flow(response).filter(|flow| flow.protocol == PROTOCOL_UDP && flow.matches_any_filter(stale))?;
+    parse_flow(response).filter(|flow| match flow.protocol {
+        PROTOCOL_UDP => flow.matches_udp_filter(stale),
+        PROTOCOL_TCP => {
+            flow.matches_tcp_filter(stale) && tcp_state(response).is_some_and(|state| state <= TCP_ESTABLISHED)
+        }
+        _ => false,
+    })?;
     let family = *response.body.first()?;
     let found = parse_attribute_map(&response.body, HEADER);
     let mut a = NetlinkAttrWriter::new();
@@ -159,7 +187,7 @@ mod tests {
             original_destination,
             reply_source: reply_source.parse().unwrap(),
         };
-        assert_eq!(flow.matches_any_filter(&[stale].into()), expect, "{flow:?} {stale:?}");
+        assert_eq!(flow.matches_udp_filter(&[stale].into()), expect, "{flow:?} {stale:?}");
     }
 
     #[test]

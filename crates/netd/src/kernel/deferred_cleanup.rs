@@ -1,7 +1,7 @@
 //! A background thread for kernel operations that take milliseconds and whose result no caller waits for.
 
 use super::namespace_handle::ConntrackSocket;
-use crate::kernel::conntrack::{StaleFlowFilter, delete_stale_udp_flows};
+use crate::kernel::conntrack::{StaleFlowFilter, delete_stale_flows};
 use crate::kernel::namespace_handle::NamespaceHandle;
 use std::collections::BTreeSet;
 use std::io;
@@ -48,7 +48,7 @@ impl DeferredCleanupQueue {
         self.enqueue(DeferredCleanupJob::Close(netns));
     }
 
-    /// Queues the deletion of these UDP conntrack entries.
+    /// Queues the deletion of these conntrack entries.
     pub fn queue_conntrack_deletion(&self, flows: ConntrackSocket, stale: BTreeSet<StaleFlowFilter>) {
         self.enqueue(DeferredCleanupJob::Forget { flows, stale });
     }
@@ -74,7 +74,7 @@ impl PendingFlowDeletions {
     fn flush(&mut self) {
         for (flows, stale) in self.0.drain(..) {
             let mut socket = flows.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Err(error) = delete_stale_udp_flows(&mut socket, &stale) {
+            if let Err(error) = delete_stale_flows(&mut socket, &stale) {
                 tracing::warn!(%error, "cannot delete stale conntrack entries");
             }
         }

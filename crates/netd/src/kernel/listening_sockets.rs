@@ -20,6 +20,16 @@ const PORT: std::ops::Range<usize> = 4..6;
 
 /// Returns whether a socket listens on `port`, on any address, in the network namespace of `process`.
 pub fn has_listener_on_port(process: u32, protocol: Protocol, family: IpFamily, port: u16) -> bool {
+    has_listener(&process.to_string(), protocol, family, port)
+}
+
+/// Returns whether a socket listens on `port`, on any address, in the calling thread's network namespace.
+pub fn has_listener_in_current_namespace(protocol: Protocol, family: IpFamily, port: u16) -> bool {
+    has_listener("thread-self", protocol, family, port)
+}
+
+/// `process` is the name of a directory in `/proc`.
+fn has_listener(process: &str, protocol: Protocol, family: IpFamily, port: u16) -> bool {
     if protocol == Protocol::Tcp
         && let Ok(listens) = has_tcp_listener(process, family, port)
     {
@@ -47,7 +57,7 @@ pub fn has_listener_on_port(process: u32, protocol: Protocol, family: IpFamily, 
 ///
 /// Reading `/proc/net/tcp` instead walks the host's whole connection table, which takes milliseconds even when it is
 /// empty.
-fn has_tcp_listener(process: u32, family: IpFamily, port: u16) -> io::Result<bool> {
+fn has_tcp_listener(process: &str, family: IpFamily, port: u16) -> io::Result<bool> {
     let path = format!("/proc/{process}/ns/net");
     let open = || NetlinkSocket::open(NETLINK_SOCK_DIAG);
     let mut socket = match NetworkNamespace::open(Path::new(&path))? {

@@ -1,7 +1,7 @@
 //! Kernel access: netlink sockets, network namespaces and sysctls.
 //!
 //! This code makes no decisions. It is synchronous and runs on netd's single worker thread, except for the jobs it
-//! hands to [`deferred_cleanup`].
+//! hands to [`deferred_cleanup`] and the probing thread's [`packet_socket`].
 
 pub mod apply_ops;
 pub mod conntrack;
@@ -19,6 +19,7 @@ pub mod netlink;
 pub mod netlink_watcher;
 pub mod netns;
 pub mod nft;
+pub mod packet_socket;
 pub mod policy_routing;
 pub mod read_state;
 pub mod route;

@@ -31,6 +31,9 @@ pub const CT_UNTRACKED: u32 = 64;
 pub const CT_STATUS_DNAT: u32 = 0x20;
 
 const ROUTE_TCP_MSS: u32 = 3;
+const TCP_FLAGS_OFFSET: u32 = 13;
+const TCP_SYN: u8 = 2;
+const TCP_RST: u8 = 4;
 const BYTE_ORDER_TO_NETWORK: u32 = 1;
 const TCP_OPTION_MSS: u8 = 2;
 const HEADER_OPERATION_TCP_OPTION: u32 = 1;
@@ -229,6 +232,18 @@ impl Rule {
         self.load_destination_port(0).compare_register(true, &port.to_be_bytes())
     }
 
+    /// Matches TCP segments that continue a connection instead of opening one.
+    pub fn is_tcp_without_syn(self) -> Self {
+        self.tcp_flags_are(TCP_SYN, 0)
+    }
+
+    fn tcp_flags_are(self, mask: u8, flags: u8) -> Self {
+        self.protocol_is(PROTOCOL_TCP)
+            .load_payload(BASE_TRANSPORT, TCP_FLAGS_OFFSET, 1, 0)
+            .bitwise_and(&[mask])
+            .compare_register(true, &[flags])
+    }
+
     /// Matches VXLAN packets with this VNI. The rule must already match UDP and the VXLAN port.
     pub fn vni_is(self, vni: u32) -> Self {
         let [_, identifier @ ..] = vni.to_be_bytes();
@@ -335,13 +350,7 @@ impl Rule {
 
     /// Clamps the TCP MSS of SYN packets to what the route's MTU allows.
     pub fn clamp_mss(self) -> Self {
-        const FLAGS_OFFSET: u32 = 13;
-        const SYN: u8 = 2;
-        const RST: u8 = 4;
-        self.protocol_is(PROTOCOL_TCP)
-            .load_payload(BASE_TRANSPORT, FLAGS_OFFSET, 1, 0)
-            .bitwise_and(&[SYN | RST])
-            .compare_register(true, &[SYN])
+        self.tcp_flags_are(TCP_SYN | TCP_RST, TCP_SYN)
             .push_expression("rt", |a| {
                 a.put_be32(1, offset_to_register_number(0)).put_be32(2, ROUTE_TCP_MSS);
             })

@@ -7,6 +7,7 @@ use crate::kernel_state::host_veth_name;
 use crate::nft::bridge_expressions::{PROTOCOL_ARP, PROTOCOL_IPV4, PROTOCOL_IPV6};
 use crate::nft::expression::{IpFamily, PROTOCOL_ICMPV6, Rule, Verdict, encode_interface_name, ip_to_bytes};
 use crate::nft::table::{Chain, HOOK_PREROUTING, Set, SetDataType, SetElementValue, SetKind, Table};
+use crate::probe_frames::NOTICE_ETHER_TYPE;
 use ipnet::{IpNet, Ipv6Net};
 use skep_model::network_state::DesiredEndpoint;
 use std::net::Ipv6Addr;
@@ -59,6 +60,8 @@ fn anti_spoofing_rules() -> Vec<Rule> {
     let unspecified = Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 128);
     let link_local = Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10);
     vec![
+        // netd has already read these from the tunnel. The bridge would count them as dropped packets.
+        of(NOTICE_ETHER_TYPE).iif_is(OVERLAY_TUNNEL).with_verdict(&Verdict::Drop),
         // Other nodes have already checked their own tasks' frames.
         Rule::new().iif_is(OVERLAY_TUNNEL).with_verdict(&Verdict::Accept),
         drop_matching(Rule::new().load_iif_name(0).load_source_mac(4).not_in_set(MACS)),

@@ -75,7 +75,7 @@ pub fn build_host_table<'a>(
     }
     add_base_chains(&bridges, facts, &mut table);
     if let Some(mesh) = facts.mesh {
-        ingress::add_mesh_tunnel_chains(mesh, &mut table);
+        ingress::add_mesh_tunnel_chains(mesh, facts.marked, &mut table);
         if facts.prepares_downgrade {
             ingress::add_connmark_rules_for_downgrade(mesh, &mut table);
         }

@@ -2,16 +2,22 @@
 //! replies back through the tunnel.
 
 use super::backend_map::BackendMap;
-use super::{PRIORITY_LAST, PRIORITY_RAW, address_port_key, protocol_number, protocol_port_key};
+use super::{PRIORITY_LAST, PRIORITY_MANGLE, PRIORITY_RAW, address_port_key, protocol_number, protocol_port_key};
 use crate::ingress_port::{ForwardTarget, IngressPort};
 use crate::kernel_state::MESH_TUNNEL;
 use crate::nft::expression::{
     CT_ESTABLISHED, CT_RELATED, CT_STATUS_DNAT, IpFamily, PROTOCOL_TCP, Rule, Verdict, ip_to_bytes,
 };
 use crate::nft::table::{
-    Chain, HOOK_OUTPUT, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetDataType, SetElementValue, SetKind, Table,
+    Chain, HOOK_INPUT, HOOK_OUTPUT, HOOK_POSTROUTING, HOOK_PREROUTING, Set, SetDataType, SetElementValue, SetKind,
+    Table,
 };
+use crate::probe_frames::PROBE_SOURCE_PORT;
 use crate::routing_mesh::{MARK_MASK, RoutingMesh};
+
+/// Priority of the input chain that sends RSTs: after packets are marked for IPVS, and before the host's filter rules,
+/// which might drop them silently.
+const PRIORITY_RESET: i32 = PRIORITY_MANGLE + 20;
 
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
@@ -38,6 +44,10 @@ pub(super) fn add_ingress_ports(ports: &[IngressPort], table: &mut Table) {
         let name = format!("ingress_{}_{}", port.protocol.as_str(), port.published_port);
         if let Some(verdict) = add_load_balancing_chain(&name, port, &port.everywhere, table) {
             everywhere.elements.insert(key.clone(), verdict);
+        }
+        // A segment whose NAT entry was deleted must be rejected, and not be sent to the lost node again.
+        if let Some(chain) = table.chains.get_mut(&name).filter(|_| port.all_unreachable) {
+            chain.rules.insert(0, Rule::new().is_tcp_without_syn().with_verdict(&Verdict::Accept));
         }
         if let Some(verdict) = add_load_balancing_chain(&format!("{name}_here"), port, &port.here, table) {
             here.elements.insert(key, verdict);
@@ -116,7 +126,7 @@ pub(super) fn tunnel_forward_filter_rule() -> Rule {
 /// Adds the chains that handle connections arriving through the routing mesh tunnel, and their replies. The node that
 /// forwarded a connection is recorded as its conntrack zone rather than its connection mark, so that the host can use
 /// that mark itself.
-pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, table: &mut Table) {
+pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, marked: bool, table: &mut Table) {
     let mut zones = Set::new(SetDataType::MAC, SetKind::Map(SetDataType::ZONE));
     let mut replies = Set::new(SetDataType::ZONE, SetKind::VerdictMap);
     let mut nodes = [IpFamily::V4, IpFamily::V6].map(|family| Set::new(SetDataType::ip_address(family), SetKind::Set));
@@ -143,8 +153,13 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, table: &mut Table) 
     let mark_reply = |rule: Rule| vec![rule.ct_direction_is_reply().load_ct_original_zone().apply_verdict_map(REPLIES)];
     // A client may use the same source port for connections through several nodes, so each node gets its own zone.
     let apart = Rule::new().iif_is(MESH_TUNNEL).load_ethernet_source().lookup_in_map(ZONES).set_ct_original_zone();
+    // Probes and their responses are invalid to conntrack, and the host's firewall would drop and log them. netd has
+    // already read a response from the link.
+    let response = tcp_from_tunnel().destination_port_is(PROBE_SOURCE_PORT).with_verdict(&Verdict::Drop);
+    let raw = vec![response, tcp_from_tunnel().source_port_is(PROBE_SOURCE_PORT).notrack(), apart];
     let chains = [
-        ("mesh_zone", Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_RAW, vec![apart])),
+        ("mesh_zone", Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_RAW, raw)),
+        ("mesh_reset", Chain::new_base("filter", HOOK_INPUT, PRIORITY_RESET, reset_rules(marked))),
         (
             "mesh_in",
             Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_LAST, mark_reply(Rule::new().iif_is_not(MESH_TUNNEL))),
@@ -154,6 +169,20 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, table: &mut Table) 
         ("mesh_out", Chain::new_base("filter", HOOK_POSTROUTING, PRIORITY_LAST, tunnel_egress_rules())),
     ];
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
+}
+
+fn tcp_from_tunnel() -> Rule {
+    Rule::new().iif_is(MESH_TUNNEL).protocol_is(PROTOCOL_TCP)
+}
+
+/// Returns the rules that send a RST in response to another node's probe, and to a segment for an ingress port whose NAT
+/// entry was deleted. `marked` says whether IPVS balances the ingress ports.
+fn reset_rules(marked: bool) -> Vec<Rule> {
+    let mut rules = vec![tcp_from_tunnel().source_port_is(PROBE_SOURCE_PORT).reject_tcp_reset()];
+    rules.extend(marked.then(super::ipvs_fwmarks::accept_marked_packets_rule));
+    let to_ingress_port = Rule::new().load_protocol(0).load_destination_port(1).in_set(INGRESS_PORTS);
+    rules.push(to_ingress_port.is_tcp_without_syn().reject_tcp_reset());
+    rules
 }
 
 /// Marks connections from the tunnel as versions before 0.4 expect, so that they survive a downgrade.

@@ -47,6 +47,20 @@ pub fn build_vip_balancing_table(services: &[&DesiredService], balancer: &[IpAdd
     table
 }
 
+/// Keeps TCP segments whose NAT entry was deleted from being balanced again, for a service whose backends are all
+/// unreachable. The namespace itself then responds with a RST. IPVS always behaves this way, and has no such chains.
+pub fn balance_only_new_connections(service: &DesiredService, table: &mut Table) {
+    for family in [IpFamily::V4, IpFamily::V6] {
+        if let Some(chain) = table.chains.get_mut(&service_chain_name(service, family)) {
+            chain.rules.insert(0, Rule::new().is_tcp_without_syn().with_verdict(&Verdict::Accept));
+        }
+    }
+}
+
+fn service_chain_name(service: &DesiredService, family: IpFamily) -> String {
+    format!("service_{}_{}", service.id, if family == IpFamily::V4 { 4 } else { 6 })
+}
+
 fn vip_map_name(family: IpFamily) -> &'static str {
     match family {
         IpFamily::V4 => "vips4",
@@ -62,7 +76,7 @@ fn add_service_vip_rules(service: &DesiredService, vip: IpAddr, table: &mut Tabl
         // Without backends, the namespace's own network stack refuses the connection.
         return;
     };
-    let chain = format!("service_{}_{}", service.id, if family == IpFamily::V4 { 4 } else { 6 });
+    let chain = service_chain_name(service, family);
     let map = format!("{chain}_backends");
     let mut backends = Set::new(SetDataType::INDEX, SetKind::Map(SetDataType::ip_address(family)));
     backends.elements = spread.to_nft_map_elements(|address| ip_to_bytes(*address));

@@ -38,17 +38,32 @@ impl ReconcileWorker {
         }
         // Encryption keys are never written to disk.
         let keys = change.frame.as_mut().map(|frame| std::mem::take(&mut frame.keys));
-        let change = &change;
+        self.edit_and_reconcile(&change, |worker| {
+            worker.try_edit_desired_state(|desired| desired.apply_cluster_delta(&change))?;
+            if let Some(keys) = keys {
+                worker.with_desired_state_mut(|desired| desired.keys = Some(keys));
+            }
+            worker.update_ipv6_relays(|relays, desired| {
+                for (port, backends) in &change.ingress.changed {
+                    relays.start_missing(desired, port, &backends.new);
+                }
+            });
+            worker.append_delta_to_journal(&change)
+        })
+    }
+
+    /// Runs `edit`, which may affect only the services, ports and endpoints that `change` names, and updates the kernel.
+    pub(super) fn edit_and_reconcile(
+        &mut self,
+        change: &ClusterNetDelta,
+        edit: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<()> {
         let is_incremental = self.with_desired_state(|desired| {
             incremental_update::can_apply_incrementally(desired, change, self.balancer.as_ref())
         });
         if !is_incremental || !self.failing.has_nothing_to_retry() {
             let before = self.compute_desired_kernel_state().backends;
-            self.try_edit_desired_state(|desired| desired.apply_cluster_delta(change))?;
-            if let Some(keys) = keys {
-                self.with_desired_state_mut(|desired| desired.keys = Some(keys));
-            }
-            self.append_delta_to_journal(change)?;
+            edit(self)?;
             return self.reconcile_cluster_state(&before);
         }
         let of_part = |worker: &Self| {
@@ -59,8 +74,7 @@ impl ReconcileWorker {
             wanted
         };
         let before = of_part(self);
-        self.try_edit_desired_state(|desired| desired.apply_cluster_delta(change))?;
-        self.append_delta_to_journal(change)?;
+        edit(self)?;
         let after = of_part(self);
         if !before.impossible.is_empty() || !after.impossible.is_empty() {
             return self.reconcile_cluster_state(&before.backends);
@@ -71,6 +85,7 @@ impl ReconcileWorker {
     fn apply_incremental_update(&mut self, before: &DesiredKernelState, after: &DesiredKernelState) -> Result<()> {
         let ops = kernel_state_diff::diff_desired_states(before, after);
         let failed = self.kernel.apply_ops(&ops);
+        self.reset_connections_to_removed_endpoints(&ops);
         for (op, reason) in &failed {
             tracing::debug!(op = %op.action(), %reason, "an incremental update failed; reconciling everything");
         }

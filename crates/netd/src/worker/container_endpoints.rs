@@ -3,6 +3,7 @@
 use super::{ReconcileCause, ReconcileScope, ReconcileWorker};
 use crate::desired_kernel_state::{self, HostNftAndIpvsRules};
 use crate::desired_state::DesiredState;
+use crate::ipv6_relays::Ipv6Relays;
 use crate::ipvs::table::IpvsServices;
 use crate::kernel::conntrack::StaleFlowFilter;
 use crate::kernel_state::{self, DesiredNamespace, FlowDestinations, NamespaceId, ObservedNamespace};
@@ -177,6 +178,8 @@ impl ReconcileWorker {
         }
         self.update_anti_spoofing(removed.iter())?;
         self.delete_endpoint_udp_flows(&removed);
+        self.update_ipv6_relays(Ipv6Relays::stop_unused);
+        self.reset_connections_to_local_tasks(&removed);
         self.ports.release_where(|holder| holder.endpoint().is_some_and(|id| removed_ids.contains(id)));
         // The DNS redirect inside the container is left in place: it is harmless, disappears with the namespace, and
         // removing it costs a kernel grace period.

@@ -21,6 +21,7 @@ impl ReconcileWorker {
             repairs: self.repairs,
             failing: self.failing.status_lines(),
             host_findings: self.host_findings.clone(),
+            peers: self.prober.peer_health(),
             counters: NetdCounters {
                 forged_frames: self.forged_frames.clone(),
                 foreign_tunnel_packets: self.foreign_tunnel_packets,

@@ -5,6 +5,7 @@
 //! part is sent again.
 
 use super::ReconcileWorker;
+use crate::backend_health::tasks_at_endpoints;
 use crate::desired_state::DesiredState;
 use crate::kernel::netns::NetworkNamespace;
 use skep_model::network_state::DesiredEndpoint;
@@ -39,5 +40,6 @@ pub(super) fn drop_endpoints_without_netns(desired: &mut DesiredState) {
     let inode_of = |path: &Path| NetworkNamespace::open(path).ok()??.inode().ok();
     let alive = desired.namespaces.iter().filter(|(path, inode)| inode_of(path) == Some(**inode));
     let alive: Vec<PathBuf> = alive.map(|(path, _)| path.clone()).collect();
-    desired.remove_endpoints_where(|endpoint| !alive.contains(&endpoint.netns));
+    let removed = desired.remove_endpoints_where(|endpoint| !alive.contains(&endpoint.netns));
+    desired.health.ended_local_tasks.extend(tasks_at_endpoints(&desired.cluster, removed.iter()));
 }

@@ -27,7 +27,12 @@ impl ReconcileWorker {
             return;
         };
         match self.kernel.mtu_of_link_with_address(address) {
-            Ok(mtu) => self.underlay = mtu.map(|mtu| UnderlayLink { address, mtu }),
+            Ok(mtu) => {
+                let underlay = mtu.map(|mtu| UnderlayLink { address, mtu });
+                if std::mem::replace(&mut self.underlay, underlay) != underlay {
+                    self.prober.notify_of_change(underlay);
+                }
+            }
             // Keep the last known value.
             Err(error) => tracing::warn!(%error, "cannot read the host's addresses"),
         }

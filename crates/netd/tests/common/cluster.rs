@@ -51,7 +51,12 @@ pub fn balancer_address(host: u8) -> IpAddr {
 }
 
 pub fn remote(address: IpAddr, host: u8) -> RemoteEndpoint {
-    RemoteEndpoint { addresses: vec![address], mac: mac_from_ip(address), tunnel: host_address(host) }
+    RemoteEndpoint {
+        addresses: vec![address],
+        mac: mac_from_ip(address),
+        tunnel: host_address(host),
+        responds_to_probes: false,
+    }
 }
 
 /// Returns the state that managers would send one of the hosts.

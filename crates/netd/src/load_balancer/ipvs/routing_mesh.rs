@@ -63,6 +63,7 @@ mod tests {
             protocol,
             by_source: false,
             is_foreign: false,
+            all_unreachable: false,
             everywhere: list(everywhere),
             here: Vec::new(),
             draining: list(draining),

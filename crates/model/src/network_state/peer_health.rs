@@ -1,0 +1,61 @@
+//! What a node's probes have found out about its tunnels to other nodes.
+
+use crate::stored::deserialize_known_items;
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+/// The results of one node's probes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PeerHealth {
+    /// Number of other nodes that are probed.
+    pub probed: u64,
+    /// How often a node with backends has gone silent since netd started.
+    pub losses: u64,
+    /// The current problems, at most one of each kind per peer, sorted by the peer's address.
+    #[serde(deserialize_with = "deserialize_known_items")]
+    pub problems: Vec<PeerProblem>,
+}
+
+/// A problem with the tunnels to another node that has lasted for several seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerProblem {
+    /// The other node's data path address.
+    pub peer: IpAddr,
+    pub kind: PeerProblemKind,
+    /// Names of the affected networks.
+    pub networks: Vec<String>,
+    /// Whether all affected networks are encrypted, so that their packets travel as ESP.
+    pub only_encrypted: bool,
+    /// Whether the other node responds on some network that is not affected.
+    pub other_networks_work: bool,
+    /// UDP port of the tunnels.
+    pub port: u16,
+    /// This node's MTU on the first affected network, which is the size of its full-size probes.
+    pub mtu: u32,
+    /// The other node's MTU on that network, if it has reported one.
+    pub peer_mtu: Option<u32>,
+}
+
+/// The symptom of a [`PeerProblem`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PeerProblemKind {
+    /// No packet arrives from the other node.
+    Unreachable,
+    /// The other node's packets arrive, but it does not respond to this node's.
+    OneWay,
+    /// Small packets pass, but full-size packets are lost or exceed the other node's MTU.
+    Mtu,
+}
+
+impl PeerProblemKind {
+    /// Returns the kind's name in the API and in metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Unreachable => "unreachable",
+            Self::OneWay => "one_way",
+            Self::Mtu => "mtu",
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! This node's own knowledge of which backends work. It narrows the lists that the managers send and never adds to
+//! them, so it needs no leader.
+
+use crate::ipvs::table::IpvsServices;
+use crate::kernel_state::{FlowDestinations, NamespaceId};
+use serde::{Deserialize, Serialize};
+use skep_model::id::{NetworkId, TaskId};
+use skep_model::network_state::{ClusterNetState, DesiredEndpoint, DesiredService, IngressBackend, ServiceBackend};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+/// One network's tunnel to one other node. Paths to the same node can fail separately, for example when a firewall
+/// blocks only ESP.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TunnelPath {
+    /// The other node's data path address.
+    pub peer: IpAddr,
+    pub network: NetworkId,
+}
+
+/// The conclusions of the peer probes that affect traffic.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProbeResults {
+    /// Paths that do not respond, and therefore get no new connections.
+    pub silent_paths: BTreeSet<TunnelPath>,
+    /// Paths that have been silent for so long that their connections are reset.
+    pub lost_paths: BTreeSet<TunnelPath>,
+    /// The tasks behind silent paths.
+    pub unreachable_tasks: BTreeMap<NetworkId, BTreeSet<TaskId>>,
+    /// Tasks on other nodes that have ended, according to those nodes.
+    pub ended_tasks: BTreeSet<TaskId>,
+}
+
+/// The backends that the managers list but that this node knows not to work. Saved with the desired state, so that a
+/// restart of netd does not put them back into use.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackendHealth {
+    pub probes: ProbeResults,
+    /// This node's own tasks that have ended.
+    pub ended_local_tasks: BTreeSet<TaskId>,
+    /// Addresses that are left out of IPVS for a moment. Removing a destination is the only way to make IPVS drop its
+    /// connections.
+    #[serde(skip)]
+    pub suspended_ipvs_destinations: FlowDestinations,
+}
+
+/// A service as the load balancer should see it.
+pub struct BalancedService<'a> {
+    pub service: Cow<'a, DesiredService>,
+    /// Whether all backends are unreachable, so that new connections try them anyway.
+    pub all_unreachable: bool,
+}
+
+impl BackendHealth {
+    pub fn has_ended(&self, task: &TaskId) -> bool {
+        self.ended_local_tasks.contains(task) || self.probes.ended_tasks.contains(task)
+    }
+
+    pub fn is_unreachable(&self, network: &NetworkId, task: &TaskId) -> bool {
+        self.probes.unreachable_tasks.get(network).is_some_and(|tasks| tasks.contains(task))
+    }
+
+    /// Returns the `backends` that clients should use: the reachable ones or, if there are none, all that have not
+    /// ended. The probes may be wrong, and trying a silent backend is no worse than refusing the client.
+    pub fn usable_backends<'a>(
+        &self,
+        network: &NetworkId,
+        backends: impl Iterator<Item = &'a ServiceBackend>,
+    ) -> Vec<&'a ServiceBackend> {
+        let running = backends.filter(|backend| !self.has_ended(&backend.task));
+        let (unreachable, reachable): (Vec<_>, Vec<_>) =
+            running.partition(|backend| self.is_unreachable(network, &backend.task));
+        if reachable.is_empty() { unreachable } else { reachable }
+    }
+
+    /// Removes a service's ended backends, and sets the weight of unreachable ones to 0, which keeps their open
+    /// connections.
+    pub fn apply_to_service<'a>(&self, service: &'a DesiredService) -> BalancedService<'a> {
+        let is_unreachable = |backend: &ServiceBackend| self.is_unreachable(&service.network, &backend.task);
+        if !service.backends.iter().any(|backend| is_unreachable(backend) || self.has_ended(&backend.task)) {
+            return BalancedService { service: Cow::Borrowed(service), all_unreachable: false };
+        }
+        let mut narrowed = service.clone();
+        narrowed.backends.retain(|backend| !self.has_ended(&backend.task));
+        let all_unreachable = narrowed.backends.iter().filter(|backend| backend.weight > 0).all(is_unreachable);
+        if !all_unreachable {
+            for backend in narrowed.backends.iter_mut().filter(|backend| is_unreachable(backend)) {
+                backend.weight = 0;
+            }
+        }
+        BalancedService { service: Cow::Owned(narrowed), all_unreachable }
+    }
+
+    pub fn without_suspended_destinations(&self, netns: &NamespaceId, mut services: IpvsServices) -> IpvsServices {
+        let suspended = self.suspended_ipvs_destinations.iter().filter(|(other, ..)| other == netns);
+        let suspended: BTreeSet<IpAddr> = suspended.map(|(_, address, _)| *address).collect();
+        for service in services.values_mut() {
+            service.destinations.retain(|destination, _| !suspended.contains(&destination.address));
+        }
+        services
+    }
+
+    /// Forgets the ended local tasks that the managers no longer list.
+    pub fn forget_unlisted_tasks(&mut self, cluster: &ClusterNetState) {
+        if self.ended_local_tasks.is_empty() {
+            return;
+        }
+        let of_services = cluster.services.iter().flat_map(|service| &service.backends).map(|backend| &backend.task);
+        let of_ports = cluster.ingress.iter().flat_map(|port| &port.backends).map(IngressBackend::task);
+        let listed = of_services.chain(of_ports).filter(|task| self.ended_local_tasks.contains(*task));
+        self.ended_local_tasks = listed.cloned().collect();
+    }
+}
+
+/// Returns the tasks that `cluster` lists as backends at these local endpoints. Standalone containers are left out,
+/// because they can start again under the same id.
+pub fn tasks_at_endpoints<'a>(
+    cluster: &ClusterNetState,
+    endpoints: impl Iterator<Item = &'a DesiredEndpoint>,
+) -> BTreeSet<TaskId> {
+    let mut tasks = BTreeSet::new();
+    for endpoint in endpoints {
+        let Some(id) = &endpoint.service else { continue };
+        let services =
+            cluster.services.iter().filter(|service| service.id == *id && service.network == endpoint.network);
+        for backend in services.flat_map(|service| &service.backends) {
+            // The address alone is not enough: the managers may already have given it to another task.
+            let names_container = backend.aliases.iter().any(|alias| alias == endpoint.container.short_id());
+            if names_container && endpoint.addresses.iter().any(|net| net.addr() == backend.address) {
+                tasks.insert(backend.task.clone());
+            }
+        }
+        for backend in cluster.ingress.iter().filter(|port| port.service == *id).flat_map(|port| &port.backends) {
+            if matches!(backend, IngressBackend::Local { container, .. } if *container == endpoint.container) {
+                tasks.insert(backend.task().clone());
+            }
+        }
+    }
+    tasks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the tasks and weights that remain of a service with the active tasks `a` and `b` and the draining `c`.
+    fn balanced(unreachable: &[&str], ended: &[&str]) -> String {
+        let backend = |(task, weight): (&str, u16)| ServiceBackend {
+            task: task.into(),
+            address: [10, 0, 0, task.as_bytes()[0]].into(),
+            name: String::new(),
+            aliases: Vec::new(),
+            weight,
+        };
+        let service = DesiredService {
+            id: "web".into(),
+            name: "web".into(),
+            aliases: Vec::new(),
+            network: "back".into(),
+            vip: None,
+            vip_ipv6: None,
+            by_source: false,
+            backends: [("a", 1), ("b", 1), ("c", 0)].map(backend).into(),
+        };
+        let ids = |tasks: &[&str]| tasks.iter().copied().map(TaskId::from).collect();
+        let mut health = BackendHealth::default();
+        health.probes.unreachable_tasks.insert("back".into(), ids(unreachable));
+        health.probes.ended_tasks = ids(ended);
+        let narrowed = health.apply_to_service(&service).service;
+        let backends = narrowed.backends.iter().map(|backend| format!("{}{}", backend.task, backend.weight));
+        backends.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn an_unreachable_backend_drains_and_an_ended_one_is_removed() {
+        assert_eq!(balanced(&["a"], &[]), "a0 b1 c0");
+        assert_eq!(balanced(&[], &["a"]), "b1 c0");
+    }
+
+    #[test]
+    fn unreachable_backends_are_tried_if_no_other_is_left_but_ended_ones_never() {
+        assert_eq!(balanced(&["a", "b"], &[]), "a1 b1 c0");
+        assert_eq!(balanced(&["a"], &["b"]), "a1 c0");
+        assert_eq!(balanced(&[], &["a", "b"]), "c0");
+    }
+}

@@ -1,0 +1,168 @@
+//! Derives from the desired state which tunnel paths to probe, and at which addresses.
+
+use crate::backend_health::TunnelPath;
+use crate::desired_kernel_state::{UnderlayLink, network_tunnel_id, tunnel_mtu};
+use crate::desired_state::DesiredState;
+use crate::nft::expression::IpFamily;
+use crate::probe_frames::FrameAddresses;
+use crate::routing_mesh::{node_number_from_address, node_number_to_mesh_address};
+use skep_model::id::TaskId;
+use skep_model::network::{Protocol, mac_from_ip};
+use skep_model::network_state::{ClusterNetState, DesiredNetwork, IngressBackend, NetworkKind, RemoteEndpoint};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+/// The destination port of probes where any port will do.
+const DISCARD_PORT: u16 = 9;
+
+/// The properties of a network that probes and their reports need.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct ProbedNetwork {
+    pub name: String,
+    pub is_mesh: bool,
+    pub encrypted: bool,
+    pub vxlan_port: u16,
+    pub mtu: u32,
+}
+
+/// The far end of a tunnel path: another node's load balancer on one network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct ProbeTarget {
+    pub network: Arc<ProbedNetwork>,
+    pub addresses: FrameAddresses,
+    /// Whether the managers have said that the target responds to probes. Otherwise its silence counts only after it
+    /// has responded once.
+    pub must_respond: bool,
+    /// The backends that this node reaches through the path.
+    pub tasks: BTreeSet<TaskId>,
+}
+
+impl ProbeTarget {
+    /// Whether the responses of the `previous` target on the same path prove nothing about this one. A node of an older
+    /// version responds only on some ports, and a node may have been downgraded.
+    pub fn may_ignore_probes_unlike(&self, previous: &Self) -> bool {
+        // The managers withdraw both the mark and the tasks of a node that is down. Its connections must still be reset.
+        let was_declared_down = previous.must_respond && self.tasks.is_empty();
+        !self.must_respond && !was_declared_down && (previous.must_respond || previous.addresses != self.addresses)
+    }
+}
+
+/// The backends on one network, by the address of the endpoint that leads to them.
+#[derive(Default)]
+struct BackendsByAddress<'a> {
+    tasks: BTreeMap<IpAddr, Vec<&'a TaskId>>,
+    /// For each node of the routing mesh, a published TCP port that it serves. Versions before 0.4 respond only there.
+    served_ports: BTreeMap<IpAddr, u16>,
+}
+
+pub(super) fn probe_targets(
+    desired: &DesiredState,
+    underlay: Option<UnderlayLink>,
+) -> BTreeMap<TunnelPath, ProbeTarget> {
+    let networks = desired.cluster.networks.iter();
+    networks.filter_map(|network| targets_on_network(&desired.cluster, network, underlay)).flatten().collect()
+}
+
+/// Returns `None` while this node has no address on the network to send probes from.
+fn targets_on_network(
+    cluster: &ClusterNetState,
+    network: &DesiredNetwork,
+    underlay: Option<UnderlayLink>,
+) -> Option<Vec<(TunnelPath, ProbeTarget)>> {
+    let own = cluster.load_balancer_addresses.get(&network.id)?.addr();
+    let own_ip = address_on_tunnel(network, own)?;
+    let probed = Arc::new(ProbedNetwork {
+        name: network.name.clone(),
+        is_mesh: matches!(network.kind, NetworkKind::Mesh { .. }),
+        encrypted: network.encrypted,
+        vxlan_port: network_tunnel_id(network)?.port,
+        mtu: tunnel_mtu(network, underlay),
+    });
+    let backends = if probed.is_mesh { mesh_backends(cluster) } else { overlay_backends(cluster, network) };
+    let mut endpoints_by_peer: BTreeMap<IpAddr, Vec<&RemoteEndpoint>> = BTreeMap::new();
+    for remote in cluster.remote_endpoints_on(&network.id) {
+        endpoints_by_peer.entry(remote.tunnel).or_default().push(remote);
+    }
+    let mut targets = Vec::new();
+    for (peer, endpoints) in endpoints_by_peer {
+        // A node that has left and joined again still sees its former self among the nodes.
+        if Some(peer) == cluster.data_path_address {
+            continue;
+        }
+        let Some(balancer) = find_load_balancer(&endpoints, &backends, probed.is_mesh) else { continue };
+        let Some(address) = balancer.addresses.first() else { continue };
+        let Some(peer_ip) = address_on_tunnel(network, *address) else { continue };
+        let peer_port = backends.served_ports.get(address).copied().unwrap_or(DISCARD_PORT);
+        let target = ProbeTarget {
+            network: probed.clone(),
+            addresses: FrameAddresses { own_mac: mac_from_ip(own), own_ip, peer_mac: balancer.mac, peer_ip, peer_port },
+            must_respond: balancer.responds_to_probes,
+            tasks: endpoints.iter().flat_map(|endpoint| backends.tasks_at(endpoint)).copied().cloned().collect(),
+        };
+        targets.push((TunnelPath { peer, network: network.id.clone() }, target));
+    }
+    Some(targets)
+}
+
+/// Picks a node's load balancer among its `endpoints`. Returns `None` if that is ambiguous, as when two node records
+/// share an address.
+fn find_load_balancer<'a>(
+    endpoints: &[&'a RemoteEndpoint],
+    backends: &BackendsByAddress<'_>,
+    is_mesh: bool,
+) -> Option<&'a RemoteEndpoint> {
+    let mut candidates: Vec<_> = endpoints.iter().filter(|endpoint| endpoint.responds_to_probes).collect();
+    if candidates.is_empty() {
+        // Managers before 0.4 mark no endpoint, and none marks those of a node that is down. The mesh has only load
+        // balancers, and on an overlay the load balancer is the endpoint that is not a backend.
+        candidates.extend(endpoints.iter().filter(|endpoint| is_mesh || backends.tasks_at(endpoint).is_empty()));
+    }
+    match candidates[..] {
+        [only] => Some(only),
+        _ => None,
+    }
+}
+
+impl<'a> BackendsByAddress<'a> {
+    fn tasks_at(&self, endpoint: &RemoteEndpoint) -> &[&'a TaskId] {
+        endpoint.addresses.first().and_then(|address| self.tasks.get(address)).map_or(&[], Vec::as_slice)
+    }
+}
+
+fn mesh_backends(cluster: &ClusterNetState) -> BackendsByAddress<'_> {
+    let mut backends = BackendsByAddress::default();
+    for port in &cluster.ingress {
+        for backend in &port.backends {
+            let IngressBackend::Remote { task, node_address, .. } = backend else { continue };
+            backends.tasks.entry(*node_address).or_default().push(task);
+            if port.protocol == Protocol::Tcp {
+                backends.served_ports.entry(*node_address).or_insert(port.published_port);
+            }
+        }
+    }
+    backends
+}
+
+fn overlay_backends<'a>(cluster: &'a ClusterNetState, network: &DesiredNetwork) -> BackendsByAddress<'a> {
+    let mut backends = BackendsByAddress::default();
+    let services = cluster.services.iter().filter(|service| service.network == network.id);
+    for backend in services.flat_map(|service| &service.backends) {
+        backends.tasks.entry(backend.address).or_default().push(&backend.task);
+    }
+    backends
+}
+
+/// Returns the IPv4 address that the load balancer with `address` has in the kernel. The two differ on the routing mesh.
+fn address_on_tunnel(network: &DesiredNetwork, address: IpAddr) -> Option<Ipv4Addr> {
+    let address = match network.kind {
+        NetworkKind::Mesh { .. } => {
+            node_number_to_mesh_address(IpFamily::V4, node_number_from_address(network, address)?)
+        }
+        _ => address,
+    };
+    match address {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
