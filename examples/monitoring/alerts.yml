@@ -19,6 +19,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.member }} is down."
+      - alert: TunnelBroken
+        expr: skep_tunnel_peer_problem == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The tunnel from {{ $labels.instance }} to {{ $labels.peer }} loses packets ({{ $labels.symptom }}): see skep doctor."
       - alert: NoMetrics
         expr: up{job="skep"} == 0 or absent(up{job="skep"})
         for: 5m

@@ -21,6 +21,7 @@ use skep_model::https_routing::{HttpsRoute, ProxyRoutingTable};
 use skep_model::id::{AttachmentId, ContainerId, NetworkId, NodeId, TaskId};
 use skep_model::network::{NetworkInfo, NetworkScope};
 use skep_model::network_state::ClusterNetState;
+use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::{AttachmentRequest, NodeDescription};
 use skep_model::service::{PortConfig, PublishMode};
 use skep_model::stored::UnknownFields;
@@ -82,6 +83,11 @@ pub trait Executor: Send + Sync + 'static {
     /// know the names of new services and containers.
     async fn set_managers_unreachable(&self, _managers_are_silent: bool) -> Result<()> {
         Ok(())
+    }
+
+    /// Returns the problems that this node's probes have found with its tunnels to other nodes.
+    async fn peer_problems(&self) -> Result<Vec<PeerProblem>> {
+        Ok(Vec::new())
     }
 
     /// Sets the routing table for the node's HTTPS proxy.
@@ -377,6 +383,10 @@ impl Executor for EngineExecutor {
 
     async fn set_managers_unreachable(&self, managers_are_silent: bool) -> Result<()> {
         self.netd.set_managers_unreachable(managers_are_silent).await
+    }
+
+    async fn peer_problems(&self) -> Result<Vec<PeerProblem>> {
+        Ok(self.netd.status().await?.peers.problems)
     }
 
     fn set_proxy_table(&self, table: &Arc<ProxyRoutingTable>) {

@@ -19,6 +19,7 @@ mod network_attachments;
 mod network_inspect;
 mod network_reconciler;
 mod node_assignments;
+mod peer_problem_reports;
 mod proxy_supervisor;
 mod reverse_tunnel;
 mod secret_config_cache;
@@ -184,6 +185,7 @@ impl Agent {
             reporter: reporter.clone(),
             network: network.clone(),
             db: db.clone(),
+            executor: config.executor.clone(),
             view: view_sender,
             tunnels: Arc::new(tunnels),
             attachments: attachments.clone(),

@@ -1,11 +1,13 @@
 //! Maintains one session with a manager at a time, reconnecting indefinitely. Tasks keep running without a session.
 
 use crate::backoff::JitteredBackoff;
+use crate::executor::Executor;
 use crate::manager_addresses::ManagerAddresses;
 use crate::manager_dialer::ManagerDialer;
 use crate::network_attachments::NetworkAttachments;
 use crate::network_reconciler::NetworkReconciler;
 use crate::node_assignments::AssignmentError;
+use crate::peer_problem_reports::report_peer_problems;
 use crate::reverse_tunnel::TunnelOpener;
 use crate::secret_config_cache::{FetchError, SecretConfigFetcher};
 use crate::status_queue::StatusQueue;
@@ -103,6 +105,7 @@ pub(crate) struct SessionLoop {
     pub(crate) worker: mpsc::Sender<ApplyAssignmentsRequest>,
     pub(crate) reporter: Arc<StatusQueue>,
     pub(crate) network: Arc<NetworkReconciler>,
+    pub(crate) executor: Arc<dyn Executor>,
     pub(crate) db: TaskDb,
     pub(crate) view: watch::Sender<SwarmView>,
     pub(crate) tunnels: Arc<TunnelOpener>,
@@ -211,6 +214,8 @@ impl SessionLoop {
         let contents = self.contents.clone();
         let has_attachments =
             self.view.borrow().node.as_ref().is_some_and(|node| !node.container_attachments.is_empty());
+        let executor = self.executor.clone();
+        let has_problems = self.view.borrow().node.as_ref().is_some_and(|node| !node.tunnel_problems.is_empty());
         // Boxed because the combined future is large.
         let mut work = Box::pin(async {
             tokio::select! {
@@ -221,6 +226,7 @@ impl SessionLoop {
                 ended = serve_tunnel_requests(client.clone(), &session_id, address, &opener) => ended,
                 ended = report_applied_network_state(client.clone(), &session_id, &network, &contents) => ended,
                 ended = confirm_peers_applied_network_state(client.clone(), &session_id, &network, &contents) => ended,
+                never = report_peer_problems(client.clone(), &session_id, &*executor, has_problems) => Ok(never),
                 ended = sync_network_attachments(client.clone(), &session_id, (&attachments, has_attachments), &contents) => ended,
             }
         });

@@ -16,7 +16,8 @@ use skep_proto::dispatcher::content_request::Wanted;
 use skep_proto::dispatcher::dispatcher_server::{Dispatcher, DispatcherServer};
 use skep_proto::dispatcher::{
     AssignmentChange, AttachContainersResponse, AwaitNetworkResponse, ContentPiece, ContentRequest, HeartbeatResponse,
-    Manager, ReportNetworkResponse, TunnelPiece, TunnelRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse,
+    Manager, ReportNetworkResponse, ReportPeerProblemsRequest, ReportPeerProblemsResponse, TunnelPiece, TunnelRequest,
+    UpdateTaskStatusRequest, UpdateTaskStatusResponse,
 };
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -169,6 +170,10 @@ impl Dispatcher for FakeManager {
 
     async fn report_network(&self, _: Request<ReportNetworkRequest>) -> Answer<ReportNetworkResponse> {
         Ok(Response::new(ReportNetworkResponse {}))
+    }
+
+    async fn report_peer_problems(&self, _: Request<ReportPeerProblemsRequest>) -> Answer<ReportPeerProblemsResponse> {
+        Err(Status::unimplemented("this manager takes no such reports"))
     }
 
     async fn await_network(&self, _: Request<AwaitNetworkRequest>) -> Answer<AwaitNetworkResponse> {
@@ -405,6 +410,10 @@ impl Dispatcher for Follower {
 
     async fn report_network(&self, _: Request<ReportNetworkRequest>) -> Answer<ReportNetworkResponse> {
         self.refuse()
+    }
+
+    async fn report_peer_problems(&self, _: Request<ReportPeerProblemsRequest>) -> Answer<ReportPeerProblemsResponse> {
+        Err(Status::unimplemented("this manager takes no such reports"))
     }
 
     async fn await_network(&self, _: Request<AwaitNetworkRequest>) -> Answer<AwaitNetworkResponse> {

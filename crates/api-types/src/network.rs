@@ -94,5 +94,6 @@ wire! {
         repairs: u64,
         differences: Vec<String>,
         failing: Vec<String>,
+        tunnel_problems: Vec<crate::node::TunnelProblem>,
     }
 }

@@ -14,6 +14,18 @@ swarm_object! {
         status: NodeStatus,
         #[serde(skip_serializing_if = "is_default")]
         manager_status: Option<ManagerStatus>,
+        #[serde(skip_serializing_if = "is_default")]
+        tunnel_problems: Vec<TunnelProblem>,
+    }
+}
+
+wire! {
+    /// A problem with the tunnels from one node to another. A skep extension.
+    pub TunnelProblem {
+        peer_addr: String,
+        blocks_traffic: bool,
+        description: String,
+        remedy: String,
     }
 }
 

@@ -141,6 +141,15 @@ async fn add_network_metrics(page: &mut MetricsPage, backend: &ApiBackend) {
     let Some(status) = status else { return };
     page.add_integer_sample("skep_network_failing_objects", &[], status.failing.len() as u64);
     page.add_integer_sample("skep_network_repairs_total", &[], status.repairs);
+    page.add_integer_sample("skep_tunnel_peers", &[], status.peers.probed);
+    page.add_integer_sample("skep_tunnel_peer_losses_total", &[], status.peers.losses);
+    for problem in &status.peers.problems {
+        page.add_bool_sample(
+            "skep_tunnel_peer_problem",
+            &[("peer", &problem.peer.to_string()), ("symptom", problem.kind.as_str())],
+            true,
+        );
+    }
     page.add_integer_sample("skep_dns_queries_total", &[], status.counters.dns_queries);
     page.add_integer_sample("skep_dns_dropped_total", &[], status.counters.dns_dropped);
 }

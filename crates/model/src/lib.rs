@@ -33,6 +33,7 @@ pub mod syslog;
 pub mod task;
 pub mod task_template;
 pub mod time;
+pub mod tunnel_problem;
 pub mod volume;
 pub mod volume_mounts;
 

@@ -153,6 +153,19 @@ pub struct NodeCertificate {
     pub unknown: UnknownFields,
 }
 
+/// A problem with the tunnels from one node to another, explained for the operator.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct TunnelProblem {
+    /// The other node's data path address.
+    pub peer_address: String,
+    /// Whether all packets are lost, as opposed to only large ones.
+    pub blocks_traffic: bool,
+    /// A sentence that names both nodes and the likely cause.
+    pub description: String,
+    pub remedy: String,
+    pub unknown: UnknownFields,
+}
+
 /// Addresses and names of a standalone container on an attachable network.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ContainerNetworkAttachment {
@@ -216,10 +229,19 @@ pub struct Node {
     /// Volume moves from this node to other nodes.
     #[stored(sparse)]
     pub moves: Vec<VolumeMove>,
+    /// What the node last reported about its tunnels to other nodes.
+    #[stored(sparse)]
+    pub tunnel_problems: Vec<TunnelProblem>,
     pub unknown: UnknownFields,
 }
 
 impl Node {
+    /// Returns the node's tunnel problems, unless the node cannot keep them up to date.
+    pub fn current_tunnel_problems(&self) -> &[TunnelProblem] {
+        let reports = self.status.state == NodeState::Ready && self.feature_level() >= Some(FeatureLevel::PEER_PROBES);
+        if reports { &self.tunnel_problems } else { &[] }
+    }
+
     /// Returns the node's feature level (`major.minor` version), or `None` if the node has never connected to a
     /// manager.
     pub fn feature_level(&self) -> Option<FeatureLevel> {

@@ -9,7 +9,9 @@ use skep_api_types::node::{
 };
 use skep_api_types::object_metadata::Meta;
 use skep_api_types::swarm::TlsInfo;
-use skep_model::node::{Availability, Node as Model, NodeDescription, NodeSpec as ModelSpec, NodeState, Role};
+use skep_model::node::{
+    Availability, Node as Model, NodeDescription, NodeSpec as ModelSpec, NodeState, Role, TunnelProblem,
+};
 use skep_model::stored::UnknownFields;
 use skep_model::task::AssignedGenericResource;
 use skep_model::{Error, Result};
@@ -111,7 +113,17 @@ impl Node {
                 reachability: if status.reachable { "reachable" } else { "unreachable" }.into(),
                 addr: status.address.clone(),
             }),
+            tunnel_problems: node.current_tunnel_problems().iter().map(tunnel_problem_json).collect(),
         })
+    }
+}
+
+pub(crate) fn tunnel_problem_json(problem: &TunnelProblem) -> shared::TunnelProblem {
+    shared::TunnelProblem {
+        peer_addr: problem.peer_address.clone(),
+        blocks_traffic: problem.blocks_traffic,
+        description: problem.description.clone(),
+        remedy: problem.remedy.clone(),
     }
 }
 

@@ -3,16 +3,21 @@
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, ok_json};
 use crate::extractors::QueryParams;
+use crate::json::node::tunnel_problem_json;
 use crate::node_forwarding;
 use crate::version::API_VERSION;
 use axum::extract::State;
 use futures_util::StreamExt;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_manager::ControlApi;
+use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::Node;
+use skep_model::tunnel_problem::{TunnelEnd, explain_peer_problem};
 use skep_model::{Error, Result};
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const PATH: &str = "/skep/networks/verify";
@@ -29,7 +34,16 @@ pub(crate) async fn verify_network_state(state: State<ApiBackend>, query: QueryP
     if !query.get_bool("all") {
         return verify_local_network_state(state).await;
     }
-    let responses = get_json_from_all_nodes(&state.0.swarm.manager_handle()?, PATH).await;
+    let control = state.0.swarm.manager_handle()?;
+    let mut responses = get_json_from_all_nodes(&control, PATH).await;
+    let nodes = control.nodes();
+    // Workers know other nodes only by address, so their problems are explained again here.
+    for response in &mut responses {
+        // A node without problems, or of an older version, sends none.
+        let Ok(problems) = Vec::<PeerProblem>::deserialize(&response["FailedProbes"]) else { continue };
+        let Some(node) = nodes.iter().find(|node| response["ID"] == node.id.as_str()) else { continue };
+        response["TunnelProblems"] = explain_peer_problems(&problems, &TunnelEnd::from_node(node), &nodes);
+    }
     ok_json(&json!({ "Nodes": responses }))
 }
 
@@ -62,6 +76,13 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
         })
     });
     let findings: Vec<Value> = findings.collect();
+    let problems = &status.peers.problems;
+    let nodes = backend.swarm.manager_handle().map_or_else(|_not_a_manager| Vec::new(), |control| control.nodes());
+    let own_id = backend.swarm.status().node_id;
+    let own = match nodes.iter().find(|node| node.id.as_str() == own_id.as_str()) {
+        Some(node) => TunnelEnd::from_node(node),
+        None => TunnelEnd::from_name(&backend.system.borrow().hostname),
+    };
     ok_json(&json!({
         "Balancer": status.balancer,
         "Generation": status.cluster_generation,
@@ -76,7 +97,17 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
         },
         "Differences": lines,
         "HostFindings": findings,
+        "FailedProbes": (!problems.is_empty()).then_some(problems),
+        "TunnelProblems": explain_peer_problems(problems, &own, &nodes),
     }))
+}
+
+fn explain_peer_problems(problems: &[PeerProblem], own: &TunnelEnd<'_>, nodes: &[Arc<Node>]) -> Value {
+    let explain = |problem: &PeerProblem| {
+        let peer = TunnelEnd::from_address(problem.peer, nodes.iter().map(|node| &**node));
+        json!(tunnel_problem_json(&explain_peer_problem(problem, own, &peer)))
+    };
+    problems.iter().map(explain).collect()
 }
 
 async fn get_json_from_node(control: &ControlApi, node: &Node, path: &str) -> Result<Value> {

@@ -3,7 +3,7 @@
 use super::finding::{Finding, Severity};
 use super::host_facts::{CgroupLayout, HostFacts};
 use super::kernel_features::{FEATURES, FeatureAvailability};
-use super::{network_checks, swarm_checks};
+use super::{network_checks, swarm_checks, tunnel_checks};
 use crate::client::FORBIDDEN;
 use crate::table_cell::format_cell;
 use chrono::{TimeZone, Utc};
@@ -55,6 +55,8 @@ pub(super) fn run_all_checks(facts: &HostFacts) -> Vec<Finding> {
     found.extend(network_checks::run_network_checks(facts));
     if let Ok(info) = &facts.daemon {
         found.extend(swarm_checks::run_swarm_checks(&info["Swarm"], facts.swarm.as_ref(), facts.now));
+        let nodes = facts.swarm.as_ref().and_then(|swarm| swarm.nodes.as_array()).map_or(&[][..], Vec::as_slice);
+        found.extend(tunnel_checks::run_tunnel_checks(&facts.network, nodes, &info["Swarm"]["NodeID"]));
     }
     found.push(check_clock(facts));
     found.extend(check_disk(facts));

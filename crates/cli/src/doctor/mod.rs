@@ -9,6 +9,7 @@ mod host_facts;
 mod kernel_features;
 mod network_checks;
 mod swarm_checks;
+mod tunnel_checks;
 mod volume_checks;
 
 use crate::flags::system::DoctorFlags;

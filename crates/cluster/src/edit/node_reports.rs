@@ -5,10 +5,16 @@ use crate::store::Store;
 use crate::store_command::{Object, Write};
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
+use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::{Node, NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
+use skep_model::tunnel_problem::{TunnelEnd, explain_peer_problem};
 use skep_model::{Error, Result};
 use std::sync::Arc;
+
+const TUNNEL_PROBLEMS_PER_NODE_MAX: usize = 8;
+/// Maximum number of nodes whose tunnel problems are stored. One closed port is reported by every other node.
+const NODES_WITH_TUNNEL_PROBLEMS_MAX: usize = 64;
 
 /// Adds a node that has been issued a certificate but has not connected yet.
 ///
@@ -54,6 +60,29 @@ pub fn set_node_state(store: &Store, id: &NodeId, state: NodeState, message: &st
     })
 }
 
+/// Replaces the tunnel problems of a node with those that its probes have found.
+///
+/// # Errors
+/// The node is not in the swarm.
+pub fn record_peer_problems(store: &Store, id: &NodeId, problems: &[PeerProblem]) -> Result<Vec<Write>> {
+    let nodes = || store.nodes().map(|node| &**node);
+    let reporters = nodes().filter(|node| node.id != *id && !node.current_tunnel_problems().is_empty()).count();
+    // A manager of 0.1 would drop the field, and its store would differ from the others'.
+    let is_storable = reporters < NODES_WITH_TUNNEL_PROBLEMS_MAX && !has_first_version_manager(store);
+    let limit = if is_storable { TUNNEL_PROBLEMS_PER_NODE_MAX } else { 0 };
+    modify_node(store, id, |node| {
+        let own = TunnelEnd::from_node(node);
+        let explain = |problem: &PeerProblem| {
+            explain_peer_problem(problem, &own, &TunnelEnd::from_address(problem.peer, nodes()))
+        };
+        node.tunnel_problems = problems.iter().take(limit).map(explain).collect();
+    })
+}
+
+fn has_first_version_manager(store: &Store) -> bool {
+    store.nodes().any(|node| node.manager_status.is_some() && node.feature_level() == Some(FeatureLevel::FIRST))
+}
+
 fn modify_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Result<Vec<Write>> {
     let Some(present) = store.node(id.as_str()) else { return Err(not_found_error("node", id.as_str())) };
     let mut node = (**present).clone();
@@ -85,8 +114,7 @@ pub fn record_task_statuses(store: &Store, node: &NodeId, updates: &[(String, Ta
             task.status = status.clone();
             // A manager of 0.1 would drop the field, and its store would differ from the others'.
             if let Some(container) = task.status.container.as_mut().filter(|container| container.awaits_ports) {
-                let mut managers = store.nodes().filter(|node| node.manager_status.is_some());
-                container.awaits_ports = !managers.any(|node| node.feature_level() == Some(FeatureLevel::FIRST));
+                container.awaits_ports = !has_first_version_manager(store);
             }
         }
     }

@@ -52,7 +52,9 @@ function picture(nodes, services, tasks, loads) {
 /** @param {Item} node @param {Item[]} tasks @param {Map<string, Item>} services @param {Item | undefined} load */
 function card(node, tasks, services, load) {
   const {Availability: availability, Labels: labels, Role: role} = node.Spec;
-  const hurts = node.Status.State !== 'ready' || node.ManagerStatus?.Reachability === 'unreachable';
+  /** @type {Item[]} */
+  const tunnelProblems = node.TunnelProblems ?? [];
+  const hurts = node.Status.State !== 'ready' || node.ManagerStatus?.Reachability === 'unreachable' || tunnelProblems.some(problem => problem.BlocksTraffic);
   const state = [node.Status.State, node.ManagerStatus?.Reachability === 'unreachable' && 'unreachable', availability !== 'active' && availability];
   const facts = [node.ManagerStatus?.Leader ? 'leader' : role, node.Status.Addr, node.Description.Engine?.EngineVersion];
   const gauge = (/** @type {string} */ name, /** @type {number} */ share) => [
@@ -65,6 +67,7 @@ function card(node, tasks, services, load) {
     {class: hurts ? 'card hurts' : 'card', 'data-key': node.ID, 'aria-label': `Node ${hostOf(node)}`},
     h('div', {class: 'bar'}, h('strong', {}, hostOf(node)), toned(hurts ? 'bad' : availability === 'active' ? 'good' : 'busy', state.filter(Boolean).join(', '))),
     h('p', {class: 'soft'}, [...facts, ...Object.entries(labels ?? {}).map(pair => pair.join('='))].join(' · ')),
+    tunnelProblems.map(problem => h('p', {class: problem.BlocksTraffic ? 'bad' : 'busy'}, problem.Description)),
     h('div', {class: 'gauges'}, gauge('Processor', load?.CPU), gauge('Memory', load?.Memory / load?.MemoryLimit), gauge('Disk', load?.Disk / load?.DiskLimit)),
     h('ul', {class: 'tasks'}, entries(node, tasks, services)),
     session.role === 'change' && h('div', {class: 'bar'}, actions(node)),

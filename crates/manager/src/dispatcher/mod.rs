@@ -19,7 +19,7 @@ use crate::grpc_status::error_to_grpc_status;
 use crate::raft::{RaftNode, commit_with_conflict_retry};
 use agent_change_notifier::AgentChangeNotifier;
 use session_registry::{AgentSession, SessionRegistry};
-use skep_cluster::edit::{mark_node_ready, replace_node_attachments};
+use skep_cluster::edit::{mark_node_ready, record_peer_problems, replace_node_attachments};
 use skep_model::id::NodeId;
 use skep_model::node::{NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
@@ -29,8 +29,8 @@ use skep_proto::codec::{decode, decode_dropping_unknown_fields, encode};
 use skep_proto::dispatcher::{
     AssignmentsMessage, AssignmentsRequest, AttachContainersRequest, AttachContainersResponse, AwaitNetworkRequest,
     AwaitNetworkResponse, ContentRequest, HeartbeatRequest, HeartbeatResponse, ReportNetworkRequest,
-    ReportNetworkResponse, SessionMessage, SessionRequest, TunnelPiece, TunnelRequest, TunnelRequestsRequest,
-    UpdateTaskStatusRequest, UpdateTaskStatusResponse,
+    ReportNetworkResponse, ReportPeerProblemsRequest, ReportPeerProblemsResponse, SessionMessage, SessionRequest,
+    TunnelPiece, TunnelRequest, TunnelRequestsRequest, UpdateTaskStatusRequest, UpdateTaskStatusResponse,
 };
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -379,6 +379,22 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let session = self.inner.find_caller_session(&node, &caller, &request.session_id)?;
         self.inner.routes.record_network_state_applied(&node, &session, request.generation);
         Ok(Response::new(ReportNetworkResponse {}))
+    }
+
+    async fn report_peer_problems(
+        &self,
+        request: Request<ReportPeerProblemsRequest>,
+    ) -> Result<Response<ReportPeerProblemsResponse>, Status> {
+        self.inner.require_leadership()?;
+        let (node, caller) = authenticated_caller(&request)?;
+        let request = request.into_inner();
+        self.inner.find_caller_session(&node, &caller, &request.session_id)?;
+        let problems: Vec<_> = decode(&request.problems)?;
+        let recorded = commit_with_conflict_retry(&self.inner.replicator, |store, _, _| {
+            Ok(((), record_peer_problems(store, &node, &problems)?))
+        });
+        recorded.await.map_err(error_to_grpc_status)?;
+        Ok(Response::new(ReportPeerProblemsResponse {}))
     }
 
     async fn await_network(

@@ -44,6 +44,7 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
     ("/skep.dispatcher.v1.Dispatcher/OpenTunnel", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Dispatcher/ReachNode", AllowedCallers::Manager),
     ("/skep.dispatcher.v1.Dispatcher/ReportNetwork", AllowedCallers::Node),
+    ("/skep.dispatcher.v1.Dispatcher/ReportPeerProblems", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Dispatcher/AwaitNetwork", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Dispatcher/AttachContainers", AllowedCallers::Node),
     ("/skep.dispatcher.v1.Inventories/Report", AllowedCallers::Node),

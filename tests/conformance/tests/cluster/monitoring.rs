@@ -61,8 +61,10 @@ fn metrics(lab: &Lab) -> Result<()> {
     let worker = lab.node(2);
     get(lab, manager, "app.test", "/missing[1-3]", &["-k"])?;
     let manual = fs::read_to_string(format!("{ROOT}/docs/metrics.md"))?;
-    let promised: BTreeSet<&str> =
+    let mut promised: BTreeSet<&str> =
         manual.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+    // Only a broken tunnel has this series; the `dead_node` scenarios check it.
+    promised.remove("skep_tunnel_peer_problem");
     wait::until("the manual's metrics, and no others", || {
         let pages = scrape(manager)? + &scrape(worker)?;
         let given: BTreeSet<&str> =

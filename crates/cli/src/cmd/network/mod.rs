@@ -75,6 +75,9 @@ fn format_verify_report_for_node(node: &NetworkVerifyResponse, prefix: &str) -> 
     let mut lines: Vec<(String, bool)> =
         node.differences.iter().map(|line| (format!("{prefix}{line}"), false)).collect();
     lines.extend(node.failing.iter().map(|line| (format!("{prefix}failing: {line}"), false)));
+    for problem in &node.tunnel_problems {
+        lines.push((format!("{prefix}{}\n  to fix it: {}", problem.description, problem.remedy), false));
+    }
     if lines.is_empty() {
         let NetworkVerifyResponse { generation, repairs, .. } = node;
         lines.push((format!("{prefix}as wanted (generation {generation}, {repairs} repairs)"), true));

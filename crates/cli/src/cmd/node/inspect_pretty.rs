@@ -23,6 +23,9 @@ pub(crate) fn format_node(node: &Node) -> String {
     }
     let _ = writeln!(out, " Availability:         \t{}", capitalize(&node.spec.availability));
     let _ = writeln!(out, " Address:\t\t{}", status.addr);
+    for problem in &node.tunnel_problems {
+        let _ = writeln!(out, " Tunnel Problem:\t{}", problem.description);
+    }
     if let Some(manager) = &node.manager_status {
         let leader = if manager.leader { "Yes" } else { "No" };
         let _ = writeln!(out, "Manager Status:\n Address:\t\t{}", manager.addr);

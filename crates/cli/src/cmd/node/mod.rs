@@ -18,6 +18,7 @@ use skep_api_types::swarm::TlsInfo;
 /// The default format of `node ls`, which marks the current node with `*`.
 const TABLE: &str = "table {{.ID}} {{if .Self}}*{{else}} {{end}}\t{{.Hostname}}\t{{.Status}}\t{{.Availability}}\t\
                      {{.ManagerStatus}}\t{{.EngineVersion}}";
+const TUNNEL_WARNINGS_MAX: usize = 10;
 
 pub(crate) async fn dispatch(client: &Client, verb: NodeCommand) -> CommandResult {
     match verb {
@@ -73,7 +74,24 @@ async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NODES }.print(&format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NODES }.print(&format, flags.quiet)?;
+    if format == TABLE {
+        warn_of_tunnel_problems(&nodes);
+    }
+    Ok(())
+}
+
+/// Prints to standard error, so that scripts still read the same table as from Docker.
+fn warn_of_tunnel_problems(nodes: &[Node]) {
+    let problems: Vec<_> = nodes.iter().flat_map(|node| &node.tunnel_problems).collect();
+    for problem in problems.iter().take(TUNNEL_WARNINGS_MAX) {
+        eprintln!("WARNING: {}", problem.description);
+    }
+    match problems.len() {
+        0 => {}
+        1..=TUNNEL_WARNINGS_MAX => eprintln!("`skep doctor` says how to repair the tunnels."),
+        count => eprintln!("`skep doctor` lists all {count} problems and says how to repair the tunnels."),
+    }
 }
 
 fn node_row(node: &Node, own_id: &str, swarm_tls: &TlsInfo) -> Value {

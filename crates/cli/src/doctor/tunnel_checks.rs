@@ -1,0 +1,23 @@
+//! Reports the pairs of nodes between which the tunnels do not work. Does no I/O.
+
+use super::finding::{Finding, Severity};
+use serde::Deserialize;
+use serde_json::Value;
+use skep_api_types::node::TunnelProblem;
+
+/// Combines this node's current problems from `verification` with those that the other `nodes` have reported to the
+/// managers. `nodes` is empty on a worker.
+pub(super) fn run_tunnel_checks(verification: &Value, nodes: &[Value], own_id: &Value) -> Vec<Finding> {
+    let others = nodes.iter().filter(|node| node["ID"] != *own_id);
+    // The field is missing if there are no problems.
+    let problems = |source: &Value| Vec::<TunnelProblem>::deserialize(&source["TunnelProblems"]).unwrap_or_default();
+    std::iter::once(verification).chain(others).flat_map(problems).map(problem_to_finding).collect()
+}
+
+fn problem_to_finding(problem: TunnelProblem) -> Finding {
+    let (severity, cost) = match problem.blocks_traffic {
+        true => (Severity::Problem, "connections avoid the other node's tasks, and fail if a service has no others"),
+        false => (Severity::Warning, "large responses may hang, and large datagrams are lost"),
+    };
+    Finding::failed(severity, "tunnels", problem.description, cost, problem.remedy)
+}

@@ -1,0 +1,180 @@
+//! Explains what a node's probes have found: which two nodes are affected, the likely cause, and what to do.
+
+use crate::network_state::peer_health::{PeerProblem, PeerProblemKind};
+use crate::node::{Node, NodeState, TunnelProblem};
+use crate::stored::UnknownFields;
+use std::net::IpAddr;
+
+/// Maximum number of networks that a description names.
+const NETWORKS_NAMED_MAX: usize = 3;
+/// Maximum length of a network's name in a description. The name comes from the reporting node.
+const NETWORK_NAME_LENGTH_MAX: usize = 64;
+
+/// One end of a tunnel, as far as it is known. Workers know no more than their own name and the peer's address.
+#[derive(Debug, Clone)]
+pub struct TunnelEnd<'a> {
+    name: String,
+    node: Option<&'a Node>,
+}
+
+impl<'a> TunnelEnd<'a> {
+    pub fn from_name(name: &str) -> Self {
+        Self { name: name.to_owned(), node: None }
+    }
+
+    pub fn from_node(node: &'a Node) -> Self {
+        Self { name: node.description.hostname.clone(), node: Some(node) }
+    }
+
+    /// Finds the node with a data path address. A host that has joined twice has two records, of which one is down.
+    pub fn from_address(address: IpAddr, nodes: impl Iterator<Item = &'a Node>) -> Self {
+        let address = address.to_string();
+        let candidates = nodes.filter(|node| node.data_path_address == address);
+        let node = candidates.min_by_key(|node| node.status.state == NodeState::Down);
+        node.map_or_else(|| Self::from_name(&address), Self::from_node)
+    }
+
+    /// Returns the node if the managers see it under an address that is not one of its own.
+    fn node_behind_nat(&self) -> Option<&'a Node> {
+        let node = self.node?;
+        let seen: IpAddr = node.status.address.parse().ok()?;
+        let own = &node.description.addresses;
+        (!own.is_empty() && !own.contains(&seen)).then_some(node)
+    }
+}
+
+/// Explains a `problem` that the node `own` has with `peer`.
+pub fn explain_peer_problem(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> TunnelProblem {
+    let blocks_traffic = problem.kind != PeerProblemKind::Mtu;
+    let verb = if blocks_traffic { "reach" } else { "send full-size packets to" };
+    let (cause, remedy) = if blocks_traffic {
+        silence_cause_and_remedy(problem, own, peer)
+    } else {
+        mtu_cause_and_remedy(problem, own, peer)
+    };
+    let description =
+        format!("{} cannot {verb} {} on {}: {cause}", own.name, peer.name, list_networks(&problem.networks));
+    TunnelProblem {
+        peer_address: problem.peer.to_string(),
+        blocks_traffic,
+        description,
+        remedy,
+        unknown: UnknownFields::NONE,
+    }
+}
+
+fn silence_cause_and_remedy(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
+    let port = format!("{}/udp", problem.port);
+    let own_name = &own.name;
+    let peer_name = &peer.name;
+    if problem.other_networks_work && problem.only_encrypted {
+        let cause = "unencrypted networks work, so a firewall probably blocks ESP".to_owned();
+        return (cause, format!("allow IP protocol 50 between {own_name} and {peer_name}"));
+    }
+    if problem.other_networks_work {
+        let cause = "other networks work, so one of the two probably has an outdated network state".to_owned();
+        return (
+            cause,
+            "check that both daemons run and reach a manager, then: skep network verify --all-nodes".to_owned(),
+        );
+    }
+    let mut behind_nat = [peer, own].into_iter().filter_map(TunnelEnd::node_behind_nat);
+    if let Some(node) = behind_nat.clone().find(|node| node.data_path_address != node.status.address) {
+        let name = &node.description.hostname;
+        let public = &node.status.address;
+        let cause =
+            format!("{name} is behind NAT: it advertises {}, but connects from {public}", node.data_path_address);
+        return (
+            cause,
+            format!("forward {port} to {name}, and run there: skep swarm address --advertise-addr {public}"),
+        );
+    }
+    let open_port =
+        format!("allow {port} between {own_name} and {peer_name} in both directions, in any conntrack state");
+    if let Some(node) = behind_nat.next() {
+        let cause = format!(
+            "{port} is probably closed, or the NAT in front of {} does not forward it",
+            node.description.hostname
+        );
+        return (cause, open_port);
+    }
+    match problem.kind {
+        PeerProblemKind::OneWay => {
+            (format!("packets arrive only from {peer_name}, so {port} is probably closed towards it"), open_port)
+        }
+        PeerProblemKind::Unreachable | PeerProblemKind::Mtu => {
+            (format!("nothing arrives from it; unless it is down, {port} is probably closed"), open_port)
+        }
+    }
+}
+
+fn mtu_cause_and_remedy(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
+    let mtu = problem.mtu;
+    match problem.peer_mtu.filter(|peer_mtu| *peer_mtu < mtu) {
+        Some(peer_mtu) => (
+            format!("the tunnel's MTU is {mtu} on {}, but {peer_mtu} on {}", own.name, peer.name),
+            format!(
+                "give all nodes' links the same MTU, or create the networks with --opt com.docker.network.driver.mtu={peer_mtu}"
+            ),
+        ),
+        None => (
+            format!("small packets pass and those of {mtu} bytes are lost, so the path has a smaller MTU"),
+            "lower the MTU of the nodes' links to that of the path: ip link set LINK mtu BYTES".to_owned(),
+        ),
+    }
+}
+
+fn list_networks(networks: &[String]) -> String {
+    let printable = |name: &String| name.chars().filter(char::is_ascii_graphic).take(NETWORK_NAME_LENGTH_MAX).collect();
+    let mut names: Vec<String> = networks.iter().map(printable).collect();
+    names.sort_unstable();
+    names.truncate(NETWORKS_NAMED_MAX);
+    let names = names.join(", ");
+    match networks.len() {
+        ..=1 => format!("network {names}"),
+        2..=NETWORKS_NAMED_MAX => format!("networks {names}"),
+        count => format!("networks {names} and {} more", count - NETWORKS_NAMED_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn describe(seen_as: &str, change: impl FnOnce(&mut PeerProblem)) -> String {
+        let peer = IpAddr::from([10, 0, 0, 2]);
+        let mut node = Node { data_path_address: peer.to_string(), ..Node::default() };
+        node.description.hostname = "b".into();
+        node.description.addresses.insert(peer);
+        node.status.address = seen_as.into();
+        let mut problem = PeerProblem {
+            peer,
+            kind: PeerProblemKind::Unreachable,
+            networks: vec!["back".into()],
+            only_encrypted: false,
+            other_networks_work: false,
+            port: 4789,
+            mtu: 1450,
+            peer_mtu: None,
+        };
+        change(&mut problem);
+        let peer = TunnelEnd::from_address(peer, [&node].into_iter());
+        explain_peer_problem(&problem, &TunnelEnd::from_name("a"), &peer).description
+    }
+
+    #[test]
+    fn a_description_names_both_nodes_and_the_likely_cause() {
+        let closed = describe("10.0.0.2", |_| {});
+        assert!(closed.starts_with("a cannot reach b on network back: ") && closed.contains("4789/udp"), "{closed}");
+        assert!(
+            describe("192.0.2.7", |_| {})
+                .ends_with("b is behind NAT: it advertises 10.0.0.2, but connects from 192.0.2.7")
+        );
+        assert!(describe("10.0.0.2", |problem| problem.kind = PeerProblemKind::Mtu).contains("smaller MTU"));
+        let encrypted = describe("10.0.0.2", |problem| {
+            problem.only_encrypted = true;
+            problem.other_networks_work = true;
+        });
+        assert!(encrypted.ends_with("blocks ESP"), "{encrypted}");
+    }
+}
