@@ -89,9 +89,6 @@ fn validate_driver_options(store: &Store, spec: &NetworkSpec) -> Result<()> {
     if !matches!(spec.ipam_driver.as_str(), "" | "default") {
         return Err(Error::not_implemented(format!("IPAM driver \"{}\" is not supported", spec.ipam_driver)));
     }
-    if let Some(key) = spec.ipam_options.keys().next() {
-        return Err(Error::invalid(format!("unknown option {key} of the IPAM driver \"default\"")));
-    }
     validate_mtu(spec)?;
     if let Some(wanted) = spec.options.get(VNI_OPTION) {
         parse_requested_vni(store, wanted)
@@ -287,7 +284,7 @@ mod tests {
         check(&mut world, option(VNI_OPTION, "5000"), Ok(()));
         check(&mut world, option("dsr", ""), Err("unknown option dsr of an overlay network"));
         let ipam = |spec: &mut NetworkSpec| drop(spec.ipam_options.insert("x".into(), String::new()));
-        check(&mut world, ipam, Err("unknown option x of the IPAM driver \"default\""));
+        check(&mut world, ipam, Ok(()));
     }
 
     #[test]
