@@ -9,7 +9,7 @@ use crate::status_queue::StatusQueue;
 use crate::stopping_tasks::StoppingTasks;
 use crate::task_db::TaskDb;
 use crate::task_readiness::drain_timeout;
-use crate::task_state_machine::{ActionOutcome, TaskAction, TransitionInput, next_transition};
+use crate::task_state_machine::{ActionOutcome, TaskAction, TransitionInput, next_transition, status_for_managers};
 use futures_util::FutureExt;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
@@ -191,7 +191,7 @@ impl TaskLoop {
         // If this write fails, the state can be recovered from the container after a restart.
         self.log_db_write_result(self.shared.db.put_task(&self.task).await);
         self.status.send_replace(self.task.status.clone());
-        self.shared.reporter.push(&self.task.id, &self.task.status);
+        self.shared.reporter.push(&self.task.id, &status_for_managers(&self.task.status));
     }
 
     async fn remove_task_record(&self) {

@@ -125,6 +125,13 @@ pub(crate) fn next_transition(situation: &TransitionInput<'_>) -> TaskTransition
     }
 }
 
+/// Returns the status that the managers get. Clients expect a container id from STARTING on, and the managers take an id
+/// to mean that the container was started. A task therefore remains READY for them until then.
+pub(crate) fn status_for_managers(status: &TaskStatus) -> TaskStatus {
+    let awaits_container = status.state == TaskState::Starting && status.container.is_none();
+    TaskStatus { state: if awaits_container { TaskState::Ready } else { status.state }, ..status.clone() }
+}
+
 /// Returns the task's status after an action's `outcome`. If the outcome also dictates the next action, returns the
 /// whole transition as `Err`.
 fn status_after_outcome(

@@ -4,6 +4,7 @@
 use crate::node_assignments::{AssignmentError, NodeAssignments};
 use crate::stopping_tasks::StoppingTask;
 use crate::task_loop::{DesiredTask, TaskLoop, TaskLoopSharedResources};
+use crate::task_state_machine::status_for_managers;
 use skep_model::id::TaskId;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::volume_mounts::SlotVolumeMounts;
@@ -145,7 +146,7 @@ impl Worker {
     /// Resends the task statuses that the manager has not received, because they were lost when a session ended.
     fn resend_lost_statuses(&self) {
         for (id, running) in &self.running {
-            let status = running.status.borrow().clone();
+            let status = status_for_managers(&running.status.borrow());
             let known = self.assigned.tasks.get(id.as_str()).map(|task| task.status.state);
             if known.is_some_and(|known| status.state > known && known <= TaskState::Running) {
                 self.shared.reporter.push(id, &status);

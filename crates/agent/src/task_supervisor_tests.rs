@@ -104,6 +104,24 @@ async fn a_health_check_holds_a_task_in_starting() {
 }
 
 #[tokio::test]
+async fn a_task_is_reported_as_starting_only_with_its_container() {
+    let mut world = World::new();
+    world.executor.enable_health_check();
+    // The start of this task waits for a network that never arrives.
+    let mut waiting = new_assigned_task("t1", Running);
+    waiting.status.state = Ready;
+    let addresses = vec!["10.0.1.2/24".parse().unwrap()];
+    waiting.attachments = vec![skep_model::task::TaskNetworkAttachment { addresses, ..Default::default() }];
+    world.complete(&[waiting, new_assigned_task("t2", Running)]).await;
+    world.reaches("t1", Starting).await;
+    world.worker.running["t2"].status.clone().wait_for(|status| status.container.is_some()).await.unwrap();
+    world.worker.resend_lost_statuses();
+    let mut reported = world.shared.reporter.next_batch().await.task_states();
+    reported.sort();
+    assert_eq!(reported, [("t1".to_owned(), Ready), ("t2".to_owned(), Starting)]);
+}
+
+#[tokio::test]
 async fn shutdown_stops_and_removal_forgets() {
     let mut world = World::new();
     world.complete(&[new_assigned_task("t1", Running)]).await;
