@@ -99,6 +99,9 @@ pub trait Executor: Send + Sync + 'static {
         BTreeMap::new()
     }
 
+    /// Waits until the network state applied on this node has a DNS entry for a standalone container's attachment.
+    async fn wait_for_attachment_dns_entry(&self, _attachment: &AttachmentId) {}
+
     /// Subscribes to container events; `None` if the executor has none.
     fn container_events(&self) -> Option<broadcast::Receiver<Event>> {
         None
@@ -118,6 +121,8 @@ pub struct EngineExecutor {
     /// The containers that this daemon process created. Only their secrets are still available, because the engine
     /// keeps secrets in memory.
     created: Mutex<BTreeSet<ContainerId>>,
+    /// The ids of the DNS entries in the applied network state. A standalone container's is its attachment id.
+    dns_entries: watch::Sender<BTreeSet<String>>,
     images: TaskImageFetcher,
     proxy: ProxySupervisor,
     description: Option<watch::Receiver<NodeDescription>>,
@@ -127,7 +132,8 @@ impl EngineExecutor {
     pub fn new(engine: Engine, netd: NetdClient, node: NodeTemplateFields, proxy: ProxyCommand) -> Self {
         let images = TaskImageFetcher::new(engine.clone());
         let proxy = ProxySupervisor::new(engine.clone(), proxy);
-        Self { engine, netd, node, created: Mutex::default(), images, proxy, description: None }
+        let dns_entries = watch::Sender::default();
+        Self { engine, netd, node, created: Mutex::default(), dns_entries, images, proxy, description: None }
     }
 
     /// Configures the executor for a node that is in a swarm. The executor then shares images with other nodes,
@@ -365,6 +371,7 @@ impl Executor for EngineExecutor {
     async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()> {
         self.netd.set_cluster_state(state.clone()).await?;
         self.sync_engine_networks(state).await;
+        self.dns_entries.send_replace(state.services.iter().map(|entry| entry.id.0.clone()).collect());
         Ok(())
     }
 
@@ -408,6 +415,11 @@ impl Executor for EngineExecutor {
                 (endpoint.config.attachment.clone(), endpoint_to_attachment_request(info, endpoint))
             })
             .collect()
+    }
+
+    async fn wait_for_attachment_dns_entry(&self, attachment: &AttachmentId) {
+        let mut entries = self.dns_entries.subscribe();
+        entries.wait_for(|ids| ids.contains(attachment.as_str())).await.expect("the executor owns the sender");
     }
 
     fn container_events(&self) -> Option<broadcast::Receiver<Event>> {

@@ -18,6 +18,8 @@ use tokio::sync::{broadcast, watch};
 
 /// Timeout for the managers to allocate a standalone container's addresses on a swarm network.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a granted attachment to appear in the network state that is applied on this node.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before asking the managers again for a container's network addresses that they could not allocate yet.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -61,8 +63,10 @@ impl NetworkAttachments {
     /// # Errors
     /// The network does not exist, is not attachable, or does not have the requested address. `Unavailable` if no
     /// manager responds.
-    pub async fn request(&self, request: AttachmentRequest) -> Result<NetworkAttachmentGuard> {
+    pub async fn request(&self, mut request: AttachmentRequest) -> Result<NetworkAttachmentGuard> {
         let id = AttachmentId(format_swarm_object_id(rand::random()));
+        // Only an attachment with a name appears in this node's network state. The container's names replace this one.
+        request.names.push(id.to_string());
         let mut attached = self.attached.subscribe();
         self.pending.send_modify(|pending| {
             pending.insert(id.clone(), request.clone());
@@ -85,6 +89,12 @@ impl NetworkAttachments {
         given.network = attachment.network;
         given.addresses = attachment.addresses;
         self.network.wait_for_network(&given.network).await?;
+        // The network may be left over from its previous container, with its removal already on the way to this node.
+        // Only a state that includes this attachment guarantees that the network stays.
+        let applied = tokio::time::timeout(APPLY_TIMEOUT, self.executor.wait_for_attachment_dns_entry(&id)).await;
+        applied.map_err(|_elapsed| {
+            Error::unavailable(format!("network {} has not reached this node yet: try again", request.network))
+        })?;
         Ok(given)
     }
 
@@ -150,5 +160,42 @@ async fn wait_for_container_change(events: &mut Option<broadcast::Receiver<Event
             Err(RecvError::Lagged(_)) => return,
             Err(RecvError::Closed) => return std::future::pending().await,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeExecutor, overlay_network};
+    use futures_util::FutureExt;
+    use skep_model::network_state::ClusterNetState;
+    use skep_model::node::ContainerNetworkAttachment;
+    use tokio_util::sync::CancellationToken;
+
+    #[tokio::test]
+    async fn a_network_left_over_from_another_container_does_not_complete_a_request() {
+        let executor = Arc::new(FakeExecutor::default());
+        executor.lacks_dns_entries.send_replace(true);
+        let network = Arc::new(NetworkReconciler::new());
+        network.set_desired_state(ClusterNetState { networks: vec![overlay_network("ov")], ..Default::default() });
+        let id = NetworkId::from("ov");
+        tokio::select! {
+            applied = network.wait_for_network(&id) => applied.unwrap(),
+            () = network.run(executor.clone(), CancellationToken::new()) => panic!("the reconciler stopped"),
+        }
+        let attachments = NetworkAttachments::new(executor.clone(), network);
+        let mut request =
+            Box::pin(attachments.request(AttachmentRequest { network: "ov".into(), ..Default::default() }));
+        assert!(request.as_mut().now_or_never().is_none());
+        let (attachment, sent) = attachments.requested_attachments().pop_first().unwrap();
+        assert!(!sent.names.is_empty(), "the managers make no DNS entry without a name");
+        let granted = ContainerNetworkAttachment { network: id.clone(), ..Default::default() };
+        attachments.record_granted_attachments(GrantedAttachments {
+            attachments: [(attachment, granted)].into(),
+            ..Default::default()
+        });
+        assert!(request.as_mut().now_or_never().is_none(), "the applied state is older than the grant");
+        executor.lacks_dns_entries.send_replace(false);
+        assert_eq!(request.await.unwrap().network, id);
     }
 }

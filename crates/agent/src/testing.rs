@@ -8,7 +8,7 @@ use crate::task_loop::TaskLoopSharedResources;
 use crate::task_state_machine::StartedContainer;
 use async_trait::async_trait;
 use skep_model::container::InjectedFile;
-use skep_model::id::TaskId;
+use skep_model::id::{AttachmentId, TaskId};
 use skep_model::network_state::{ClusterNetState, DesiredNetwork, NetworkKind};
 use skep_model::task::{Task, TaskContainerStatus, TaskState};
 use skep_model::{Error, Result};
@@ -48,6 +48,8 @@ pub(crate) struct FakeExecutor {
     changed: watch::Sender<u64>,
     /// The arguments of all `set_managers_unreachable` calls so far.
     pub(crate) silences: watch::Sender<Vec<bool>>,
+    /// Whether `wait_for_attachment_dns_entry` blocks.
+    pub(crate) lacks_dns_entries: watch::Sender<bool>,
 }
 
 impl FakeExecutor {
@@ -175,6 +177,10 @@ impl Executor for FakeExecutor {
         machine.log.push(format!("remove {task}"));
         machine.containers.remove(task);
         Ok(())
+    }
+
+    async fn wait_for_attachment_dns_entry(&self, _: &AttachmentId) {
+        self.lacks_dns_entries.subscribe().wait_for(|lacks| !lacks).await.unwrap();
     }
 
     async fn tasks_with_containers(&self) -> Result<BTreeSet<TaskId>> {

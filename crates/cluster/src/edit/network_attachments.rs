@@ -257,6 +257,7 @@ mod tests {
         let state = derive_assignments(&world.store, &"n2".into()).network;
         let names: Vec<&str> = state.services.iter().map(|service| service.name.as_str()).collect();
         assert_eq!(names, ["one", "two"]);
+        assert_eq!(state.services[1].id.as_str(), "b", "the agent recognises its attachment by this id");
         let network = &state.networks.iter().find(|network| network.name == "open").unwrap().id;
         // The other node's container and its balancer.
         assert_eq!(state.remotes[network].len(), 2);
