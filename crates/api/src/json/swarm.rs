@@ -98,7 +98,7 @@ impl SwarmSpec {
                 node_cert_expiry: duration_to_nanos(spec.node_cert_expiry),
                 force_rotate: spec.ca_force_rotate,
                 external_cas: spec.external_cas.iter().map(ExternalCa::from_model).collect(),
-                signing_ca_cert: spec.signing_ca_cert.clone(),
+                // The signing certificate is left out like its key, so that a spec that is sent back rotates nothing.
                 ..CaConfig::default()
             },
             task_defaults: TaskDefaults::default(),
@@ -335,6 +335,12 @@ mod tests {
     fn the_default_spec_prints_like_dockers_and_comes_back() {
         assert_eq!(serde_json::to_value(SwarmSpec::from_model(&ClusterSpec::default())).unwrap(), sample_spec());
         assert_eq!(merge(sample_spec()).unwrap(), ClusterSpec::default());
+    }
+
+    #[test]
+    fn the_signing_certificate_is_not_shown() {
+        let spec = ClusterSpec { signing_ca_cert: "PEM".into(), ..ClusterSpec::default() };
+        assert_eq!(serde_json::to_value(SwarmSpec::from_model(&spec)).unwrap(), sample_spec());
     }
 
     #[test]

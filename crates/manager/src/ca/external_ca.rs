@@ -31,6 +31,10 @@ impl ExternalCaClient {
         Self { identity: None }
     }
 
+    pub(crate) fn has_client_certificate(&self) -> bool {
+        self.identity.is_some()
+    }
+
     /// Returns a chain that validates against `root_pem`, from the first external CA that issues one.
     pub(crate) async fn sign_csr(
         &self,
@@ -100,8 +104,9 @@ impl ExternalCaClient {
         Err(Error::unavailable(format!("no external CA has signed: {}", reasons.join("; "))))
     }
 
-    /// Checks that certificates can still be issued under `spec`. Newly added external CAs must sign a test request,
-    /// and a root without a local key needs an external CA.
+    /// Checks that certificates can still be issued under `spec`. A root without a local key needs an external CA, and
+    /// newly added ones must sign a test request. With a local key nothing is tested, as in Docker Swarm, because the
+    /// user can remove a faulty external CA at any time.
     pub(crate) async fn verify_ca_config_can_sign(
         &self,
         cluster: &Cluster,
@@ -118,8 +123,11 @@ impl ExternalCaClient {
         let digest = RootCaDigest::from_pem(root_pem)?;
         let is_present = digest.as_str() == root_ca.signing_cert_digest();
         let key_is_here = key_is_given || (is_present && !root_ca.signing_key_pem().is_empty());
+        if key_is_here {
+            return Ok(());
+        }
         let asked = external_cas_for_root(&spec.external_cas, digest.as_str(), &root_ca.digest);
-        if asked.is_empty() && !key_is_here {
+        if asked.is_empty() {
             return Err(Error::invalid(NO_SIGNER_MESSAGE));
         }
         for external in asked.into_iter().filter(|external| !cluster.spec.external_cas.contains(external)) {

@@ -219,7 +219,9 @@ pub(crate) async fn issue_certificate(
     let subject = NodeCertificateSubject { node_id: node_id.clone(), role, cluster_id: cluster.id.clone() };
     let root_ca = &cluster.root_ca;
     let externals = external_cas_for_root(&cluster.spec.external_cas, root_ca.signing_cert_digest(), &root_ca.digest);
-    let leaf_pem = if !externals.is_empty() {
+    // The first manager of a new or restored swarm cannot authenticate to an external CA yet, so it uses the local key.
+    let prefers_local_key = !external.has_client_certificate() && !root_ca.signing_key_pem().is_empty();
+    let leaf_pem = if !externals.is_empty() && !prefers_local_key {
         external.sign_csr(&externals, root_ca.signing_cert_pem(), csr_pem, &subject).await?
     } else if root_ca.signing_key_pem().is_empty() {
         return Err(Error::unavailable("the key of the swarm's root is with an external CA, and none is known"));

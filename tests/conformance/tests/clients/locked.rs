@@ -169,8 +169,13 @@ fn the_root_certificate_is_replaced(host: &mut Host) -> Result<()> {
     // The client sends the spec back unchanged, which must not affect the CA.
     host.ok(&["swarm", "update", "--task-history-limit", "3"])?;
     ensure!(host.ok(&["swarm", "ca"])? == std::fs::read_to_string(&cert)?.trim());
-    let refusal = host.refused(&["swarm", "update", "--external-ca", "protocol=cfssl,url=https://127.0.0.1:1/x"])?;
-    ensure!(refusal.to_lowercase().contains("external"), "{refusal}");
+    // The swarm has its own key, so the external CA need not answer.
+    host.ok(&["swarm", "update", "--external-ca", "protocol=cfssl,url=https://127.0.0.1:1/x"])?;
+    let config = &host.get("/swarm")?["Spec"]["CAConfig"];
+    ensure!(
+        config["ExternalCAs"][0]["URL"] == "https://127.0.0.1:1/x" && config["SigningCACert"].is_null(),
+        "{config}"
+    );
 
     host.kill_daemon()?;
     host.start_daemon()?;
