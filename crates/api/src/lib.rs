@@ -16,6 +16,7 @@ mod filters;
 pub mod fuzzing;
 mod http_settings;
 mod json;
+mod log_details;
 mod log_query;
 mod node_forwarding;
 mod request_log;

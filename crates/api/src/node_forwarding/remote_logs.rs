@@ -5,6 +5,7 @@ use super::tunnel_request::http_get_from_node;
 use crate::backend::ApiBackend;
 use crate::error::HandlerResult;
 use crate::extractors::{NameParam, QueryParams};
+use crate::log_details::container_log_details;
 use crate::log_query::parse_log_options;
 use crate::streaming_responses::{LogFormat, MULTIPLEXED_STREAM, log_body_stream, streaming_response};
 use crate::version::API_VERSION;
@@ -12,7 +13,7 @@ use axum::body::BodyDataStream;
 use axum::extract::State;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::StreamExt;
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use skep_engine::container::{LogLine, LogOptions, OutputStreamKind};
 use skep_manager::ControlApi;
@@ -24,6 +25,10 @@ const HEADER_BYTES: usize = 8;
 /// because long lines are split when they are logged.
 const LINE_BYTES_MAX: usize = 1 << 20;
 const ERROR_BYTES_MAX: usize = 64 << 10;
+/// Response header with the container's log details, which are the same for all lines. Nodes before 0.4 omit it.
+const DETAILS_HEADER: &str = "skep-log-details";
+/// Longer log details are left out, because the manager would refuse the whole response for its header size.
+const DETAILS_BYTES_MAX: usize = 64 << 10;
 
 /// Streams a local container's log lines to the manager that requested them.
 pub(crate) async fn serve_log_lines(
@@ -31,9 +36,15 @@ pub(crate) async fn serve_log_lines(
     NameParam(name): NameParam,
     query: QueryParams,
 ) -> HandlerResult {
+    let details = container_log_details(&*backend.engine.inspect_container(&name)?);
     let lines = backend.engine.container_logs(&name, parse_log_options(&query)?).await?;
     let format = LogFormat { tty: false, timestamps: true, details: false };
-    Ok(streaming_response(MULTIPLEXED_STREAM, log_body_stream(lines, String::new(), format)))
+    let mut response = streaming_response(MULTIPLEXED_STREAM, log_body_stream(lines, String::new(), format));
+    if details.len() <= DETAILS_BYTES_MAX {
+        let details = HeaderValue::try_from(details).expect("log details are URL-encoded");
+        response.headers_mut().insert(DETAILS_HEADER, details);
+    }
+    Ok(response)
 }
 
 /// Opens a stream of a task's log lines from the node that runs the task. Only a manager can call this.
@@ -46,7 +57,10 @@ pub(crate) async fn open_remote_log(control: &ControlApi, task: &Task, options: 
     let path = format!("/v{API_VERSION}/containers/{container}/log-lines?{}", log_query_string(options));
     let response = http_get_from_node(control, &task.node_id, &path).await?;
     if response.status() == StatusCode::OK {
-        return Ok(RemoteLogStream { body: response.into_body().into_data_stream(), buffer: BytesMut::new() });
+        let details = response.headers().get(DETAILS_HEADER).map_or(&[][..], HeaderValue::as_bytes);
+        // A space would end the details, and hide the task's id from the client.
+        let details = details.iter().copied().filter(u8::is_ascii_graphic).map(char::from).collect();
+        return Ok(RemoteLogStream { details, body: response.into_body().into_data_stream(), buffer: BytesMut::new() });
     }
     let status = response.status();
     let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
@@ -75,6 +89,8 @@ fn log_query_string(options: LogOptions) -> String {
 
 /// A stream of log lines from another node.
 pub(crate) struct RemoteLogStream {
+    /// The result of [`container_log_details`] on that node.
+    pub(crate) details: String,
     body: BodyDataStream,
     buffer: BytesMut,
 }

@@ -4,6 +4,7 @@ use crate::backend::ApiBackend;
 use crate::detach_keys::DetachKeyDetector;
 use crate::error::{ApiError, HandlerResult};
 use crate::extractors::{NameParam, QueryParams};
+use crate::log_details::container_log_details;
 use crate::log_query::parse_log_options;
 use crate::streaming_responses::{
     AttachStreamOptions, LogFormat, log_body_stream, serve_attach_stream, stream_content_type, streaming_response,
@@ -15,10 +16,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
 use serde_json::json;
-use skep_engine::container::{AttachOptions, WaitCondition, WaitResult, log_line_attributes};
+use skep_engine::container::{AttachOptions, WaitCondition, WaitResult};
 use skep_model::{Error, Result};
-use std::collections::BTreeMap;
-use url::form_urlencoded::byte_serialize;
 
 pub(crate) async fn attach_to_container(
     State(backend): State<ApiBackend>,
@@ -53,15 +52,8 @@ pub(crate) async fn stream_container_logs(
     let lines = backend.engine.container_logs(&name, options).await?;
     Ok(streaming_response(
         stream_content_type(tty, version),
-        log_body_stream(lines, format_log_details(&log_line_attributes(&info)), format),
+        log_body_stream(lines, container_log_details(&info), format),
     ))
-}
-
-/// Formats log details as URL-encoded `name=value` pairs, separated by commas.
-fn format_log_details(chosen: &BTreeMap<String, String>) -> String {
-    let escape = |text: &str| byte_serialize(text.as_bytes()).collect::<String>();
-    let pairs = chosen.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)));
-    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// Waits for a container. The headers are sent immediately, so that the client knows the wait is registered before it
@@ -105,12 +97,6 @@ mod tests {
         let text = parse_log_options(&QueryParams::parse("follow=1")).unwrap_err().message;
         assert_eq!(text, "Bad parameters: you must choose at least one stream");
         assert!(parse_log_options(&QueryParams::parse("stdout=1&since=yesterday")).is_err());
-    }
-
-    #[test]
-    fn details_are_escaped() {
-        let chosen = [("a b", "1,2"), ("c", "d")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        assert_eq!(format_log_details(&chosen.into()), "a+b=1%2C2,c=d");
     }
 
     #[test]

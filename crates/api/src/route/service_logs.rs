@@ -4,6 +4,7 @@
 use crate::backend::ApiBackend;
 use crate::error::HandlerResult;
 use crate::extractors::{NameParam, QueryParams};
+use crate::log_details::container_log_details;
 use crate::log_query::parse_log_options;
 use crate::node_forwarding::{RemoteLogStream, open_remote_log};
 use crate::streaming_responses::{
@@ -86,7 +87,11 @@ fn stream_logs(
 ) -> Response {
     let (lines, body) = mpsc::channel(LINES_MAX);
     let slots = Arc::new(Semaphore::new(if options.follow { Semaphore::MAX_PERMITS } else { READERS_MAX }));
-    tokio::spawn(collect_logs(subject, TaskLogReader { backend, control, options, format, lines, slots }));
+    let skips_removed_containers = options.follow || matches!(subject, ServiceOrTask::Service(_));
+    tokio::spawn(collect_logs(
+        subject,
+        TaskLogReader { backend, control, options, format, lines, slots, skips_removed_containers },
+    ));
     streaming_response(stream_content_type(format.tty, version), ReceiverStream::new(body))
 }
 
@@ -184,6 +189,8 @@ struct TaskLogReader {
     format: LogFormat,
     lines: mpsc::Sender<Bytes>,
     slots: Arc<Semaphore>,
+    /// Whether a removed container counts as an empty log. A user who asks for one task's log is told that it is gone.
+    skips_removed_containers: bool,
 }
 
 impl TaskLogReader {
@@ -192,20 +199,20 @@ impl TaskLogReader {
     async fn stream_task_log(self, task: Arc<Task>, tail: Option<u64>) -> Result<()> {
         let _slot = self.slots.acquire().await;
         let mut options = LogOptions { tail, ..self.options };
-        let details = task_log_details(&task);
+        let details = task_log_details(&task, "");
         let mut away = false;
         loop {
             let copied = match self.open_task_log(&task, options).await {
-                Ok(source) => {
+                Ok((container_details, source)) => {
                     away = false;
+                    let details = task_log_details(&task, &container_details);
                     self.copy_lines_to_client(source, &details, &mut options).await
                 }
                 Err(error) => Err(error),
             };
             match copied {
                 Ok(()) => return Ok(()),
-                // The container was removed with its task, so its log is complete.
-                Err(error) if self.options.follow && error.kind == ErrorKind::NotFound => return Ok(()),
+                Err(error) if self.skips_removed_containers && error.kind == ErrorKind::NotFound => return Ok(()),
                 Err(error) if !self.options.follow => {
                     return Err(error.context(format!("task {}", task.slot_name())));
                 }
@@ -225,12 +232,15 @@ impl TaskLogReader {
         }
     }
 
-    async fn open_task_log(&self, task: &Task, options: LogOptions) -> Result<LogSource> {
+    /// Returns the log details of the task's container, and its lines.
+    async fn open_task_log(&self, task: &Task, options: LogOptions) -> Result<(String, LogSource)> {
         if task.node_id != *self.control.node_id() {
-            return open_remote_log(&self.control, task, options).await.map(LogSource::There);
+            let lines = open_remote_log(&self.control, task, options).await?;
+            return Ok((lines.details.clone(), LogSource::There(lines)));
         }
         let container = task.status.container.as_ref().map_or("", |container| container.container_id.as_str());
-        self.backend.engine.container_logs(container, options).await.map(LogSource::Here)
+        let details = container_log_details(&*self.backend.engine.inspect_container(container)?);
+        Ok((details, LogSource::Here(self.backend.engine.container_logs(container, options).await?)))
     }
 
     /// Copies lines until the source ends. Advances `options` so that a retry resumes after the last line.
@@ -275,10 +285,11 @@ impl LogSource {
 }
 
 /// Returns the attributes that identify a task on each of its log lines. The client turns them into the prefix
-/// `web.1.id@node | `.
-fn task_log_details(task: &Task) -> String {
+/// `web.1.id@node | `. They follow the container's own details, because clients take the last value of a name.
+fn task_log_details(task: &Task, container_details: &str) -> String {
+    let separator = if container_details.is_empty() { "" } else { "," };
     format!(
-        "com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",
+        "{container_details}{separator}com.docker.swarm.node.id={},com.docker.swarm.service.id={},com.docker.swarm.task.id={}",
         task.node_id, task.service_id, task.id
     )
 }
@@ -290,8 +301,9 @@ mod tests {
     #[test]
     fn details_name_node_service_and_task() {
         let task = Task { id: "t".into(), service_id: "s".into(), node_id: "n".into(), ..Task::default() };
+        assert_eq!(task_log_details(&task, "a=1"), format!("a=1,{}", task_log_details(&task, "")));
         assert_eq!(
-            task_log_details(&task),
+            task_log_details(&task, ""),
             "com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t"
         );
     }

@@ -11,6 +11,7 @@ use std::fs;
 pub(crate) const SCENARIOS: &[Scenario] = &[
     ("a_task_is_reached_by_its_slot_and_its_id", a_task_is_reached_by_its_slot_and_its_id),
     ("logs_of_a_service_follow_its_tasks", logs_of_a_service_follow_its_tasks),
+    ("service_logs_have_details_and_skip_removed_containers", service_logs_have_details_and_skip_removed_containers),
     ("secrets_and_configs_become_files", secrets_and_configs_become_files),
     ("settings_of_a_service_reach_its_containers", settings_of_a_service_reach_its_containers),
     ("nodes_pull_with_the_credentials_of_a_service", nodes_pull_with_the_credentials_of_a_service),
@@ -75,6 +76,19 @@ fn logs_of_a_service_follow_its_tasks(host: &mut Host) -> Result<()> {
     let task = host.ok(&["service", "logs", "--raw", "talk.2"])?;
     ensure!(task.contains("hello from h2") && !task.contains("h1"), "{task}");
     Ok(())
+}
+
+fn service_logs_have_details_and_skip_removed_containers(host: &mut Host) -> Result<()> {
+    init(host)?;
+    let create = ["service", "create", "--name", "talk", "--replicas", "2", "-e", "COLOUR=blue"];
+    let logging = ["--log-driver", "json-file", "--log-opt", "env=COLOUR"];
+    host.ok(&[&create[..], &logging, &["busybox", "sh", "-c", "echo hello; sleep 10000"]].concat())?;
+    host.ok(&["rm", "-f", &host.ok(&["ps", "-q", "--filter", "name=talk.1"])?])?;
+    wait::until("the other task's line", || {
+        let output = host.command(&["service", "logs", "--details", "talk"]).output()?;
+        ensure!(success(&output)?.contains("COLOUR=blue hello") && output.stderr.is_empty(), "{output:?}");
+        Ok(())
+    })
 }
 
 fn secrets_and_configs_become_files(host: &mut Host) -> Result<()> {
