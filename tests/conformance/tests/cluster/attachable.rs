@@ -5,14 +5,49 @@ use crate::network_truth::verified;
 use crate::swarm::{create, formed, on_all, settled};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::host::http_get;
-use skep_conformance::{Lab, Node, Options, wait};
+use skep_conformance::{Client, Lab, Node, Options, wait};
 
-pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
-    name: "containers_join_a_network_of_the_swarm",
-    options: || Options::for_test(3),
-    run: containers_join_a_network_of_the_swarm,
-    every_client: true,
-}];
+pub(crate) const SCENARIOS: &[Scenario] = &[
+    Scenario {
+        name: "containers_join_a_network_of_the_swarm",
+        options: || Options::for_test(3),
+        run: containers_join_a_network_of_the_swarm,
+        every_client: true,
+    },
+    Scenario {
+        name: "a_worker_joins_an_unused_overlay_every_time",
+        options: || Options::for_test(2),
+        run: a_worker_joins_an_unused_overlay_every_time,
+        every_client: false,
+    },
+];
+
+fn a_worker_joins_an_unused_overlay_every_time(lab: &mut Lab) -> Result<()> {
+    formed(lab, 1)?;
+    let manager = lab.node(1);
+    let worker = lab.node(2);
+    manager.ok(&["network", "create", "-d", "overlay", "--attachable", "--ipam-opt", "team=blue", "open"])?;
+    ensure!(manager.get("/networks/open")?["IPAM"]["Options"]["team"] == "blue");
+    let file = worker.scratch().join("compose.yaml");
+    let services = "services: {app: {image: busybox, command: sleep 1000, networks: [open]}}";
+    std::fs::write(&file, format!("{services}\nnetworks: {{open: {{external: true}}}}\n"))?;
+    let skep = worker.with(Client::skep());
+    skep.ok(&["compose", "-p", "shop", "-f", &file.to_string_lossy(), "up", "-d"])?;
+    ensure!(!address(worker, "shop-app-1")?.is_empty());
+    worker.ok(&["rm", "-f", "shop-app-1"])?;
+    // Each container asks for the network while the node is giving it up for the previous one.
+    for _ in 0..20 {
+        skep.ok(&["run", "--rm", "--network", "open", "busybox", "true"])?;
+    }
+    let placement = ["--network", "open", "--constraint", "node.hostname==h2"];
+    let logging = ["-e", "COLOUR=blue", "--log-driver", "json-file", "--log-opt", "env=COLOUR"];
+    create(manager, "talk", &[&placement[..], &logging, &["busybox", "sh", "-c", "echo hello; sleep 1000"]].concat())?;
+    wait::until("the line of the worker's task, with its details", || {
+        let lines = manager.ok(&["service", "logs", "--details", "talk"])?;
+        ensure!(lines.contains("COLOUR=blue hello"), "{lines}");
+        Ok(())
+    })
+}
 
 fn containers_join_a_network_of_the_swarm(lab: &mut Lab) -> Result<()> {
     formed(lab, 1)?;

@@ -111,7 +111,13 @@ async fn compare_networks_and_volumes<'a>(
     for spec in files.local.networks.iter().filter(is_used) {
         let found = present.iter().find(|one| one.name == spec.name);
         let definition = &definitions["networks"][&spec.key];
-        let fate = network_volume_plan::choose_network_action(spec, definition, found)?;
+        // A worker lists an attachable overlay only while it has a container on it. If the network does not exist, the
+        // creation of the container fails instead.
+        let fate = if spec.body.is_none() && found.is_none() && is_swarm_worker(context).await? {
+            NetworkOrVolumeAction::Stays
+        } else {
+            network_volume_plan::choose_network_action(spec, definition, found)?
+        };
         let id = found.map(|found| found.id.clone()).unwrap_or_default();
         let renamed = present.iter().filter(|one| {
             let label = |name: &str| network_volume_plan::label_or_empty(one.labels.as_ref(), name);
@@ -146,6 +152,11 @@ async fn compare_networks_and_volumes<'a>(
         }
     }
     Ok(NetworkAndVolumePlan { networks, volumes, outdated })
+}
+
+async fn is_swarm_worker(context: &ProjectContext<'_>) -> CommandResult<bool> {
+    let info = context.client.fetch_system_info().await?;
+    Ok(info.swarm.local_node_state == "active" && !info.swarm.control_available)
 }
 
 fn warn_if_not_project_owned(kind: &str, name: &str, found_labels: Option<&BTreeMap<String, String>>, project: &str) {
