@@ -128,6 +128,14 @@ pub enum AssignedGenericResource {
     Named(BTreeSet<String>),
 }
 
+/// Where and when a task failed or was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
+pub struct TaskFailure {
+    pub node: NodeId,
+    pub at: Timestamp,
+    pub unknown: UnknownFields,
+}
+
 #[derive(Debug, Clone, PartialEq, Default, Stored)]
 pub struct Task {
     pub id: TaskId,
@@ -167,6 +175,10 @@ pub struct Task {
     /// Whether this task may start while a stopping task still writes to one of its volumes.
     #[stored(sparse)]
     pub shares_volumes: bool,
+    /// The recent failures of the tasks that this one is a restart of, oldest first. The task history limit may have
+    /// removed those tasks.
+    #[stored(sparse)]
+    pub earlier_failures: Vec<TaskFailure>,
     /// Raft index at which the task was created. Orders a slot's tasks independently of the leaders' clocks. Set by the
     /// store.
     pub created_index: u64,

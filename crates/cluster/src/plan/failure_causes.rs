@@ -1,8 +1,9 @@
 //! Explains why a service is not running: how its most recent tasks ended, which image the nodes cannot get, and which
 //! requirements the nodes do not meet.
 
-use super::node_suitability::{FAILURES_WINDOW, explain_unschedulable, format_node_names, node_display_name};
+use super::node_suitability::{explain_unschedulable, format_node_names, node_display_name};
 use super::placement_constraint;
+use super::recent_failures::FAILURES_WINDOW;
 use super::task_slots::{SlotKey, SlotTasks, has_exited_on_its_own, node_accepts_new_tasks, tasks_by_slot};
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -85,7 +86,10 @@ fn explain_missing_images(store: &Store, service: &Service, attempts: &[Vec<&Arc
         .map(|task| (&task.status.err[NO_IMAGE.len()..], *task))
         .collect();
     let tried = |node: &Node| {
-        let on_it = |task: &&Arc<Task>| task.node_id == node.id && refused(task);
+        let on_it = |task: &&Arc<Task>| {
+            refused(task)
+                && (task.node_id == node.id || task.earlier_failures.iter().any(|failure| failure.node == node.id))
+        };
         attempts.iter().flatten().any(on_it)
     };
     let line = |reason: &str| {
@@ -124,10 +128,15 @@ fn describe_task_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>]
     let started = attempts.iter().any(|task| task.status.container.is_some());
     let look = if started { format!(" (skep service logs {})", service.spec.name) } else { String::new() };
     let slot = last.slot_name();
-    Some(match attempts.len() {
+    let (count, since) = match last.earlier_failures.first() {
+        // The history limit has removed some of the failed tasks.
+        Some(oldest) if last.earlier_failures.len() >= attempts.len() => (last.earlier_failures.len() + 1, oldest.at),
+        _ => (attempts.len(), first.ended_at),
+    };
+    Some(match count {
         1 => format!("{slot} ended {} s ago on {node}, {how}{look}", now.duration_since(last.ended_at).as_secs()),
         count => {
-            let seconds = now.duration_since(first.ended_at).as_secs();
+            let seconds = now.duration_since(since).as_secs();
             format!("{slot} ended {count} times in the last {seconds} s, last on {node} {how}{look}")
         }
     })

@@ -16,13 +16,16 @@ mod plan_scope;
 mod predefined_networks;
 mod reaper;
 mod rebalance;
+mod recent_failures;
 mod replicated_services;
+mod required_history;
 mod restart;
 mod rolling_update;
 mod scheduled_jobs;
 mod scheduler;
 mod service_diagnosis;
 mod task_slots;
+mod update_progress;
 mod volume_affinity;
 mod waiting_tasks;
 
@@ -192,6 +195,8 @@ fn has_exactly_desired_tasks(draft: &DraftPlan<'_>, service: &Service) -> bool {
 mod attempt_tests;
 #[cfg(test)]
 mod failure_causes_tests;
+#[cfg(test)]
+mod history_limit_tests;
 #[cfg(test)]
 mod identity_tests;
 #[cfg(test)]

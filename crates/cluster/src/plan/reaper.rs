@@ -1,16 +1,13 @@
 //! The reaper, which deletes removed tasks, old task history, and services and networks marked for removal.
 
 use super::draft_plan::DraftPlan;
-use super::task_slots::{SlotTasks, active_tasks, completed_in_current_iteration, may_still_be_running, tasks_by_slot};
+use super::required_history::{tasks_required_for_restart, tasks_required_for_update};
+use super::task_slots::{SlotTasks, completed_in_current_iteration, may_still_be_running, tasks_by_slot};
 use crate::secret_config_history::unused_previous_versions;
 use crate::store_command::{ObjectKey, ObjectKind};
-use skep_model::service::{Service, UpdateState};
+use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
-
-/// Minimum number of old tasks kept per replica during a rolling update, because the update counts its failures from
-/// those tasks.
-const HISTORY_DURING_UPDATE_MIN: usize = 5;
 
 /// Marks all tasks of a removed service for removal.
 pub(super) fn mark_service_tasks_for_removal(draft: &mut DraftPlan<'_>, service: &str) {
@@ -40,6 +37,8 @@ fn reap_tasks(draft: &mut DraftPlan<'_>, service: Option<&Service>, id: &str) {
     }
     let all = tasks_by_slot(&draft.store, id);
     let limit = service.map_or(Some(0), |service| task_history_limit(draft, service));
+    // The write that ends an update may be dropped, so the update keeps its tasks until that write is committed.
+    let committed = draft.original_store().service(id).cloned();
     for slot in all.values() {
         let (gone, history): (SlotTasks, SlotTasks) = slot
             .iter()
@@ -49,11 +48,16 @@ fn reap_tasks(draft: &mut DraftPlan<'_>, service: Option<&Service>, id: &str) {
         gone.iter().for_each(|task| draft.remove_task(task));
         // As in Docker Swarm, current tasks count towards the limit too.
         let present = slot.len() - gone.len() - history.len();
-        // Keep the last task of an unfilled slot, since it records why the slot is not filled.
-        let is_filled = active_tasks(slot).next().is_some();
-        let kept = limit.map(|limit| limit.saturating_sub(present).max(usize::from(!is_filled)));
-        let excess = kept.map_or(0, |kept| history.len().saturating_sub(kept));
-        history[..excess].iter().for_each(|task| draft.remove_task(task));
+        let excess = limit.map_or(0, |limit| history.len().saturating_sub(limit.saturating_sub(present)));
+        if excess == 0 {
+            continue;
+        }
+        let mut required = tasks_required_for_restart(slot, &history);
+        for service in service.into_iter().chain(committed.as_deref()) {
+            required.extend(tasks_required_for_update(service, slot));
+        }
+        let removable = history.iter().filter(|task| !required.contains(&&task.id));
+        removable.take(excess).for_each(|task| draft.remove_task(task));
     }
 }
 
@@ -79,10 +83,7 @@ fn task_history_limit(draft: &DraftPlan<'_>, service: &Service) -> Option<usize>
     let limit = draft.store.cluster().map_or(0, |cluster| cluster.spec.task_history_retention_limit);
     let limit = usize::try_from(limit).ok()?;
     let attempts = service.spec.task.restart.max_attempts;
-    let limit = if attempts > 0 { usize::try_from(attempts).unwrap_or(limit).saturating_add(1) } else { limit };
-    let state = service.update_status.as_ref().map(|status| status.state);
-    let updating = matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted));
-    Some(if updating { limit.max(HISTORY_DURING_UPDATE_MIN) } else { limit })
+    Some(if attempts > 0 { usize::try_from(attempts).unwrap_or(limit).saturating_add(1) } else { limit })
 }
 
 /// Deletes the networks that are marked for removal and are no longer in use.

@@ -3,40 +3,20 @@
 
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
-    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay, create_task_in_slot,
-    decide_slot_restart, earliest_retry_time, has_exited_on_its_own, is_eligible_for_global_task, is_task_up_to_date,
-    new_task, tasks_by_slot,
+    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, configure_as_restart, create_task_in_slot,
+    earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, new_task, record_restart,
+    tasks_by_slot,
+};
+use super::update_progress::{
+    UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
 use super::volume_affinity::{self, RelocationOutcome};
-use crate::volumes;
 use skep_model::Timestamp;
-use skep_model::id::TaskId;
-use skep_model::node::Availability;
-use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
+use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateState, UpdateStatus};
 use skep_model::stored::UnknownFields;
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// The progress of an update across a service's slots.
-#[derive(Default)]
-struct UpdateProgress<'a> {
-    /// Slots whose tasks still have to be replaced.
-    outdated: Vec<(&'a SlotKey, &'a SlotTasks)>,
-    /// Number of slots that are being replaced or are still within the update delay.
-    busy: usize,
-    /// The earliest time at which a slot's update delay ends.
-    free_at: Option<Timestamp>,
-    /// Number of slots whose new task has started running or has exited.
-    done: usize,
-    /// The most recent time at which a slot's new task started running or exited.
-    last_done: Timestamp,
-    /// For each slot in which a new task failed, the first such task.
-    failed: Vec<&'a Task>,
-    /// Number of slots whose new task has neither started running nor failed yet.
-    unsettled: usize,
-}
 
 /// Whether an update or rollback is in progress or paused.
 pub(super) fn is_update_in_progress(service: &Service) -> bool {
@@ -45,10 +25,15 @@ pub(super) fn is_update_in_progress(service: &Service) -> bool {
 }
 
 pub(super) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<Service>) {
-    let slots = tasks_by_slot(&draft.store, service.id.as_str());
+    let mut slots = tasks_by_slot(&draft.store, service.id.as_str());
+    let changes = draft.change_count();
     finish_start_first_replacements(draft, service, &slots);
+    if draft.change_count() != changes {
+        // A task that was just stopped must not make its slot outdated, or the slot's healthy task would be replaced.
+        slots = tasks_by_slot(&draft.store, service.id.as_str());
+    }
     let state = service.update_status.as_ref().map(|status| status.state);
-    let config = effective_update_config(service, state);
+    let config = effective_update_config(service);
     let progress = compute_update_progress(draft, service, &slots, &config);
     match state {
         Some(UpdateState::Updating | UpdateState::RollbackStarted) => {
@@ -61,17 +46,13 @@ pub(super) fn reconcile_rolling_update(draft: &mut DraftPlan<'_>, service: &Arc<
             });
         }
         None | Some(UpdateState::Completed | UpdateState::RollbackCompleted) => {
-            if !progress.outdated.is_empty() {
+            if !progress.outdated.is_empty() || (state.is_none() && has_restarted_outdated_task(draft, service)) {
                 set_update_status(draft, service, UpdateState::Updating, "update in progress");
+            } else {
+                retry_start_first_replacements(draft, service, &config, &progress);
             }
         }
     }
-}
-
-fn effective_update_config(service: &Service, state: Option<UpdateState>) -> UpdateConfig {
-    let rolling_back = matches!(state, Some(UpdateState::RollbackStarted | UpdateState::RollbackPaused));
-    let config = if rolling_back { &service.spec.rollback } else { &service.spec.update };
-    config.clone().unwrap_or_default()
 }
 
 /// Completes start-first replacements: stops a slot's old tasks once its new task is running.
@@ -113,90 +94,15 @@ fn stop_replaced_tasks(draft: &mut DraftPlan<'_>, slot: &SlotTasks) {
     }
 }
 
-fn compute_update_progress<'a>(
-    draft: &DraftPlan<'_>,
-    service: &Service,
-    slots: &'a BTreeMap<SlotKey, SlotTasks>,
-    config: &UpdateConfig,
-) -> UpdateProgress<'a> {
-    let mut progress = UpdateProgress::default();
-    // An update that is resumed after a pause retries what failed before.
-    let began_at = service.update_status.as_ref().map_or(Timestamp::NEVER, |status| status.started_at);
-    let is_past = |task: &Task| has_exited_on_its_own(task) && task.ended_at < began_at;
-    let is_old = |task: &Arc<Task>| task.spec_version != service.spec_version;
-    for (key, slot) in slots {
-        let current: Vec<&Arc<Task>> = slot.iter().filter(|task| !is_old(task) && !is_past(task)).collect();
-        if let Some(failed) = current.iter().find(|task| failed_within_monitor_period(task, config.monitor)) {
-            progress.failed.push(failed);
-        }
-        let outdated = is_slot_updatable(draft, service, key) && is_slot_outdated(draft, service, key, slot);
-        let replacing = current.iter().any(|task| task.is_active());
-        // An attempt to replace an old task, start-first or stop-first, is unsettled until it runs.
-        let was_old = |id: &TaskId| slot.iter().any(|other| other.id == *id && is_old(other));
-        let takes_over = |task: &&Arc<Task>| {
-            task.is_active() && !task.running_at.is_set() && task.replaces.as_ref().is_some_and(was_old)
-        };
-        let unsettled = (outdated && replacing) || current.iter().any(takes_over);
-        let settled = current.iter().filter_map(|task| started_or_exited_at(task)).min().filter(|_| !unsettled);
-        match settled {
-            Some(at) => {
-                progress.done += 1;
-                progress.last_done = progress.last_done.max(at);
-                let free_at = at.saturating_add(config.delay);
-                if free_at > draft.now {
-                    progress.busy += 1;
-                    progress.free_at = Some(progress.free_at.map_or(free_at, |other| other.min(free_at)));
-                }
-            }
-            // A task that replaces nothing does not block other slots, nor does the update wait for a node that it may
-            // never get.
-            None if replacing => {
-                let replaced = slot.iter().any(|task| is_old(task) && task.desired_state != TaskState::Remove);
-                let has_node = current.iter().any(|task| task.status.state >= TaskState::Assigned);
-                progress.busy += usize::from(replaced);
-                progress.unsettled += usize::from(replaced || has_node);
-            }
-            None => {}
-        }
-        if outdated && !replacing {
-            progress.outdated.push((key, slot));
-        }
-    }
-    progress
-}
-
-/// Whether a slot takes part in the update. A global service's slot is skipped while its node is not active or not
-/// eligible.
-fn is_slot_updatable(draft: &DraftPlan<'_>, service: &Service, key: &SlotKey) -> bool {
-    let SlotKey::Node(id) = key else { return true };
-    let node = draft.store.node(id);
-    node.is_some_and(|node| {
-        node.spec.availability == Availability::Active && is_eligible_for_global_task(service, node)
+/// Whether this plan has replaced an exited task of an older spec. The update of a service whose tasks are all waiting
+/// for a restart begins this way, and leaves no slot outdated.
+fn has_restarted_outdated_task(draft: &DraftPlan<'_>, service: &Service) -> bool {
+    let store = draft.original_store();
+    store.tasks_of_service(service.id.as_str()).any(|task| {
+        task.desired_state <= TaskState::Running
+            && has_exited_on_its_own(task)
+            && !is_task_up_to_date(store, service, task)
     })
-}
-
-/// Whether a slot has an active task with an old spec, or has finished with an old spec.
-fn is_slot_outdated(draft: &DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) -> bool {
-    let mut present = active_tasks(slot).peekable();
-    if present.peek().is_some() {
-        return present.any(|task| !is_task_up_to_date(&draft.store, service, task));
-    }
-    let last = slot.iter().rev().find(|task| task.desired_state != TaskState::Remove);
-    let finished = matches!(decide_slot_restart(service, key, slot, draft.now), SlotRestartDecision::Finished { .. });
-    finished && last.is_some_and(|last| last.spec_version != service.spec_version && *last.spec != service.spec.task)
-}
-
-/// Returns when the task started running or exited, or `None` if it has done neither.
-fn started_or_exited_at(task: &Task) -> Option<Timestamp> {
-    if task.running_at.is_set() {
-        return Some(task.running_at);
-    }
-    has_exited_on_its_own(task).then_some(task.ended_at)
-}
-
-fn failed_within_monitor_period(task: &Task, monitor: Duration) -> bool {
-    has_exited_on_its_own(task)
-        && (!task.running_at.is_set() || task.ended_at.duration_since(task.running_at) <= monitor)
 }
 
 fn advance_update(
@@ -210,6 +116,7 @@ fn advance_update(
     {
         return;
     }
+    retry_start_first_replacements(draft, service, config, progress);
     let parallelism =
         if config.parallelism == 0 { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     let mut free = parallelism.saturating_sub(progress.busy);
@@ -255,6 +162,29 @@ fn advance_update(
     }
 }
 
+/// Restarts the failed start-first replacements as the restart policy prescribes. Like any restart, this is independent
+/// of the update's parallelism, and continues after the update has completed.
+fn retry_start_first_replacements(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    config: &UpdateConfig,
+    progress: &UpdateProgress<'_>,
+) {
+    for (key, slot) in &progress.awaiting_retry {
+        let Some(failed) = last_failed_replacement(service, slot) else { continue };
+        let Some(running) = task_kept_during_replacement(service, slot, config) else { continue };
+        match evaluate_restart_policy(service, key, failed, draft.now) {
+            SlotRestartDecision::Fill => {
+                if begin_start_first_replacement(draft, service, key, slot, running) {
+                    record_restart(draft, service, key);
+                }
+            }
+            SlotRestartDecision::Held { until } => draft.schedule_replan(until),
+            SlotRestartDecision::Finished { until } => until.into_iter().for_each(|at| draft.schedule_replan(at)),
+        }
+    }
+}
+
 /// Writes the reason why a rolling update is waiting into the service's update status, because the user would not see
 /// it in any task's status.
 fn set_update_blocked_reason(draft: &mut DraftPlan<'_>, service: &Service, obstacle: Option<String>) {
@@ -271,8 +201,7 @@ fn set_update_blocked_reason(draft: &mut DraftPlan<'_>, service: &Service, obsta
 }
 
 fn task_triggering_failure_action<'a>(config: &UpdateConfig, progress: &UpdateProgress<'a>) -> Option<&'a Task> {
-    let total = (progress.done + progress.unsettled + progress.outdated.len()).max(1);
-    let ratio = progress.failed.len() as f32 / total as f32;
+    let ratio = progress.failed.len() as f32 / progress.total.max(1) as f32;
     progress
         .failed
         .iter()
@@ -319,33 +248,39 @@ fn replace_slot_task(
     key: &SlotKey,
     slot: &SlotTasks,
 ) {
-    let old: Vec<&Arc<Task>> = active_tasks(slot).collect();
-    let running = old.iter().rev().find(|task| task.status.state == TaskState::Running);
-    let running = running.filter(|running| !volumes::must_update_stop_first(service, running));
-    if let (UpdateOrder::StartFirst, Some(running)) = (config.order, running) {
-        let surplus = old.iter().filter(|task| task.id != running.id);
-        surplus.for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
-        // At most two tasks may run in a slot, so wait until the stop of the others is committed.
-        let stored = slot.iter().filter_map(|task| draft.original_task(task.id.as_str()));
-        if stored.filter(|task| task.is_active()).count() == 1 {
-            draft.require_task_unchanged(&running.id);
-            begin_start_first_replacement(draft, service, key, slot);
-        }
+    if let Some(running) = task_kept_during_replacement(service, slot, config) {
+        begin_start_first_replacement(draft, service, key, slot, running);
         return;
     }
+    let old: Vec<&Arc<Task>> = active_tasks(slot).collect();
     old.iter().for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
     create_task_in_slot(draft, service, key, old.last().map(|task| &***task));
 }
 
-/// Starts a slot's new task while the old task keeps running. If an earlier new task failed, this one waits for the
-/// restart delay.
-fn begin_start_first_replacement(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) {
+/// Starts a slot's new task while `running` keeps running. If an earlier new task failed, this one waits for the
+/// restart delay. Returns whether the task was created.
+fn begin_start_first_replacement(
+    draft: &mut DraftPlan<'_>,
+    service: &Service,
+    key: &SlotKey,
+    slot: &SlotTasks,
+    running: &Task,
+) -> bool {
+    let surplus = active_tasks(slot).filter(|task| task.id != running.id);
+    surplus.for_each(|task| draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown));
+    // At most two tasks may run in a slot, so wait until the stop of the others is committed.
+    let stored = slot.iter().filter_map(|task| draft.original_task(task.id.as_str()));
+    if stored.filter(|task| task.is_active()).count() != 1 {
+        return false;
+    }
+    draft.require_task_unchanged(&running.id);
     let mut task = new_task(draft, service, key);
     if let Some(failed) = last_failed_replacement(service, slot) {
-        apply_restart_delay(draft, service, &mut task, failed);
+        configure_as_restart(draft, service, &mut task, failed);
     }
     draft.add_action_to_report(|| format!("service {}: new task {} beside the old one", service.spec.name, task.id));
     draft.put_task(task);
+    true
 }
 
 /// Returns the slot's last new task that failed while the old one kept running.
@@ -356,8 +291,7 @@ fn last_failed_replacement<'a>(service: &Service, slot: &'a SlotTasks) -> Option
 
 /// Completes an update whose slots are all replaced, once the monitoring period has passed.
 fn complete_update(draft: &mut DraftPlan<'_>, service: &Service, config: &UpdateConfig, last_done: Timestamp) {
-    let over_at =
-        if last_done.is_set() { last_done.saturating_add(config.monitor.max(config.delay)) } else { draft.now };
+    let over_at = if last_done.is_set() { last_done.saturating_add(monitoring_period(config)) } else { draft.now };
     if over_at > draft.now {
         draft.schedule_replan(over_at);
         draft.record_wait_reason(|| {

@@ -2,7 +2,7 @@
 
 use super::draft_plan::DraftPlan;
 use super::job;
-use super::task_slots::{current_job_iteration, task_age_sort_key};
+use super::task_slots::{completed_in_current_iteration, current_job_iteration, task_age_sort_key, tasks_by_slot};
 use crate::cron_schedule::CronSchedule;
 use crate::job_runs::{append_to_run_history, new_unstarted_run, trigger_job_run};
 use skep_model::Timestamp;
@@ -69,7 +69,11 @@ pub(super) fn start_due_run(draft: &mut DraftPlan<'_>, service: &Service, schedu
 }
 
 fn finish_job_run(draft: &mut DraftPlan<'_>, service: &Service, is_complete: bool) {
-    let tasks = draft.store.tasks_of_service(service.id.as_str());
+    let slots = tasks_by_slot(&draft.store, service.id.as_str());
+    // Only the final task of each slot counts: a failed attempt that was retried says nothing about the run.
+    let tasks = slots
+        .values()
+        .filter_map(|slot| slot.iter().find(|task| completed_in_current_iteration(service, task)).or(slot.last()));
     let tasks = tasks.filter(|task| task.job_iteration == current_job_iteration(service));
     let explains = |task: &Task| (task.status.state == TaskState::Complete) == is_complete;
     let last =

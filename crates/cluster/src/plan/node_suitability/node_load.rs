@@ -1,5 +1,6 @@
 //! The tasks, resources and host ports in use on each node.
 
+use crate::plan::recent_failures::{can_store_inherited_failures, recent_failures};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::network::Protocol;
@@ -8,11 +9,9 @@ use skep_model::service::PublishMode;
 use skep_model::task::{AssignedGenericResource, Task, TaskState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Number of recent failures of a service's tasks on a node after which the node is avoided.
 const FAILURES_TO_AVOID: u32 = 5;
-pub(crate) const FAILURES_WINDOW: Duration = Duration::from_secs(300);
 
 pub(crate) struct NodeLoad {
     pub(crate) node: Arc<Node>,
@@ -75,12 +74,17 @@ impl NodeLoads {
     ) -> (Vec<u32>, Vec<u32>) {
         let mut counts = vec![0; self.0.len()];
         let mut failures = vec![0; self.0.len()];
-        for task in store.tasks_of_service(service).filter(|task| task.status.state >= TaskState::Assigned) {
-            let Some(at) = self.index_of_node(task.node_id.as_str()) else { continue };
-            counts[at] += u32::from(task.is_active());
-            let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
-            let recent = Some(task.spec_version) == spec_version && task.ended_at.saturating_add(FAILURES_WINDOW) > now;
-            failures[at] += u32::from(failed && recent);
+        let reads_history = !can_store_inherited_failures(store);
+        for task in store.tasks_of_service(service) {
+            if task.status.state >= TaskState::Assigned
+                && let Some(at) = self.index_of_node(task.node_id.as_str())
+            {
+                counts[at] += u32::from(task.is_active());
+            }
+            if Some(task.spec_version) == spec_version && (task.desired_state <= TaskState::Complete || reads_history) {
+                let nodes = recent_failures(task, now).filter_map(|(node, _)| self.index_of_node(node.as_str()));
+                nodes.for_each(|at| failures[at] += 1);
+            }
         }
         failures.iter_mut().filter(|count| **count < FAILURES_TO_AVOID).for_each(|count| *count = 0);
         (counts, failures)
