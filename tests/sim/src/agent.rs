@@ -70,6 +70,8 @@ struct Local {
 }
 
 const STOP_GRACE_MS: u64 = 10_000;
+/// How long a task of the image `crashing` runs: longer than any monitoring period, but not than every update delay.
+const CRASH_AFTER_MS: u64 = 7_000;
 /// Chance per step that a job's task is done.
 const JOB_ENDS_PER_MILLE: u32 = 40;
 
@@ -247,7 +249,12 @@ impl SmallAgent {
                     self.started(id, now, conditions);
                 }
             }
-            TaskState::Running => self.watch(id, now, conditions),
+            TaskState::Running => {
+                if local.task.spec.container.image == "crashing" && self.stage_is_over(id, now_ms, CRASH_AFTER_MS) {
+                    self.containers.remove(id);
+                }
+                self.watch(id, now, conditions);
+            }
             _ => {}
         }
     }

@@ -5,6 +5,7 @@ use crate::workload::Workload;
 use skep_cluster::id_source::IdSource;
 use skep_cluster::store::Store;
 use skep_cluster::store_command::{Object, ObjectKey, ObjectKind, Write};
+use skep_model::service::UpdateState;
 use skep_model::task::{AssignedGenericResource, Task, TaskState};
 use skep_model::volume::VolumeMove;
 use std::collections::BTreeMap;
@@ -54,6 +55,10 @@ pub enum Sabotage {
     ShareCard,
     /// A schedule's time is still due after its run has begun.
     RepeatTime,
+    /// Failed tasks are reaped while an update still counts them.
+    ForgetFailures,
+    /// An update that should pause is marked as completed.
+    NeverPause,
     /// Every service counts as one whose tasks may share its volumes.
     OverlapWriters,
     /// A volume's record goes with its service.
@@ -69,7 +74,7 @@ pub enum Sabotage {
 }
 
 impl Sabotage {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 29] = [
         Self::FillTwice,
         Self::AnyNode,
         Self::ShareAddress,
@@ -91,6 +96,8 @@ impl Sabotage {
         Self::HastyRemoval,
         Self::ShareCard,
         Self::RepeatTime,
+        Self::ForgetFailures,
+        Self::NeverPause,
         Self::OverlapWriters,
         Self::ForgetVolumes,
         Self::TrustTheName,
@@ -159,6 +166,8 @@ impl Sabotage {
                 }
             }),
             Self::RepeatTime => repeat_time(writes, store),
+            Self::ForgetFailures => beside_others(writes, remove_restarted_failures(store)),
+            Self::NeverPause => never_pause(writes),
             Self::ForgetVolumes => {
                 let orphans = store
                     .volumes()
@@ -214,6 +223,30 @@ fn repeat_time(mut writes: Vec<Write>, store: &Store) -> Vec<Write> {
             && let Some(schedule) = &mut Arc::make_mut(service).schedule
         {
             schedule.next = before.next;
+        }
+    }
+    writes
+}
+
+fn remove_restarted_failures(store: &Store) -> Vec<Write> {
+    let is_restarted = |task: &&Arc<Task>| {
+        matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+            && store.tasks_of_service(task.service_id.as_str()).any(|next| next.slot == task.slot && next.is_active())
+    };
+    store
+        .tasks()
+        .filter(is_restarted)
+        .map(|task| remove(ObjectKind::Task, task.id.as_str(), task.meta.version))
+        .collect()
+}
+
+fn never_pause(mut writes: Vec<Write>) -> Vec<Write> {
+    for write in &mut writes {
+        if let Write::Put { object: Object::Service(service), .. } = write
+            && let Some(status) = &mut Arc::make_mut(service).update_status
+            && status.state == UpdateState::Paused
+        {
+            status.state = UpdateState::Completed;
         }
     }
     writes

@@ -6,6 +6,7 @@ pub mod faults;
 pub mod load;
 pub mod sim_manager;
 pub mod storage;
+mod update_state;
 
 use crate::agent::{Agent, Conditions, SmallAgent};
 use crate::dice::Dice;
@@ -23,6 +24,7 @@ use skep_cluster::id_source::IdSource;
 use skep_cluster::store::Store;
 use skep_cluster::{Command, Write, edit};
 use skep_model::Timestamp;
+use skep_model::cluster::Cluster;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeDescription, Platform, Role};
@@ -42,6 +44,8 @@ const HEARTBEAT_MS: u64 = 5_000;
 const REPORT_MS: u64 = 1_000;
 /// A node gives up on a manager that does not respond within this time.
 const PATIENCE_MS: u64 = 4_000;
+/// The task history limits, which consecutive seeds use in turn.
+const HISTORY_LIMITS: [i64; 3] = [0, 1, 5];
 /// 2027-01-15, in nanoseconds.
 const EPOCH: i64 = 1_800_000_000_000_000_000;
 
@@ -151,7 +155,9 @@ impl World {
         self.managers.iter_mut().for_each(SimManager::start);
         self.raft.leader = Some(0);
         self.managers[0].lead(0);
-        let facts = edit::SwarmInitParams { cluster: Default::default(), node: stored_node(&self.nodes[0], true) };
+        let mut cluster = Cluster::default();
+        cluster.spec.task_history_retention_limit = HISTORY_LIMITS[self.seed as usize % HISTORY_LIMITS.len()];
+        let facts = edit::SwarmInitParams { cluster, node: stored_node(&self.nodes[0], true) };
         let now = self.clock(0);
         let first = edit::bootstrap_swarm(facts, now, &mut self.ids);
         self.append("bootstrap", first, now);

@@ -57,8 +57,13 @@ fn databases_lose_no_row() {
 #[test]
 fn planted_bugs_are_found() {
     let missed = on_all_cores(&Sabotage::ALL, |sabotage| {
-        // The bugs with volumes must be found by their own checker, not by a side effect.
-        let is_shown = |failure: String| sabotage.workload() == Workload::General || failure.starts_with("volumes:");
+        // The bugs with volumes and updates must be found by their own checker, not by a side effect.
+        let is_shown = |failure: String| match sabotage {
+            Sabotage::ForgetFailures | Sabotage::NeverPause => {
+                failure.starts_with("updates end as prescribed:") || failure.ends_with("is still being updated")
+            }
+            _ => sabotage.workload() == Workload::General || failure.starts_with("volumes:"),
+        };
         let found = (1..=SEEDS).any(|seed| run(seed, Some(*sabotage), false).failure.is_some_and(is_shown));
         (!found).then(|| format!("{sabotage:?} is not found within {SEEDS} seeds"))
     });

@@ -5,6 +5,7 @@ use crate::dice::Dice;
 use crate::raft::Origin;
 use crate::sabotage::Sabotage;
 use crate::world::World;
+use crate::world::update_state::is_update_able_to_advance;
 use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
 use skep_cluster::{Command, Write, edit, plan};
 use skep_model::network::{IpamConfig, NetworkSpec, Protocol};
@@ -25,6 +26,10 @@ const SERVICES_MAX: usize = 6;
 const CONTAINERS_PER_MILLE: u32 = 300;
 /// Share of simulations that have scheduled jobs.
 const SCHEDULES_PER_MILLE: u32 = 300;
+/// Share of simulations whose updates are slow and often fail.
+const FAILING_UPDATES_PER_MILLE: u32 = 400;
+/// An update delay in which a slot can fail more often than its task history records.
+const LONG_UPDATE_DELAY: Duration = Duration::from_secs(12);
 const SCHEDULE_LABELS: [&str; 2] = ["skep.schedule", "skep.schedule-overlap"];
 const ANSWER_TIMEOUT_MS: u64 = 6_000;
 const ATTEMPTS_MAX: u32 = 6;
@@ -44,6 +49,7 @@ pub struct Load {
     containers: Option<Dice>,
     /// Random source for job schedules; `None` if this simulation has none, as most do.
     schedules: Option<Dice>,
+    has_failing_updates: bool,
     requests: Vec<Request>,
     /// IDs of the commands that were acknowledged to users.
     pub acked: BTreeSet<String>,
@@ -59,6 +65,7 @@ impl Load {
             dice: Dice::new(seed, "load"),
             containers: containers.chance(CONTAINERS_PER_MILLE).then_some(containers),
             schedules: schedules.chance(SCHEDULES_PER_MILLE).then_some(schedules),
+            has_failing_updates: Dice::new(seed, "updates").chance(FAILING_UPDATES_PER_MILLE),
             requests: Vec::new(),
             acked: BTreeSet::new(),
             healed: false,
@@ -121,7 +128,8 @@ impl Load {
         }
     }
 
-    /// Replaces bad images by good ones and ends schedules, so that everything can come to rest.
+    /// Replaces bad images by good ones and ends schedules, so that everything can come to rest. An update to a
+    /// bad image must first end by itself.
     fn repair(&mut self, world: &mut World, leader: usize) {
         if self.requests.iter().any(|request| request.open) {
             return;
@@ -129,7 +137,8 @@ impl Load {
         let store = world.managers[leader].store.clone();
         let bad =
             |service: &&Arc<Service>| !service.pending_delete && (is_bad(&service.spec) || service.schedule.is_some());
-        if let Some(service) = store.services().find(bad) {
+        if let Some(service) = store.services().filter(bad).find(|service| !is_update_able_to_advance(&store, service))
+        {
             let mut spec = service.spec.clone();
             spec.task.container.image = "good".into();
             spec.labels.clear();
@@ -147,6 +156,7 @@ impl Load {
         match self.dice.below(22) {
             0..=4 => self.create(world, leader, &store),
             5..=7 => self.change(world, leader, &store, scale),
+            10 | 11 if self.has_failing_updates => self.change(world, leader, &store, change_to_bad_image),
             8..=11 => self.change(world, leader, &store, change_image),
             12 => self.change(world, leader, &store, change_placement),
             13 => self.roll_back(world, leader, &store),
@@ -439,6 +449,14 @@ fn change_image(dice: &mut Dice, spec: &mut ServiceSpec) {
         spec.task.force_update += 1;
     } else {
         spec.task.container.image = any_image(dice);
+    }
+}
+
+fn change_to_bad_image(dice: &mut Dice, spec: &mut ServiceSpec) {
+    spec.task.container.image = ["missing", "broken", "crashing"][dice.below(3)].into();
+    if !spec.mode.is_job() {
+        let max_failure_ratio = [0.0, 0.4, 0.7, 1.0][dice.below(4)];
+        spec.update = Some(UpdateConfig { delay: LONG_UPDATE_DELAY, max_failure_ratio, ..any_update(dice) });
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::world::World;
 use crate::world::load::is_bad;
+use crate::world::update_state::{has_unscheduled_task, is_update_able_to_advance};
 use skep_cluster::node_assignments::derive_assignments;
 use skep_cluster::store::Store;
 use skep_model::node::{Availability, NodeState};
@@ -59,12 +60,12 @@ fn service_unmet(store: &Store, service: &Arc<Service>) -> Option<String> {
     if service.pending_delete {
         return Some(format!("service {name} is not gone"));
     }
+    let state = service.update_status.as_ref().map(|status| status.state);
+    if is_update_able_to_advance(store, service) {
+        return Some(format!("service {name} is still being updated"));
+    }
     if is_bad(&service.spec) {
         return Some(format!("service {name} has a bad image"));
-    }
-    let state = service.update_status.as_ref().map(|status| status.state);
-    if matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted)) && !blocked(store, service) {
-        return Some(format!("service {name} is still being updated"));
     }
     for task in store.tasks_of_service(service.id.as_str()).filter(|task| task.is_active()) {
         if task.status.state < TaskState::Assigned && task.status.err.is_empty() {
@@ -97,11 +98,6 @@ fn is_paused(state: Option<UpdateState>) -> bool {
     matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
 }
 
-/// Returns whether an update is blocked by tasks that cannot be scheduled.
-fn blocked(store: &Store, service: &Service) -> bool {
-    store.tasks_of_service(service.id.as_str()).any(|task| task.is_active() && task.status.state < TaskState::Assigned)
-}
-
 fn done(store: &Store, service: &Service) -> u64 {
     let iteration = service.job_status.as_ref().map(|status| status.iteration);
     let result = |task: &&Arc<Task>| task.job_iteration == iteration && task.status.state == TaskState::Complete;
@@ -123,14 +119,14 @@ fn count_unmet(store: &Store, service: &Service) -> Option<String> {
         }
         ServiceMode::ReplicatedJob { total_completions, max_concurrent } => {
             let done = done(store, service);
-            let possible = max_concurrent > 0 && !blocked(store, service);
+            let possible = max_concurrent > 0 && !has_unscheduled_task(store, service);
             (possible && done < total_completions)
                 .then(|| format!("job {} has {done} of {total_completions} results", service.spec.name))
         }
         ServiceMode::GlobalJob if service.spec.task.placement.constraints.is_empty() => {
             let active = store.nodes().filter(|node| node.spec.availability == Availability::Active).count() as u64;
             let done = done(store, service);
-            (done < active && !blocked(store, service))
+            (done < active && !has_unscheduled_task(store, service))
                 .then(|| format!("job {} has {done} results on {active} nodes", service.spec.name))
         }
         ServiceMode::Global if service.spec.task.placement.constraints.is_empty() => {

@@ -18,6 +18,7 @@ mod relief;
 mod secrets;
 mod size;
 mod slots;
+mod update_outcome;
 mod volumes;
 
 use crate::world::World;
@@ -51,9 +52,10 @@ pub fn all() -> Vec<Box<dyn Check>> {
         Box::new(volumes::Volumes),
         Box::new(acceptable::Acceptable),
         Box::new(forward::Forward::default()),
-        Box::new(slots::Slots),
+        Box::new(slots::Slots::default()),
         Box::new(held::Held),
         Box::new(pace::Pace),
+        Box::new(update_outcome::UpdateOutcome::default()),
         Box::new(placement::Placement),
         Box::new(jobs::Jobs::default()),
         Box::new(clock::Clock::default()),

@@ -43,7 +43,7 @@ fn slots_under_way(snapshot: &Store, writes: &[Write]) -> Verdict {
     let mut begun: BTreeMap<&str, BTreeSet<(u64, &str)>> = BTreeMap::new();
     for write in writes {
         let Write::Put { object: Object::Task(task), expected: 0 } = write else { continue };
-        if begins_update(snapshot, task) {
+        if begins_update(snapshot, task) && !is_restart(task) {
             begun.entry(task.service_id.as_str()).or_default().insert(slot(task));
         }
     }
@@ -76,6 +76,11 @@ fn pace(before: &Service, writes: &[Write]) -> u64 {
     });
     let paces = [parallelism(before), parallelism(after.unwrap_or(before))];
     if paces.contains(&0) { 0 } else { paces[0].max(paces[1]) }
+}
+
+/// Returns whether `task` follows a failed task of its spec. The restart policy paces such tasks, not the update.
+fn is_restart(task: &Task) -> bool {
+    task.start_not_before.is_set()
 }
 
 fn slot(task: &Task) -> (u64, &str) {

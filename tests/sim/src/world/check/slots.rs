@@ -4,10 +4,14 @@ use super::{Check, Verdict};
 use crate::world::World;
 use skep_model::service::UpdateOrder;
 use skep_model::task::{Task, TaskState};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(super) struct Slots;
+#[derive(Default)]
+pub(super) struct Slots {
+    /// The service ids and spec versions whose tasks may start first. Such a task can outlive that setting.
+    start_first: BTreeSet<(String, u64)>,
+}
 
 impl Check for Slots {
     fn name(&self) -> &'static str {
@@ -28,7 +32,12 @@ impl Check for Slots {
             let beside = start_first.into_iter().any(|config| config.order == UpdateOrder::StartFirst);
             let previous = service.previous_spec.iter().flat_map(|spec| [&spec.update, &spec.rollback]).flatten();
             let beside = beside || previous.into_iter().any(|config| config.order == UpdateOrder::StartFirst);
+            if beside {
+                self.start_first.insert((service.id.0.clone(), service.spec_version));
+            }
             for (slot, tasks) in slots {
+                let newest = tasks.iter().map(|task| task.spec_version).max().unwrap_or_default();
+                let beside = self.start_first.contains(&(service.id.0.clone(), newest)) || beside;
                 // A task that is being moved has one of its own kind beside it.
                 let moves = |a: &Task, b: &Task| a.beside.as_ref() == Some(&b.id) || b.beside.as_ref() == Some(&a.id);
                 let moving = tasks.windows(2).any(|pair| moves(pair[0], pair[1]));
