@@ -129,6 +129,17 @@ impl Cli {
     /// # Errors
     /// The connection fails or breaks, or the response takes longer than `timeout`.
     pub fn request(&self, method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Result<(u16, String)> {
+        let response = self.raw_request(method, path, body, timeout)?;
+        let status = response.split(' ').nth(1).and_then(|word| word.parse().ok()).context("no status line")?;
+        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        Ok((status, body.to_owned()))
+    }
+
+    /// Like [`Self::request`], but returns the whole response with its status line and headers.
+    ///
+    /// # Errors
+    /// The connection fails or breaks, or the response takes longer than `timeout`.
+    pub fn raw_request(&self, method: &str, path: &str, body: Option<&Value>, timeout: Duration) -> Result<String> {
         let mut stream = UnixStream::connect(&self.socket)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
@@ -137,10 +148,7 @@ impl Cli {
         write!(stream, "{method} {path} HTTP/1.0\r\n{head}: {}\r\n\r\n{body}", body.len())?;
         let mut response = Vec::new();
         stream.read_to_end(&mut response)?;
-        let response = String::from_utf8_lossy(&response);
-        let status = response.split(' ').nth(1).and_then(|word| word.parse().ok()).context("no status line")?;
-        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        Ok((status, body.to_owned()))
+        Ok(String::from_utf8_lossy(&response).into_owned())
     }
 
     /// Sends a GET request and parses the response as JSON.

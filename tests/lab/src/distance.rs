@@ -3,7 +3,7 @@
 //! Not every kernel has netem, so a distant machine's link passes through two threads, one per direction, that delay
 //! each frame.
 //!
-//! This works for TCP and UDP between machines. Checksums of packets inside an overlay are left unfinished.
+//! This works for TCP and UDP between machines, and inside unencrypted VXLAN tunnels on the default port.
 
 use crate::inside;
 use anyhow::{Context, Result};
@@ -136,6 +136,8 @@ impl Chance {
 const ETHERNET_BYTES: usize = 14;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
+const VXLAN_PORT: u16 = 4789;
+const UDP_AND_VXLAN_HEADER_BYTES: usize = 16;
 
 /// Fills in the TCP or UDP checksum, which senders offload to their network card.
 fn finish_checksum(frame: &mut [u8]) {
@@ -157,6 +159,12 @@ fn finish_checksum(frame: &mut [u8]) {
     };
     if length < place + 2 || length > packet.len() || is_fragment(header, packet) {
         return;
+    }
+    if protocol == UDP
+        && packet[start + 2..start + 4] == VXLAN_PORT.to_be_bytes()
+        && let Some(inner_frame) = packet.get_mut(start + UDP_AND_VXLAN_HEADER_BYTES..length)
+    {
+        finish_checksum(inner_frame);
     }
     packet[place..place + 2].fill(0);
     let pseudo = sum(&packet[addresses]) + u64::from(protocol) + (length - start) as u64;

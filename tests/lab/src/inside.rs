@@ -6,7 +6,8 @@
 use anyhow::{Context, Result, anyhow};
 use nix::sched::{CloneFlags, setns, unshare};
 use std::fs::File;
-use std::path::PathBuf;
+use std::os::fd::AsFd;
+use std::path::Path;
 use std::process::{Child, Command};
 use std::thread::JoinHandle;
 
@@ -23,7 +24,7 @@ const KINDS: [(&str, CloneFlags); 6] = [
 
 /// Starts `command` as process 1 of a new machine on the network namespace `netns`.
 pub(crate) fn spawn_first(netns: &str, command: Command) -> Result<Child> {
-    let network = File::open(netns_path(netns)).with_context(|| netns.to_owned())?;
+    let network = open_network(netns)?;
     on_a_thread(command, move || {
         setns(network, CloneFlags::CLONE_NEWNET)?;
         unshare(
@@ -48,7 +49,7 @@ pub(crate) fn spawn(first: u32, command: Command) -> Result<Child> {
 
 /// Starts `command` in a named network namespace, without entering the machine's other namespaces.
 pub(crate) fn spawn_in_network(netns: &str, command: Command) -> Result<Child> {
-    let network = File::open(netns_path(netns)).with_context(|| netns.to_owned())?;
+    let network = open_network(netns)?;
     on_a_thread(command, move || setns(network, CloneFlags::CLONE_NEWNET))
 }
 
@@ -58,15 +59,24 @@ where
     T: Send + 'static,
     F: FnOnce() -> Result<T> + Send + 'static,
 {
-    let network = File::open(netns_path(netns)).with_context(|| netns.to_owned())?;
-    Ok(std::thread::spawn(move || {
-        setns(network, CloneFlags::CLONE_NEWNET).context("cannot enter the network")?;
-        work()
-    }))
+    Ok(thread_in_open_network(open_network(netns)?, work))
 }
 
-fn netns_path(netns: &str) -> PathBuf {
-    PathBuf::from("/run/netns").join(netns)
+/// Runs `work` on a thread in the network namespace that the descriptor refers to.
+pub(crate) fn thread_in_open_network<T, F>(network: impl AsFd + Send + 'static, work: F) -> JoinHandle<Result<T>>
+where
+    T: Send + 'static,
+    F: FnOnce() -> Result<T> + Send + 'static,
+{
+    std::thread::spawn(move || {
+        setns(network, CloneFlags::CLONE_NEWNET).context("cannot enter the network")?;
+        work()
+    })
+}
+
+/// Opens a named network namespace.
+pub(crate) fn open_network(netns: &str) -> Result<File> {
+    File::open(Path::new("/run/netns").join(netns)).with_context(|| netns.to_owned())
 }
 
 fn on_a_thread(mut command: Command, enter: impl FnOnce() -> nix::Result<()> + Send + 'static) -> Result<Child> {

@@ -239,6 +239,10 @@ impl Lab {
         inside::thread_in_network(&self.switch.namespace, work)
     }
 
+    pub(crate) fn open_outside_network(&self) -> Result<fs::File> {
+        inside::open_network(&self.switch.namespace)
+    }
+
     /// Disconnects these machines from the switch.
     ///
     /// # Errors

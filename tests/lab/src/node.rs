@@ -346,6 +346,30 @@ impl Node {
         signal(pid, Signal::SIGKILL)
     }
 
+    /// Sends SIGSTOP to the daemon and netd. Containers keep running.
+    ///
+    /// # Errors
+    /// One of the two is not running.
+    pub fn suspend_daemon_and_netd(&self) -> Result<()> {
+        self.signal_daemon_and_netd(Signal::SIGSTOP)
+    }
+
+    /// Sends SIGCONT to the daemon and netd.
+    ///
+    /// # Errors
+    /// One of the two is not running.
+    pub fn resume_daemon_and_netd(&self) -> Result<()> {
+        self.signal_daemon_and_netd(Signal::SIGCONT)
+    }
+
+    fn signal_daemon_and_netd(&self, sent: Signal) -> Result<()> {
+        ["netd", "daemon"].into_iter().try_for_each(|role| {
+            let pids = self.role_pids(role)?;
+            ensure!(!pids.is_empty(), "no {role} on {}", self.name);
+            pids.into_iter().try_for_each(|pid| signal(pid, sent))
+        })
+    }
+
     /// Returns the host PIDs of this machine's skep processes with the given role (`daemon`, `netd`, `shim`).
     ///
     /// # Errors

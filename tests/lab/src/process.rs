@@ -1,5 +1,6 @@
-//! Reads processes in `/proc`.
+//! Reads the command line and CPU time of processes.
 
+use anyhow::Result;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -18,4 +19,13 @@ pub fn command_line(pid: u32) -> Vec<String> {
         }
         std::thread::yield_now();
     }
+}
+
+/// Returns the CPU time of all threads of a process, including those that have ended.
+///
+/// # Errors
+/// The process has exited.
+pub fn cpu_time(pid: u32) -> Result<Duration> {
+    let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.try_into()?))?;
+    Ok(clock.now()?.into())
 }
