@@ -16,6 +16,8 @@ const ENGINES_KILLED: u32 = 200;
 const CONTAINERS_AT_ONCE: u32 = 200;
 /// Number of storm rounds, each with six events followed by a quiet point. Takes more than ten minutes.
 const STORM_ROUNDS: u32 = 100;
+/// Number of nemesis rounds: every kind of fault three times.
+const NEMESIS_ROUNDS: u32 = 42;
 const FUZZ_SECONDS: u32 = 120;
 /// Attempts per kind of attack; more than 10,000 in total.
 const ATTACKS: u32 = 2_000;
@@ -67,6 +69,7 @@ fn parts() -> Vec<Part> {
         ("cluster", "power_cuts_of_any_manager_lose_no_write", POWER_CUTS),
         ("cluster", "power_cuts_lose_no_container_and_no_image", POWER_CUTS),
         ("cluster", "a_storm_leaves_no_difference", STORM_ROUNDS),
+        ("cluster", "nemesis", NEMESIS_ROUNDS),
     ] {
         parts
             .push(part(format!("{scenario}, {rounds} rounds"), Box::new(move || test::rounds(kind, scenario, rounds))));

@@ -29,8 +29,11 @@ const SCENARIOS: &str = "skep-conformance";
 const UPGRADE_ORDERS: [&str; 2] = ["leader_first", "leader_last"];
 const BROWSER_SCENARIO: &str = "docker_20_10::console_in_chromium";
 /// Further scenarios that need version 0.3.
-const BESIDE_0_3: [&str; 2] =
-    ["docker_20_10::everyday_backups_beside_0_3", "docker_20_10::upgraded_from_0_3_with_volumes"];
+const BESIDE_0_3: [&str; 3] = [
+    "docker_20_10::dead_node_beside_0_3",
+    "docker_20_10::everyday_backups_beside_0_3",
+    "docker_20_10::upgraded_from_0_3_with_volumes",
+];
 const BUCKET_SCENARIO: &str = "docker_20_10::everyday_backups_in_a_bucket";
 /// Long scenarios, each with the packages that only it needs.
 const OWN_PACKAGES: [(&str, &[(&str, &str)]); 2] = [
@@ -52,6 +55,7 @@ echo 1 >/proc/sys/net/ipv4/ip_forward
 \"$1\" --ignored ${6:+\"$6\"} || code=1
 echo 0 >/proc/sys/net/ipv4/ip_forward
 scenarios='the_readme dual_stack course_8_networks open_connections twenty_services_of_ten_tasks
+dead_node_leaves_mesh_and_vip_and_resets_connections
 a_storm_leaves_no_difference a_cut_link_and_dead_managers_hurt_nobody_else a_hostile_container_hurts_nobody_else'
 for scenario in ${6:-$scenarios}; do
   \"$5\" \"docker_20_10::$scenario\" || code=1

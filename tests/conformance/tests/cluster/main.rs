@@ -10,6 +10,7 @@ mod clocks;
 mod console;
 mod course;
 mod database;
+mod dead_nodes;
 mod distant;
 mod dual_stack;
 mod everyday;
@@ -23,6 +24,7 @@ mod manual;
 mod members;
 mod monitoring;
 mod name_servers;
+mod nemesis;
 mod network;
 mod network_faults;
 mod network_input;
@@ -63,6 +65,13 @@ const LONG: &[&str] = &[
     "course_8_networks",
     "course_8_services_stacks_secrets",
     "databases_under_random_operations",
+    "dead_node_beside_0_3",
+    "dead_node_is_not_one_without_daemons",
+    "dead_node_is_tried_if_no_other_backend_is_left",
+    "dead_node_marked_down_keeps_its_only_https_task",
+    "dead_node_report_names_nat",
+    "dead_node_report_names_the_mtu_of_a_node",
+    "dead_node_report_names_the_mtu_of_a_path",
     "dual_stack",
     "either_of_two_managers_may_move",
     "everyday_backups_beside_0_3",
@@ -77,6 +86,7 @@ const LONG: &[&str] = &[
     "managers_100_ms_apart_keep_and_replace_their_leader",
     "managers_250_ms_apart_keep_and_replace_their_leader",
     "monitoring_by_prometheus",
+    "nemesis",
     "power_cuts_lose_no_container_and_no_image",
     "power_cuts_of_any_manager_lose_no_write",
     "power_cuts_of_the_only_manager_lose_no_write",
@@ -108,10 +118,12 @@ fn main() {
         manual::SCENARIOS,
         network_scale::SCENARIOS,
         storm::SCENARIOS,
+        nemesis::SCENARIOS,
         versions::SCENARIOS,
         upgrade::SCENARIOS,
         database::SCENARIOS,
         everyday::SCENARIOS,
+        dead_nodes::SCENARIOS,
         monitoring::SCENARIOS,
         console::SCENARIOS,
         failover::SCENARIOS,
