@@ -7,10 +7,12 @@ mod cluster;
 mod endpoints;
 pub(crate) mod engine;
 mod everyday;
+mod faults;
 mod images;
 mod machines;
 pub(crate) mod network;
 mod plan;
+mod probes;
 mod scenario;
 mod table;
 mod writer;
@@ -41,11 +43,24 @@ pub(crate) enum Group {
     Network,
     /// The HTTPS proxy compared with nginx, and image transfer between nodes compared with a registry
     Everyday,
+    /// Requests, connections and tasks after a node vanishes, and the CPU time of peer probes
+    Faults,
+    /// Healthy peers that are dropped in ten minutes, with busy CPUs or over a lossy link
+    Probes,
 }
 
 impl Group {
-    const ALL: [Self; 7] =
-        [Self::Engine, Self::Images, Self::Cluster, Self::Plan, Self::Agents, Self::Network, Self::Everyday];
+    const ALL: [Self; 9] = [
+        Self::Engine,
+        Self::Images,
+        Self::Cluster,
+        Self::Plan,
+        Self::Agents,
+        Self::Network,
+        Self::Everyday,
+        Self::Faults,
+        Self::Probes,
+    ];
 
     /// Returns the name of the group's table in the benchmark document.
     fn mark(self) -> &'static str {
@@ -57,6 +72,8 @@ impl Group {
             Self::Agents => "agents",
             Self::Network => "network",
             Self::Everyday => "everyday",
+            Self::Faults => "faults",
+            Self::Probes => "probes",
         }
     }
 }
@@ -71,6 +88,9 @@ pub(crate) struct Options {
     /// Use what is built already, with the profile dist, instead of building
     #[arg(long)]
     no_build: bool,
+    /// Measure this skep binary instead of building one
+    #[arg(long, value_name = "PATH")]
+    skep: Option<PathBuf>,
     /// Do not measure Docker
     #[arg(long)]
     no_docker: bool,
@@ -119,11 +139,15 @@ impl<'a> Run<'a> {
         } else {
             Docker::unpack().map_err(|reason| say(&format!("Docker is left out: {reason:#}"))).ok()
         };
-        if !options.no_build && groups.iter().any(|group| *group != Group::Plan) {
+        if !options.no_build && options.skep.is_none() && groups.iter().any(|group| *group != Group::Plan) {
             say("building skep (profile dist)");
             run_command(&mut cmd("cargo", ["build", "--profile=dist", "--locked", "--package", "skep"]))?;
         }
-        let skep = Skep { program: target().join("dist/skep"), core: None };
+        let program = match &options.skep {
+            Some(path) => path.canonicalize().with_context(|| format!("--skep {}", path.display()))?,
+            None => target().join("dist/skep"),
+        };
+        let skep = Skep { program, core: None };
         Ok(Self { options, cli, skep, docker })
     }
 
@@ -148,6 +172,8 @@ impl<'a> Run<'a> {
                 Ok(format!("{}\n{endpoints}", network::measure(program)?))
             }
             Group::Everyday => everyday::measure(&self.skep.program),
+            Group::Faults => faults::measure(&self.skep.program),
+            Group::Probes => probes::measure(&self.skep.program),
             Group::Agents => agents::measure(&self.skep.program, &self.cli, !self.options.no_build),
         }
     }

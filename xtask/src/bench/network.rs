@@ -65,7 +65,12 @@ pub(crate) fn measure(skep: &Path) -> Result<String> {
 
 /// Starts a lab with the given number of hosts on one switch.
 pub(crate) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
-    Lab::up(&Options {
+    Lab::up(&lab_options(skep, machines))
+}
+
+/// Returns the options of [`lab`], whose name is unique to this process.
+pub(super) fn lab_options(skep: &Path, machines: usize) -> Options {
+    Options {
         name: format!("skl-n{}", std::process::id()),
         hosts: (1..=machines).map(|number| format!("h{number}")).collect(),
         disk: Disk::Directory,
@@ -74,7 +79,7 @@ pub(crate) fn lab(skep: &Path, machines: usize) -> Result<Lab> {
         home: target(),
         daemon_options: Vec::new(),
         ends_with_process: true,
-    })
+    }
 }
 
 /// The request modes: keep-alive connections, or a new connection per request.
