@@ -66,7 +66,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use task_db::TaskDb;
 use task_loop::TaskLoopSharedResources;
-use task_supervisor::Worker;
+use task_supervisor::TaskSupervisor;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -103,7 +103,7 @@ pub struct AgentConfig {
 pub struct Agent {
     stop: CancellationToken,
     loops: TaskTracker,
-    worker: JoinHandle<Worker>,
+    worker: JoinHandle<TaskSupervisor>,
     reporter: Arc<StatusQueue>,
     network: Arc<NetworkReconciler>,
     executor: Arc<dyn Executor>,
@@ -155,7 +155,7 @@ impl Agent {
             troubles: Default::default(),
             host_shutdown: host_shutdown.clone(),
         });
-        let worker = Worker::resume_recorded_tasks(shared)?;
+        let worker = TaskSupervisor::resume_recorded_tasks(shared)?;
         let (sender, receiver) = mpsc::channel(WORKER_QUEUE);
         let (view_sender, view) = watch::channel(SwarmView::default());
         let stop = CancellationToken::new();
@@ -260,7 +260,7 @@ impl Agent {
         removed.and(cleared)
     }
 
-    async fn stop_background_loops(self) -> Option<Worker> {
+    async fn stop_background_loops(self) -> Option<TaskSupervisor> {
         if self.view.borrow().connected && !self.reporter.is_empty() {
             // The session is still up, so give recently queued reports a chance to be sent.
             let _ = tokio::time::timeout(LAST_REPORTS_MAX, self.reporter.wait_until_empty()).await;
@@ -274,10 +274,10 @@ impl Agent {
 
 /// Passes each assignments message to the task supervisor until `stop` is cancelled, and then returns the supervisor.
 async fn run_task_supervisor(
-    mut worker: Worker,
+    mut worker: TaskSupervisor,
     mut messages: mpsc::Receiver<ApplyAssignmentsRequest>,
     stop: CancellationToken,
-) -> Worker {
+) -> TaskSupervisor {
     loop {
         tokio::select! {
             () = stop.cancelled() => return worker,

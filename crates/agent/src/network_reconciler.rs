@@ -341,7 +341,7 @@ mod tests {
         let manager = async {
             assert_eq!(reconciler.next_generation_to_confirm().await, 7);
             reconciler.mark_generation_applied_by_all(6);
-            assert_eq!(reconciler.next_generation_to_confirm().await, 7, "older news is no answer");
+            assert_eq!(reconciler.next_generation_to_confirm().await, 7, "an older generation confirms nothing");
             reconciler.mark_generation_applied_by_all(8);
         };
         assert_eq!(tokio::join!(drained, manager).0, 8);

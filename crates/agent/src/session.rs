@@ -70,7 +70,7 @@ enum SessionEndReason {
     #[error("malformed session message: {0}")]
     Malformed(#[from] codec::DecodeError),
     #[error("the worker is gone")]
-    Worker,
+    TaskSupervisorGone,
     #[error("this node's description or certificate has changed")]
     Renewed,
 }
@@ -326,8 +326,11 @@ async fn receive_assignments(
             "assignments received"
         );
         let (result, applied) = oneshot::channel();
-        worker.send(ApplyAssignmentsRequest { message, result }).await.map_err(|_| SessionEndReason::Worker)?;
-        applied.await.map_err(|_| SessionEndReason::Worker)??;
+        worker
+            .send(ApplyAssignmentsRequest { message, result })
+            .await
+            .map_err(|_| SessionEndReason::TaskSupervisorGone)?;
+        applied.await.map_err(|_| SessionEndReason::TaskSupervisorGone)??;
         backoff.reset();
     }
 }
@@ -426,7 +429,7 @@ async fn sync_network_attachments(
         let mut ask_again = false;
         if last_sent.as_ref() != Some(&requested) {
             let request =
-                AttachContainersRequest { session_id: session_id.to_owned(), wishes: codec::encode(&requested) };
+                AttachContainersRequest { session_id: session_id.to_owned(), requests: codec::encode(&requested) };
             let response = match await_with_idle_timeout(contents, client.attach_containers(request)).await? {
                 Ok(response) => response.into_inner(),
                 // A manager of an older version.

@@ -182,12 +182,13 @@ impl Dispatcher for FakeManager {
 
     /// Grants each request a subnet's first address, but only on the second attempt.
     async fn attach_containers(&self, request: Request<AttachContainersRequest>) -> Answer<AttachContainersResponse> {
-        let wishes: BTreeMap<AttachmentId, AttachmentRequest> = codec::decode(&request.into_inner().wishes).unwrap();
+        let requests: BTreeMap<AttachmentId, AttachmentRequest> =
+            codec::decode(&request.into_inner().requests).unwrap();
         let mut state = self.state.lock().unwrap();
-        state.attached.push(wishes.len());
+        state.attached.push(requests.len());
         let early = state.attached.len() == 1;
         let mut attached = GrantedAttachments::default();
-        for (id, attachment_request) in wishes {
+        for (id, attachment_request) in requests {
             if early {
                 attached.refused.insert(id, Error::unavailable("no subnet yet"));
             } else if attachment_request.network == "closed" {

@@ -30,13 +30,13 @@ struct TaskLoopHandle {
 }
 
 /// Runs one loop per assigned task. Dropping it aborts the loops and leaves the containers as they are.
-pub(crate) struct Worker {
+pub(crate) struct TaskSupervisor {
     shared: Arc<TaskLoopSharedResources>,
     assigned: NodeAssignments,
     running: BTreeMap<TaskId, TaskLoopHandle>,
 }
 
-impl Worker {
+impl TaskSupervisor {
     /// Resumes the tasks recorded on this node. Their containers are watched and their statuses queued, with or without
     /// a manager.
     pub(crate) fn resume_recorded_tasks(shared: Arc<TaskLoopSharedResources>) -> Result<Self> {
@@ -173,7 +173,7 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
+impl Drop for TaskSupervisor {
     fn drop(&mut self) {
         for running in self.running.values() {
             running.handle.abort();

@@ -8,22 +8,22 @@ use skep_model::service::PortConfig;
 use std::time::Duration;
 
 /// A worker on a fake executor, whose reports count as acknowledged.
-struct World {
+struct SupervisorFixture {
     directory: tempfile::TempDir,
     executor: Arc<FakeExecutor>,
     shared: Arc<TaskLoopSharedResources>,
-    worker: Worker,
+    worker: TaskSupervisor,
     generation: u64,
 }
 
-impl World {
+impl SupervisorFixture {
     fn new() -> Self {
         Self::on(tempfile::tempdir().unwrap(), Arc::new(FakeExecutor::default()))
     }
 
     fn on(directory: tempfile::TempDir, executor: Arc<FakeExecutor>) -> Self {
         let shared = fake_task_loop_resources(directory.path(), executor.clone());
-        let worker = Worker::resume_recorded_tasks(shared.clone()).unwrap();
+        let worker = TaskSupervisor::resume_recorded_tasks(shared.clone()).unwrap();
         Self { directory, executor, shared, worker, generation: 0 }
     }
 
@@ -69,7 +69,7 @@ impl World {
 
 #[tokio::test]
 async fn an_assigned_task_runs_and_its_end_is_reported() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.complete(&[new_assigned_task("t1", Running)]).await;
     world.reaches("t1", Running).await;
     world.executor.exit_container("t1", 3);
@@ -81,7 +81,7 @@ async fn an_assigned_task_runs_and_its_end_is_reported() {
 
 #[tokio::test]
 async fn a_task_waits_prepared_until_it_is_wanted() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.complete(&[new_assigned_task("t1", Ready)]).await;
     world.reaches("t1", Ready).await;
     assert_eq!(world.executor.recorded_calls(), ["prepare t1"]);
@@ -91,7 +91,7 @@ async fn a_task_waits_prepared_until_it_is_wanted() {
 
 #[tokio::test]
 async fn a_health_check_holds_a_task_in_starting() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.executor.enable_health_check();
     world.complete(&[new_assigned_task("t1", Running)]).await;
     let starting = world.reaches("t1", Starting).await;
@@ -105,7 +105,7 @@ async fn a_health_check_holds_a_task_in_starting() {
 
 #[tokio::test]
 async fn a_task_is_reported_as_starting_only_with_its_container() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.executor.enable_health_check();
     // The start of this task waits for a network that never arrives.
     let mut waiting = new_assigned_task("t1", Running);
@@ -123,7 +123,7 @@ async fn a_task_is_reported_as_starting_only_with_its_container() {
 
 #[tokio::test]
 async fn shutdown_stops_and_removal_forgets() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.complete(&[new_assigned_task("t1", Running)]).await;
     world.reaches("t1", Running).await;
     world.change(vec![assignment_updating_task(&new_assigned_task("t1", Shutdown))]).await;
@@ -136,7 +136,7 @@ async fn shutdown_stops_and_removal_forgets() {
 
 #[tokio::test]
 async fn an_unhealthy_task_is_stopped_when_no_balancer_leads_to_it() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     let mut served = new_assigned_task("t1", Running);
     served.endpoint.ports = vec![PortConfig { published_port: 80, ..PortConfig::default() }];
     world.complete(std::slice::from_ref(&served)).await;
@@ -157,7 +157,7 @@ async fn an_unhealthy_task_is_stopped_when_no_balancer_leads_to_it() {
 
 #[tokio::test]
 async fn a_running_task_that_is_no_longer_assigned_is_stopped_first() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.complete(&[new_assigned_task("t1", Running)]).await;
     world.reaches("t1", Running).await;
     world.complete(&[]).await;
@@ -167,7 +167,7 @@ async fn a_running_task_that_is_no_longer_assigned_is_stopped_first() {
 
 #[tokio::test]
 async fn a_pull_is_given_up_when_the_task_is_to_end() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.executor.make_pulls_hang();
     world.complete(&[new_assigned_task("t1", Running)]).await;
     world.reaches("t1", Preparing).await;
@@ -177,7 +177,7 @@ async fn a_pull_is_given_up_when_the_task_is_to_end() {
 
 #[tokio::test]
 async fn a_missing_image_rejects_and_a_passing_error_does_not() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.executor.set_prepare_error(Some(Error::not_found("No such image: x:latest")));
     world.complete(&[new_assigned_task("t1", Running)]).await;
     assert_eq!(world.reaches("t1", Rejected).await.err, "No such image: x:latest");
@@ -190,7 +190,7 @@ async fn a_missing_image_rejects_and_a_passing_error_does_not() {
 
 #[tokio::test]
 async fn a_restarted_agent_takes_up_its_tasks_and_starts_none_twice() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.complete(&[new_assigned_task("t1", Running), new_assigned_task("t2", Ready)]).await;
     world.reaches("t1", Running).await;
     world.reaches("t2", Ready).await;
@@ -210,7 +210,7 @@ async fn a_restarted_agent_takes_up_its_tasks_and_starts_none_twice() {
 
 #[tokio::test]
 async fn strangers_are_removed_after_the_first_complete_set_and_not_before() {
-    let world = World::new();
+    let world = SupervisorFixture::new();
     world.executor.add_container("stranger");
     let mut world = world.restart().await;
     assert!(world.executor.recorded_calls().is_empty());
@@ -220,7 +220,7 @@ async fn strangers_are_removed_after_the_first_complete_set_and_not_before() {
 
 #[tokio::test]
 async fn leaving_removes_every_container() {
-    let mut world = World::new();
+    let mut world = SupervisorFixture::new();
     world.complete(&[new_assigned_task("t1", Running)]).await;
     world.reaches("t1", Running).await;
     world.worker.remove_all_tasks().await.unwrap();

@@ -43,18 +43,18 @@ impl BuildKitServer {
     pub(crate) async fn export_build_result(
         &self,
         request: &SolveRequest,
-        wish: &BuildKitRequest,
+        build: &BuildKitRequest,
         built: &BuiltImages,
         status_log: &BuildStatusLog,
     ) -> Result<Option<String>> {
-        let names = &wish.options.tags;
-        if wish.output != BuildOutputKind::Image {
-            return self.send_result_to_client(&request.session, built, wish.output, names).await.map(|()| None);
+        let names = &build.options.tags;
+        if build.output != BuildOutputKind::Image {
+            return self.send_result_to_client(&request.session, built, build.output, names).await.map(|()| None);
         }
         for name in names {
             self.0.engine.image_tag(&built.image, name)?;
         }
-        let pushed: &[String] = if wish.push { names } else { &[] };
+        let pushed: &[String] = if build.push { names } else { &[] };
         self.push_all_tags(&request.session, &request.build_ref(), (built, pushed), status_log).await
     }
 
@@ -154,11 +154,11 @@ async fn send_directory(session: &Session, files: MountedImages) -> Result<()> {
     };
     let serving = async {
         let mut asked: Streaming<Packet> = open_export_stream(session, messages).await?;
-        while let Some(wish) = asked.message().await.map_err(|status| export_error(&status))? {
-            match wish.r#type() {
+        while let Some(from_client) = asked.message().await.map_err(|status| export_error(&status))? {
+            match from_client.r#type() {
                 Type::Req => {
-                    let path = paths.get(wish.id as usize).ok_or_else(|| transfer_aborted_error(()))?;
-                    send_file_content(path, wish.id, &sender).await?;
+                    let path = paths.get(from_client.id as usize).ok_or_else(|| transfer_aborted_error(()))?;
+                    send_file_content(path, from_client.id, &sender).await?;
                 }
                 Type::Fin => {
                     // The client may have disconnected already.
@@ -168,7 +168,7 @@ async fn send_directory(session: &Session, files: MountedImages) -> Result<()> {
                 Type::Err => {
                     return Err(Error::invalid(format!(
                         "the client rejected the build result: {}",
-                        String::from_utf8_lossy(&wish.data)
+                        String::from_utf8_lossy(&from_client.data)
                     )));
                 }
                 Type::Stat | Type::Data => {}

@@ -83,7 +83,7 @@ fn a_failed_update_brings_the_earlier_content_back_and_leaves_its_tasks_alone() 
     assert!(remove_config(&world.store, &config).is_err(), "the service still uses it, with other content");
 
     renew(&mut world, &config, "better");
-    assert_eq!(read_by(&world, &service), "better", "whoever was rolled back follows the next change");
+    assert_eq!(read_by(&world, &service), "better", "a service that was rolled back follows the next change");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use skep_model::Timestamp;
 use skep_model::container::{Mount, MountKind};
 use skep_model::id::ServiceId;
 use skep_model::node::NodeState;
-use skep_model::node_images_and_volumes::NodeInventory;
+use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
 use skep_model::service::{ServiceMode, ServiceSpec};
 use skep_model::task::TaskState;
 use skep_model::volume::{VolumeCopy, VolumeMove, VolumeMovePhase};
@@ -48,12 +48,12 @@ pub(crate) fn cluster_with_database() -> (TestCluster, ServiceId) {
 
 impl TestCluster {
     /// Simulates a report from `node` whose content is the node's last inventory, modified by the closure `change`.
-    pub(crate) fn simulate_inventory_report(&mut self, node: &str, change: impl FnOnce(&mut NodeInventory)) {
+    pub(crate) fn simulate_inventory_report(&mut self, node: &str, change: impl FnOnce(&mut NodeImagesAndVolumes)) {
         let known = self.store.node(node).unwrap();
-        let mut report = NodeInventory {
+        let mut report = NodeImagesAndVolumes {
             copies: known.copies.clone(),
             volume_space_bytes: known.volume_space_bytes,
-            ..NodeInventory::default()
+            ..NodeImagesAndVolumes::default()
         };
         change(&mut report);
         report.volumes = report.copies.keys().cloned().collect();

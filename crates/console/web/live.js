@@ -13,10 +13,10 @@ const LOAD_PERIOD_MS = 2000;
 const SAMPLES_MAX = 300;
 
 /** Tells `change`, and `trouble` with a text that is empty when all is well. */
-export const news = new EventTarget();
+export const liveUpdates = new EventTarget();
 
 /** @param {string} detail */
-const tell = detail => news.dispatchEvent(new CustomEvent('trouble', {detail}));
+const tell = detail => liveUpdates.dispatchEvent(new CustomEvent('trouble', {detail}));
 
 /** Follows the changes while the page is seen: a browser allows few connections to one host for all its tabs. */
 export async function listen() {
@@ -27,12 +27,12 @@ export async function listen() {
     let silence = setTimeout(() => stop.abort(), SILENCE_MAX_MS);
     try {
       const answer = await request('/api/skep/changes', {signal: stop.signal});
-      news.dispatchEvent(new Event('change'));
+      liveUpdates.dispatchEvent(new Event('change'));
       // Also after an empty line: a manager that has lost its leader has no change to tell.
       for await (const _line of pieces(answer)) {
         clearTimeout(silence);
         silence = setTimeout(() => stop.abort(), SILENCE_MAX_MS);
-        news.dispatchEvent(new Event('change'));
+        liveUpdates.dispatchEvent(new Event('change'));
       }
     } catch (error) {
       if (!document.hidden) tell(`Not connected, so this may be old: ${reason(error)}`);
@@ -51,7 +51,7 @@ export async function listen() {
 export async function follow(signal, draw) {
   let isDue = false;
   let wake = () => {};
-  news.addEventListener('change', () => ((isDue = true), wake()), {signal});
+  liveUpdates.addEventListener('change', () => ((isDue = true), wake()), {signal});
   await draw();
   const keep = async () => {
     while (!signal.aborted) {

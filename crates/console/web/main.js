@@ -2,7 +2,7 @@
 
 import {send, session} from './api.js';
 import {address, h, reason, show} from './dom.js';
-import {listen, news} from './live.js';
+import {listen, liveUpdates} from './live.js';
 import {cluster} from './views/cluster.js';
 
 /**
@@ -49,7 +49,7 @@ async function navigate(takesFocus) {
   } catch (error) {
     const elsewhere = /not a swarm manager/.test(reason(error)) && h('p', {}, h('a', {href: address('containers')}, 'See its containers'));
     root.replaceChildren(h('h1', {}, 'This cannot be shown'), h('p', {class: 'bad'}, reason(error)), elsewhere || '');
-    news.addEventListener('change', () => navigate(false), {signal});
+    liveUpdates.addEventListener('change', () => navigate(false), {signal});
   }
   root.removeAttribute('aria-busy');
   if (signal.aborted) return;
@@ -96,7 +96,7 @@ async function start() {
     addEventListener('hashchange', () => location.hash.startsWith('#key=') && location.reload());
     return session.hasUsers ? askForPassword() : show(main, h('h1', {}, 'No session'), h('p', {}, refusal));
   }
-  news.addEventListener('trouble', event => show(trouble, /** @type {CustomEvent} */ (event).detail));
+  liveUpdates.addEventListener('trouble', event => show(trouble, /** @type {CustomEvent} */ (event).detail));
   addEventListener('hashchange', () => navigate(true));
   await navigate(false);
   performance.mark('first view');

@@ -115,10 +115,10 @@ impl Executor for Machine {
 }
 
 /// A task API that echoes the request with a suffix.
-struct Greeting;
+struct EchoingTaskApi;
 
 #[async_trait]
-impl TunnelApiServer for Greeting {
+impl TunnelApiServer for EchoingTaskApi {
     async fn serve(&self, mut connection: DuplexStream) {
         let mut heard = String::new();
         connection.read_to_string(&mut heard).await.unwrap();
@@ -159,7 +159,7 @@ pub(crate) async fn agent(dir: &Path, identity: Identity, manager: &str, machine
         data_path_address: "127.0.0.1".into(),
         identity,
         executor: machine,
-        task_api: Arc::new(Greeting),
+        task_api: Arc::new(EchoingTaskApi),
     })
     .await
     .unwrap()

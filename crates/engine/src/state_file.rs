@@ -126,7 +126,7 @@ pub(crate) fn take_field_or_default<T: DeserializeOwned + Default>(fields: &mut 
 /// The rename fails.
 pub(crate) fn quarantine_damaged_file(path: &Path) -> io::Result<PathBuf> {
     for number in 1..ASIDE_MAX {
-        let aside = damaged_copy_path(path, number);
+        let aside = path_for_keeping_damaged_file(path, number);
         match rustix::fs::renameat_with(
             rustix::fs::CWD,
             path,
@@ -144,10 +144,10 @@ pub(crate) fn quarantine_damaged_file(path: &Path) -> io::Result<PathBuf> {
 
 /// Returns the path of the damaged copy of this file that [`quarantine_damaged_file`] kept, if one still exists.
 pub(crate) fn find_quarantined_copy(path: &Path) -> Option<PathBuf> {
-    Some(damaged_copy_path(path, 1)).filter(|aside| aside.exists())
+    Some(path_for_keeping_damaged_file(path, 1)).filter(|aside| aside.exists())
 }
 
-fn damaged_copy_path(path: &Path, number: u32) -> PathBuf {
+fn path_for_keeping_damaged_file(path: &Path, number: u32) -> PathBuf {
     let mut name: OsString = path.as_os_str().to_owned();
     name.push(format!(".{ASIDE}"));
     if number > 1 {

@@ -134,7 +134,7 @@ fn messages(session_id: String) -> impl Strategy<Value = (usize, Vec<u8>)> {
         (text(), any::<u64>())
             .prop_map(|(session_id, generation)| (9, encoded(&AwaitNetworkRequest { session_id, generation }))),
         (id.clone(), bytes())
-            .prop_map(|(session_id, wishes)| (10, encoded(&AttachContainersRequest { session_id, wishes }))),
+            .prop_map(|(session_id, requests)| (10, encoded(&AttachContainersRequest { session_id, requests }))),
     ]
 }
 

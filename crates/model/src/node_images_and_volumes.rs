@@ -14,7 +14,7 @@ pub const IMAGE_PORT: u16 = 7946;
 /// A node's report of its images, layers and volumes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct NodeInventory {
+pub struct NodeImagesAndVolumes {
     pub images: Vec<ImageOnNode>,
     /// Named volumes whose content is on the node's own disk.
     pub volumes: BTreeSet<String>,
@@ -126,7 +126,7 @@ pub fn find_most_recently_tagged<'a, R: Ord>(
 /// A node's request for the image of one of its tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ImageRequest {
+pub struct FindImageSourceRequest {
     pub task: TaskId,
     /// The task's image reference, possibly with the digest that the registry resolved the tag to.
     pub image: String,
@@ -138,10 +138,10 @@ pub struct ImageRequest {
     pub layers: Vec<ChainIdPrefix>,
 }
 
-/// The leader's response to an [`ImageRequest`].
+/// The leader's response to a [`FindImageSourceRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ImageSource {
+pub struct FindImageSourceResponse {
     /// The node to fetch from. Empty means the image should be pulled from its registry.
     pub node: NodeId,
     pub address: String,

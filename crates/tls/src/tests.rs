@@ -5,12 +5,12 @@ use rustls::{ClientConnection, ServerConnection};
 const NAME: &str = "server.lan";
 
 /// A certificate for [`NAME`] and its key, as PEM texts.
-struct Made {
+struct TestCertificate {
     certificate: String,
     key: String,
 }
 
-impl Made {
+impl TestCertificate {
     fn own(&self) -> TlsIdentity {
         TlsIdentity::from_pem(self.certificate.as_bytes(), self.key.as_bytes(), "the test").unwrap()
     }
@@ -28,16 +28,16 @@ fn authority() -> CertifiedIssuer<'static, KeyPair> {
     CertifiedIssuer::self_signed(params(true), KeyPair::generate().unwrap()).unwrap()
 }
 
-fn signed_by(authority: &CertifiedIssuer<'static, KeyPair>) -> Made {
+fn signed_by(authority: &CertifiedIssuer<'static, KeyPair>) -> TestCertificate {
     let key = KeyPair::generate().unwrap();
-    Made { certificate: params(false).signed_by(&key, authority).unwrap().pem(), key: key.serialize_pem() }
+    TestCertificate { certificate: params(false).signed_by(&key, authority).unwrap().pem(), key: key.serialize_pem() }
 }
 
-fn self_signed(change: impl FnOnce(&mut CertificateParams)) -> Made {
+fn self_signed(change: impl FnOnce(&mut CertificateParams)) -> TestCertificate {
     let key = KeyPair::generate().unwrap();
     let mut params = params(true);
     change(&mut params);
-    Made { certificate: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
+    TestCertificate { certificate: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
 }
 
 /// Runs a TLS handshake in memory and returns its error, if any.
@@ -77,7 +77,7 @@ fn a_server_is_known_by_its_own_certificate_or_by_who_signed_it() {
     let other = self_signed(|params| {
         params.subject_alt_names = vec!["other.lan".try_into().map(rcgen::SanType::DnsName).unwrap()]
     });
-    let check = |made: &Made, trusted: &str, expect: &str| {
+    let check = |made: &TestCertificate, trusted: &str, expect: &str| {
         let trusted = || parse_certificates(trusted.as_bytes(), "the test").unwrap();
         for trust in [ServerTrustPolicy::These(trusted()), ServerTrustPolicy::SystemAnd(trusted())] {
             let outcome =
@@ -108,7 +108,9 @@ fn a_server_may_ask_who_its_clients_are() {
         let trusted = parse_certificates(ours.pem().as_bytes(), "the test").unwrap();
         build_server_config(self_signed(|_| {}).own(), Some(trusted)).unwrap()
     };
-    let shows = |own: Option<&Made>| build_client_config(ServerTrustPolicy::AnyServer, own.map(Made::own)).unwrap();
+    let shows = |own: Option<&TestCertificate>| {
+        build_client_config(ServerTrustPolicy::AnyServer, own.map(TestCertificate::own)).unwrap()
+    };
     handshake(shows(Some(&signed_by(&ours))), asks()).unwrap();
     let why = handshake(shows(None), asks()).unwrap_err();
     assert!(why.contains("peer sent no certificates"), "{why}");

@@ -8,7 +8,7 @@ use skep_identity::Identity;
 use skep_identity::node_connection::{self, NodeTlsStream};
 use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_model::id::NodeId;
-use skep_model::node_images_and_volumes::{IMAGE_PORT, ImageSource};
+use skep_model::node_images_and_volumes::{FindImageSourceResponse, IMAGE_PORT};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -120,7 +120,7 @@ impl ImageTransferListener {
     /// tunnel.
     pub(super) async fn respond_to_connection_offer(
         &self,
-        source: &ImageSource,
+        source: &FindImageSourceResponse,
         tunnel: &mut DuplexStream,
     ) -> io::Result<Option<NodeTlsStream>> {
         let token =

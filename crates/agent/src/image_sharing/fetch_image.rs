@@ -2,7 +2,9 @@
 
 use super::{ImageSharing, with_call_timeout};
 use skep_engine::image::{ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection};
-use skep_model::node_images_and_volumes::{ImageRequest, ImageSource, PinnedImageRef, normalise_image_name};
+use skep_model::node_images_and_volumes::{
+    FindImageSourceRequest, FindImageSourceResponse, PinnedImageRef, normalise_image_name,
+};
 use skep_model::task::Task;
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
@@ -57,8 +59,12 @@ impl ImageSharing {
             .image_fetch_lock(pin.map_or_else(|| normalise_image_name(name).unwrap_or_default(), |pin| pin.id.clone()))
             .lock_owned()
             .await;
-        let mut image_request =
-            ImageRequest { task: task.id.clone(), image: name.to_owned(), may_pull, ..ImageRequest::default() };
+        let mut image_request = FindImageSourceRequest {
+            task: task.id.clone(),
+            image: name.to_owned(),
+            may_pull,
+            ..FindImageSourceRequest::default()
+        };
         let mut failure = None;
         let outcome = loop {
             if is_here() {
@@ -113,8 +119,8 @@ impl ImageSharing {
     /// Asks the leader where to get an image, retrying during a leader change.
     pub(super) async fn request_source_with_retry(
         &self,
-        image_request: &ImageRequest,
-    ) -> Result<(ImageSource, ImageFetchStream), Status> {
+        image_request: &FindImageSourceRequest,
+    ) -> Result<(FindImageSourceResponse, ImageFetchStream), Status> {
         let mut give_up = None;
         loop {
             match self.request_image_source(image_request).await {
@@ -133,8 +139,8 @@ impl ImageSharing {
 
     async fn request_image_source(
         &self,
-        image_request: &ImageRequest,
-    ) -> Result<(ImageSource, ImageFetchStream), Status> {
+        image_request: &FindImageSourceRequest,
+    ) -> Result<(FindImageSourceResponse, ImageFetchStream), Status> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
         let _ = outgoing.try_send(TunnelPiece { data: encode(image_request), ..TunnelPiece::default() });
@@ -151,7 +157,7 @@ impl ImageSharing {
     /// registry, receives only layers for that image.
     pub(super) async fn receive_image(
         &self,
-        source: &ImageSource,
+        source: &FindImageSourceResponse,
         name: &str,
         pulled: Option<&ImageConfigAndManifests>,
         ImageFetchStream { incoming, outgoing }: ImageFetchStream,

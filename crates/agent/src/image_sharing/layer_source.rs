@@ -4,14 +4,14 @@ use super::ImageSharing;
 use super::fetch_image::{ImageFetchStream, SENDERS_MAX};
 use async_trait::async_trait;
 use skep_engine::image::{ImageConfigAndManifests, PeerLayerSource};
-use skep_model::node_images_and_volumes::ImageRequest;
+use skep_model::node_images_and_volumes::FindImageSourceRequest;
 use skep_model::task::Task;
 use tokio::sync::Mutex;
 
 /// The swarm as a source of the layers of one image.
 pub(crate) struct SwarmLayerSource<'a> {
     sharing: &'a ImageSharing,
-    image_request: ImageRequest,
+    image_request: FindImageSourceRequest,
     /// The open RPC in which the leader chose this node to download the remaining layers. Other nodes that need those
     /// layers wait until it is dropped.
     turn: Mutex<Option<ImageFetchStream>>,
@@ -20,8 +20,12 @@ pub(crate) struct SwarmLayerSource<'a> {
 impl<'a> SwarmLayerSource<'a> {
     /// Creates a layer source for `image`, which must be the task's reference including its digest.
     pub(crate) fn new(sharing: &'a ImageSharing, task: &Task, image: &str) -> Self {
-        let image_request =
-            ImageRequest { task: task.id.clone(), image: image.to_owned(), may_pull: true, ..ImageRequest::default() };
+        let image_request = FindImageSourceRequest {
+            task: task.id.clone(),
+            image: image.to_owned(),
+            may_pull: true,
+            ..FindImageSourceRequest::default()
+        };
         Self { sharing, image_request, turn: Mutex::default() }
     }
 }

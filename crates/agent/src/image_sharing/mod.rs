@@ -16,7 +16,7 @@ use skep_engine::{Engine, ImageRetentionPolicy, VolumeWatcher};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
 use skep_model::image::ImageInfo;
-use skep_model::node_images_and_volumes::NodeInventory;
+use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
 use skep_proto::codec::{decode, encode};
 use skep_proto::dispatcher::Encoded;
 use skep_proto::dispatcher::inventories_client::InventoriesClient;
@@ -55,7 +55,7 @@ pub(crate) struct ImageSharing {
     /// The last report of this node's images and volumes that the leader accepted in full, with the number of the
     /// session in which it was sent. The mutex is held while reporting, so that an older report cannot overtake a newer
     /// one.
-    reported: tokio::sync::Mutex<Option<(u64, NodeInventory)>>,
+    reported: tokio::sync::Mutex<Option<(u64, NodeImagesAndVolumes)>>,
     /// One lock for each image that is being fetched: many tasks wait for one transfer.
     fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
     /// Notified when a pull has unpacked a layer, so that the layer can be reported for other nodes that may be waiting
@@ -149,10 +149,10 @@ impl ImageSharing {
         let mut images = self.engine.images().image_inventory();
         images.sort_by_key(|held| held.names.is_empty());
         images.truncate(IMAGES_MAX);
-        let (copies, volume_space_bytes) = self.meter.describe_volumes(&self.engine);
+        let (copies, volume_space_bytes) = self.meter.list_volumes_and_free_space(&self.engine);
         let volumes = copies.keys().cloned().collect();
         let layers = self.engine.images().list_short_layer_chain_ids().into_iter().take(LAYERS_MAX).collect();
-        let present = (session, NodeInventory { images, volumes, copies, volume_space_bytes, layers });
+        let present = (session, NodeImagesAndVolumes { images, volumes, copies, volume_space_bytes, layers });
         if reported.as_ref() == Some(&present) {
             return Ok(());
         }

@@ -41,7 +41,7 @@ pub(super) struct VolumeUsageMeter {
 
 impl VolumeUsageMeter {
     /// Describes the named volumes in the data root, and the free space there.
-    pub(super) fn describe_volumes(&self, engine: &Engine) -> (BTreeMap<String, VolumeCopy>, Option<u64>) {
+    pub(super) fn list_volumes_and_free_space(&self, engine: &Engine) -> (BTreeMap<String, VolumeCopy>, Option<u64>) {
         let figures = self.lock_disk_usage();
         let describe = |volume: VolumeInfo| {
             let is_empty = std::fs::read_dir(&volume.mountpoint).is_ok_and(|mut entries| entries.next().is_none());

@@ -25,6 +25,7 @@ pub(crate) mod service_update;
 pub(crate) mod stack;
 pub(crate) mod swarm;
 pub(crate) mod system;
+pub(crate) mod volume;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -179,7 +180,7 @@ pub(crate) enum TopLevelCommand {
     Network(network::NetworkCommand),
     /// Manage volumes
     #[command(subcommand)]
-    Volume(network::VolumeCommand),
+    Volume(volume::VolumeCommand),
     /// Manage plugins
     #[command(subcommand)]
     Plugin(plugin::PluginCommand),

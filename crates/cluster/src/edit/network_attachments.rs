@@ -195,7 +195,7 @@ mod tests {
         world.apply_writes(writes).unwrap();
         world.run_until_idle();
         let (again, writes) = replace_node_attachments(&world.store, &node.into(), requests).unwrap();
-        assert_eq!((&again, writes), (&attached, Vec::new()), "the same wish changes nothing");
+        assert_eq!((&again, writes), (&attached, Vec::new()), "the same request changes nothing");
         attached
     }
 

@@ -16,7 +16,7 @@ use crate::volumes::{
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, VolumeId};
 use skep_model::node::{Node, NodeState};
-use skep_model::node_images_and_volumes::NodeInventory;
+use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
 use skep_model::volume::{Volume, VolumeMove, VolumeMovePhase, VolumeState};
 use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, Result, Timestamp};
@@ -51,7 +51,7 @@ fn remove_volume_record(record: &Volume) -> Write {
 ///
 /// # Errors
 /// The node is not in the swarm.
-pub fn record_node_volumes(store: &Store, id: &NodeId, report: &NodeInventory) -> Result<Vec<Write>> {
+pub fn record_node_volumes(store: &Store, id: &NodeId, report: &NodeImagesAndVolumes) -> Result<Vec<Write>> {
     let before = store.node(id.as_str()).ok_or_else(|| not_found_error("node", id.as_str()))?;
     let mut node = Node::clone(before);
     node.volumes = report.volumes.iter().take(VOLUMES_MAX).cloned().collect();

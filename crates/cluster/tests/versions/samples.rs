@@ -20,7 +20,7 @@ macro_rules! with_types {
         $make!(
             Cluster Node Service Task ClusterNetwork Secret Config Volume ContainerInfo VolumeInfo NetworkInfo;
             ClusterNetState ClusterNetDelta LocalNetState NetdStatus AttachmentRequest GrantedAttachments ApplyOutcome CommandRejection
-            ShimConfig ProcessStartRecord ExitRecord NodeInventory ImageRequest ImageSource ProxyRoutingTable ProxyStatus
+            ShimConfig ProcessStartRecord ExitRecord NodeImagesAndVolumes FindImageSourceRequest FindImageSourceResponse ProxyRoutingTable ProxyStatus
         )
     }};
 }
@@ -30,12 +30,13 @@ pub(crate) use with_types;
 pub(crate) fn golden_name(type_name: &str) -> &str {
     match type_name {
         "AttachmentRequest" => "AttachmentWish",
-        "ImageRequest" => "ImageWish",
+        "FindImageSourceRequest" => "ImageWish",
+        "FindImageSourceResponse" => "ImageSource",
         "ClusterNetDelta" => "ClusterNetChange",
         "ApplyOutcome" => "Applied",
         "CommandRejection" => "Rejection",
         "ProcessStartRecord" => "Started",
-        "NodeInventory" => "Inventory",
+        "NodeImagesAndVolumes" => "Inventory",
         "ProxyRoutingTable" => "ProxyTable",
         other => other,
     }

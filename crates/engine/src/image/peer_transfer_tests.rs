@@ -6,18 +6,18 @@ use crate::image::manifest::{Manifest, OCI_CONFIG, OCI_MANIFEST, new_descriptor}
 use std::io::Cursor;
 
 /// A stream that replays recorded input and captures output.
-struct Recorded {
+struct ReplayStream {
     heard: Cursor<Vec<u8>>,
     said: Vec<u8>,
 }
 
-impl Read for Recorded {
+impl Read for ReplayStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.heard.read(buffer)
     }
 }
 
-impl Write for Recorded {
+impl Write for ReplayStream {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.said.write(data)
     }
@@ -27,8 +27,8 @@ impl Write for Recorded {
     }
 }
 
-fn hearing(bytes: &[u8]) -> Recorded {
-    Recorded { heard: Cursor::new(bytes.to_vec()), said: Vec::new() }
+fn hearing(bytes: &[u8]) -> ReplayStream {
+    ReplayStream { heard: Cursor::new(bytes.to_vec()), said: Vec::new() }
 }
 
 fn store() -> (Arc<ContentStore>, tempfile::TempDir) {

@@ -13,7 +13,7 @@ use skep_model::id::NodeId;
 use skep_model::image::ImageReference;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::node_images_and_volumes::{
-    ImageRequest, ImageSource, ImagesByNode, NodeInventory, normalise_image_name,
+    FindImageSourceRequest, FindImageSourceResponse, ImagesByNode, NodeImagesAndVolumes, normalise_image_name,
 };
 use skep_model::{Error, Result};
 use skep_proto::codec::{decode, encode};
@@ -57,8 +57,8 @@ pub(crate) struct ImageAndVolumeService {
 struct ImageTransferGuard<'a> {
     known: &'a watch::Sender<ImageInventory>,
     node: &'a NodeId,
-    image_request: &'a ImageRequest,
-    source: ImageSource,
+    image_request: &'a FindImageSourceRequest,
+    source: FindImageSourceResponse,
 }
 
 impl Drop for ImageTransferGuard<'_> {
@@ -174,7 +174,7 @@ impl ImageAndVolumeService {
     async fn wait_for_image_source<'a>(
         &'a self,
         node: &'a NodeId,
-        image_request: &'a ImageRequest,
+        image_request: &'a FindImageSourceRequest,
     ) -> Result<ImageTransferGuard<'a>, Status> {
         self.wait_for_first_image_reports().await;
         let mut changes = self.known.subscribe();
@@ -220,7 +220,7 @@ impl ImageAndVolumeService {
         let first = timeout(CALL_TIMEOUT, incoming.message())
             .await
             .map_err(|_| Status::deadline_exceeded("the image request is missing"))??;
-        let image_request: ImageRequest = decode(&first.unwrap_or_default().data)?;
+        let image_request: FindImageSourceRequest = decode(&first.unwrap_or_default().data)?;
         let lease = tokio::select! {
             lease = self.wait_for_image_source(&node, &image_request) => lease?,
             () = outgoing.closed() => return Ok(()),
@@ -249,7 +249,7 @@ impl inventories_server::Inventories for ImageAndVolumeService {
     async fn report(&self, request: Request<Encoded>) -> Result<Response<Encoded>, Status> {
         self.require_leadership()?;
         let (node, _) = authenticated_caller(&request)?;
-        let mut report: NodeInventory = decode(&request.into_inner().value)?;
+        let mut report: NodeImagesAndVolumes = decode(&request.into_inner().value)?;
         let store = self.replicator.store().snapshot();
         self.known.send_modify(|known| {
             known.layers.insert(node.clone(), std::mem::take(&mut report.layers));

@@ -8,8 +8,8 @@ use skep_model::id::NodeId;
 use skep_model::image::ImageReference;
 use skep_model::node::{Node, NodeState, Role};
 use skep_model::node_images_and_volumes::{
-    ChainIdPrefix, ImageOnNode, ImageRequest, ImageSource, ImagesByNode, PinnedImageRef, find_most_recently_tagged,
-    normalise_image_name,
+    ChainIdPrefix, FindImageSourceRequest, FindImageSourceResponse, ImageOnNode, ImagesByNode, PinnedImageRef,
+    find_most_recently_tagged, normalise_image_name,
 };
 use skep_model::service::TaskContainerSpec;
 use skep_model::{Error, Result};
@@ -46,7 +46,7 @@ pub(super) struct ImageInventory {
 pub(super) enum ImageSourceDecision {
     /// The node should fetch the image from this source. The transfer counts as in progress until
     /// [`ImageInventory::finish_image_fetch`] is called.
-    Take(ImageSource),
+    Take(FindImageSourceResponse),
     AwaitSender,
     AwaitPull,
     Nowhere,
@@ -67,7 +67,7 @@ fn task_images(container: &TaskContainerSpec) -> impl Iterator<Item = (&str, Opt
 pub(super) fn authorise_image_request(
     store: &Store,
     node: &NodeId,
-    image_request: &ImageRequest,
+    image_request: &FindImageSourceRequest,
 ) -> Result<Option<PinnedImageRef>> {
     let task = store.task(image_request.task.as_str()).filter(|task| task.node_id == *node && task.is_active());
     let asked = ImageReference::parse(&image_request.image)?.with_default_tag();
@@ -138,7 +138,7 @@ impl ImageInventory {
         &mut self,
         store: &Store,
         node: &NodeId,
-        (image_request, pin): (&ImageRequest, Option<&PinnedImageRef>),
+        (image_request, pin): (&FindImageSourceRequest, Option<&PinnedImageRef>),
         may_wait: bool,
     ) -> ImageSourceDecision {
         if !image_request.layers.is_empty() {
@@ -169,8 +169,13 @@ impl ImageInventory {
             Some((holder, held)) => {
                 let address = holder.status.address.clone();
                 let is_manager = is_bare || holder.role == Role::Manager;
-                let source =
-                    ImageSource { node: holder.id.clone(), address, image_id: held.id.clone(), is_manager, layer: 0 };
+                let source = FindImageSourceResponse {
+                    node: holder.id.clone(),
+                    address,
+                    image_id: held.id.clone(),
+                    is_manager,
+                    layer: 0,
+                };
                 *self.sending.entry(source.node.clone()).or_default() += 1;
                 ImageSourceDecision::Take(source)
             }
@@ -180,7 +185,7 @@ impl ImageInventory {
                     1.. if may_wait => ImageSourceDecision::AwaitPull,
                     pulls => {
                         *pulls += 1;
-                        ImageSourceDecision::Take(ImageSource::default())
+                        ImageSourceDecision::Take(FindImageSourceResponse::default())
                     }
                 }
             }
@@ -194,7 +199,7 @@ impl ImageInventory {
         &mut self,
         store: &Store,
         node: &NodeId,
-        image_request: &ImageRequest,
+        image_request: &FindImageSourceRequest,
         may_wait: bool,
     ) -> ImageSourceDecision {
         let others = self.layers.iter().filter(|(other, _)| *other != node && !image_request.failed.contains(*other));
@@ -212,22 +217,27 @@ impl ImageInventory {
                 *self.sending.entry(holder.id.clone()).or_default() += 1;
                 let node = holder.id.clone();
                 let address = holder.status.address.clone();
-                ImageSourceDecision::Take(ImageSource {
+                ImageSourceDecision::Take(FindImageSourceResponse {
                     node,
                     address,
                     layer: image_request.layers[top],
-                    ..ImageSource::default()
+                    ..FindImageSourceResponse::default()
                 })
             }
             None if may_wait && self.downloading.iter().any(is_coming) => ImageSourceDecision::AwaitPull,
             None => {
                 self.downloading.push((node.clone(), image_request.layers.clone()));
-                ImageSourceDecision::Take(ImageSource::default())
+                ImageSourceDecision::Take(FindImageSourceResponse::default())
             }
         }
     }
 
-    pub(super) fn finish_image_fetch(&mut self, node: &NodeId, image_request: &ImageRequest, source: &ImageSource) {
+    pub(super) fn finish_image_fetch(
+        &mut self,
+        node: &NodeId,
+        image_request: &FindImageSourceRequest,
+        source: &FindImageSourceResponse,
+    ) {
         if source.node.is_empty() && !image_request.layers.is_empty() {
             let own = self.downloading.iter().position(|(of, layers)| of == node && *layers == image_request.layers);
             if let Some(index) = own {
@@ -357,8 +367,13 @@ mod tests {
         store
     }
 
-    fn image_request(image: &str) -> ImageRequest {
-        ImageRequest { task: "t".into(), image: image.into(), may_pull: true, ..ImageRequest::default() }
+    fn image_request(image: &str) -> FindImageSourceRequest {
+        FindImageSourceRequest {
+            task: "t".into(),
+            image: image.into(),
+            may_pull: true,
+            ..FindImageSourceRequest::default()
+        }
     }
 
     #[test]
@@ -381,10 +396,10 @@ mod tests {
         known.record_node_images(&store, &"n6".into(), vec![image()], Instant::now());
         assert_eq!(
             (begin(&mut known), begin(&mut known)),
-            (ImageSourceDecision::Take(ImageSource::default()), ImageSourceDecision::AwaitPull)
+            (ImageSourceDecision::Take(FindImageSourceResponse::default()), ImageSourceDecision::AwaitPull)
         );
         known.record_node_images(&store, &"n1".into(), vec![built("id", 1)], Instant::now());
-        known.finish_image_fetch(&"n5".into(), &image_request, &ImageSource::default());
+        known.finish_image_fetch(&"n5".into(), &image_request, &FindImageSourceResponse::default());
         let ImageSourceDecision::Take(source) = begin(&mut known) else { panic!("n1 is free") };
         assert_eq!(
             (begin(&mut known), begin(&mut known)),
@@ -393,8 +408,11 @@ mod tests {
         known.finish_image_fetch(&"n5".into(), &image_request, &source);
         known.record_node_images(&store, &"n2".into(), vec![image()], Instant::now());
         assert!(matches!(begin(&mut known), ImageSourceDecision::Take(source) if source.node.as_str() == "n2"));
-        let hopeless =
-            ImageRequest { failed: ["n1".into(), "n2".into()].into(), may_pull: false, ..image_request.clone() };
+        let hopeless = FindImageSourceRequest {
+            failed: ["n1".into(), "n2".into()].into(),
+            may_pull: false,
+            ..image_request.clone()
+        };
         assert_eq!(
             known.begin_image_fetch(&store, &"n5".into(), (&hopeless, None), true),
             ImageSourceDecision::Nowhere
@@ -405,11 +423,11 @@ mod tests {
     fn a_layer_that_two_images_share_is_downloaded_once() {
         let store = swarm();
         let mut known = ImageInventory::default();
-        let of = |layers: &[ChainIdPrefix]| ImageRequest { layers: layers.to_vec(), ..image_request("web") };
+        let of = |layers: &[ChainIdPrefix]| FindImageSourceRequest { layers: layers.to_vec(), ..image_request("web") };
         let begin = |known: &mut ImageInventory, node: &str, layers| {
             known.begin_image_fetch(&store, &node.into(), (&of(layers), None), true)
         };
-        let download = || ImageSourceDecision::Take(ImageSource::default());
+        let download = || ImageSourceDecision::Take(FindImageSourceResponse::default());
         known.layers.insert("n6".into(), [1, 2, 3].into());
         assert_eq!(begin(&mut known, "n1", &[1, 2, 3]), download());
         assert_eq!(begin(&mut known, "n2", &[1, 2, 4]), ImageSourceDecision::AwaitPull);
@@ -423,9 +441,9 @@ mod tests {
             (begin(&mut known, "n2", &[4]), begin(&mut known, "n4", &[3])),
             (download(), ImageSourceDecision::AwaitPull)
         );
-        known.finish_image_fetch(&"n1".into(), &of(&[1, 2, 3]), &ImageSource::default());
+        known.finish_image_fetch(&"n1".into(), &of(&[1, 2, 3]), &FindImageSourceResponse::default());
         assert_eq!(begin(&mut known, "n4", &[3]), download());
-        let made_up = ImageRequest { image: format!("web:latest@sha256:{}", "a".repeat(64)), ..of(&[1]) };
+        let made_up = FindImageSourceRequest { image: format!("web:latest@sha256:{}", "a".repeat(64)), ..of(&[1]) };
         assert!(
             [made_up, of(&[1])].iter().all(|image_request| authorise_image_request(
                 &store,
@@ -456,7 +474,7 @@ mod tests {
         let store = swarm();
         let mut known = ImageInventory::default();
         let now = Instant::now();
-        let image_request = ImageRequest { may_pull: false, ..image_request("web") };
+        let image_request = FindImageSourceRequest { may_pull: false, ..image_request("web") };
         let sent = |known: &mut ImageInventory, pin: Option<&PinnedImageRef>| match known.begin_image_fetch(
             &store,
             &"n5".into(),

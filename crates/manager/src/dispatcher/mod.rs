@@ -421,7 +421,7 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
         let (node, caller) = authenticated_caller(&request)?;
         let request = request.into_inner();
         inner.find_caller_session(&node, &caller, &request.session_id)?;
-        let requested = decode(&request.wishes)?;
+        let requested = decode(&request.requests)?;
         let attached = commit_with_conflict_retry(&inner.replicator, |store, _, _| {
             replace_node_attachments(store, &node, &requested)
         });

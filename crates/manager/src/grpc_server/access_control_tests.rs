@@ -93,7 +93,7 @@ fn the_table_lists_every_method_of_the_contract() {
 
 /// How far a call came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reached {
+enum CallOutcome {
     /// The connection was rejected or closed.
     NoConnection,
     Refused(Code),
@@ -101,8 +101,8 @@ enum Reached {
     Handler,
 }
 
-async fn call(channel: Result<Channel, skep_identity::IdentityError>, method: &'static str) -> Reached {
-    let Ok(channel) = channel else { return Reached::NoConnection };
+async fn call(channel: Result<Channel, skep_identity::IdentityError>, method: &'static str) -> CallOutcome {
+    let Ok(channel) = channel else { return CallOutcome::NoConnection };
     let mut grpc = tonic::client::Grpc::new(channel);
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let path = http::uri::PathAndQuery::from_static(method);
@@ -111,12 +111,12 @@ async fn call(channel: Result<Channel, skep_identity::IdentityError>, method: &'
         grpc.unary(tonic::Request::new(()), path, codec).await
     };
     match tokio::time::timeout(DEADLINE, calling).await.expect("no answer") {
-        Ok(_) => Reached::Handler,
+        Ok(_) => CallOutcome::Handler,
         // A status that was sent has no cause on this side.
-        Err(status) if status.source().is_some() => Reached::NoConnection,
+        Err(status) if status.source().is_some() => CallOutcome::NoConnection,
         Err(status) => match status.code() {
-            code @ (Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented) => Reached::Refused(code),
-            _ => Reached::Handler,
+            code @ (Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented) => CallOutcome::Refused(code),
+            _ => CallOutcome::Handler,
         },
     }
 }
@@ -194,10 +194,10 @@ async fn every_method_is_tried_by_everybody() {
     let long_ago = Timestamp(now().0 - 7_200_000_000_000);
     let expired = issue(&swarm.authority, &swarm.cluster, "worker", Role::Manager, long_ago);
 
-    let yes = Reached::Handler;
-    let shut = Reached::NoConnection;
-    let who = Reached::Refused(Code::Unauthenticated);
-    let no = Reached::Refused(Code::PermissionDenied);
+    let yes = CallOutcome::Handler;
+    let shut = CallOutcome::NoConnection;
+    let who = CallOutcome::Refused(Code::Unauthenticated);
+    let no = CallOutcome::Refused(Code::PermissionDenied);
     for &(method, allowed) in METHODS {
         let expect = match allowed {
             AllowedCallers::Anyone => [yes, yes, yes, yes],
@@ -247,7 +247,7 @@ async fn a_node_is_put_out_the_moment_it_is_removed() {
     client.session(request).await.unwrap_err();
     assert_eq!(
         call(worker.connect_to_manager(&swarm.address).await, METHODS[0].0).await,
-        Reached::Refused(Code::PermissionDenied)
+        CallOutcome::Refused(Code::PermissionDenied)
     );
     swarm.manager.shutdown().await;
 }

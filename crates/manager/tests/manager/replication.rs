@@ -116,7 +116,7 @@ async fn the_swarm_outlives_its_leader() {
     let started = Instant::now();
     third.control_api().create_service(service("after", 1)).await.unwrap();
     eprintln!("the first write without the old leader took {:?}", started.elapsed());
-    wait_for(&second.control_api(), "somebody else leads", |control| {
+    wait_for(&second.control_api(), "another manager leads", |control| {
         control.leader_id().is_some_and(|leader| leader != first_id && leads(control, &leader))
     })
     .await;
@@ -281,7 +281,7 @@ async fn without_a_quorum_reads_are_served_and_writes_refused_at_once() {
 
     // One of them comes back: together they are two of three.
     let second = Manager::open_existing(second_config, identity).await.unwrap();
-    eventually("somebody leads", || control.require_swarm_has_leader().is_ok()).await;
+    eventually("there is a leader", || control.require_swarm_has_leader().is_ok()).await;
     control.create_service(service("more", 1)).await.unwrap();
     wait_for(&second.control_api(), "both have it", |control| control.service("more").is_ok()).await;
     second.shutdown().await;

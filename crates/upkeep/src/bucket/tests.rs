@@ -14,12 +14,12 @@ const KEYS: &str = "AWS_ACCESS_KEY_ID=key-id\nAWS_SECRET_ACCESS_KEY=hush-key\nAW
 
 /// A request that the mock received.
 #[derive(Clone)]
-struct Seen {
+struct RecordedRequest {
     head: Parts,
     bytes: usize,
 }
 
-impl Seen {
+impl RecordedRequest {
     fn is(&self, method: &str, part: &str) -> bool {
         self.head.method == method && self.head.uri.to_string().contains(part)
     }
@@ -31,20 +31,20 @@ impl Seen {
 
 struct Mock {
     url: String,
-    seen: watch::Receiver<Vec<Seen>>,
+    seen: watch::Receiver<Vec<RecordedRequest>>,
     _server: AbortOnDropHandle<()>,
 }
 
 impl Mock {
     /// Starts a mock store that accepts everything, unless `special` returns a response.
-    async fn start(special: impl FnMut(&Seen) -> Option<Response> + Send + 'static) -> Self {
+    async fn start(special: impl FnMut(&RecordedRequest) -> Option<Response> + Send + 'static) -> Self {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (log, seen) = watch::channel(Vec::new());
         let special = Arc::new(Mutex::new(special));
         let handler = move |request: axum::extract::Request| async move {
             let (head, body) = request.into_parts();
-            let request = Seen { head, bytes: axum::body::to_bytes(body, usize::MAX).await.unwrap().len() };
+            let request = RecordedRequest { head, bytes: axum::body::to_bytes(body, usize::MAX).await.unwrap().len() };
             log.send_modify(|log| log.push(request.clone()));
             let response = special.lock().unwrap()(&request);
             response.unwrap_or_else(|| accept(&request))
@@ -61,12 +61,12 @@ impl Mock {
         S3Bucket::open(&plan.unwrap().unwrap(), &secret, "db", RetryBudget::Backup).await
     }
 
-    fn requests(&self, method: &str, part: &str) -> Vec<Seen> {
+    fn requests(&self, method: &str, part: &str) -> Vec<RecordedRequest> {
         self.seen.borrow().iter().filter(|request| request.is(method, part)).cloned().collect()
     }
 }
 
-fn accept(request: &Seen) -> Response {
+fn accept(request: &RecordedRequest) -> Response {
     let body = match request.head.method.as_str() {
         "GET" => "<ListBucketResult></ListBucketResult>",
         "POST" => "<Result><UploadId>one</UploadId><ETag>tag</ETag></Result>",

@@ -147,7 +147,9 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
             );
             if same
                 && !needs_forced_update(old, auth.is_some())
-                && super::resolve_ids_and_digests::find_rebuilt_image(client, flags, old, &spec).await?.is_none()
+                && super::resolve_ids_and_digests::find_newer_build_of_service_image(client, flags, old, &spec)
+                    .await?
+                    .is_none()
             {
                 println!("Service {} (id: {}) is up to date", wanted.name, old.id);
                 continue;

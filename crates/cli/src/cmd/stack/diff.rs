@@ -50,7 +50,9 @@ pub(super) async fn print_diff(client: &Client, flags: &DeployFlags, name: &str,
             spec_comparison::normalize_spec(&spec_comparison::replace_network_names_with_ids(spec, &names))
         };
         let mut lines = json_diff::diff_fields(&comparable(old.spec_json()), &comparable(&spec));
-        if let Some(built) = resolve_ids_and_digests::find_rebuilt_image(client, flags, old, &spec).await? {
+        if let Some(built) =
+            resolve_ids_and_digests::find_newer_build_of_service_image(client, flags, old, &spec).await?
+        {
             lines.extend([
                 DiffLine::Removed(format!("ImageID: {}", old.pinned_image_id().unwrap_or_default())),
                 DiffLine::Added(format!("ImageID: {built}")),

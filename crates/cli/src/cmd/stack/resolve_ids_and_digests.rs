@@ -64,7 +64,7 @@ async fn resolve_image(
 ///
 /// If the stored service `old` does not yet record an image ID, an ID is returned only for an image built on a worker,
 /// because tasks cannot fetch such an image by name.
-pub(super) async fn find_rebuilt_image(
+pub(super) async fn find_newer_build_of_service_image(
     client: &Client,
     flags: &DeployFlags,
     old: &DeployedService,

@@ -6,7 +6,7 @@ use super::swarm_volumes::{
     set_current_volume_copy, try_list_volume_copies,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
-use crate::flags::network::{VolumeBackupFlags, VolumeRestoreFlags};
+use crate::flags::volume::{VolumeBackupFlags, VolumeRestoreFlags};
 use crate::output_file::AtomicOutputFile;
 use crate::{Client, CommandError, CommandResult, stream, terminal};
 use anyhow::{Context, anyhow};

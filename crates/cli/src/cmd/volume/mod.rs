@@ -8,7 +8,7 @@ use super::inspect::{VOLUME, inspect_objects_of_kind};
 use super::remove_named_objects;
 use crate::client::{build_query_string, encode_filters};
 use crate::flags::ListFlags;
-use crate::flags::network::{VolumeCommand, VolumeCreateFlags};
+use crate::flags::volume::{VolumeCommand, VolumeCreateFlags};
 use crate::format::{PrintableList, format_labels};
 use crate::{Client, CommandResult, parse, raw_format};
 use anyhow::anyhow;

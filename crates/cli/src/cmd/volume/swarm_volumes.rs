@@ -4,7 +4,7 @@
 use crate::client::{build_query_string, encode_path_segment};
 use crate::cmd::run_for_each_name;
 use crate::flags::ListFlags;
-use crate::flags::network::{VolumeAbandonFlags, VolumeMoveFlags, VolumeUseFlags};
+use crate::flags::volume::{VolumeAbandonFlags, VolumeMoveFlags, VolumeUseFlags};
 use crate::format::PrintableList;
 use crate::{Client, CommandError, CommandResult, humanize, raw_format};
 use anyhow::anyhow;

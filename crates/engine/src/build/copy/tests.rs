@@ -8,13 +8,13 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use tempfile::TempDir;
 
 /// Test fixture with a context directory, image layers and a step counter.
-struct Bench {
+struct CopyFixture {
     dir: TempDir,
     layers: Vec<PathBuf>,
     steps: usize,
 }
 
-impl Bench {
+impl CopyFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("context")).unwrap();
@@ -88,7 +88,7 @@ fn text(path: PathBuf) -> String {
 
 #[tokio::test]
 async fn files_go_to_a_name_or_into_a_directory() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     fs::create_dir(bench.layer().join("etc")).unwrap();
     bench.write("a", "A");
     assert_eq!(text(bench.copy(&["a"], "/new/name").await.unwrap().join("new/name")), "A");
@@ -100,7 +100,7 @@ async fn files_go_to_a_name_or_into_a_directory() {
 
 #[tokio::test]
 async fn directories_give_their_content_with_links_and_modes() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     bench.write("d/f", "F");
     bench.write("d/sub/g", "G");
     symlink("f", bench.context("d/link")).unwrap();
@@ -115,7 +115,7 @@ async fn directories_give_their_content_with_links_and_modes() {
 
 #[tokio::test]
 async fn patterns_and_lists_need_a_directory() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     bench.write("a1.txt", "1");
     bench.write("a2.txt", "2");
     let upper = bench.copy(&["a?.txt"], "/d/").await.unwrap();
@@ -129,7 +129,7 @@ async fn patterns_and_lists_need_a_directory() {
 
 #[tokio::test]
 async fn what_is_not_in_the_context_is_named() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     symlink("/etc/passwd", bench.context("out")).unwrap();
     symlink("..", bench.context("up")).unwrap();
     let missing = |name: &str| {
@@ -147,7 +147,7 @@ async fn what_is_not_in_the_context_is_named() {
 
 #[tokio::test]
 async fn links_of_the_image_do_not_lead_out_of_it() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let outside = bench.dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
     let layer = bench.layer();
@@ -165,7 +165,7 @@ async fn links_of_the_image_do_not_lead_out_of_it() {
 
 #[tokio::test]
 async fn directories_and_files_do_not_replace_each_other() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let layer = bench.layer();
     fs::write(layer.join("file"), "old").unwrap();
     fs::create_dir_all(layer.join("d/f")).unwrap();
@@ -179,7 +179,7 @@ async fn directories_and_files_do_not_replace_each_other() {
 
 #[tokio::test]
 async fn one_file_with_two_names_stays_one() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     bench.write("d/a", "A");
     fs::hard_link(bench.context("d/a"), bench.context("d/b")).unwrap();
     let copied = bench.copy(&["d"], "/to").await.unwrap();
@@ -193,7 +193,7 @@ async fn one_file_with_two_names_stays_one() {
 
 #[tokio::test]
 async fn parents_come_along_where_that_is_asked_for() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     for path in ["packages/a/package.json", "packages/a/src/x.js", "packages/b/package.json", "package.json"] {
         bench.write(path, path);
     }
@@ -221,7 +221,7 @@ async fn parents_come_along_where_that_is_asked_for() {
 
 #[tokio::test]
 async fn a_link_that_leads_to_nothing_yet_is_written_through() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let layer = bench.layer();
     symlink("/new/p", layer.join("o")).unwrap();
     symlink("loop", layer.join("loop")).unwrap();
@@ -234,14 +234,14 @@ async fn a_link_that_leads_to_nothing_yet_is_written_through() {
 
 #[tokio::test]
 async fn the_builders_differ_in_pipes_and_in_directories_over_files() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let layer = bench.layer();
     fs::create_dir(layer.join("o")).unwrap();
     fs::write(layer.join("o/dir"), "").unwrap();
     bench.write("s/dir/f", "F");
     bench.write("p/f", "F");
     nix::unistd::mkfifo(&bench.context("p/pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    let buildkit = |bench: &Bench, source: &str| {
+    let buildkit = |bench: &CopyFixture, source: &str| {
         let mut request = bench.request("COPY", &[source], "/o/");
         request.rules = DockerfileDialect::BuildKit;
         request
@@ -257,7 +257,7 @@ async fn the_builders_differ_in_pipes_and_in_directories_over_files() {
 
 #[tokio::test]
 async fn as_many_layers_as_images_have() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     for _ in 0..127 {
         bench.layer();
     }
@@ -267,7 +267,7 @@ async fn as_many_layers_as_images_have() {
 
 #[tokio::test]
 async fn owners_are_looked_up_in_the_image() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let etc = bench.layer().join("etc");
     fs::create_dir(&etc).unwrap();
     fs::write(etc.join("passwd"), "app:x:1000:1001::/:\n").unwrap();
@@ -286,10 +286,10 @@ async fn owners_are_looked_up_in_the_image() {
 
 #[tokio::test]
 async fn the_digest_is_over_names_modes_and_content() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     bench.write("s/f", "F");
     let mut digests = Vec::new();
-    let mut next = async |bench: &mut Bench| {
+    let mut next = async |bench: &mut CopyFixture| {
         let request = bench.request("COPY", &["s"], "/x/");
         digests.push(bench.run(request).await.unwrap().1);
     };
@@ -310,7 +310,7 @@ async fn the_digest_is_over_names_modes_and_content() {
 
 #[tokio::test]
 async fn add_unpacks_archives_and_copy_does_not() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let mut archive = tar::Builder::new(flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast()));
     let mut header = tar::Header::new_gnu();
     header.set_size(1);
@@ -329,7 +329,7 @@ async fn add_unpacks_archives_and_copy_does_not() {
 
 #[tokio::test]
 async fn an_image_is_a_source_with_all_its_layers() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let below = bench.layer();
     fs::create_dir(below.join("d")).unwrap();
     fs::write(below.join("d/gone"), "").unwrap();
@@ -353,7 +353,7 @@ async fn an_image_is_a_source_with_all_its_layers() {
 
 #[tokio::test]
 async fn files_of_an_image_keep_their_owners() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     let layer = bench.layer();
     fs::create_dir(layer.join("s")).unwrap();
     fs::set_permissions(layer.join("s"), fs::Permissions::from_mode(0o700)).unwrap();
@@ -375,7 +375,7 @@ async fn files_of_an_image_keep_their_owners() {
 
 #[tokio::test]
 async fn no_mount_outlives_the_step() {
-    let mut bench = Bench::new();
+    let mut bench = CopyFixture::new();
     bench.layer();
     bench.layer();
     bench.write("f", "F");
@@ -400,7 +400,7 @@ fn tar_of(entries: &[(&str, &str)]) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_context_is_unpacked_and_its_ignore_file_obeyed() {
-    let bench = Bench::new();
+    let bench = CopyFixture::new();
     let entries = [("Dockerfile", "FROM a"), (".dockerignore", "*.log\n!keep.log\n"), ("x.log", ""), ("keep.log", "")];
     let tree =
         context_tar::receive_context_tar(std::io::Cursor::new(tar_of(&entries)), &bench.context("")).await.unwrap();
@@ -414,7 +414,7 @@ async fn a_context_is_unpacked_and_its_ignore_file_obeyed() {
 
 #[tokio::test]
 async fn a_hostile_context_is_refused() {
-    let bench = Bench::new();
+    let bench = CopyFixture::new();
     let stream = std::io::Cursor::new(tar_of(&[("../../evil", "x")]));
     let error = context_tar::receive_context_tar(stream, &bench.context("")).await.unwrap_err();
     assert!(error.to_string().starts_with("Error processing tar file"), "{error}");

@@ -15,7 +15,7 @@ use skep_cluster::store::Store;
 use skep_cluster::{edit, volumes};
 use skep_model::Timestamp;
 use skep_model::node::Node;
-use skep_model::node_images_and_volumes::NodeInventory;
+use skep_model::node_images_and_volumes::NodeImagesAndVolumes;
 use skep_model::task::Task;
 use skep_model::volume::{VolumeCopy, VolumeMove, VolumeMovePhase};
 use skep_model::volume_mounts::SlotVolumeMounts;
@@ -174,11 +174,11 @@ impl Storage {
             (name.clone(), copy)
         };
         let has_details = world.sabotage != Some(Sabotage::TrustTheName);
-        let report = NodeInventory {
+        let report = NodeImagesAndVolumes {
             volumes: self.disks[node].keys().cloned().collect(),
             copies: self.disks[node].iter().filter(|_| has_details).map(describe).collect(),
             volume_space_bytes: Some(if self.full_node == Some(node) { VOLUME_BYTES / 2 } else { 100 * VOLUME_BYTES }),
-            ..NodeInventory::default()
+            ..NodeImagesAndVolumes::default()
         };
         let writes = edit::record_node_volumes(store, &world.nodes[node].id, &report).unwrap_or_default();
         if !writes.is_empty() {

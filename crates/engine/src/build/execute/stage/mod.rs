@@ -1,6 +1,6 @@
 //! Builds one stage, from its `FROM` to its last step.
 
-mod unsaved_images;
+mod batched_image_writes;
 
 use super::config_instructions::{self, ImageConfigEditor};
 use super::{
@@ -26,7 +26,7 @@ pub(super) struct StageBuilder<'b> {
     pub(super) index: usize,
     pub(super) args: BuildArgs,
     pub(super) output: StageProgressReporter,
-    pub(super) pending: unsaved_images::UnsavedImageChain,
+    pub(super) pending: batched_image_writes::UnsavedImageChain,
     /// Whether the current step was a cache hit.
     pub(super) was_cached: bool,
     /// The final `LABEL` step generated from `--label`.
@@ -56,7 +56,7 @@ impl<'b> StageBuilder<'b> {
             index,
             args: build.args.clone(),
             output,
-            pending: unsaved_images::UnsavedImageChain::default(),
+            pending: batched_image_writes::UnsavedImageChain::default(),
             was_cached: false,
             labels,
             number,

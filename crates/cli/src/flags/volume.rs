@@ -1,0 +1,132 @@
+//! Flags of the `volume` subcommands.
+
+use super::{InspectFlags, ListFlags, PruneFlags, RemoveFlags};
+use clap::{Args, Subcommand};
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum VolumeCommand {
+    /// Abandon the data of volumes, so that their tasks start with empty ones
+    Abandon(VolumeAbandonFlags),
+    /// Write a volume's content to a compressed tar
+    Backup(VolumeBackupFlags),
+    /// Create a volume
+    Create(VolumeCreateFlags),
+    /// Show detailed information about volumes
+    Inspect(InspectFlags),
+    /// List volumes
+    #[command(visible_alias = "list")]
+    Ls(VolumeListFlags),
+    /// Move a volume, with the tasks that use it, to another node
+    Move(VolumeMoveFlags),
+    /// Remove unused volumes
+    Prune(PruneFlags),
+    /// Restore a volume's content from a tar archive
+    Restore(VolumeRestoreFlags),
+    /// Remove volumes
+    #[command(visible_alias = "remove")]
+    Rm(RemoveFlags),
+    /// Update a cluster volume (not supported)
+    Update(VolumeUpdateFlags),
+    /// Choose which node's copy of a volume services use
+    Use(VolumeUseFlags),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeListFlags {
+    #[command(flatten)]
+    pub(crate) list: ListFlags,
+    /// List the named volumes on all nodes
+    #[arg(long, conflicts_with = "filter")]
+    pub(crate) swarm: bool,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeBackupFlags {
+    /// Command to run before the backup in a container that uses the volume (default: pause such containers instead)
+    #[arg(long, default_value = "")]
+    pub(crate) command: String,
+    /// Node to back up from (default: the node on which services use the volume)
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// File to write, or - for standard output
+    pub(crate) file: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeRestoreFlags {
+    /// Replace the content of a volume that is not empty; the old content is kept as another volume
+    #[arg(short, long)]
+    pub(crate) force: bool,
+    /// Node to restore to (default: the node on which services use the volume, or else this node)
+    #[arg(long)]
+    pub(crate) node: Option<String>,
+    /// Node that held the lost volume; needed if replicas on several nodes use volumes of this name
+    #[arg(long)]
+    pub(crate) from: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// Tar archive to read, optionally compressed, or - for standard input
+    pub(crate) file: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeMoveFlags {
+    /// Do not wait for the move to finish
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Node to move the volume from; needed if several nodes have a volume of this name
+    #[arg(long)]
+    pub(crate) from: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// Node to move the volume to
+    pub(crate) node: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeUseFlags {
+    /// Node whose copy services should stop using; needed if replicas on several nodes use volumes of this name
+    #[arg(long)]
+    pub(crate) from: Option<String>,
+    /// Name of the volume
+    pub(crate) volume: String,
+    /// Node whose copy of the volume services should use
+    pub(crate) node: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeAbandonFlags {
+    /// Node whose volume to abandon; needed if replicas on several nodes use volumes of this name
+    #[arg(long)]
+    pub(crate) from: Option<String>,
+    /// Names of the volumes
+    #[arg(required = true, value_name = "VOLUME")]
+    pub(crate) volumes: Vec<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeUpdateFlags {
+    /// Availability of the volume: active, pause or drain
+    #[arg(long)]
+    pub(crate) availability: Option<String>,
+    /// Name of the cluster volume
+    pub(crate) name: String,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct VolumeCreateFlags {
+    /// Volume driver
+    #[arg(short, long, default_value = "local")]
+    pub(crate) driver: String,
+    /// Set a label
+    #[arg(long)]
+    pub(crate) label: Vec<String>,
+    /// Set a driver option
+    #[arg(short, long)]
+    pub(crate) opt: Vec<String>,
+    /// Name of the volume (default: a generated name)
+    #[arg(default_value = "")]
+    pub(crate) name: String,
+}
