@@ -68,7 +68,9 @@ impl UpdateOutcome {
             slots.entry(slot(task)).or_default().push(Arc::clone(task));
         }
         for task in removed.into_iter().filter(|task| is_kept(task)) {
-            slots.entry(slot(task)).and_modify(|tasks| tasks.push(Arc::clone(task)));
+            // A task that one plan both stops and removes was still active when it was last stored.
+            let stopped = Task { desired_state: TaskState::Shutdown, ..Task::clone(task) };
+            slots.entry(slot(task)).and_modify(|tasks| tasks.push(Arc::new(stopped)));
         }
         slots
     }
