@@ -10,11 +10,11 @@ use crate::random_ids::RandomIdSource;
 use skep_cluster::edit::{SwarmInitParams, validate_cluster_spec};
 use skep_cluster::id_source::IdSource;
 use skep_identity::{CertificateRequest, IdentityError, StoredIdentity};
+use skep_model::Result;
 use skep_model::cluster::{Cluster, ClusterSpec, RootCa};
 use skep_model::id::{ClusterId, NodeId};
 use skep_model::node::{ManagerStatus, Node, NodeCertificate, NodeSpec, NodeStatus, Role};
 use skep_model::stored::UnknownFields;
-use skep_model::{Error, Result};
 use skep_os::now;
 use zeroize::Zeroizing;
 
@@ -99,10 +99,6 @@ fn load_or_create_root_ca(spec: &mut ClusterSpec) -> Result<RootCaCertificate> {
         Some(cert_pem) => {
             RootCaCertificate::from_user_supplied_pem(cert_pem, &key_pem, !spec.external_cas.is_empty(), now())
         }
-        None if !spec.external_cas.is_empty() => Err(Error::invalid(
-            "an external CA signs for a root certificate, which a new swarm must be given: add cacert=FILE to \
-             --external-ca",
-        )),
         None if !key_pem.is_empty() => Err(key_without_certificate_error()),
         None => RootCaCertificate::generate(now()),
     }

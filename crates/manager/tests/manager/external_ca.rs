@@ -125,37 +125,44 @@ async fn update(manager: &Manager, change: impl FnOnce(&mut ClusterSpec)) -> Res
 async fn a_swarm_founded_on_an_external_ca_signs_nothing_itself() {
     let dir = tempfile::tempdir().unwrap();
     let cfssl = Cfssl::start().await;
-    let nameless = ExternalCa { ca_cert: String::new(), ..cfssl.as_external() };
-    for (externals, expect) in [(vec![nameless], "add cacert=FILE"), (vec![cfssl.as_external()], "")] {
-        let mut init = SwarmInitOptions::default();
-        init.spec.external_cas = externals;
-        let founded = Manager::bootstrap_swarm(config(dir.path()), init).await;
-        if !expect.is_empty() {
-            assert!(founded.err().unwrap().to_string().contains(expect));
-            continue;
-        }
-        let manager = founded.unwrap();
-        let cluster = manager.control_api().redacted_cluster().unwrap();
-        assert_eq!(cluster.root_ca.cert_pem, cfssl.root_pem);
-        let token = manager.control_api().join_tokens().unwrap().worker;
-        let worker = join(manager.advertise_addr(), &token).await.unwrap();
-        assert_eq!(worker.issuer().unwrap(), CertificateIssuer::from_root_pem(&cfssl.root_pem).unwrap());
-        worker.connect_to_manager(manager.advertise_addr()).await.unwrap();
+    let mut init = SwarmInitOptions::default();
+    init.spec.external_cas = vec![cfssl.as_external()];
+    let manager = Manager::bootstrap_swarm(config(dir.path()), init).await.unwrap();
+    let cluster = manager.control_api().redacted_cluster().unwrap();
+    assert_eq!(cluster.root_ca.cert_pem, cfssl.root_pem);
+    let token = manager.control_api().join_tokens().unwrap().worker;
+    let worker = join(manager.advertise_addr(), &token).await.unwrap();
+    assert_eq!(worker.issuer().unwrap(), CertificateIssuer::from_root_pem(&cfssl.root_pem).unwrap());
+    worker.connect_to_manager(manager.advertise_addr()).await.unwrap();
 
-        let refused = update(&manager, |spec| spec.external_cas.clear()).await.unwrap_err();
-        assert!(refused.contains("at least one valid, reachable external CA"), "{refused}");
-        let backup = manager.control_api().create_swarm_backup(Some("passphrase".into())).await.unwrap();
-        let elsewhere = tempfile::tempdir().unwrap();
-        let init = SwarmInitOptions::default();
-        let restored =
-            Manager::restore_from_backup(config(elsewhere.path()), init, backup, "passphrase".into()).await.unwrap();
-        assert_eq!(restored.identity().issuer().unwrap(), CertificateIssuer::from_root_pem(&cfssl.root_pem).unwrap());
-        restored.shutdown().await;
-        cfssl.serving.abort();
-        let refused = join(manager.advertise_addr(), &token).await.unwrap_err();
-        assert!(refused.message().contains("no external CA has signed"), "{refused}");
-        manager.shutdown().await;
-    }
+    let refused = update(&manager, |spec| spec.external_cas.clear()).await.unwrap_err();
+    assert!(refused.contains("at least one valid, reachable external CA"), "{refused}");
+    let backup = manager.control_api().create_swarm_backup(Some("passphrase".into())).await.unwrap();
+    let elsewhere = tempfile::tempdir().unwrap();
+    let init = SwarmInitOptions::default();
+    let restored =
+        Manager::restore_from_backup(config(elsewhere.path()), init, backup, "passphrase".into()).await.unwrap();
+    assert_eq!(restored.identity().issuer().unwrap(), CertificateIssuer::from_root_pem(&cfssl.root_pem).unwrap());
+    restored.shutdown().await;
+    cfssl.serving.abort();
+    let refused = join(manager.advertise_addr(), &token).await.unwrap_err();
+    assert!(refused.message().contains("no external CA has signed"), "{refused}");
+    manager.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_swarm_with_its_own_key_stores_external_cas_that_do_not_answer() {
+    let dir = tempfile::tempdir().unwrap();
+    let away = Cfssl::start().await;
+    away.serving.abort();
+    let first = ExternalCa { ca_cert: String::new(), ..away.as_external() };
+    let second = ExternalCa { url: format!("{}/second", first.url), ..first.clone() };
+    let mut init = SwarmInitOptions::default();
+    init.spec.external_cas = vec![first.clone()];
+    let manager = Manager::bootstrap_swarm(config(dir.path()), init).await.unwrap();
+    update(&manager, |spec| spec.external_cas.push(second.clone())).await.unwrap();
+    assert_eq!(manager.control_api().redacted_cluster().unwrap().spec.external_cas, [first, second]);
+    manager.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
