@@ -32,19 +32,24 @@ enum Ipv6Access {
 }
 
 /// The relays of this node's tasks.
-pub struct Ipv6Relays {
+pub(crate) struct Ipv6Relays {
     runtime: Handle,
     /// How IPv6 clients reach a container through a published port. Missing while the container does not listen at all.
     access: BTreeMap<(ContainerId, Protocol, u16), Ipv6Access>,
 }
 
 impl Ipv6Relays {
-    pub fn new(runtime: Handle) -> Self {
+    pub(crate) fn new(runtime: Handle) -> Self {
         Self { runtime, access: BTreeMap::new() }
     }
 
     /// Starts a relay for each of the local `backends` of `port` that needs one.
-    pub fn start_missing(&mut self, desired: &DesiredState, port: &DesiredIngressPort, backends: &[IngressBackend]) {
+    pub(crate) fn start_missing(
+        &mut self,
+        desired: &DesiredState,
+        port: &DesiredIngressPort,
+        backends: &[IngressBackend],
+    ) {
         for backend in backends {
             let IngressBackend::Local { container, target_port, .. } = backend else { continue };
             let key = (container.clone(), port.protocol, port.published_port);
@@ -61,11 +66,11 @@ impl Ipv6Relays {
     }
 
     /// Stops the relays of containers that were disconnected.
-    pub fn stop_unused(&mut self, desired: &DesiredState) {
+    pub(crate) fn stop_unused(&mut self, desired: &DesiredState) {
         self.access.retain(|(container, ..), _| desired.gateway_bridge_endpoint(container).is_some());
     }
 
-    pub fn ports(&self) -> Vec<Ipv6RelayPort> {
+    pub(crate) fn ports(&self) -> Vec<Ipv6RelayPort> {
         let mut ports = Vec::new();
         for ((container, protocol, published_port), access) in &self.access {
             if let Ipv6Access::Relayed { port, .. } = access {

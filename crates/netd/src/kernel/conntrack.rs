@@ -42,6 +42,8 @@ pub enum StaleFlowFilter {
     /// TCP connections that were translated to this address. Closing ones are spared, because a RST could make the client
     /// discard the end of a complete response.
     OpenTcpTo(IpAddr),
+    /// TCP connections that were translated to this address, in any state.
+    AllTcpTo(IpAddr),
     /// TCP connections that were translated to this address and have had no response.
     UnansweredTcpTo(IpAddr),
 }
@@ -123,10 +125,12 @@ impl ConntrackFlow {
         self.status & STATUS_SEEN_REPLY != 0
     }
 
-    fn matches_tcp_filter(&self, stale: &BTreeSet<StaleFlowFilter>) -> bool {
+    fn matches_tcp_filter(&self, is_open: impl Fn() -> bool, stale: &BTreeSet<StaleFlowFilter>) -> bool {
         let backend = self.reply_source.ip();
         let is_unanswered = !self.has_seen_reply() && stale.contains(&StaleFlowFilter::UnansweredTcpTo(backend));
-        self.status & STATUS_DNAT != 0 && (is_unanswered || stale.contains(&StaleFlowFilter::OpenTcpTo(backend)))
+        let is_cut_off = stale.contains(&StaleFlowFilter::OpenTcpTo(backend)) && is_open();
+        self.status & STATUS_DNAT != 0
+            && (is_unanswered || is_cut_off || stale.contains(&StaleFlowFilter::AllTcpTo(backend)))
     }
 
     fn matches_udp_filter(&self, stale: &BTreeSet<StaleFlowFilter>) -> bool {
@@ -161,7 +165,7 @@ fn build_delete_request_if_stale(
     parse_flow(response).filter(|flow| match flow.protocol {
         PROTOCOL_UDP => flow.matches_udp_filter(stale),
         PROTOCOL_TCP => {
-            flow.matches_tcp_filter(stale) && tcp_state(response).is_some_and(|state| state <= TCP_ESTABLISHED)
+            flow.matches_tcp_filter(|| tcp_state(response).is_some_and(|state| state <= TCP_ESTABLISHED), stale)
         }
         _ => false,
     })?;

@@ -17,7 +17,7 @@ impl<T> Default for DueQueue<T> {
 
 impl<T: Ord + Clone> DueQueue<T> {
     /// Makes `item` due at `due`, unless it is already due earlier.
-    pub fn schedule(&mut self, item: T, due: Ticks) {
+    pub(super) fn schedule(&mut self, item: T, due: Ticks) {
         if self.due_times.get(&item).is_some_and(|earlier| *earlier <= due) {
             return;
         }
@@ -27,12 +27,12 @@ impl<T: Ord + Clone> DueQueue<T> {
         self.by_time.insert((due, item));
     }
 
-    pub fn contains(&self, item: &T) -> bool {
+    pub(super) fn contains(&self, item: &T) -> bool {
         self.due_times.contains_key(item)
     }
 
     /// Removes and returns the item that has been due the longest.
-    pub fn pop_due(&mut self, now: Ticks) -> Option<T> {
+    pub(super) fn pop_due(&mut self, now: Ticks) -> Option<T> {
         self.by_time.first().filter(|(due, _)| *due <= now)?;
         let (_, item) = self.by_time.pop_first()?;
         self.due_times.remove(&item);

@@ -40,10 +40,10 @@ pub(super) enum ResponseKind {
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct PathState {
-    pub reachability: Reachability,
+    pub(super) reachability: Reachability,
     /// Whether the target is known to respond to probes while the path works.
-    pub expects_responses: bool,
-    pub peer_mtu: Option<u32>,
+    pub(super) expects_responses: bool,
+    pub(super) peer_mtu: Option<u32>,
     /// When the oldest probe since the last response was sent.
     waiting_since: Option<Ticks>,
     missed_probes: u32,
@@ -56,21 +56,21 @@ pub(super) struct PathState {
 }
 
 impl PathState {
-    pub fn new(reachability: Reachability, must_respond: bool) -> Self {
+    pub(super) fn new(reachability: Reachability, must_respond: bool) -> Self {
         let expects_responses = must_respond || reachability != Reachability::Reachable;
         Self { reachability, expects_responses, round_trip: 1, ..Self::default() }
     }
 
-    pub fn record_small_probe(&mut self, now: Ticks) {
+    pub(super) fn record_small_probe(&mut self, now: Ticks) {
         self.waiting_since.get_or_insert(now);
         self.missed_probes = self.missed_probes.saturating_add(1);
     }
 
-    pub fn record_full_size_probe(&mut self, now: Ticks) {
+    pub(super) fn record_full_size_probe(&mut self, now: Ticks) {
         self.full_size_sent = Some(now);
     }
 
-    pub fn record_response(&mut self, kind: ResponseKind, sent: Ticks, now: Ticks) {
+    pub(super) fn record_response(&mut self, kind: ResponseKind, sent: Ticks, now: Ticks) {
         self.reachability = Reachability::Reachable;
         self.expects_responses = true;
         self.waiting_since = None;
@@ -90,23 +90,23 @@ impl PathState {
         }
     }
 
-    pub fn record_notice(&mut self, peer_mtu: u32, now: Ticks) {
+    pub(super) fn record_notice(&mut self, peer_mtu: u32, now: Ticks) {
         self.peer_mtu = Some(peer_mtu);
         self.last_notice = Some(now);
     }
 
     /// Whether a response is outstanding whose absence would change the path's reachability.
-    pub fn is_waiting(&self) -> bool {
+    pub(super) fn is_waiting(&self) -> bool {
         self.expects_responses && self.waiting_since.is_some() && self.reachability != Reachability::Lost
     }
 
     /// Returns for how long a response has been overdue, or `None` if none is due yet.
-    pub fn overdue_for(&self, now: Ticks) -> Option<Ticks> {
+    pub(super) fn overdue_for(&self, now: Ticks) -> Option<Ticks> {
         now.checked_sub(self.waiting_since? + self.round_trip)
     }
 
     /// Returns the reachability that the missing responses imply.
-    pub fn assess(&self, now: Ticks) -> Reachability {
+    pub(super) fn assess(&self, now: Ticks) -> Reachability {
         let implied = match self.overdue_for(now).filter(|_| self.missed_probes >= MISSED_PROBES_MIN) {
             Some(LOST_AFTER..) => Reachability::Lost,
             Some(SILENT_AFTER..) => Reachability::Silent,
@@ -116,12 +116,12 @@ impl PathState {
     }
 
     /// Whether full-size probes have been missed, but too few to rule out ordinary packet loss.
-    pub fn suspects_mtu(&self) -> bool {
+    pub(super) fn suspects_mtu(&self) -> bool {
         (1..MISSED_PROBES_MIN).contains(&self.missed_full_size_probes)
     }
 
     /// Returns the problem to report to the operator. Short outages are not reported.
-    pub fn problem(&self, own_mtu: u32, now: Ticks) -> Option<PeerProblemKind> {
+    pub(super) fn problem(&self, own_mtu: u32, now: Ticks) -> Option<PeerProblemKind> {
         if self.reachability == Reachability::Lost {
             let silent_since = self.waiting_since.unwrap_or(0) + ROUND_TRIP_MAX;
             let is_heard = self.last_notice.is_some_and(|at| at > silent_since && now - at < NOTICE_VALID_FOR);

@@ -86,16 +86,16 @@ pub(super) struct ProbeScheduler {
 
 impl ProbeScheduler {
     /// Creates a scheduler that resumes from the `results` of the previous netd.
-    pub fn new(results: ProbeResults, token_offset: u32) -> Self {
+    pub(super) fn new(results: ProbeResults, token_offset: u32) -> Self {
         Self { ended_remote_tasks: results.ended_tasks.clone(), results, token_offset, ..Self::default() }
     }
 
-    pub fn has_peers(&self) -> bool {
+    pub(super) fn has_peers(&self) -> bool {
         !self.peers.is_empty()
     }
 
     /// Replaces the paths to probe. Paths that remain keep their state.
-    pub fn set_targets(&mut self, targets: BTreeMap<TunnelPath, ProbeTarget>) {
+    pub(super) fn set_targets(&mut self, targets: BTreeMap<TunnelPath, ProbeTarget>) {
         let listed = targets.values().flat_map(|target| &target.tasks);
         self.ended_remote_tasks = listed.filter(|task| self.ended_remote_tasks.contains(*task)).cloned().collect();
         let previous = self.peers.values_mut().flat_map(|peer| peer.paths.drain(..));
@@ -139,7 +139,7 @@ impl ProbeScheduler {
     }
 
     /// Sets this node's ended tasks that the managers still list, and announces new ones to all peers.
-    pub fn set_ended_local_tasks(&mut self, tasks: &BTreeSet<TaskId>) {
+    pub(super) fn set_ended_local_tasks(&mut self, tasks: &BTreeSet<TaskId>) {
         if tasks.iter().any(|task| !self.ended_local_tasks.contains_key(task)) {
             self.last_task_end = self.now;
             for path in self.peers.values().flat_map(|peer| &peer.paths) {
@@ -153,7 +153,7 @@ impl ProbeScheduler {
     }
 
     /// Handles a frame that has arrived on `network` from the MAC address `source`.
-    pub fn receive(
+    pub(super) fn receive(
         &mut self,
         network: &NetworkId,
         source: [u8; 6],
@@ -233,7 +233,7 @@ impl ProbeScheduler {
     }
 
     /// Sends the frames that are due, and advances the time by one tick.
-    pub fn tick(&mut self, sender: &mut impl FrameSender) {
+    pub(super) fn tick(&mut self, sender: &mut impl FrameSender) {
         self.ended_local_tasks.retain(|_, expiry| *expiry > self.now);
         // Full checks come first, so that a full-size probe precedes every small probe of the same tick.
         for _ in 0..FULL_CHECKS_PER_TICK {

@@ -19,29 +19,29 @@ const DISCARD_PORT: u16 = 9;
 /// The properties of a network that probes and their reports need.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ProbedNetwork {
-    pub name: String,
-    pub is_mesh: bool,
-    pub encrypted: bool,
-    pub vxlan_port: u16,
-    pub mtu: u32,
+    pub(super) name: String,
+    pub(super) is_mesh: bool,
+    pub(super) encrypted: bool,
+    pub(super) vxlan_port: u16,
+    pub(super) mtu: u32,
 }
 
 /// The far end of a tunnel path: another node's load balancer on one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ProbeTarget {
-    pub network: Arc<ProbedNetwork>,
-    pub addresses: FrameAddresses,
+    pub(super) network: Arc<ProbedNetwork>,
+    pub(super) addresses: FrameAddresses,
     /// Whether the managers have said that the target responds to probes. Otherwise its silence counts only after it
     /// has responded once.
-    pub must_respond: bool,
+    pub(super) must_respond: bool,
     /// The backends that this node reaches through the path.
-    pub tasks: BTreeSet<TaskId>,
+    pub(super) tasks: BTreeSet<TaskId>,
 }
 
 impl ProbeTarget {
     /// Whether the responses of the `previous` target on the same path prove nothing about this one. A node of an older
     /// version responds only on some ports, and a node may have been downgraded.
-    pub fn may_ignore_probes_unlike(&self, previous: &Self) -> bool {
+    pub(super) fn may_ignore_probes_unlike(&self, previous: &Self) -> bool {
         // The managers withdraw both the mark and the tasks of a node that is down. Its connections must still be reset.
         let was_declared_down = previous.must_respond && self.tasks.is_empty();
         !self.must_respond && !was_declared_down && (previous.must_respond || previous.addresses != self.addresses)

@@ -28,7 +28,7 @@ pub(super) struct TunnelSockets(BTreeMap<NetworkId, TunnelSocket>);
 
 impl TunnelSockets {
     /// Keeps a socket for each network of `targets`. The others are closed, because a socket keeps its namespace alive.
-    pub fn set_networks(&mut self, targets: &BTreeMap<TunnelPath, ProbeTarget>, overlay_directory: &Path) {
+    pub(super) fn set_networks(&mut self, targets: &BTreeMap<TunnelPath, ProbeTarget>, overlay_directory: &Path) {
         let networks: BTreeMap<_, _> = targets.iter().map(|(path, target)| (&path.network, &target.network)).collect();
         self.0.retain(|id, _| networks.contains_key(id));
         for (id, network) in networks {
@@ -38,7 +38,7 @@ impl TunnelSockets {
     }
 
     /// Opens the sockets that are missing, because their link is new or has been replaced.
-    pub fn open_missing(&mut self) {
+    pub(super) fn open_missing(&mut self) {
         for (network, tunnel) in self.0.iter_mut().filter(|(_, tunnel)| tunnel.socket.is_none()) {
             match open_socket(tunnel.namespace.as_deref()) {
                 Ok(socket) => tunnel.socket = socket,
@@ -54,7 +54,7 @@ impl TunnelSockets {
     }
 
     /// Returns the frames that have arrived, each with its network and source MAC address.
-    pub fn receive_all(&mut self) -> Vec<(NetworkId, [u8; 6], ReceivedFrame)> {
+    pub(super) fn receive_all(&mut self) -> Vec<(NetworkId, [u8; 6], ReceivedFrame)> {
         let mut frames = Vec::new();
         let mut buffer = [0; FRAME_BYTES_MAX];
         for (network, tunnel) in &mut self.0 {

@@ -35,7 +35,7 @@ impl ReconcileWorker {
         let ended = self.with_desired_state(|desired| overlay_addresses_of_tasks(desired, &ended));
         self.reset_nat_connections(&ended);
         let lost = self.with_desired_state(|desired| addresses_behind_paths(desired, &lost));
-        self.reset_nat_connections(&lost);
+        self.delete_conntrack_flows(lost.iter(), |address, _| StaleFlowFilter::AllTcpTo(address));
         self.suspend_ipvs_destinations(lost);
         self.save_backend_health();
     }

@@ -11,7 +11,7 @@ const PROBLEMS_MAX: usize = 256;
 
 impl ProbeScheduler {
     /// Returns the results for the load balancers if they have changed since the last call.
-    pub fn take_changed_results(&mut self) -> Option<ProbeResults> {
+    pub(crate) fn take_changed_results(&mut self) -> Option<ProbeResults> {
         if !std::mem::take(&mut self.results_are_outdated) {
             return None;
         }
@@ -32,7 +32,7 @@ impl ProbeScheduler {
         Some(results)
     }
 
-    pub fn peer_health(&self) -> PeerHealth {
+    pub(crate) fn peer_health(&self) -> PeerHealth {
         let problems = self.peers.values().flat_map(|peer| problems_with_peer(peer, self.now));
         PeerHealth {
             probed: self.peers.len() as u64,
