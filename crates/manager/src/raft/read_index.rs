@@ -74,7 +74,9 @@ impl RaftNode {
                 ReadIndex::NoQuorum | ReadIndex::Unsupported => Err(not_leader()),
             },
             // A stopping manager has handed the leadership over, so the follower should ask its successor.
-            () = self.wait_until_leader_is_lost() => if self.stop.is_cancelled() { Err(not_leader()) } else { Ok(None) },
+            () = self.wait_until_leader_is_lost() => {
+                if self.stop.is_cancelled() { Err(not_leader()) } else { Ok(None) }
+            }
         }
     }
 
