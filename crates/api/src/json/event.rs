@@ -1,7 +1,7 @@
 //! The JSON format and filters of events. Swarm events are derived by comparing two snapshots of the store.
 
 use crate::filters::Filters;
-use crate::json::node::{availability_name, node_state_name};
+use crate::json::node::{availability_name, node_state_name, reachability_name};
 use serde::Serialize;
 use skep_engine::events::{Event, EventScope};
 use skep_model::Timestamp;
@@ -163,7 +163,7 @@ pub(crate) fn snapshot_service(service: &Service) -> SwarmObjectSnapshot {
 
 pub(crate) fn snapshot_node(node: &Node) -> SwarmObjectSnapshot {
     let manager = node.manager_status.as_ref();
-    let reachability = manager.map(|m| if m.reachable { "reachable" } else { "unreachable" });
+    let reachability = manager.map(reachability_name);
     let facts = BTreeMap::from([
         ("availability", availability_name(node.spec.availability).to_owned()),
         ("role", node.spec.role.as_str().to_owned()),

@@ -72,6 +72,15 @@ pub(crate) fn node_state_name(state: NodeState) -> &'static str {
     }
 }
 
+/// Returns a manager's reachability as the API names it. A manager that does not vote yet is `unknown`.
+pub(crate) fn reachability_name(status: &skep_model::node::ManagerStatus) -> &'static str {
+    match (status.learner, status.reachable) {
+        (true, _) => "unknown",
+        (false, true) => "reachable",
+        (false, false) => "unreachable",
+    }
+}
+
 wrapper!(Node(shared::Node));
 
 impl Node {
@@ -110,7 +119,7 @@ impl Node {
             },
             manager_status: node.manager_status.as_ref().map(|status| ManagerStatus {
                 leader: status.leader,
-                reachability: if status.reachable { "reachable" } else { "unreachable" }.into(),
+                reachability: reachability_name(status).into(),
                 addr: status.address.clone(),
             }),
             tunnel_problems: node.current_tunnel_problems().iter().map(tunnel_problem_json).collect(),

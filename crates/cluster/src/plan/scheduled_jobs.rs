@@ -71,9 +71,9 @@ pub(super) fn start_due_run(draft: &mut DraftPlan<'_>, service: &Service, schedu
 fn finish_job_run(draft: &mut DraftPlan<'_>, service: &Service, is_complete: bool) {
     let slots = tasks_by_slot(&draft.store, service.id.as_str());
     // Only the final task of each slot counts: a failed attempt that was retried says nothing about the run.
-    let tasks = slots
-        .values()
-        .filter_map(|slot| slot.iter().find(|task| completed_in_current_iteration(service, task)).or(slot.last()));
+    let tasks = slots.values().filter_map(|slot| {
+        slot.iter().find(|task| completed_in_current_iteration(service, task)).or_else(|| slot.last())
+    });
     let tasks = tasks.filter(|task| task.job_iteration == current_job_iteration(service));
     let explains = |task: &Task| (task.status.state == TaskState::Complete) == is_complete;
     let last =

@@ -87,7 +87,7 @@ pub(super) fn all_look_dead(lab: &Lab) -> Result<()> {
     let frontends = lone.wait_until_served_by(lab, others, &[3])?;
     // Only real TCP connections pass the tunnels; probes and their responses use port 0. The offsets are those of the
     // inner EtherType, IP protocol and ports, in bits from the outer UDP header.
-    let is_connection = "@th,224,16 0x0800 @th,312,8 6 @th,400,16 != 0 @th,416,16 != 0";
+    let is_connection = "@th,224,16 0x0800 @th,312,8 6 @th,400,16 > 0 @th,416,16 > 0";
     add_firewall(lab, 3, &format!("udp dport 4789 {is_connection} accept; udp dport 4789 drop"))?;
     lone.wait_until_served_by(lab, others, &[3]).context("the firewall must let requests pass")?;
     WEB.wait_until_served_by(lab, others, others).context("h3 must look dead")?;
