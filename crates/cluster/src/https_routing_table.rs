@@ -14,6 +14,10 @@ use skep_model::service::Service;
 use skep_model::task::{Task, TaskState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How soon after a node went down the planner has created the replacements of its tasks.
+const FIRST_REPLACEMENT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Whether a service has HTTPS routes. Labels stored by an older manager were never validated and are ignored.
 pub(crate) fn has_https_routes(service: &Service) -> bool {
@@ -90,7 +94,21 @@ fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) ->
     if !placed().all(|task| is_down(task)) || !placed().all(is_alone_in_slot) {
         return Vec::new();
     }
-    placed().filter(|task| may_still_serve(task) && !has_replaced_volume(store, task)).collect()
+    placed()
+        .filter(|task| {
+            may_still_serve(task) && awaits_first_replacement(store, task) && !has_replaced_volume(store, task)
+        })
+        .collect()
+}
+
+/// Whether the slot's current task dates from the time when the node of `task` went down. A later one means that the slot
+/// has run elsewhere since, or was updated. The task history cannot tell, because its limit may be 0.
+fn awaits_first_replacement(store: &Store, task: &Task) -> bool {
+    let Some(node) = store.node(task.node_id.as_str()) else { return false };
+    let created_by = node.status.since.saturating_add(FIRST_REPLACEMENT_WITHIN);
+    let mut slot = store.tasks_of_service(task.service_id.as_str()).filter(|other| other.slot == task.slot);
+    // A global service's tasks have no slot number and are never replaced elsewhere.
+    task.slot == 0 || slot.any(|other| other.desired_state <= TaskState::Running && other.meta.created_at <= created_by)
 }
 
 fn has_replaced_volume(store: &Store, task: &Task) -> bool {
@@ -143,5 +161,11 @@ mod tests {
         assert_eq!(last_resorts(&mut world, "n1", NodeState::Down), 1);
         assert_eq!(last_resorts(&mut world, "n2", NodeState::Ready), 0);
         assert_eq!(last_resorts(&mut world, "n2", NodeState::Down), 0);
+        world.set_node_state("n2", NodeState::Ready);
+        world.advance_clock(60);
+        world.run_until_idle();
+        world.set_availability("n2", skep_model::node::Availability::Drain);
+        world.run_until_idle();
+        assert_eq!(last_resorts(&mut world, "n2", NodeState::Ready), 0);
     }
 }

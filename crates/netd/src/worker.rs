@@ -84,8 +84,9 @@ pub struct ReconcileWorker {
     ipv6_relays: Ipv6Relays,
     balancer: Box<dyn LoadBalancer>,
     prober: Arc<ProberHandle>,
-    /// When the destinations of lost nodes return to IPVS.
-    ipvs_suspension_end: Option<Instant>,
+    /// The addresses of lost nodes that are briefly removed from IPVS to reset their connections, each batch with the
+    /// time at which it is added back. Oldest first.
+    ipvs_suspensions: Vec<(Instant, FlowDestinations)>,
     /// The link that carries the tunnels, as of the last reconciliation.
     underlay: Option<UnderlayLink>,
     /// The local source address of tunnel packets; see [`HostNetworkProperties::source`].
@@ -143,7 +144,7 @@ impl ReconcileWorker {
             desired,
             balancer,
             prober: Arc::default(),
-            ipvs_suspension_end: None,
+            ipvs_suspensions: Vec::new(),
             underlay: None,
             source: None,
             foreign_tunnels: BTreeMap::new(),
@@ -179,7 +180,7 @@ impl ReconcileWorker {
     pub fn run(mut self, mut inputs: mpsc::Receiver<WorkerEvent>) {
         loop {
             let next_check = self.next_check_time();
-            let wakeup = self.ipvs_suspension_end.map_or(next_check, |end| end.min(next_check));
+            let wakeup = self.ipvs_suspensions.first().map_or(next_check, |(end, _)| next_check.min(*end));
             let wait = wakeup.saturating_duration_since(Instant::now());
             let runtime = self.runtime.clone();
             let received = runtime.block_on(async { tokio::time::timeout(wait, inputs.recv()).await });

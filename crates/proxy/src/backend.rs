@@ -185,12 +185,7 @@ impl Backend {
             (outcome, Some(connection), was_reused)
         };
         match outcome {
-            Ok(Ok(response)) => {
-                if let Some(monitor) = &self.monitor {
-                    monitor.record_response();
-                }
-                Ok((response, BackendLease { backend: self, connection, _in_flight: in_flight }))
-            }
+            Ok(Ok(response)) => Ok((response, BackendLease { backend: self, connection, _in_flight: in_flight })),
             Err(silence) => Err(Box::new(SendFailure { unsent: None, was_reused: false, reason: silence.to_string() })),
             Ok(Err(mut error)) => Err(Box::new(SendFailure {
                 unsent: error.take_message(),
@@ -254,7 +249,7 @@ impl Backend {
             stream.set_nodelay(true)?;
             let Some(monitor) = &self.monitor else { return Ok(Box::new(stream) as Box<dyn BackendStream>) };
             enable_keepalive(&stream)?;
-            let stream = PeerStream::new(stream, monitor.next_loss());
+            let stream = PeerStream::new(stream, monitor);
             let name = ServerName::try_from(PEER_NAME).map_err(io::Error::other)?;
             let connector = TlsConnector::from(self.tls[usize::from(is_http2)].clone());
             io::Result::Ok(Box::new(connector.connect(name, stream).await?))

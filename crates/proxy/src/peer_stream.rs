@@ -1,21 +1,27 @@
 //! A TCP connection to another node that fails when that node is lost. This ends the requests, streams and WebSockets on
 //! it, so that their clients reconnect.
 
+use crate::peer_monitor::PeerMonitor;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
 pub(crate) struct PeerStream {
     stream: TcpStream,
+    monitor: Weak<PeerMonitor>,
+    /// Whether the last read found no data. The next data then shows that the node is alive, whereas buffered data does
+    /// not.
+    is_drained: bool,
     /// Completes when the node is lost, and is `None` afterwards.
     loss: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
 impl PeerStream {
-    pub(crate) fn new(stream: TcpStream, loss: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self { stream, loss: Some(Box::pin(loss)) }
+    pub(crate) fn new(stream: TcpStream, monitor: &Arc<PeerMonitor>) -> Self {
+        Self { stream, monitor: Arc::downgrade(monitor), is_drained: false, loss: Some(Box::pin(monitor.next_loss())) }
     }
 
     /// Turns a pending operation into an error once the node is lost.
@@ -35,6 +41,13 @@ impl AsyncRead for PeerStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
+        let was_drained = std::mem::replace(&mut self.is_drained, read.is_pending());
+        if was_drained
+            && matches!(read, Poll::Ready(Ok(())))
+            && let Some(monitor) = self.monitor.upgrade()
+        {
+            monitor.record_response();
+        }
         self.fail_if_lost(read, context)
     }
 }

@@ -92,7 +92,8 @@ fn build_ingress_port<'a>(
     draining.sort_unstable();
     remote.sort_unstable();
     // Other nodes may briefly keep sending to a draining task, or learn that a task is running before this node does.
-    let addresses = tasks.flat_map(|container| gateway_bridge_addresses(desired, container));
+    let running = tasks.filter(|container| !has_container_ended(desired, port, container));
+    let addresses = running.flat_map(|container| gateway_bridge_addresses(desired, container));
     let targets = addresses.map(|address| ForwardTarget { address, port: port.target_port });
     let fresh: Vec<ForwardTarget> =
         targets.filter(|target| !local.contains(target) && !draining.contains(target)).collect();
@@ -119,6 +120,13 @@ fn build_ingress_port<'a>(
         draining,
         fresh,
     }
+}
+
+/// Whether the container's task has ended. Its endpoints remain while the daemon is down.
+fn has_container_ended(desired: &DesiredState, port: &DesiredIngressPort, id: &ContainerId) -> bool {
+    let is_container =
+        |backend: &&IngressBackend| matches!(backend, IngressBackend::Local { container, .. } if container == id);
+    port.backends.iter().find(is_container).is_some_and(|backend| desired.health.has_ended(backend.task()))
 }
 
 /// Returns a container's addresses on the gateway bridge, at most one per address family.

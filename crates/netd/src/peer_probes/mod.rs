@@ -45,7 +45,8 @@ struct SharedProberState {
 }
 
 impl ProberHandle {
-    /// Makes the probing thread read the desired state again.
+    /// Makes the probing thread read the desired state again. `underlay` is the host link that carries the tunnels, if
+    /// known; its MTU limits the size of the probes.
     pub fn notify_of_change(&self, underlay: Option<UnderlayLink>) {
         let mut shared = self.lock();
         shared.targets_are_current = false;
@@ -136,7 +137,7 @@ impl PeerProber {
         let underlay = shared.underlay;
         drop(shared);
         let desired = self.desired.read().unwrap_or_else(PoisonError::into_inner);
-        let targets = targets::probe_targets(&desired, underlay);
+        let targets = targets::probe_targets(&desired, underlay, self.scheduler.peers_by_mac());
         let ended = desired.health.ended_local_tasks.clone();
         self.task_namespaces.clear();
         for endpoint in desired.local.endpoints.iter().filter(|endpoint| endpoint.service.is_some()) {

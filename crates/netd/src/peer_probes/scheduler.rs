@@ -4,7 +4,7 @@
 
 use super::due_queue::DueQueue;
 use super::path_state::{PathState, Reachability, ResponseKind, TICKS_PER_SECOND, Ticks};
-use super::targets::ProbeTarget;
+use super::targets::{PeersByMac, ProbeTarget};
 use crate::backend_health::{ProbeResults, TunnelPath};
 use crate::probe_frames::{PeerNotice, ReceivedFrame};
 use skep_model::id::{NetworkId, TaskId};
@@ -67,7 +67,7 @@ pub(super) struct ProbeScheduler {
     /// A random offset for the tokens in probes, so that clients of the routing mesh cannot guess them.
     token_offset: u32,
     peers: BTreeMap<IpAddr, ProbedPeer>,
-    peers_by_mac: BTreeMap<NetworkId, BTreeMap<[u8; 6], IpAddr>>,
+    peers_by_mac: PeersByMac,
     regular_probes: DueQueue<IpAddr>,
     /// Peers with an outstanding response.
     retries: DueQueue<IpAddr>,
@@ -92,6 +92,10 @@ impl ProbeScheduler {
 
     pub(super) fn has_peers(&self) -> bool {
         !self.peers.is_empty()
+    }
+
+    pub(super) fn peers_by_mac(&self) -> &PeersByMac {
+        &self.peers_by_mac
     }
 
     /// Replaces the paths to probe. Paths that remain keep their state.

@@ -6,7 +6,7 @@ use crate::desired_state::DesiredState;
 use crate::nft::expression::IpFamily;
 use crate::probe_frames::FrameAddresses;
 use crate::routing_mesh::{node_number_from_address, node_number_to_mesh_address};
-use skep_model::id::TaskId;
+use skep_model::id::{NetworkId, TaskId};
 use skep_model::network::{Protocol, mac_from_ip};
 use skep_model::network_state::{ClusterNetState, DesiredNetwork, IngressBackend, NetworkKind, RemoteEndpoint};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +44,9 @@ impl ProbeTarget {
     pub(super) fn may_ignore_probes_unlike(&self, previous: &Self) -> bool {
         // The managers withdraw both the mark and the tasks of a node that is down. Its connections must still be reset.
         let was_declared_down = previous.must_respond && self.tasks.is_empty();
-        !self.must_respond && !was_declared_down && (previous.must_respond || previous.addresses != self.addresses)
+        let gets_first_task = previous.tasks.is_empty() && !self.tasks.is_empty();
+        let has_changed = previous.must_respond || gets_first_task || previous.addresses != self.addresses;
+        !self.must_respond && !was_declared_down && has_changed
     }
 }
 
@@ -56,12 +58,17 @@ struct BackendsByAddress<'a> {
     served_ports: BTreeMap<IpAddr, u16>,
 }
 
+/// The tunnel address of each probed node, by network and by the MAC address of its load balancer.
+pub(super) type PeersByMac = BTreeMap<NetworkId, BTreeMap<[u8; 6], IpAddr>>;
+
+/// Lists the paths to probe. `known` holds the load balancers that have been probed so far.
 pub(super) fn probe_targets(
     desired: &DesiredState,
     underlay: Option<UnderlayLink>,
+    known: &PeersByMac,
 ) -> BTreeMap<TunnelPath, ProbeTarget> {
     let networks = desired.cluster.networks.iter();
-    networks.filter_map(|network| targets_on_network(&desired.cluster, network, underlay)).flatten().collect()
+    networks.filter_map(|network| targets_on_network(&desired.cluster, network, underlay, known)).flatten().collect()
 }
 
 /// Returns `None` while this node has no address on the network to send probes from.
@@ -69,6 +76,7 @@ fn targets_on_network(
     cluster: &ClusterNetState,
     network: &DesiredNetwork,
     underlay: Option<UnderlayLink>,
+    known: &PeersByMac,
 ) -> Option<Vec<(TunnelPath, ProbeTarget)>> {
     let own = cluster.load_balancer_addresses.get(&network.id)?.addr();
     let own_ip = address_on_tunnel(network, own)?;
@@ -90,7 +98,14 @@ fn targets_on_network(
         if Some(peer) == cluster.data_path_address {
             continue;
         }
-        let Some(balancer) = find_load_balancer(&endpoints, &backends, probed.is_mesh) else { continue };
+        let is_known = |endpoint: &&RemoteEndpoint| {
+            known.get(&network.id).and_then(|peers| peers.get(&endpoint.mac)) == Some(&peer)
+        };
+        // On the mesh, the choice is ambiguous only after a host has joined again, and then the known endpoint is gone.
+        let previous = || endpoints.iter().copied().find(is_known).filter(|_| !probed.is_mesh);
+        let Some(balancer) = find_load_balancer(&endpoints, &backends, probed.is_mesh).or_else(previous) else {
+            continue;
+        };
         let Some(address) = balancer.addresses.first() else { continue };
         let Some(peer_ip) = address_on_tunnel(network, *address) else { continue };
         let peer_port = backends.served_ports.get(address).copied().unwrap_or(DISCARD_PORT);

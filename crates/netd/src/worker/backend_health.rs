@@ -109,16 +109,19 @@ impl ReconcileWorker {
     fn suspend_ipvs_destinations(&mut self, addresses: FlowDestinations) {
         let uses_ipvs = self.balancer.vip_ipvs_services(&[]).is_some();
         if uses_ipvs && !addresses.is_empty() {
-            self.with_desired_state_mut(|desired| desired.health.suspended_ipvs_destinations.extend(addresses));
+            self.with_desired_state_mut(|desired| desired.health.suspended_ipvs_destinations.extend(addresses.clone()));
             self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
-            self.ipvs_suspension_end = Some(Instant::now() + IPVS_SUSPENSION);
+            self.ipvs_suspensions.push((Instant::now() + IPVS_SUSPENSION, addresses));
         }
     }
 
     /// Puts suspended destinations back into IPVS, where new connections try them if no other backend is left.
     pub(super) fn end_ipvs_suspension_if_due(&mut self) {
-        if self.ipvs_suspension_end.take_if(|end| *end <= Instant::now()).is_some() {
-            self.with_desired_state_mut(|desired| desired.health.suspended_ipvs_destinations.clear());
+        let now = Instant::now();
+        if self.ipvs_suspensions.first().is_some_and(|(end, _)| *end <= now) {
+            self.ipvs_suspensions.retain(|(end, _)| *end > now);
+            let remaining = self.ipvs_suspensions.iter().flat_map(|(_, addresses)| addresses).cloned().collect();
+            self.with_desired_state_mut(|desired| desired.health.suspended_ipvs_destinations = remaining);
             self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
         }
     }
