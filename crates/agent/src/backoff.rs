@@ -6,7 +6,8 @@ use std::time::Duration;
 
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(8);
-/// The delay and the number of the quick retries on a manager node. Together they outlast an election.
+/// Upper bound of the delay before each of the first [`QUICK_RETRIES_MAX`] reconnection attempts of an agent on a
+/// manager node. These attempts together take longer than a Raft election.
 const QUICK_DELAY: Duration = Duration::from_millis(30);
 const QUICK_RETRIES_MAX: u32 = 60;
 
@@ -29,8 +30,9 @@ impl JitteredBackoff {
         self.ceiling.next_delay().mul_f64(random.random_range(0.5..=1.0))
     }
 
-    /// Like [`Self::next_delay`], but the first delays after a success are short. This is for the agents of managers:
-    /// a new leader waits for their image reports before it creates a service, and they are too few to overload it.
+    /// Returns the retry delay for an agent on a manager node. Unlike with [`Self::next_delay`], the first retries
+    /// after a success are fast, because a new leader waits for the managers' image reports before it creates a
+    /// service. There are too few managers for these retries to overload the leader.
     pub(crate) fn next_delay_on_manager(&mut self, random: &mut impl Rng) -> Duration {
         if self.quick_retries_left == 0 {
             return self.next_delay(random);

@@ -127,7 +127,8 @@ pub struct EngineExecutor {
     /// The containers that this daemon process created. Only their secrets are still available, because the engine
     /// keeps secrets in memory.
     created: Mutex<BTreeSet<ContainerId>>,
-    /// The ids of the DNS entries in the applied network state. A standalone container's is its attachment id.
+    /// The ids of the services and standalone containers that have a DNS entry in the network state applied on this
+    /// node. A standalone container is listed under the id of its network attachment.
     dns_entries: watch::Sender<BTreeSet<String>>,
     images: TaskImageFetcher,
     proxy: ProxySupervisor,

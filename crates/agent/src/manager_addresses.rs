@@ -42,7 +42,8 @@ impl ManagerAddresses {
         }
     }
 
-    /// Picks the next address. Ties are broken randomly to spread nodes across managers.
+    /// Picks the manager address to try next: one that has not failed, or else the one that failed longest ago. Ties
+    /// are broken randomly to spread nodes across managers.
     pub(crate) fn pick_next(&self, random: &mut impl Rng) -> Option<String> {
         let oldest = self.0.values().min()?;
         self.0.iter().filter(|(_, failure)| *failure == oldest).choose(random).map(|(address, _)| address.clone())

@@ -18,7 +18,8 @@ use tokio::sync::{broadcast, watch};
 
 /// Timeout for the managers to allocate a standalone container's addresses on a swarm network.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for a granted attachment to appear in the network state that is applied on this node.
+/// How long to wait for this node's network state to include a standalone container, once the managers have allocated
+/// its addresses.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before asking the managers again for a container's network addresses that they could not allocate yet.
 const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -13,12 +13,12 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Number of polls in a row after which a silent peer is reported. A dead node has been marked as down by then, so that
-/// its loss does not cause a Raft write for every other node.
+/// Number of consecutive polls in which another node must be unreachable before this node reports it to the managers.
+/// The delay lets them mark a dead node as down first, which saves one Raft write per reporting node.
 const POLLS_UNTIL_REPORT: u32 = 5;
 
-/// Reports every change for the duration of one session. `has_stored_problems` says whether the managers still have a
-/// report from an earlier session.
+/// Polls the problems of this node's tunnels to other nodes, and sends them to the leader whenever they change.
+/// `has_stored_problems` says whether the managers still hold problems that an earlier session reported.
 pub(crate) async fn report_peer_problems(
     mut client: DispatcherClient<Channel>,
     session_id: &str,

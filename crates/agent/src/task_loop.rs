@@ -255,7 +255,8 @@ impl TaskLoop {
         self.wanted.changed().await.ok()
     }
 
-    /// Waits for the first assignments from a manager. Returns `Some(false)` if the desired state changes first.
+    /// Waits for the first assignments from a manager, and then returns `Some(true)`. Returns `Some(false)` if the
+    /// task's desired state changes first, and `None` if the task supervisor is gone.
     async fn wait_for_first_assignments(&mut self) -> Option<bool> {
         let mut has_assignments = self.shared.has_assignments.subscribe();
         tokio::select! {

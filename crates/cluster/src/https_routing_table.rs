@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How soon after a node went down the planner has created the replacements of its tasks.
+/// A task created within this time after a node went down counts as the first replacement of a task on that node.
 const FIRST_REPLACEMENT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Whether a service has HTTPS routes. Labels stored by an older manager were never validated and are ignored.
@@ -81,9 +81,9 @@ pub(crate) fn build_proxy_table(
     table
 }
 
-/// Returns the tasks that were running when their node went down, unless the service has a task on another node. Perhaps
-/// only the node's daemon is down, and its proxy still serves them. A service that has moved never falls back to them,
-/// because their data may be outdated.
+/// Returns the service's tasks on down nodes that HTTPS requests can go to as a last resort. They may still work,
+/// because a node also counts as down if only its daemon has stopped. Returns none once the service has moved to
+/// another node, since their data may then be outdated.
 fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) -> Vec<&'a Arc<Task>> {
     let placed = || store.tasks_of_service(service.id.as_str()).filter(|task| is_placed(task));
     let is_down =
@@ -101,8 +101,9 @@ fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) ->
         .collect()
 }
 
-/// Whether the slot's current task dates from the time when the node of `task` went down. A later one means that the slot
-/// has run elsewhere since, or was updated. The task history cannot tell, because its limit may be 0.
+/// Whether `task`, whose node is down, has had no successor other than the one created when the node went down. A later
+/// successor means that the replica has since run elsewhere or was updated. This compares creation times, because the
+/// task history may be disabled.
 fn awaits_first_replacement(store: &Store, task: &Task) -> bool {
     let Some(node) = store.node(task.node_id.as_str()) else { return false };
     let created_by = node.status.since.saturating_add(FIRST_REPLACEMENT_WITHIN);

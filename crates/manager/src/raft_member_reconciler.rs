@@ -15,7 +15,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How often the leader checks reachability.
+/// How often the leader checks which Raft members are reachable.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between leadership transfers to a better-connected manager. Keeps leadership from circling when no
 /// manager reaches all others.

@@ -20,7 +20,7 @@ impl FeatureLevel {
     /// The first skep version in which nodes tell volumes of the same name apart, and verify before starting a task
     /// that they have the right one.
     pub const VOLUME_COPIES: Self = Self(0, 4);
-    /// The first level whose nodes always respond to probes on the routing mesh.
+    /// The first skep version whose nodes always answer other nodes' reachability probes on the routing mesh.
     pub const PEER_PROBES: Self = Self(0, 4);
     /// The oldest skep version whose nodes can be in the same swarm as this binary.
     pub const OLDEST_PEER: Self = Self::FIRST;

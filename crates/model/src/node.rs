@@ -236,7 +236,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the node's tunnel problems, unless the node cannot keep them up to date.
+    /// Returns the tunnel problems that the node last reported. Returns none if the node is not READY or its version
+    /// does not probe tunnels, because the report may then be outdated.
     pub fn current_tunnel_problems(&self) -> &[TunnelProblem] {
         let reports = self.status.state == NodeState::Ready && self.feature_level() >= Some(FeatureLevel::PEER_PROBES);
         if reports { &self.tunnel_problems } else { &[] }

@@ -175,8 +175,8 @@ pub struct Task {
     /// Whether this task may start while a stopping task still writes to one of its volumes.
     #[stored(sparse)]
     pub shares_volumes: bool,
-    /// The recent failures of the tasks that this one is a restart of, oldest first. The task history limit may have
-    /// removed those tasks.
+    /// The recent failures of this replica's earlier tasks, oldest first. They are copied here because those tasks may
+    /// be pruned from the task history.
     #[stored(sparse)]
     pub earlier_failures: Vec<TaskFailure>,
     /// Raft index at which the task was created. Orders a slot's tasks independently of the leaders' clocks. Set by the

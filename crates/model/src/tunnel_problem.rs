@@ -10,7 +10,8 @@ const NETWORKS_NAMED_MAX: usize = 3;
 /// Maximum length of a network's name in a description. The name comes from the reporting node.
 const NETWORK_NAME_LENGTH_MAX: usize = 64;
 
-/// One end of a tunnel, as far as it is known. Workers know no more than their own name and the peer's address.
+/// The node at one end of an overlay tunnel, for describing a tunnel problem: its display name and, if available, its
+/// node object. Workers know only their own name and the peer's address.
 #[derive(Debug, Clone)]
 pub struct TunnelEnd<'a> {
     name: String,
@@ -26,7 +27,8 @@ impl<'a> TunnelEnd<'a> {
         Self { name: node.description.hostname.clone(), node: Some(node) }
     }
 
-    /// Finds the node with a data path address. A host that has joined twice has two records, of which one is down.
+    /// Builds the tunnel end for the node in `nodes` that has the data path address `address`. Prefers a node that is
+    /// not down, because a host that has rejoined the swarm is listed twice.
     pub fn from_address(address: IpAddr, nodes: impl Iterator<Item = &'a Node>) -> Self {
         let address = address.to_string();
         let candidates = nodes.filter(|node| node.data_path_address == address);
@@ -34,7 +36,8 @@ impl<'a> TunnelEnd<'a> {
         node.map_or_else(|| Self::from_name(&address), Self::from_node)
     }
 
-    /// Returns the node if the managers see it under an address that is not one of its own.
+    /// Returns this end's node if it is behind NAT, meaning that it connects to the managers from an address that none
+    /// of its interfaces has.
     fn node_behind_nat(&self) -> Option<&'a Node> {
         let node = self.node?;
         let seen: IpAddr = node.status.address.parse().ok()?;

@@ -87,8 +87,8 @@ pub struct Volume {
     pub superseded: Vec<Timestamp>,
     /// Slots that use or have used the volume, by service name. Global services have slot 0.
     pub users: BTreeMap<String, BTreeSet<u64>>,
-    /// Whether the volume has been used by a service whose tasks must run on the node of their volumes. Only then do
-    /// tasks wait for the volume while it is unavailable.
+    /// Whether tasks must wait for this volume while it is unavailable, instead of starting with an empty one. Set once
+    /// the volume is used by a service whose tasks must run on the node that has their volumes.
     pub is_binding: bool,
     /// Name of the slot that last used the volume, such as `db.1`.
     pub last_user: String,

@@ -108,7 +108,8 @@ impl<'a> SlotVolumeMounts<'a> {
         self.render_volume_name(&mount.source).unwrap_or(name)
     }
 
-    /// Returns the value of `.Task.Slot`, or `None` for a task without a slot number, which gets its node's id instead.
+    /// Returns the replica number as the value of the template field `.Task.Slot`. Returns `None` for a task without a
+    /// number, for which that field is the node's id.
     fn slot_template_value(self) -> Option<String> {
         (self.public_slot > 0).then(|| self.public_slot.to_string())
     }

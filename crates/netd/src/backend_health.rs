@@ -19,15 +19,15 @@ pub struct TunnelPath {
     pub network: NetworkId,
 }
 
-/// The conclusions of the peer probes that affect traffic.
+/// The tunnels and tasks that this node's load balancers must avoid, as learned from probing the other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProbeResults {
-    /// Paths that do not respond, and therefore get no new connections.
+    /// Tunnels whose remote node does not answer probes. They get no new connections.
     pub silent_paths: BTreeSet<TunnelPath>,
-    /// Paths that have been silent for so long that their connections are reset.
+    /// Tunnels whose remote node has not answered probes for so long that their open connections are reset.
     pub lost_paths: BTreeSet<TunnelPath>,
-    /// The tasks behind silent paths.
+    /// The tasks on nodes that do not answer probes, by network.
     pub unreachable_tasks: BTreeMap<NetworkId, BTreeSet<TaskId>>,
     /// Tasks on other nodes that have ended, according to those nodes.
     pub ended_tasks: BTreeSet<TaskId>,
@@ -47,7 +47,7 @@ pub struct BackendHealth {
     pub suspended_ipvs_destinations: FlowDestinations,
 }
 
-/// A service as the load balancer should see it.
+/// A service with its backends adjusted for load balancing: ended tasks are removed, and unreachable ones are avoided.
 pub struct BalancedService<'a> {
     pub service: Cow<'a, DesiredService>,
     /// Whether all backends are unreachable, so that new connections try them anyway.
@@ -103,7 +103,7 @@ impl BackendHealth {
         services
     }
 
-    /// Forgets the ended local tasks that the managers no longer list.
+    /// Removes from `ended_local_tasks` the tasks that `cluster` no longer lists as load balancer backends.
     pub fn forget_unlisted_tasks(&mut self, cluster: &ClusterNetState) {
         if self.ended_local_tasks.is_empty() {
             return;

@@ -23,7 +23,7 @@ pub struct IngressPort {
     /// The targets across which connections from external clients are balanced. Each local task is listed once, and
     /// each other node once per task that it runs. Empty if another program on this host serves the port.
     pub everywhere: Vec<ForwardTarget>,
-    /// Whether `everywhere` lists unreachable nodes, because no other target is left.
+    /// Whether all of the port's targets are on unreachable nodes. They then stay in `everywhere` as a last resort.
     pub all_unreachable: bool,
     /// The targets for connections that other nodes forwarded here. They are local tasks only, because such a
     /// connection must not be forwarded again.

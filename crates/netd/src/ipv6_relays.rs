@@ -31,7 +31,7 @@ enum Ipv6Access {
     },
 }
 
-/// The relays of this node's tasks.
+/// The user-space proxies that forward IPv6 clients to those of this node's tasks that listen on IPv4 only.
 pub(crate) struct Ipv6Relays {
     runtime: Handle,
     /// How IPv6 clients reach a container through a published port. Missing while the container does not listen at all.
@@ -43,7 +43,8 @@ impl Ipv6Relays {
         Self { runtime, access: BTreeMap::new() }
     }
 
-    /// Starts a relay for each of the local `backends` of `port` that needs one.
+    /// Starts an IPv6-to-IPv4 proxy for each local task in `backends` that listens only on IPv4 for the published
+    /// `port`, unless it has one.
     pub(crate) fn start_missing(
         &mut self,
         desired: &DesiredState,

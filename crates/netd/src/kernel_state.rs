@@ -45,7 +45,8 @@ pub enum LinkKind {
     Port(VethPeerConfig),
     /// The local end of an overlay's VXLAN tunnel.
     Vxlan(VxlanConfig),
-    /// The container end of a veth pair, created together with its [`VethPeerConfig`].
+    /// The end of a veth pair that is inside a container, with its MAC address. It is created together with the host
+    /// end, [`LinkKind::Port`].
     VethPeer { mac: [u8; 6] },
     /// A macvlan or ipvlan link in a container, attached to the host link `parent`. `mac` applies only to modes with
     /// their own MAC address.

@@ -66,7 +66,7 @@ impl LoadBalancerSetting {
         }
     }
 
-    /// Returns whether a netd that runs `balancer` satisfies this choice.
+    /// Whether this setting allows the load balancer named `balancer` (`ipvs` or `nftables`). `Auto` allows either.
     pub fn is_satisfied_by(self, balancer: &str) -> bool {
         self == Self::Auto || self.as_str() == balancer
     }

@@ -158,7 +158,8 @@ fn ingress_port_problems(facts: &TraceInputs<'_>, port: &DesiredIngressPort) -> 
     problems
 }
 
-/// Names the `tasks` that this node avoids although the managers list them.
+/// Returns a message for each of the backend `tasks` that this node's load balancer avoids, because the task has ended
+/// or its node does not answer probes on `network`.
 fn backend_problems<'a>(
     facts: &TraceInputs<'_>,
     network: &NetworkId,

@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 
 /// The source port of probes. No real connection uses port 0.
 pub const PROBE_SOURCE_PORT: u16 = 0;
-/// IEEE 802's first EtherType for local use.
+/// The EtherType of [`PeerNotice`] frames: IEEE 802's Local Experimental EtherType 1.
 pub const NOTICE_ETHER_TYPE: u16 = 0x88b5;
 /// Length at which received frames are cut off.
 pub const FRAME_BYTES_MAX: usize = 2048;
@@ -41,7 +41,7 @@ const fn instruction(code: u32, operand: u32, skip_if_true: u8, skip_if_false: u
     sock_filter { code: code as u16, jt: skip_if_true, jf: skip_if_false, k: operand }
 }
 
-/// The addresses of the frames on one network's tunnel to one node.
+/// The source and destination addresses of the probe frames sent to one node on one network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameAddresses {
     pub own_mac: [u8; 6],
@@ -51,7 +51,7 @@ pub struct FrameAddresses {
     pub peer_port: u16,
 }
 
-/// What one netd tells another.
+/// A status message that netd sends through a tunnel to another node's netd, with the sender's MTU and ended tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerNotice {

@@ -83,8 +83,8 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener> {
     Ok(listener)
 }
 
-/// Starts the probing thread. The returned channel closes when the thread ends, also by a panic. netd must then restart,
-/// because a silent node would otherwise never be used again.
+/// Starts the thread that probes other nodes. The returned channel closes when the thread exits or panics. netd must
+/// then restart, because nodes marked as unreachable would otherwise stay so forever.
 fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<WorkerEvent>) -> Result<oneshot::Receiver<()>> {
     let (running, ended) = oneshot::channel();
     std::thread::Builder::new().name("probes".into()).spawn(move || {

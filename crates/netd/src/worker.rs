@@ -331,7 +331,8 @@ impl ReconcileWorker {
         Ok(())
     }
 
-    /// Lets `update` start or stop IPv6 relays, and records their ports for the rules.
+    /// Calls `update` to start or stop the proxies that forward IPv6 clients to IPv4-only tasks, then saves the
+    /// proxies' ports in the desired state.
     fn update_ipv6_relays(&mut self, update: impl FnOnce(&mut Ipv6Relays, &DesiredState)) {
         update(&mut self.ipv6_relays, &self.desired.read().unwrap_or_else(PoisonError::into_inner));
         let ports = self.ipv6_relays.ports();

@@ -84,11 +84,12 @@ pub(crate) struct BackendLease {
     _in_flight: Option<RequestInFlight>,
 }
 
-/// How a request is sent, and what may happen to it if its backend's node goes silent.
+/// Options for sending a request to a backend: the HTTP version, and whether to fail over if the backend's node stops
+/// responding.
 pub(crate) struct SendOptions<F> {
     /// Whether to use HTTP/2 instead of HTTP/1.1.
     pub(crate) is_grpc: bool,
-    /// Whether the request may go to another backend although this one may have received it.
+    /// Whether the request is safe to retry on another backend, even if this one may have received it.
     pub(crate) is_repeatable: bool,
     /// Returns whether another backend could take the request.
     pub(crate) has_alternative: F,

@@ -228,7 +228,8 @@ async fn send_with_retries(
     Err(NO_RESPONSE)
 }
 
-/// Calls `read` with the current route of a host and a normalized path.
+/// Looks up the route for `host` and the normalized `path` in the current routing table, and returns the result of
+/// calling `read` on it.
 fn with_route<T>(
     state: &ProxyState,
     (host, path): (&str, &str),

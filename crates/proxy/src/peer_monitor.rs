@@ -16,10 +16,10 @@ use tokio::time::{sleep, timeout};
 
 /// Interval between checks whether the node has responded.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Number of checks after the last request for which a node is still watched.
+/// Number of check intervals without traffic after which the proxy stops monitoring another node.
 const IDLE_CHECKS_MAX: u32 = 40;
-/// Interval between probes while none succeeds. Probes are counted instead of time, so that a pause of this process is
-/// not taken for the node's silence.
+/// Interval between probes to a node that does not respond. Failure is detected by counting probes rather than elapsed
+/// time, so that a pause of this process is not mistaken for an outage of the node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const PROBES_UNTIL_SILENT: u32 = 5;
 const PROBES_UNTIL_LOST: u32 = 26;
@@ -28,7 +28,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum time between any two probes of this proxy, which bounds their cost however many nodes there are.
 const PROBE_SPACING: Duration = Duration::from_millis(2);
 
-/// Held for [`PROBE_SPACING`] before each probe.
+/// A lock that rate-limits probes to other nodes: each probe must first hold it for [`PROBE_SPACING`].
 static PROBE_RATE_LIMIT: Mutex<()> = Mutex::const_new(());
 
 /// The reachability of another node's proxy.
@@ -93,7 +93,8 @@ impl Drop for PeerMonitor {
     }
 }
 
-/// Runs until the monitor is dropped, and then returns `None`.
+/// Monitors the node at `address` while requests go to it, and probes it whenever it sends no data. `wakeup` resumes
+/// monitoring after an idle period. Returns `None` once `monitor` is dropped.
 async fn watch_peer(monitor: Weak<PeerMonitor>, wakeup: Arc<Notify>, address: SocketAddr) -> Option<()> {
     while monitor.strong_count() > 0 {
         wakeup.notified().await;
@@ -149,8 +150,8 @@ async fn first_success(probes: &mut JoinSet<bool>) {
     std::future::pending().await
 }
 
-/// Returns false if the node did not respond. A refusal is a response, and a local error, such as a lack of file
-/// descriptors, must not count against the node.
+/// Probes the proxy at `address`, and returns false if its node does not respond. Returns true even for a refused
+/// connection, which shows that the node is up, and for a local error such as a lack of file descriptors.
 async fn probe(address: SocketAddr) -> bool {
     match timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(_connection)) => true,

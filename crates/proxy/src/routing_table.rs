@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 
 pub(crate) const ALPN_H2: &[u8] = b"h2";
 const ALPN_HTTP1: &[u8] = b"http/1.1";
-/// Time after which a node that had no task for a route is tried again. Its table may only have been late.
+/// How long a node is avoided after it responded that it has no task for a route. It is then tried again, because its
+/// routing table may just have been outdated.
 const NO_TASK_COOLDOWN: Duration = Duration::from_secs(5);
 
 pub(crate) struct RoutingTable {
@@ -212,7 +213,7 @@ impl RouteEntry {
         untried.any(|backend| !backend.is_failing() && !backend.process.has_exited())
     }
 
-    /// Records whether another node had to pass a request on because it `lacks_task`.
+    /// Records whether the last response from the proxy at `node` said that it has no local task for this route.
     pub(crate) fn record_node_response(&self, node: SocketAddr, lacks_task: bool) {
         let lacked_task = self.nodes_without_task.read().unwrap_or_else(PoisonError::into_inner).contains_key(&node);
         let nodes = || self.nodes_without_task.write().unwrap_or_else(PoisonError::into_inner);

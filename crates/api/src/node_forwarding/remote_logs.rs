@@ -25,9 +25,11 @@ const HEADER_BYTES: usize = 8;
 /// because long lines are split when they are logged.
 const LINE_BYTES_MAX: usize = 1 << 20;
 const ERROR_BYTES_MAX: usize = 64 << 10;
-/// Response header with the container's log details, which are the same for all lines. Nodes before 0.4 omit it.
+/// Name of the response header that carries a container's log attributes, as shown by `logs --details`. Nodes older
+/// than version 0.4 omit it.
 const DETAILS_HEADER: &str = "skep-log-details";
-/// Longer log details are left out, because the manager would refuse the whole response for its header size.
+/// Maximum size of the log attributes sent in [`DETAILS_HEADER`]. Larger ones are omitted, because the manager would
+/// reject a response with such a large header.
 const DETAILS_BYTES_MAX: usize = 64 << 10;
 
 /// Streams a local container's log lines to the manager that requested them.
@@ -89,7 +91,7 @@ fn log_query_string(options: LogOptions) -> String {
 
 /// A stream of log lines from another node.
 pub(crate) struct RemoteLogStream {
-    /// The result of [`container_log_details`] on that node.
+    /// The container's log attributes, as shown by `logs --details`; see [`container_log_details`].
     pub(crate) details: String,
     body: BodyDataStream,
     buffer: BytesMut,

@@ -189,7 +189,8 @@ struct TaskLogReader {
     format: LogFormat,
     lines: mpsc::Sender<Bytes>,
     slots: Arc<Semaphore>,
-    /// Whether a removed container counts as an empty log. A user who asks for one task's log is told that it is gone.
+    /// Whether a task whose container was removed is skipped instead of causing an error. Set when following logs or
+    /// reading the logs of a whole service.
     skips_removed_containers: bool,
 }
 

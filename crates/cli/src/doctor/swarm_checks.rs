@@ -91,7 +91,7 @@ fn check_managers(facts: &SwarmFacts) -> Vec<Finding> {
     found
 }
 
-/// Checks how many of the voting `managers` may still fail.
+/// Checks that the voting `managers` have a Raft quorum, and how many more of them can fail before it is lost.
 fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
     let is_away = |node: &&&Value| node["ManagerStatus"]["Reachability"] != "reachable";
     let away: Vec<String> = managers

@@ -119,8 +119,9 @@ fn has_quorum_without_node(store: &Store, leaving: &Node) -> bool {
     has_quorum(total, reachable)
 }
 
-/// Returns writes that change nothing, but make the command fail if a voter that the quorum check counted has changed.
-/// Without them, two managers that demote each other at the same time would both succeed.
+/// Returns writes that store the Raft voters other than `leaving` unchanged. Their version checks make the command fail
+/// if one of those nodes has changed since the quorum was checked. Without them, two managers that demote each other at
+/// the same time would both succeed.
 fn version_checks_of_remaining_voters(store: &Store, leaving: &Node) -> Vec<Write> {
     if manager_status_if_voter(leaving).is_none() {
         return Vec::new();

@@ -13,7 +13,8 @@ use skep_model::{Error, Result};
 use std::sync::Arc;
 
 const TUNNEL_PROBLEMS_PER_NODE_MAX: usize = 8;
-/// Maximum number of nodes whose tunnel problems are stored. One closed port is reported by every other node.
+/// Maximum number of nodes whose reports of tunnel problems are stored. The limit is needed because a blocked port on a
+/// single node makes every other node report a problem.
 const NODES_WITH_TUNNEL_PROBLEMS_MAX: usize = 64;
 
 /// Adds a node that has been issued a certificate but has not connected yet.

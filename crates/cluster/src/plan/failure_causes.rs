@@ -108,7 +108,7 @@ fn explain_missing_images(store: &Store, service: &Service, attempts: &[Vec<&Arc
     last.keys().map(|reason| line(reason)).collect()
 }
 
-/// Describes how often a slot's tasks have exited, and how the last one did.
+/// Describes how often a replica has failed, and how it last exited. `attempts` are its failed tasks, oldest first.
 fn describe_task_exits(store: &Store, service: &Service, attempts: &[&Arc<Task>], now: Timestamp) -> Option<String> {
     let first = attempts.first()?;
     let last = attempts.last()?;

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 /// How long a failure counts as recent.
 pub(super) const FAILURES_WINDOW: Duration = Duration::from_secs(300);
-/// Maximum number of failures that a task inherits: enough for one slot to avoid four nodes.
+/// Maximum number of failure records that a restarted task copies from its predecessor. It is enough for the scheduler
+/// to avoid four nodes on which the replica keeps failing.
 const INHERITED_FAILURES_MAX: usize = 20;
 
 /// Iterates over the recent failures of the task's predecessors and of the task itself, oldest first.
@@ -22,7 +23,8 @@ pub(super) fn recent_failures(task: &Task, now: Timestamp) -> impl Iterator<Item
     all.filter(move |(_, at)| at.saturating_add(FAILURES_WINDOW) > now)
 }
 
-/// Records in `task` the recent failures of the `exited` task that it restarts.
+/// Copies the recent failures of `exited` and its predecessors to `task`, which replaces it, so that the scheduler can
+/// avoid the nodes on which they failed.
 pub(super) fn inherit_failures(store: &Store, task: &mut Task, exited: &Task, now: Timestamp) {
     if task.spec_version != exited.spec_version || !can_store_inherited_failures(store) {
         return;

@@ -94,8 +94,8 @@ fn stop_replaced_tasks(draft: &mut DraftPlan<'_>, slot: &SlotTasks) {
     }
 }
 
-/// Whether this plan has replaced an exited task of an older spec. The update of a service whose tasks are all waiting
-/// for a restart begins this way, and leaves no slot outdated.
+/// Whether a task with an outdated spec had exited and was due for a restart when this plan began. A restart uses the
+/// current spec, so it can begin a rolling update and leave no outdated task to replace.
 fn has_restarted_outdated_task(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let store = draft.original_store();
     store.tasks_of_service(service.id.as_str()).any(|task| {

@@ -243,8 +243,9 @@ pub(crate) fn create_start_first_replacement(
     draft.put_task(task);
 }
 
-/// Makes `task` the restart of `failed`: it inherits the recent failures, and waits in the READY state for the restart
-/// delay. If the failed task's own restart delay is not over yet, the new delay begins when that one ends.
+/// Sets up `task` as the replacement of `failed`. It inherits the record of recent failures, and waits in the READY
+/// state for the restart delay. If the failed task's own restart delay is not over yet, the new delay begins when that
+/// one ends.
 pub(crate) fn configure_as_restart(draft: &DraftPlan<'_>, service: &Service, task: &mut Task, failed: &Task) {
     inherit_failures(&draft.store, task, failed, draft.now);
     let begin = failed.ended_at.max(failed.meta.created_at).max(failed.start_not_before);

@@ -116,7 +116,8 @@ pub(super) fn first_failed_task<'a>(service: &Service, slot: &'a SlotTasks, conf
     })
 }
 
-/// Returns the slot's new task that was the first to run or exit. The slot's update delay begins at that time.
+/// Among the tasks that a rolling update created for one replica, returns the first that started running or exited. The
+/// update delay is counted from that moment.
 pub(super) fn first_settled_task<'a>(service: &Service, slot: &'a SlotTasks) -> Option<&'a Task> {
     let settled = tasks_of_update(service, slot).filter_map(|task| Some((started_or_exited_at(task)?, task)));
     settled.min_by_key(|(at, _)| *at).map(|(_, task)| task)

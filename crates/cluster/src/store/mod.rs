@@ -400,7 +400,7 @@ impl Store {
         ids.into_iter().filter_map(|id| self.service(id)).collect()
     }
 
-    /// Id of the network with a VXLAN identifier.
+    /// Returns the id of the network that uses the VXLAN identifier `vni`.
     pub fn network_id_by_vni(&self, vni: u32) -> Option<&str> {
         self.indices.vnis.get(&vni).map(|id| &**id)
     }

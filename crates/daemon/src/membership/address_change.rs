@@ -198,8 +198,9 @@ fn replace_detected_addresses(
     moved
 }
 
-/// Returns whether `found` is merely what a host is left with while it has lost its DHCP lease for `previous`: a
-/// link-local address, or one of the other IP family. The node would keep such an address after the lease is back.
+/// Whether the host's new address `found` looks like the result of losing the DHCP lease for `previous`, because it is
+/// link-local or of the other IP family. The node must not switch to such an address, since it would not switch back
+/// when the lease returns.
 fn is_fallback_address(previous: &str, found: &str) -> bool {
     let [Ok(previous), Ok(found)] = [previous, found].map(|address| strip_port(address).parse::<IpAddr>()) else {
         return false;

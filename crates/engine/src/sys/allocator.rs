@@ -9,7 +9,7 @@
 pub fn stop_retaining_large_blocks() {
     #[cfg(target_env = "gnu")]
     for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
-        /// glibc's initial value of both thresholds.
+        /// glibc's default for `M_MMAP_THRESHOLD` and `M_TRIM_THRESHOLD`.
         const THRESHOLD_BYTES: libc::c_int = 128 * 1024;
         // SAFETY: the call takes no pointers, and glibc itself changes these thresholds while other threads allocate.
         if unsafe { libc::mallopt(parameter, THRESHOLD_BYTES) } == 0 {

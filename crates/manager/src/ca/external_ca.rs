@@ -104,9 +104,9 @@ impl ExternalCaClient {
         Err(Error::unavailable(format!("no external CA has signed: {}", reasons.join("; "))))
     }
 
-    /// Checks that certificates can still be issued under `spec`. A root without a local key needs an external CA, and
-    /// newly added ones must sign a test request. With a local key nothing is tested, as in Docker Swarm, because the
-    /// user can remove a faulty external CA at any time.
+    /// Checks that node certificates can still be issued with the CA settings in `spec`. If the managers lack the root
+    /// CA's private key, an external CA is required, and newly added ones must sign a test request. If they have the
+    /// key, nothing is tested, because the user can remove a faulty external CA at any time.
     pub(crate) async fn verify_ca_config_can_sign(
         &self,
         cluster: &Cluster,

@@ -181,7 +181,8 @@ fn has_certificate_from_issuer(node: &Node, issuer: &CertificateIssuer) -> bool 
         && reported.cert_issuer_subject_der == issuer.subject_der
 }
 
-/// Asks more ready nodes to renew their certificates, so that at most [`RENEWALS_AT_ONCE`] renewals are outstanding.
+/// Returns the writes that ask READY nodes in `behind` to renew certificates not issued by the new root CA, whose
+/// digest is `signing_digest`. At most [`RENEWALS_AT_ONCE`] renewals are outstanding at a time.
 fn request_renewals(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
     let awaited = |node: &&&Node| {
         let is_old = !node.certificate.issuer.is_empty() && node.certificate.issuer != signing_digest;

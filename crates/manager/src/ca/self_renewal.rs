@@ -20,7 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often to check again while a certificate is expired or not yet valid.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Monitors the certificate until `stop` is cancelled.
+/// Renews this manager's own certificate whenever it is invalid, no other manager is the leader, and the local clock
+/// appears correct. Runs until `stop` is cancelled.
 pub(crate) async fn run_self_renewal_loop(
     replicator: RaftNode,
     ca: CaService,

@@ -16,7 +16,8 @@ const PROMOTION_TIMEOUT: Duration = Duration::from_secs(120);
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl ControlApi {
-    /// Waits, for a limited time, until no promotion prevents the demotion of `leaving`.
+    /// Waits, for a limited time, until the nodes that are being promoted have become Raft voters, if the demotion of
+    /// the manager `leaving` depends on that.
     pub(super) async fn wait_for_pending_promotions(&self, leaving: &NodeId) {
         // Another manager may have just acknowledged a promotion.
         self.catch_up_for_read().await;
@@ -57,8 +58,9 @@ pub(super) fn is_demotion(node: &Node, spec: &NodeSpec) -> bool {
     node.spec.role == Role::Manager && spec.role == Role::Worker
 }
 
-/// Fails if `leaving` is a reachable voter and a promoted node that is not down does not vote yet. An unreachable voter
-/// may leave at any time, since it adds nothing to the quorum.
+/// Rejects demoting the manager `leaving` while a newly promoted node has yet to become a Raft voter. Promoted nodes
+/// that are down are ignored. The check passes if `leaving` is unreachable or not a voter, since it then adds nothing
+/// to the quorum.
 pub(super) fn require_no_pending_promotion(store: &Store, leaving: &NodeId) -> Result<()> {
     let status = store.node(leaving.as_str()).and_then(|node| node.manager_status.as_ref());
     if status.is_none_or(|status| status.learner || !status.reachable) {

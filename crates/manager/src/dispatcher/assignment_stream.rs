@@ -122,7 +122,8 @@ impl InlineSecretBytesBudget {
 }
 
 impl SentAssignments {
-    /// Builds the message that updates the agent to `wanted`, or `None` if it is up to date.
+    /// Builds the message that brings an agent's assignments to `wanted`, as of the Raft `index`. With `complete`, it
+    /// holds all assignments. Otherwise it holds only the changes, and is `None` if there are none.
     fn build_update_message(&mut self, wanted: Assignments, index: u64, complete: bool) -> Option<AssignmentsMessage> {
         let sends_network = complete || wanted.network != self.set.network;
         let network = sends_network.then(|| match complete {

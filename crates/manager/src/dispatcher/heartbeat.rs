@@ -13,11 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 /// The heartbeat period to use until the swarm's settings are in the store.
 const PERIOD_DEFAULT: Duration = Duration::from_secs(5);
-/// Number of heartbeat periods after a failover at which silent managers are declared down. Any other node is down two
-/// to three periods after it is lost, depending on when it sent its last heartbeat.
+/// Number of heartbeat periods after a leader failover at which the new leader marks unresponsive managers as down. It
+/// matches the two to three periods that it normally takes to detect a dead node.
 const SILENT_MANAGER_PERIODS: f64 = 2.25;
-/// An election counts as a failover if the previous leader was heard from within this time. After a longer outage or a
-/// restart of all managers, the missing ones may be about to return.
+/// An election counts as a failover if the previous leader was heard from within this time. Only a failover makes the
+/// new leader mark unresponsive managers as down early, because after a longer outage they may be about to return.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
 const DOWN_MESSAGE: &str = "heartbeat failure";
 

@@ -141,7 +141,8 @@ impl SessionRegistry {
         self.lock_table().nodes.get(node).is_some_and(|entry| entry.session.is_some() && !entry.is_closed)
     }
 
-    /// Sets a deadline for these nodes to open a session, and returns those that have none yet.
+    /// After a leader change, gives those of `nodes` that this leader does not track yet a deadline to open a session,
+    /// and returns them. `period` is the heartbeat period.
     pub(crate) fn set_reconnect_deadline(&self, nodes: Vec<NodeId>, period: Duration, now: Instant) -> Vec<NodeId> {
         let deadline = now + (period * PERIODS_OF_GRACE).max(GRACE_MIN);
         let mut table = self.lock_table();
@@ -178,7 +179,8 @@ impl SessionRegistry {
         expired
     }
 
-    /// Stops waiting for `node` if it has opened no session since the leader change, and returns whether that was so.
+    /// Removes the reconnection deadline of `node` if it has not opened a session with this leader. Returns whether the
+    /// deadline was removed.
     pub(crate) fn remove_if_never_connected(&self, node: &NodeId) -> bool {
         let mut table = self.lock_table();
         table.nodes.get(node).is_some_and(|entry| entry.session.is_none()) && table.nodes.remove(node).is_some()

@@ -355,8 +355,8 @@ impl Manager {
         }
     }
 
-    /// Whether `failure`, from [`Self::wait_for_failure`], only means that the manager must be restarted to receive the
-    /// leader's store.
+    /// Whether the manager stopped on purpose, because its replicated store differs from the leader's. It must then be
+    /// restarted to rejoin Raft and receive the leader's copy. `failure` is the error from [`Self::wait_for_failure`].
     pub fn is_planned_rejoin(failure: &Error) -> bool {
         failure.message == raft::REJOIN_REASON
     }

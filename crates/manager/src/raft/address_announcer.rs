@@ -10,10 +10,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LEADERLESS_INTERVAL: Duration = Duration::from_secs(3);
 
 impl RaftNode {
-    /// Announces the address in `own` whenever the other managers may have a different one. Returns only if Raft fails.
+    /// Sends this manager's address, given in `own`, to the other managers whenever they may have a wrong one. Returns
+    /// only if Raft fails.
     ///
-    /// This manager's copy of the membership is not enough to decide that: the entry that records a wrong address is
-    /// sent to that address, and never arrives. So it also announces its address while it hears no leader.
+    /// The address is also sent while no leader is heard from, even if the local Raft membership looks correct. A log
+    /// entry that records a wrong address is replicated to that address, so this manager never sees it.
     pub(crate) async fn run_address_announcer(self, own: RaftMember) -> Result<()> {
         let mut leadership = self.watch_leadership();
         let troubles = LogLimiter::default();

@@ -80,7 +80,8 @@ impl MemberConnections {
         Ok((client, FIRST_SILENCE_MAX))
     }
 
-    /// Records a response that arrived after `took`.
+    /// Records that `member` answered a call on the connection for `lane`, which shows that the connection is alive.
+    /// `took` is the call's round-trip time.
     pub(super) fn record_response(&self, member: u64, lane: TrafficClass, took: Duration) {
         let mut links = self.lock();
         let Some(link) = links.get_mut(&(member, lane)) else { return };

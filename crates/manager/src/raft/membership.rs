@@ -357,8 +357,9 @@ impl RaftNode {
         map_membership_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| membership_timeout_error())?)
     }
 
-    /// Waits until a quorum of the voters that `change` results in has acknowledged a new heartbeat. Raft needs that
-    /// quorum as soon as the change is in the log, and a manager that has just died still counts as reachable.
+    /// Before a membership `change`, waits until a majority of the resulting voters has acknowledged a fresh heartbeat.
+    /// Raft needs that majority as soon as the change is in the log, and the recorded reachability may still include a
+    /// manager that has just died.
     async fn confirm_quorum_after_change(
         &self,
         change: &ChangeMembers<u64, RaftMember>,

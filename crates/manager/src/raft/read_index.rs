@@ -17,7 +17,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadFreshness {
     Current,
-    /// The leader is older than 0.4 and has no read index. The store may lag by the time that replication takes.
+    /// Freshness could not be checked, because the leader is older than version 0.4 and lacks the `ReadIndex` RPC. This
+    /// manager's store may lag by the replication delay.
     Unconfirmed,
     /// This manager knows no leader that has a quorum.
     NoLeader,
@@ -25,7 +26,8 @@ pub enum ReadFreshness {
     Lagging,
 }
 
-/// The result of asking for the read index.
+/// The result of asking the leader for the read index, which is the Raft log index that this manager must apply before
+/// it serves an up-to-date read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ReadIndex {
     Confirmed(u64),
@@ -36,11 +38,12 @@ enum ReadIndex {
 /// Lets concurrent reads share one request for the read index.
 #[derive(Default)]
 pub(super) struct ReadIndexRounds {
-    /// Number of rounds started so far.
+    /// Number of read index requests started so far.
     started: AtomicU64,
-    /// The number and result of the last completed round. Locked while a round runs.
+    /// The sequence number and result of the last completed read index request. Locked while a request is in flight.
     completed: Mutex<Option<(u64, ReadIndex)>>,
-    /// The last term whose leader lacked the RPC. That leader is not asked again, because it logs each unknown call.
+    /// The last Raft term whose leader did not support the `ReadIndex` RPC. That leader is not asked again, because it
+    /// logs each unknown call.
     unsupported_term: AtomicU64,
 }
 
@@ -97,7 +100,8 @@ impl RaftNode {
         }
     }
 
-    /// Asks whichever manager is the leader until one responds. The caller limits the time.
+    /// Requests the Raft read index from the current leader, retrying until a leader responds. The caller must apply a
+    /// timeout.
     async fn fetch_read_index(&self) -> ReadIndex {
         let mut leadership = self.watch_leadership();
         loop {
@@ -152,8 +156,9 @@ impl RaftNode {
 }
 
 impl ReadIndexRounds {
-    /// Returns the result of a round that started after this call, and runs `fetch` if no other caller has run one. A
-    /// round that is already running does not count, because its index may precede a write that the reader knows of.
+    /// Returns a read index that was requested after this call began, either by a concurrent caller or by running
+    /// `fetch`. A request that is already in flight is not shared, because its index may precede a write that the
+    /// caller has seen.
     async fn join_next_round(&self, fetch: impl Future<Output = ReadIndex>) -> ReadIndex {
         let started_before = self.started.load(Ordering::SeqCst);
         let mut completed = self.completed.lock().await;

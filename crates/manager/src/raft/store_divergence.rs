@@ -29,7 +29,7 @@ const COST_SHARE: u32 = 100;
 /// How often this manager compares its store's digest with the one that the leader last reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The message of the error with which a manager stops in order to replace its store.
+/// The error message with which a manager stops when its store differs from the leader's and it must rejoin Raft.
 pub(crate) const REJOIN_REASON: &str = "its store differed from the leader's: it rejoins with the leader's store";
 
 /// The outcome of asking to be removed from Raft.

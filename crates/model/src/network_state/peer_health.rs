@@ -4,13 +4,13 @@ use crate::stored::deserialize_known_items;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// The results of one node's probes.
+/// The state of a node's overlay tunnels to other nodes, as found by its reachability probes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerHealth {
     /// Number of other nodes that are probed.
     pub probed: u64,
-    /// How often a node with backends has gone silent since netd started.
+    /// Number of times since netd started that a node with load balancer backends has stopped answering probes.
     pub losses: u64,
     /// The current problems, at most one of each kind per peer, sorted by the peer's address.
     #[serde(deserialize_with = "deserialize_known_items")]

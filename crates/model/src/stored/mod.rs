@@ -30,7 +30,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 pub use unknown_fields::UnknownFields;
 
-/// A type that can be a field of a `#[derive(Stored)]` struct, which preserves data written by newer versions of skep.
+/// A type that can be part of the swarm's stored state, which different skep versions read and write. Structs with
+/// `#[derive(Stored)]` keep the fields and enum variants that only a newer version knows. This trait lets callers
+/// detect or discard such data.
 pub trait Stored {
     /// Whether this is an enum, or a collection of them.
     const HAS_VARIANTS: bool = false;

@@ -84,7 +84,8 @@ impl SimulatedPacket<'_> {
         }
     }
 
-    /// Returns the result of a route lookup.
+    /// Returns the value that an nftables `fib` (route lookup) expression would load for this packet, or `None` if it
+    /// is unknown. `result` and `flags` are the expression's attributes.
     pub(super) fn load_fib_result(&self, result: u32, flags: u32) -> Option<Vec<u8>> {
         let is_of_destination = flags & FIB_DESTINATION != 0;
         if result == FIB_RESULT_ADDRESS_TYPE {

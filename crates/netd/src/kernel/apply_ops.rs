@@ -161,7 +161,8 @@ impl KernelNetworkHandle {
         })
     }
 
-    /// Schedules the deletion of stale UDP flows in a namespace.
+    /// Has a background thread delete the conntrack entries that match a filter in `stale` from the network namespace
+    /// `id`. Does nothing if the namespace is gone.
     ///
     /// # Errors
     /// The namespace cannot be opened.

@@ -32,7 +32,7 @@ const NESTED: u16 = 0x8000;
 /// Maximum deletions per send, so that the responses fit the socket's receive buffer.
 const DELETIONS_PER_SEND: usize = 64;
 
-/// Selects flows by an address and optionally a port.
+/// Selects the conntrack entries to delete, by protocol, destination and connection state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StaleFlowFilter {
     /// UDP flows that were translated to this destination.

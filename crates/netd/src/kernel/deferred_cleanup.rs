@@ -48,7 +48,8 @@ impl DeferredCleanupQueue {
         self.enqueue(DeferredCleanupJob::Close(netns));
     }
 
-    /// Queues the deletion of these conntrack entries.
+    /// Has the background thread delete the conntrack entries that match a filter in `stale`. `flows` is the conntrack
+    /// socket of the network namespace that holds them.
     pub fn queue_conntrack_deletion(&self, flows: ConntrackSocket, stale: BTreeSet<StaleFlowFilter>) {
         self.enqueue(DeferredCleanupJob::Forget { flows, stale });
     }

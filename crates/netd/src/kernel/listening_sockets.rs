@@ -28,7 +28,8 @@ pub fn has_listener_in_current_namespace(protocol: Protocol, family: IpFamily, p
     has_listener("thread-self", protocol, family, port)
 }
 
-/// `process` is the name of a directory in `/proc`.
+/// Whether a socket listens on `port` in the network namespace of `process`, which is the name of a directory in
+/// `/proc`, such as a PID.
 fn has_listener(process: &str, protocol: Protocol, family: IpFamily, port: u16) -> bool {
     if protocol == Protocol::Tcp
         && let Ok(listens) = has_tcp_listener(process, family, port)

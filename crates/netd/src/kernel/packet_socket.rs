@@ -6,8 +6,8 @@ use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType, recv, send, 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-/// Frames to a dead node wait seconds for ARP and count against the send buffer meanwhile. They must leave room for the
-/// frames to other nodes.
+/// Size of the packet socket's send buffer. It is large because frames to a dead node stay in it for seconds while ARP
+/// times out, and must not block frames to other nodes.
 const SEND_BUFFER_BYTES: usize = 16 << 20;
 const RECEIVE_BUFFER_BYTES: usize = 2 << 20;
 /// The socket option `PACKET_IGNORE_OUTGOING`.

@@ -27,7 +27,8 @@ use tokio::sync::mpsc::error::SendError;
 use tunnel_sockets::TunnelSockets;
 
 const TICK: Duration = Duration::from_millis(1000 / TICKS_PER_SECOND);
-/// Number of ticks between readings of the desired state, whose cost grows with the size of the swarm.
+/// Number of iterations of the probing loop between two reads of the desired network state. Reading it is expensive in
+/// a large swarm.
 const TICKS_PER_REFRESH: u32 = 5;
 
 /// The state that the worker shares with the probing thread.
@@ -68,7 +69,7 @@ impl ProberHandle {
     }
 }
 
-/// The probing thread's loop.
+/// The state of the thread that probes other nodes through the overlay tunnels to detect unreachable ones.
 pub struct PeerProber {
     handle: Arc<ProberHandle>,
     desired: Arc<RwLock<DesiredState>>,
@@ -93,7 +94,7 @@ impl PeerProber {
         }
     }
 
-    /// Probes until the worker has ended.
+    /// Probes the other nodes and sends the results to netd's `worker` thread, until that thread exits.
     pub fn run(mut self, worker: &Sender<WorkerEvent>) {
         while self.refresh_and_probe(worker).is_ok() {
             if !self.scheduler.has_peers() && self.task_namespaces.is_empty() {

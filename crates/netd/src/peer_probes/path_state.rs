@@ -9,27 +9,28 @@ use skep_model::network_state::peer_health::PeerProblemKind;
 pub(super) type Ticks = u64;
 
 pub(super) const TICKS_PER_SECOND: Ticks = 10;
-/// How long a response must be overdue before the path gets no new connections.
+/// How long a probe response must be overdue before the load balancers stop sending new connections through the tunnel.
 const SILENT_AFTER: Ticks = 9;
-/// How long a response must be overdue before the path's connections are reset.
+/// How long a probe response must be overdue before the open connections through the tunnel are reset.
 const LOST_AFTER: Ticks = 5 * TICKS_PER_SECOND;
-/// Number of consecutive probes that must be missed before any conclusion is drawn.
+/// Number of consecutive unanswered probes needed to conclude that a tunnel is down or drops MTU-sized packets.
 const MISSED_PROBES_MIN: u32 = 5;
 const ROUND_TRIP_MAX: Ticks = 2 * TICKS_PER_SECOND;
-/// How long a notice counts as proof that the peer's packets arrive. It covers two of the peer's full checks.
+/// How long a status message from the peer's netd counts as proof that the tunnel works in the inbound direction. It
+/// spans two of the intervals at which the peer sends them.
 const NOTICE_VALID_FOR: Ticks = 25 * TICKS_PER_SECOND;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reachability {
     #[default]
     Reachable,
-    /// The path gets no new connections.
+    /// The peer has stopped answering probes, so the tunnel gets no new connections.
     Silent,
-    /// The path's connections have been reset.
+    /// The peer has not answered probes for several seconds, so the tunnel's open connections are reset.
     Lost,
 }
 
-/// What has responded, and to which probe.
+/// The kind of request that a peer has answered: a small probe, an MTU-sized probe or an echo request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResponseKind {
     SmallProbe,
@@ -41,7 +42,7 @@ pub(super) enum ResponseKind {
 #[derive(Debug, Clone, Default)]
 pub(super) struct PathState {
     pub(super) reachability: Reachability,
-    /// Whether the target is known to respond to probes while the path works.
+    /// Whether the peer is known to answer probes, so that a missing response indicates a broken tunnel.
     pub(super) expects_responses: bool,
     pub(super) peer_mtu: Option<u32>,
     /// When the oldest probe since the last response was sent.
@@ -49,7 +50,7 @@ pub(super) struct PathState {
     missed_probes: u32,
     round_trip: Ticks,
     last_notice: Option<Ticks>,
-    /// When the last full-size probe was sent, while its response is missing.
+    /// When the last MTU-sized probe was sent. `None` once it has been answered or counted as lost.
     full_size_sent: Option<Ticks>,
     /// Number of consecutive full-size probes that got no response although the small probe sent with them did.
     missed_full_size_probes: u32,
@@ -95,7 +96,7 @@ impl PathState {
         self.last_notice = Some(now);
     }
 
-    /// Whether a response is outstanding whose absence would change the path's reachability.
+    /// Whether a probe is still unanswered by a peer that is expected to answer, on a tunnel not yet declared lost.
     pub(super) fn is_waiting(&self) -> bool {
         self.expects_responses && self.waiting_since.is_some() && self.reachability != Reachability::Lost
     }
@@ -105,7 +106,8 @@ impl PathState {
         now.checked_sub(self.waiting_since? + self.round_trip)
     }
 
-    /// Returns the reachability that the missing responses imply.
+    /// Returns the tunnel's reachability, downgraded if probes have gone unanswered for too long. Only a response can
+    /// upgrade it.
     pub(super) fn assess(&self, now: Ticks) -> Reachability {
         let implied = match self.overdue_for(now).filter(|_| self.missed_probes >= MISSED_PROBES_MIN) {
             Some(LOST_AFTER..) => Reachability::Lost,

@@ -15,25 +15,30 @@ mod reports;
 #[cfg(test)]
 mod tests;
 
-/// Interval between probes to a peer that has backends. Its paths take turns.
+/// Interval between probes to a node that runs load balancer backends. Successive probes rotate through the networks on
+/// which it has backends.
 const PROBE_INTERVAL: Ticks = 5;
-/// Number of peers that can be probed, and that may probe one node, at the full rate.
+/// Largest number of peer nodes at which each is still probed every [`PROBE_INTERVAL`]. With more peers the interval
+/// grows, which limits how many probes a node sends and receives.
 const FULL_RATE_PEERS: u64 = 250;
-/// The largest factor by which a peer can ask for longer intervals.
+/// Maximum factor by which probe intervals are lengthened for a node that many other nodes probe.
 const SLOWDOWN_MAX: u64 = 40;
 const RETRIES_PER_TICK: usize = 100;
-/// Interval between the full checks of a path, with or without backends: a full-size probe, a small one and a notice.
+/// Interval at which each tunnel, even one without backends, is sent an MTU-sized probe, a small probe and a
+/// [`PeerNotice`].
 const FULL_CHECK_INTERVAL: Ticks = 10 * TICKS_PER_SECOND;
 const FULL_CHECKS_PER_TICK: usize = 10;
 const ANNOUNCEMENTS_PER_TICK: usize = 50;
-/// For how long after a task's end the announcement is repeated, in case it was lost. Full checks repeat it later.
+/// How long after a local task ends this node keeps resending that news to its peers at short intervals, in case of
+/// packet loss.
 const ANNOUNCEMENT_REPEATS_FOR: Ticks = TICKS_PER_SECOND;
-/// How long notices still name an ended task that the managers have withdrawn, for peers that cannot reach them.
+/// How long this node keeps telling its peers about an ended task after the managers have removed it from the backends.
+/// Peers that are cut off from the managers would not learn of it otherwise.
 const ENDED_TASK_RETENTION: Ticks = 30 * TICKS_PER_SECOND;
-/// Number of task ids that fit a frame of 1,000 bytes.
+/// Maximum number of ended tasks listed in one [`PeerNotice`], so that it fits a frame of 1,000 bytes.
 const TASKS_PER_NOTICE: usize = 32;
 const NOTICES_PER_ANNOUNCEMENT: usize = 8;
-/// Responses to older probes are ignored.
+/// Maximum time between a probe and its response. Later responses are ignored.
 const RESPONSE_AGE_MAX: Ticks = 5 * TICKS_PER_SECOND;
 
 pub(super) enum OutgoingFrame {
@@ -42,7 +47,8 @@ pub(super) enum OutgoingFrame {
 }
 
 pub(super) trait FrameSender {
-    /// Returns whether the frame was sent. A probe that never left this node says nothing about the peer.
+    /// Sends `frame` through the tunnel `path` to `target`. Returns false if sending failed locally, in which case a
+    /// missing response must not count against the peer.
     fn send(&mut self, path: &TunnelPath, target: &ProbeTarget, frame: OutgoingFrame) -> bool;
 }
 
@@ -55,7 +61,7 @@ struct ProbedPath {
 #[derive(Default)]
 struct ProbedPeer {
     paths: Vec<ProbedPath>,
-    /// Number of regular probes so far, which selects the path for the next one.
+    /// Number of periodic probes sent to this peer, used to choose among its tunnels in round-robin order.
     regular_probes: usize,
     /// Number of nodes that may probe the peer, according to its last notice.
     peer_count: u64,
@@ -64,7 +70,8 @@ struct ProbedPeer {
 #[derive(Default)]
 pub(super) struct ProbeScheduler {
     now: Ticks,
-    /// A random offset for the tokens in probes, so that clients of the routing mesh cannot guess them.
+    /// A random offset added to the tokens that match responses to probes, so that routing mesh clients cannot forge a
+    /// response.
     token_offset: u32,
     peers: BTreeMap<IpAddr, ProbedPeer>,
     peers_by_mac: PeersByMac,
@@ -72,13 +79,13 @@ pub(super) struct ProbeScheduler {
     /// Peers with an outstanding response.
     retries: DueQueue<IpAddr>,
     full_checks: DueQueue<TunnelPath>,
-    /// Paths on which this node's ended tasks are to be announced.
+    /// The tunnels through which this node must send the list of its ended tasks, ordered by due time.
     announcements: DueQueue<TunnelPath>,
     last_task_end: Ticks,
-    /// This node's ended tasks, each with the tick at which notices stop naming it.
+    /// This node's ended tasks, each with the time until which it is announced to other nodes.
     ended_local_tasks: BTreeMap<TaskId, Ticks>,
     ended_remote_tasks: BTreeSet<TaskId>,
-    /// The results as last returned, or as saved by the previous netd.
+    /// The probe results last passed to the load balancers. Initially those that the previous netd process saved.
     results: ProbeResults,
     results_are_outdated: bool,
     losses: u64,
@@ -142,7 +149,8 @@ impl ProbeScheduler {
         }
     }
 
-    /// Sets this node's ended tasks that the managers still list, and announces new ones to all peers.
+    /// Records the local `tasks` that have ended but that the managers still list as backends. If any is new, schedules
+    /// an announcement to all other nodes.
     pub(super) fn set_ended_local_tasks(&mut self, tasks: &BTreeSet<TaskId>) {
         if tasks.iter().any(|task| !self.ended_local_tasks.contains_key(task)) {
             self.last_task_end = self.now;
@@ -281,7 +289,8 @@ impl ProbeScheduler {
         self.full_checks.schedule(id, self.now + interval);
     }
 
-    /// Reassesses and probes again the paths to a peer whose responses are overdue. Returns the number of probes.
+    /// For each tunnel to the node at `address` that has an overdue probe response, updates its reachability and probes
+    /// it again. Returns the number of probes attempted.
     fn retry_overdue_paths(&mut self, address: IpAddr, sender: &mut impl FrameSender) -> usize {
         let now = self.now;
         let token = self.token();
@@ -331,7 +340,8 @@ impl ProbeScheduler {
         self.regular_probes.schedule(address, self.now + interval);
     }
 
-    /// Sends at least one notice, and more if this node's ended tasks need them. Returns their number.
+    /// Sends a [`PeerNotice`] that lists this node's ended tasks through the tunnel `id`, or several if the list is
+    /// long. Returns the number of notices.
     fn send_notices(&mut self, id: &TunnelPath, sender: &mut impl FrameSender) -> usize {
         let token = self.token();
         let mut notice = self.empty_notice();
@@ -349,7 +359,8 @@ impl ProbeScheduler {
         count
     }
 
-    /// Returns the token of this tick's small probes. That of its full-size probes is one higher.
+    /// Returns the number that small probes sent now carry and their responses echo. It encodes the current time.
+    /// MTU-sized probes carry this number plus one.
     fn token(&self) -> u32 {
         self.token_offset.wrapping_add((self.now * 2) as u32)
     }
@@ -380,7 +391,9 @@ impl ProbedPath {
         !self.target.tasks.is_empty()
     }
 
-    /// Whether regular frames must ask for an echo, because the path gets no retries that would.
+    /// Whether periodic probes on this tunnel are accompanied by an echo request to the peer's netd, which works even
+    /// if a firewall drops probes. Echo requests are normally sent with retries, but a tunnel gets no retries if it is
+    /// lost or its peer is not known to answer.
     fn needs_echo_requests(&self) -> bool {
         self.state.reachability == Reachability::Lost || !self.state.expects_responses
     }

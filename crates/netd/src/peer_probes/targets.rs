@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-/// The destination port of probes where any port will do.
+/// The default TCP destination port of probes, that of the discard service.
 const DISCARD_PORT: u16 = 9;
 
 /// The properties of a network that probes and their reports need.
@@ -31,16 +31,17 @@ pub(super) struct ProbedNetwork {
 pub(super) struct ProbeTarget {
     pub(super) network: Arc<ProbedNetwork>,
     pub(super) addresses: FrameAddresses,
-    /// Whether the managers have said that the target responds to probes. Otherwise its silence counts only after it
-    /// has responded once.
+    /// Whether the managers report that the remote node answers probes. If they do not, unanswered probes count as
+    /// failures only after the node has answered once.
     pub(super) must_respond: bool,
     /// The backends that this node reaches through the path.
     pub(super) tasks: BTreeSet<TaskId>,
 }
 
 impl ProbeTarget {
-    /// Whether the responses of the `previous` target on the same path prove nothing about this one. A node of an older
-    /// version responds only on some ports, and a node may have been downgraded.
+    /// Whether the tunnel's probe history must be discarded when this target replaces `previous`, because the node may
+    /// no longer answer probes even though it is reachable. It may have been downgraded, or run an older version that
+    /// answers only on some ports.
     pub(super) fn may_ignore_probes_unlike(&self, previous: &Self) -> bool {
         // The managers withdraw both the mark and the tasks of a node that is down. Its connections must still be reset.
         let was_declared_down = previous.must_respond && self.tasks.is_empty();
@@ -54,7 +55,8 @@ impl ProbeTarget {
 #[derive(Default)]
 struct BackendsByAddress<'a> {
     tasks: BTreeMap<IpAddr, Vec<&'a TaskId>>,
-    /// For each node of the routing mesh, a published TCP port that it serves. Versions before 0.4 respond only there.
+    /// For each node of the routing mesh, a published TCP port that it serves. Probes go to that port, because versions
+    /// before 0.4 answer on no other.
     served_ports: BTreeMap<IpAddr, u16>,
 }
 
@@ -71,7 +73,8 @@ pub(super) fn probe_targets(
     networks.filter_map(|network| targets_on_network(&desired.cluster, network, underlay, known)).flatten().collect()
 }
 
-/// Returns `None` while this node has no address on the network to send probes from.
+/// Lists the tunnels to other nodes on `network`, each with the load balancer to probe. `known` holds the load
+/// balancers probed so far. Returns `None` while this node has no address on the network to send probes from.
 fn targets_on_network(
     cluster: &ClusterNetState,
     network: &DesiredNetwork,
@@ -168,7 +171,8 @@ fn overlay_backends<'a>(cluster: &'a ClusterNetState, network: &DesiredNetwork) 
     backends
 }
 
-/// Returns the IPv4 address that the load balancer with `address` has in the kernel. The two differ on the routing mesh.
+/// Converts a load balancer's allocated `address` to the IPv4 address used in probes. That is the same address on an
+/// overlay, but the routing mesh tunnel has its own address range.
 fn address_on_tunnel(network: &DesiredNetwork, address: IpAddr) -> Option<Ipv4Addr> {
     let address = match network.kind {
         NetworkKind::Mesh { .. } => {

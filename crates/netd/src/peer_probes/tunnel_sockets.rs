@@ -96,7 +96,8 @@ impl FrameSender for TunnelSockets {
     }
 }
 
-/// Returns `None` if the namespace does not exist yet.
+/// Opens the probe socket on the VXLAN link in an overlay's `namespace`, or on the routing mesh's link if no namespace
+/// is given. Returns `None` if the namespace does not exist yet.
 fn open_socket(namespace: Option<&Path>) -> io::Result<Option<PacketSocket>> {
     let Some(path) = namespace else { return PacketSocket::open(MESH_TUNNEL, &RECEIVE_FILTER).map(Some) };
     let Some(namespace) = NetworkNamespace::open(path)? else { return Ok(None) };

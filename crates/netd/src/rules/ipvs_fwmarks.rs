@@ -17,8 +17,8 @@ const PRIORITY_BEFORE_FILTERS: i32 = PRIORITY_MANGLE + 10;
 /// host filter may have changed some.
 const PRIORITY_BEFORE_IPVS: i32 = 90;
 
-/// Adds the marking rules. Packets for a port with no target in their address family stay unmarked and are rejected as
-/// usual.
+/// Adds the nftables rules that give packets for the ingress `ports` the firewall mark by which IPVS selects a service.
+/// Packets for a port with no target in their address family stay unmarked and are rejected.
 pub(super) fn add_fwmark_rules(ports: &[IngressPort], table: &mut Table) {
     let rules = [IpFamily::V4, IpFamily::V6].map(|family| {
         let mut marks = Set::new(SetDataType::PROTOCOL.concat(SetDataType::PORT), SetKind::Map(SetDataType::MARK));

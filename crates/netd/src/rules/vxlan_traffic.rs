@@ -80,7 +80,8 @@ impl VxlanEndpoint {
         self.match_skep_vxlan_packets(|| Rule::new().source_in(self.address.into())).map(Rule::notrack)
     }
 
-    /// Returns one rule per VXLAN port that matches the packets of skep's networks.
+    /// Returns one rule per VXLAN port that matches the packets of skep's networks. Each extends a rule created by
+    /// `start`.
     fn match_skep_vxlan_packets(&self, start: impl Fn() -> Rule) -> impl Iterator<Item = Rule> {
         self.ports.iter().map(move |port| match_udp_port(start(), *port).load_vni().in_set(VNIS))
     }

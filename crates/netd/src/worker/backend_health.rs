@@ -115,7 +115,8 @@ impl ReconcileWorker {
         }
     }
 
-    /// Puts suspended destinations back into IPVS, where new connections try them if no other backend is left.
+    /// Adds back the IPVS destinations that were removed to reset their connections, once [`IPVS_SUSPENSION`] has
+    /// passed.
     pub(super) fn end_ipvs_suspension_if_due(&mut self) {
         let now = Instant::now();
         if self.ipvs_suspensions.first().is_some_and(|(end, _)| *end <= now) {
@@ -127,8 +128,8 @@ impl ReconcileWorker {
     }
 }
 
-/// Returns a delta that changes nothing, but names the services and ports whose backends differ under `health`. It limits
-/// the reconciliation to them.
+/// Finds the services and published ports with a backend whose state in `health` differs from that in `desired`.
+/// Returns them as a delta without actual changes, which serves to limit reconciliation to them.
 fn delta_naming_affected_services(desired: &DesiredState, health: &BackendHealth) -> ClusterNetDelta {
     let differs = |network: Option<&NetworkId>, task: &TaskId| {
         let is_unreachable = |health: &BackendHealth| network.is_some_and(|id| health.is_unreachable(id, task));

@@ -52,7 +52,8 @@ impl ReconcileWorker {
         })
     }
 
-    /// Runs `edit`, which may affect only the services, ports and endpoints that `change` names, and updates the kernel.
+    /// Calls `edit` to modify the desired state, then updates the kernel to match. `change` must list every service,
+    /// port and endpoint that `edit` affects, because the others may not be reconciled.
     pub(super) fn edit_and_reconcile(
         &mut self,
         change: &ClusterNetDelta,

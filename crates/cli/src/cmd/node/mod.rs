@@ -81,7 +81,8 @@ async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
     Ok(())
 }
 
-/// Prints to standard error, so that scripts still read the same table as from Docker.
+/// Prints warnings about the overlay tunnel problems that `nodes` have reported. They go to standard error, so that the
+/// table on standard output stays the same as Docker's.
 fn warn_of_tunnel_problems(nodes: &[Node]) {
     let problems: Vec<_> = nodes.iter().flat_map(|node| &node.tunnel_problems).collect();
     for problem in problems.iter().take(TUNNEL_WARNINGS_MAX) {

@@ -145,7 +145,8 @@ fn move_volumes_off_excluded_node(
     format!("volume {volume} is on node {}, which the constraints exclude, {outcome}", node_display_name(node))
 }
 
-/// Moves a task's volumes onto one node if allowed, and returns the reason why the task waits.
+/// For a task whose volumes are on two nodes, starts moving `volumes` off the node `from` to join those on `to`, if
+/// `may_move` is set. Returns a message that says why the task is waiting.
 fn move_volumes_to_one_node(
     draft: &mut DraftPlan<'_>,
     service: &Service,

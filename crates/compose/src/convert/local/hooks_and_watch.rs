@@ -7,7 +7,8 @@ use crate::project::Project;
 use crate::yaml_tree::Node;
 use std::path::PathBuf;
 
-/// A command that is run in a container.
+/// A command that Compose runs inside a service's container: a `post_start` or `pre_stop` hook, or the `exec` of a
+/// `develop.watch` rule.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LifecycleHook {
     pub command: Vec<String>,

@@ -6,7 +6,8 @@ use crate::peer_probes::path_state::{Reachability, Ticks};
 use skep_model::network_state::peer_health::{PeerHealth, PeerProblem, PeerProblemKind};
 use std::collections::BTreeMap;
 
-/// Maximum number of problems in a status. A node that is cut off has one with every peer.
+/// Maximum number of tunnel problems in netd's status report. An isolated node would otherwise list one for every other
+/// node.
 const PROBLEMS_MAX: usize = 256;
 
 impl ProbeScheduler {
