@@ -253,7 +253,6 @@ pub(crate) fn is_load_balanced(task: &Task) -> bool {
 mod tests {
     use super::*;
     use crate::testing::{FakeExecutor, overlay_network};
-    use skep_model::network_state::DesiredIngressPort;
     use skep_model::task::TaskNetworkAttachment;
 
     fn state(generation: u64, ids: &[&str]) -> ClusterNetState {

@@ -1,6 +1,7 @@
 //! The gRPC server on netd's Unix socket. It decodes requests, passes them to the worker and waits for the response.
 
 use crate::client::{MESSAGE_BYTES_MAX, error_to_status};
+use crate::kernel::thread_priority::raise_thread_priority;
 use crate::peer_probes::PeerProber;
 use crate::worker::ReconcileWorker;
 use crate::worker_command::{WorkerCommand, WorkerEvent};
@@ -33,6 +34,7 @@ pub(crate) async fn run_server(config: NetdConfig) -> Result<()> {
     let prober_ended = spawn_prober(worker.create_prober(), inputs.clone())?;
     let (finished, mut worker_ended) = oneshot::channel();
     std::thread::Builder::new().name("worker".into()).spawn(move || {
+        raise_thread_priority();
         worker.run(queue);
         // The server may already have exited, in which case nothing needs the notification.
         let _ = finished.send(());
@@ -88,6 +90,7 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener> {
 fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<WorkerEvent>) -> Result<oneshot::Receiver<()>> {
     let (running, ended) = oneshot::channel();
     std::thread::Builder::new().name("probes".into()).spawn(move || {
+        raise_thread_priority();
         prober.run(&worker);
         drop(running);
     })?;

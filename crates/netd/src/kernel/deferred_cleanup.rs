@@ -3,6 +3,7 @@
 use super::namespace_handle::ConntrackSocket;
 use crate::kernel::conntrack::{StaleFlowFilter, delete_stale_flows};
 use crate::kernel::namespace_handle::NamespaceHandle;
+use crate::kernel::thread_priority::raise_thread_priority;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -83,6 +84,7 @@ impl PendingFlowDeletions {
 }
 
 fn run_job_thread(queue: &Receiver<DeferredCleanupJob>) {
+    raise_thread_priority();
     let mut forgotten = PendingFlowDeletions::default();
     let mut rested_at = Instant::now();
     loop {
@@ -94,7 +96,16 @@ fn run_job_thread(queue: &Receiver<DeferredCleanupJob>) {
         };
         match job {
             Ok(DeferredCleanupJob::Close(netns)) => drop(netns),
-            Ok(DeferredCleanupJob::Forget { flows, stale }) => forgotten.add(flows, stale),
+            Ok(DeferredCleanupJob::Forget { flows, stale }) => {
+                // The loss of a node is rare, and its clients hang until their entries are gone.
+                if stale
+                    .iter()
+                    .any(|filter| matches!(filter, StaleFlowFilter::AllTcpTo(_) | StaleFlowFilter::UnansweredTcpTo(_)))
+                {
+                    rested_at = Instant::now();
+                }
+                forgotten.add(flows, stale);
+            }
             Err(reason) => {
                 let begin = Instant::now();
                 forgotten.flush();

@@ -25,5 +25,6 @@ pub mod read_state;
 pub mod route;
 pub mod rtnetlink_codec;
 pub mod sysctl;
+pub mod thread_priority;
 pub mod xfrm;
 pub mod xtables;
