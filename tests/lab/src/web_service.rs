@@ -13,6 +13,8 @@ pub const CLIENT: &str = "client";
 pub const WEB: WebService = WebService { name: "web", port: 8080 };
 /// Requests per machine of the lab in one check, so that round-robin balancing reaches each backend repeatedly.
 const REQUESTS_PER_MACHINE: usize = 3;
+/// Other clients advance the same round-robin counter, so one series of requests can miss a backend.
+const SERIES_MAX: usize = 4;
 
 /// Creates the overlay and the service [`CLIENT`]. The nodes need the image `whoami`.
 ///
@@ -83,8 +85,15 @@ impl WebService {
 /// A request fails, or other machines answer.
 pub fn ensure_served_by(lab: &Lab, frontends: &[Frontend], backends: &[usize], timeout: Duration) -> Result<()> {
     for frontend in frontends {
-        let hosts = frontend.responding_hosts(REQUESTS_PER_MACHINE * lab.nodes().len(), timeout)?;
-        ensure!(hosts == host_names(lab, backends), "{frontend} is served by {hosts:?}");
+        let expected = host_names(lab, backends);
+        let mut hosts = BTreeSet::new();
+        for _ in 0..SERIES_MAX {
+            hosts.extend(frontend.responding_hosts(REQUESTS_PER_MACHINE * lab.nodes().len(), timeout)?);
+            if hosts.is_superset(&expected) {
+                break;
+            }
+        }
+        ensure!(hosts == expected, "{frontend} is served by {hosts:?}");
     }
     Ok(())
 }
