@@ -33,7 +33,7 @@ impl JitteredBackoff {
     /// Returns the retry delay for an agent on a manager node. Unlike with [`Self::next_delay`], the first retries
     /// after a success are fast, because a new leader waits for the managers' image reports before it creates a
     /// service. There are too few managers for these retries to overload the leader.
-    pub(crate) fn next_delay_on_manager(&mut self, random: &mut impl Rng) -> Duration {
+    pub(crate) fn next_delay_with_quick_retries(&mut self, random: &mut impl Rng) -> Duration {
         if self.quick_retries_left == 0 {
             return self.next_delay(random);
         }
@@ -72,7 +72,7 @@ mod tests {
         let mut random = rand::rngs::StdRng::seed_from_u64(7);
         let mut backoff = JitteredBackoff::default();
         backoff.reset();
-        let delays: Vec<Duration> = (0..100).map(|_| backoff.next_delay_on_manager(&mut random)).collect();
+        let delays: Vec<Duration> = (0..100).map(|_| backoff.next_delay_with_quick_retries(&mut random)).collect();
         let quick: Duration = delays.iter().take_while(|delay| **delay <= QUICK_DELAY).sum();
         assert!(quick > Duration::from_secs(1) && delays[99] >= DELAY_MAX / 2, "{delays:?}");
     }

@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use skep_engine::Engine;
 use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
-use skep_engine::image::ContentPeerMayFetch;
+use skep_engine::image::PeerFetchPermission;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
@@ -94,7 +94,7 @@ pub trait Executor: Send + Sync + 'static {
     fn set_proxy_table(&self, _table: &Arc<ProxyRoutingTable>) {}
 
     /// Sends an image to the node at the other end of a tunnel. The leader has already authorised the transfer.
-    async fn send_image(&self, _granted: ContentPeerMayFetch<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
+    async fn send_image(&self, _granted: PeerFetchPermission<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
 
     /// Runs the executor's background work until the future is dropped.
     async fn run_background_work(&self, _view: watch::Receiver<SwarmView>) {}
@@ -114,7 +114,7 @@ pub trait Executor: Send + Sync + 'static {
     }
 
     /// Returns the facts about this node that templates can use.
-    fn node_facts(&self) -> NodeTemplateFields {
+    fn node_template_fields(&self) -> NodeTemplateFields {
         NodeTemplateFields::default()
     }
 }
@@ -252,7 +252,7 @@ impl EngineExecutor {
     }
 
     /// Syncs the engine's list of swarm networks with `state`.
-    async fn sync_engine_networks(&self, state: &ClusterNetState) {
+    async fn sync_swarm_networks_to_engine(&self, state: &ClusterNetState) {
         let wanted: BTreeMap<NetworkId, NetworkInfo> = state
             .networks
             .iter()
@@ -283,7 +283,7 @@ impl Executor for EngineExecutor {
         if cancel.is_cancelled() {
             return Err(Error::unavailable("preparing was given up"));
         }
-        self.ensure_container(task, files).await.map_err(|error| append_pull_error(error, not_pulled))
+        self.ensure_container(task, files).await.map_err(|error| add_pull_failure_cause(error, not_pulled))
     }
 
     async fn start(&self, task: &Task, files: Vec<InjectedFile>) -> Result<StartedContainer> {
@@ -377,7 +377,7 @@ impl Executor for EngineExecutor {
 
     async fn apply_network_state(&self, state: &ClusterNetState) -> Result<()> {
         self.netd.set_cluster_state(state.clone()).await?;
-        self.sync_engine_networks(state).await;
+        self.sync_swarm_networks_to_engine(state).await;
         self.dns_entries.send_replace(state.services.iter().map(|entry| entry.id.0.clone()).collect());
         Ok(())
     }
@@ -385,7 +385,7 @@ impl Executor for EngineExecutor {
     async fn clear_network_state(&self) -> Result<()> {
         self.proxy.stop_proxy().await;
         self.disconnect_from_swarm_networks().await;
-        self.sync_engine_networks(&ClusterNetState::default()).await;
+        self.sync_swarm_networks_to_engine(&ClusterNetState::default()).await;
         self.netd.clear_cluster_state().await
     }
 
@@ -401,7 +401,7 @@ impl Executor for EngineExecutor {
         self.proxy.set_desired_table(table);
     }
 
-    async fn send_image(&self, granted: ContentPeerMayFetch<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    async fn send_image(&self, granted: PeerFetchPermission<'_>, receiver: NodeId, tunnel: DuplexStream) {
         if let Some(sharing) = &self.images.sharing {
             sharing.send_image(granted, receiver, tunnel).await;
         }
@@ -437,13 +437,13 @@ impl Executor for EngineExecutor {
         Some(self.engine.events().subscribe(None).1)
     }
 
-    fn node_facts(&self) -> NodeTemplateFields {
+    fn node_template_fields(&self) -> NodeTemplateFields {
         self.node.clone()
     }
 }
 
 /// Appends the pull error to a `No such image` error, which otherwise would not say why the image is missing.
-fn append_pull_error(error: Error, not_pulled: Option<Error>) -> Error {
+fn add_pull_failure_cause(error: Error, not_pulled: Option<Error>) -> Error {
     match not_pulled {
         Some(reason) if error.message.starts_with("No such image") => {
             Error { message: format!("{}: {}", error.message, reason.message), ..error }
@@ -567,7 +567,7 @@ mod tests {
     #[test]
     fn a_missing_image_says_why_it_was_not_pulled() {
         let check = |error: &str, not_pulled: Option<&str>, expect: &str| {
-            let error = append_pull_error(Error::not_found(error), not_pulled.map(Error::unavailable));
+            let error = add_pull_failure_cause(Error::not_found(error), not_pulled.map(Error::unavailable));
             assert_eq!(error, Error::not_found(expect));
         };
         check("No such image: x:1", Some("access denied"), "No such image: x:1: access denied");

@@ -13,7 +13,7 @@ pub(crate) trait ManagerDialer: Send + Sync + 'static {
     async fn dial(&self, address: &str) -> Result<Channel, Error>;
 
     /// Adds the node's trust roots and certificate issuer to its description.
-    fn add_tls_info(&self, _description: &mut NodeDescription) {}
+    fn add_tls_info_to_description(&self, _description: &mut NodeDescription) {}
 
     /// Returns a channel that is notified when the node's trusted root CAs or its certificate's issuer change.
     fn watch_tls_info(&self) -> Option<watch::Receiver<u64>> {
@@ -27,7 +27,7 @@ impl ManagerDialer for Identity {
         self.connect_to_manager(address).await.map_err(Error::from)
     }
 
-    fn add_tls_info(&self, description: &mut NodeDescription) {
+    fn add_tls_info_to_description(&self, description: &mut NodeDescription) {
         description.trust_root_pem = self.root_pem().to_string();
         if let Some(issuer) = self.issuer() {
             description.cert_issuer_subject_der = issuer.subject_der;

@@ -76,7 +76,7 @@ impl NetworkReconciler {
 
     /// Waits until a stopping task needs confirmation that all nodes have applied a network state generation, and
     /// returns that generation.
-    pub(crate) async fn next_generation_to_confirm(&self) -> u64 {
+    pub(crate) async fn wait_for_unconfirmed_generation(&self) -> u64 {
         let mut awaited = self.awaited.subscribe();
         let next = awaited.wait_for(|awaited| *awaited > *self.everywhere.borrow()).await;
         match next.map(|awaited| *awaited) {
@@ -338,9 +338,9 @@ mod tests {
             *reconciler.everywhere.borrow()
         };
         let manager = async {
-            assert_eq!(reconciler.next_generation_to_confirm().await, 7);
+            assert_eq!(reconciler.wait_for_unconfirmed_generation().await, 7);
             reconciler.mark_generation_applied_by_all(6);
-            assert_eq!(reconciler.next_generation_to_confirm().await, 7, "an older generation confirms nothing");
+            assert_eq!(reconciler.wait_for_unconfirmed_generation().await, 7, "an older generation confirms nothing");
             reconciler.mark_generation_applied_by_all(8);
         };
         assert_eq!(tokio::join!(drained, manager).0, 8);

@@ -120,7 +120,7 @@ impl ProxySupervisor {
                 let is_due = |table: &Option<_>| has_sites(table) || (table.is_some() && previous.is_ok());
                 let is_needed = tokio::select! {
                     table = wanted.wait_for(is_due) => has_sites(&*table.map_err(io::Error::other)?),
-                    () = self.wait_until_legacy_proxy_misroutes(), if previous.is_ok() => false,
+                    () = self.wait_until_legacy_routes_stale(), if previous.is_ok() => false,
                 };
                 match previous {
                     Ok(previous) if !is_needed => {
@@ -173,7 +173,7 @@ impl ProxySupervisor {
     /// Polls an HTTPS proxy left running by skep 0.3, and returns once it is found to route requests to a terminated
     /// task. The caller must then stop the proxy, because another container may get the task's address, and that
     /// version can be corrected only with a full routing table from a manager. Never returns for a newer proxy.
-    async fn wait_until_legacy_proxy_misroutes(&self) {
+    async fn wait_until_legacy_routes_stale(&self) {
         loop {
             tokio::time::sleep(FIRST_TABLE_MAX).await;
             let asked =

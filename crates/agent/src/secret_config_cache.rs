@@ -71,7 +71,7 @@ impl SecretConfigCache {
         missing.map(|(key, _)| key.clone())
     }
 
-    fn has_all_for_task(&self, task: &Task) -> bool {
+    fn has_task_secrets_and_configs(&self, task: &Task) -> bool {
         let container = &task.spec.container;
         let secrets = container.secrets.iter().map(|used| (SecretOrConfigKind::Secret, used.secret_id.0.clone()));
         let configs = container.configs.iter().map(|used| (SecretOrConfigKind::Config, used.config_id.0.clone()));
@@ -105,7 +105,7 @@ impl Default for SecretConfigFetcher {
 
 impl SecretConfigFetcher {
     /// Sets the secrets and configs that the assignments reference, and drops all others from the cache.
-    pub(crate) fn set_required_versions(&self, named: &SecretAndConfigVersions) {
+    pub(crate) fn set_required_secrets_and_configs(&self, named: &SecretAndConfigVersions) {
         self.known.send_if_modified(|known| {
             let is_new = known.named != *named;
             if is_new {
@@ -119,7 +119,7 @@ impl SecretConfigFetcher {
 
     /// Adds the separately fetched secrets and configs to `dependencies`, which holds those that the assignments
     /// messages carried in full.
-    pub(crate) fn copy_fetched_objects_into(&self, dependencies: &mut TaskDependencies) {
+    pub(crate) fn add_fetched_secrets_and_configs(&self, dependencies: &mut TaskDependencies) {
         let known = self.known.borrow();
         for (key, version) in &known.named {
             match known.objects.get(key).filter(|object| object.version() >= *version) {
@@ -137,7 +137,7 @@ impl SecretConfigFetcher {
     /// Waits until all secrets and configs that `task` uses have been fetched.
     pub(crate) async fn wait_until_fetched(&self, task: &Task) {
         // This fails only if the sender is gone, and `self` holds one.
-        let _ = self.known.subscribe().wait_for(|known| known.has_all_for_task(task)).await;
+        let _ = self.known.subscribe().wait_for(|known| known.has_task_secrets_and_configs(task)).await;
     }
 
     /// Fetches the missing secrets and configs one at a time, for as long as the session lasts.
@@ -279,25 +279,25 @@ mod tests {
         let mut task = Task::default();
         Arc::make_mut(&mut task.spec).container.configs =
             vec![ConfigReference { config_id: "c".into(), ..ConfigReference::default() }];
-        contents.set_required_versions(&[(key("c"), 4)].into());
+        contents.set_required_secrets_and_configs(&[(key("c"), 4)].into());
         assert_eq!(missing(), Some(key("c")));
-        assert!(!contents.known.borrow().has_all_for_task(&task));
+        assert!(!contents.known.borrow().has_task_secrets_and_configs(&task));
 
         let mut config = Config { id: "c".into(), ..Config::default() };
         config.meta.version = 4;
         contents
             .known
             .send_modify(|known| drop(known.objects.insert(key("c"), SecretOrConfig::Config(Arc::new(config)))));
-        contents.set_required_versions(&[(key("c"), 4), (key("d"), 1)].into());
+        contents.set_required_secrets_and_configs(&[(key("c"), 4), (key("d"), 1)].into());
         assert_eq!(missing(), Some(key("d")));
-        assert!(contents.known.borrow().has_all_for_task(&task));
+        assert!(contents.known.borrow().has_task_secrets_and_configs(&task));
         let mut dependencies = TaskDependencies::default();
-        contents.copy_fetched_objects_into(&mut dependencies);
+        contents.add_fetched_secrets_and_configs(&mut dependencies);
         assert!(dependencies.configs.contains_key("c") && dependencies.configs.len() == 1);
 
-        contents.set_required_versions(&[(key("c"), 5)].into());
+        contents.set_required_secrets_and_configs(&[(key("c"), 5)].into());
         assert_eq!(missing(), Some(key("c")), "it has new content");
-        contents.set_required_versions(&SecretAndConfigVersions::new());
+        contents.set_required_secrets_and_configs(&SecretAndConfigVersions::new());
         assert!(contents.known.borrow().objects.is_empty());
     }
 }

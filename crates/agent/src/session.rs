@@ -149,7 +149,7 @@ impl SessionLoop {
             self.handle_session_end(&ended);
             let is_manager = self.view.borrow().node.as_ref().is_some_and(|node| node.role == Role::Manager);
             let delay = match is_manager {
-                true => backoff.next_delay_on_manager(&mut rand::rng()),
+                true => backoff.next_delay_with_quick_retries(&mut rand::rng()),
                 false => backoff.next_delay(&mut rand::rng()),
             };
             tokio::select! {
@@ -190,7 +190,7 @@ impl SessionLoop {
         let mut client = DispatcherClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut described = self.description.clone();
         let mut description = described.borrow_and_update().clone();
-        self.dial.add_tls_info(&mut description);
+        self.dial.add_tls_info_to_description(&mut description);
         let request = SessionRequest {
             description: codec::encode(&description),
             session_id: String::new(),
@@ -405,7 +405,7 @@ async fn confirm_peers_applied_network_state(
     contents: &SecretConfigFetcher,
 ) -> Result<std::convert::Infallible, SessionEndReason> {
     loop {
-        let generation = network.next_generation_to_confirm().await;
+        let generation = network.wait_for_unconfirmed_generation().await;
         let request = AwaitNetworkRequest { session_id: session_id.to_owned(), generation };
         if await_with_idle_timeout(contents, client.await_network(request)).await??.into_inner().reached {
             tracing::debug!(generation, "all nodes have applied the network generation");

@@ -518,8 +518,9 @@ async fn what_assignments_name_comes_piece_by_piece() {
     let client = DispatcherClient::new(FakeDial(address).dial("").await.unwrap());
     let contents = SecretConfigFetcher::default();
     // The managers have dropped one of them meanwhile.
-    contents
-        .set_required_versions(&["dropped", "large"].map(|id| ((SecretOrConfigKind::Config, id.to_owned()), 0)).into());
+    contents.set_required_secrets_and_configs(
+        &["dropped", "large"].map(|id| ((SecretOrConfigKind::Config, id.to_owned()), 0)).into(),
+    );
     let mut task = new_assigned_task("t1", TaskState::Running);
     let reference = skep_model::service::ConfigReference { config_id: "large".into(), ..Default::default() };
     Arc::make_mut(&mut task.spec).container.configs = vec![reference];
@@ -529,7 +530,7 @@ async fn what_assignments_name_comes_piece_by_piece() {
         () = tokio::time::sleep(Duration::from_secs(10)) => panic!("it never came"),
     }
     let mut dependencies = TaskDependencies::default();
-    contents.copy_fetched_objects_into(&mut dependencies);
+    contents.add_fetched_secrets_and_configs(&mut dependencies);
     assert_eq!(*dependencies.configs["large"], large_config());
     assert_eq!(dependencies.configs.len(), 1);
 }

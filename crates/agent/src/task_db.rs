@@ -164,7 +164,7 @@ mod tests {
             let directory = home.path().join("worker");
             let db = TaskDb::open(&directory).unwrap();
             db.put_manager_addresses(&managers).await.unwrap();
-            let mut closed = db.records.watch_for_close();
+            let mut closed = db.records.subscribe_to_database_close();
             drop(db);
             let _ = closed.changed().await;
             std::fs::write(directory.join(file), text).unwrap();

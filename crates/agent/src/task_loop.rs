@@ -9,7 +9,7 @@ use crate::status_queue::StatusQueue;
 use crate::stopping_tasks::StoppingTasks;
 use crate::task_db::TaskDb;
 use crate::task_readiness::drain_timeout;
-use crate::task_state_machine::{ActionOutcome, TaskAction, TransitionInput, next_transition, status_for_managers};
+use crate::task_state_machine::{ActionOutcome, TaskAction, TransitionInput, next_transition, task_status_to_report};
 use futures_util::FutureExt;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
@@ -188,7 +188,7 @@ impl TaskLoop {
         // If this write fails, the state can be recovered from the container after a restart.
         self.log_db_write_result(self.shared.db.put_task(&self.task).await);
         self.status.send_replace(self.task.status.clone());
-        self.shared.reporter.push(&self.task.id, &status_for_managers(&self.task.status));
+        self.shared.reporter.push(&self.task.id, &task_status_to_report(&self.task.status));
     }
 
     async fn remove_task_record(&self) {
@@ -310,7 +310,10 @@ impl TaskLoop {
             self.shared.executor.start(&self.task, files).await
         };
         let named = |error| {
-            error_to_action_outcome(add_hostname_to_bind_error(error, &self.shared.executor.node_facts().hostname))
+            error_to_action_outcome(add_hostname_to_bind_error(
+                error,
+                &self.shared.executor.node_template_fields().hostname,
+            ))
         };
         Some(Some(started.await.map_or_else(named, ActionOutcome::Started)))
     }
@@ -372,9 +375,9 @@ fn build_secret_and_config_files(
     shared: &TaskLoopSharedResources,
     task: &Task,
 ) -> Result<Vec<skep_model::container::InjectedFile>> {
-    let node = shared.executor.node_facts();
+    let node = shared.executor.node_template_fields();
     let mut dependencies = shared.dependencies.read().unwrap_or_else(PoisonError::into_inner).clone();
-    shared.contents.copy_fetched_objects_into(&mut dependencies);
+    shared.contents.add_fetched_secrets_and_configs(&mut dependencies);
     dependencies.build_task_files(task, &node)
 }
 

@@ -128,7 +128,7 @@ pub(crate) fn next_transition(situation: &TransitionInput<'_>) -> TaskTransition
 /// Returns the task status to report to the managers: `status`, except that STARTING is reported as READY until the
 /// status includes the container. API clients expect a STARTING task to have a container id. The id cannot be sent
 /// earlier, because the managers take it to mean that the container was started.
-pub(crate) fn status_for_managers(status: &TaskStatus) -> TaskStatus {
+pub(crate) fn task_status_to_report(status: &TaskStatus) -> TaskStatus {
     let awaits_container = status.state == TaskState::Starting && status.container.is_none();
     TaskStatus { state: if awaits_container { TaskState::Ready } else { status.state }, ..status.clone() }
 }

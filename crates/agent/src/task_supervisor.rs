@@ -4,7 +4,7 @@
 use crate::node_assignments::{AssignmentError, NodeAssignments};
 use crate::stopping_tasks::StoppingTask;
 use crate::task_loop::{DesiredTask, TaskLoop, TaskLoopSharedResources};
-use crate::task_state_machine::status_for_managers;
+use crate::task_state_machine::task_status_to_report;
 use skep_model::id::TaskId;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::volume_mounts::SlotVolumeMounts;
@@ -62,7 +62,7 @@ impl TaskSupervisor {
         }
         self.shared.executor.set_proxy_table(&self.assigned.proxy);
         self.shared.network.record_assigned_generation(self.assigned.generation());
-        self.shared.contents.set_required_versions(&self.assigned.named);
+        self.shared.contents.set_required_secrets_and_configs(&self.assigned.named);
         let dependencies = self.assigned.dependencies.clone();
         *self.shared.dependencies.write().unwrap_or_else(PoisonError::into_inner) = dependencies;
         self.reconcile_task_loops();
@@ -146,7 +146,7 @@ impl TaskSupervisor {
     /// Resends the task statuses that the manager has not received, because they were lost when a session ended.
     fn resend_lost_statuses(&self) {
         for (id, running) in &self.running {
-            let status = status_for_managers(&running.status.borrow());
+            let status = task_status_to_report(&running.status.borrow());
             let known = self.assigned.tasks.get(id.as_str()).map(|task| task.status.state);
             if known.is_some_and(|known| status.state > known && known <= TaskState::Running) {
                 self.shared.reporter.push(id, &status);

@@ -148,7 +148,7 @@ async fn an_unhealthy_task_is_stopped_when_no_balancer_leads_to_it() {
     // The managers know, and then all nodes.
     served.status.draining = true;
     world.change(vec![assignment_updating_task(&served)]).await;
-    assert_eq!(world.shared.network.next_generation_to_confirm().await, world.generation);
+    assert_eq!(world.shared.network.wait_for_unconfirmed_generation().await, world.generation);
     assert_eq!(world.executor.recorded_calls(), ["prepare t1", "start t1"]);
     world.shared.network.mark_generation_applied_by_all(world.generation);
     world.reaches("t1", Failed).await;

@@ -14,7 +14,7 @@ const LAGGING_WARNING: &str = "110 - \"this manager has not caught up with the l
 
 /// Middleware that lets this manager catch up with the leader before a read. If it cannot, the read is served from its
 /// own store and marked as stale.
-pub(crate) async fn catch_up_or_mark_stale(
+pub(crate) async fn sync_with_leader_before_read(
     State(backend): State<ApiBackend>,
     request: Request,
     next: Next,

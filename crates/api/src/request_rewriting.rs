@@ -70,12 +70,12 @@ pub(crate) struct RequestHeadRewriter<S> {
     inner: S,
     state: RequestBufferingPhase,
     taken: OversizedQueryHolder,
-    rewrite: UpgradeResponseRewrite,
+    rewrite: Http101To200RewriteState,
 }
 
 /// How to rewrite the next HTTP response, in order to hide a connection upgrade that the client did not ask for.
 #[derive(Debug, PartialEq, Eq)]
-enum UpgradeResponseRewrite {
+enum Http101To200RewriteState {
     AsItIs,
     /// Turn a 101 response into a 200, because the client did not ask for an upgrade.
     WithoutUpgrade,
@@ -95,7 +95,7 @@ enum RequestBufferingPhase {
 
 impl<S> RequestHeadRewriter<S> {
     pub(crate) fn new(inner: S, taken: OversizedQueryHolder) -> Self {
-        Self { inner, state: RequestBufferingPhase::Start, taken, rewrite: UpgradeResponseRewrite::AsItIs }
+        Self { inner, state: RequestBufferingPhase::Start, taken, rewrite: Http101To200RewriteState::AsItIs }
     }
 }
 
@@ -183,7 +183,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
                     let mut request = taken.escape_and_shorten_url(std::mem::take(line));
                     if let Some(at) = upgrade_header_insert_offset(&request) {
                         request.splice(at..at, *UPGRADE);
-                        *rewrite = UpgradeResponseRewrite::WithoutUpgrade;
+                        *rewrite = Http101To200RewriteState::WithoutUpgrade;
                     }
                     *state = RequestBufferingPhase::Rest(request, 0);
                 }
@@ -216,9 +216,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
 impl<S: AsyncWrite + Unpin> RequestHeadRewriter<S> {
     /// Writes the remainder of a rewritten response.
     fn poll_write_pending_response(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while let UpgradeResponseRewrite::Rest(rest) = &mut self.rewrite {
+        while let Http101To200RewriteState::Rest(rest) = &mut self.rewrite {
             if rest.is_empty() {
-                self.rewrite = UpgradeResponseRewrite::AsItIs;
+                self.rewrite = Http101To200RewriteState::AsItIs;
                 break;
             }
             let count = ready!(Pin::new(&mut self.inner).poll_write(context, rest))?;
@@ -234,8 +234,8 @@ impl<S: AsyncWrite + Unpin> RequestHeadRewriter<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for RequestHeadRewriter<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.poll_write_pending_response(context))?;
-        if self.rewrite == UpgradeResponseRewrite::WithoutUpgrade && !bytes.is_empty() {
-            self.rewrite = UpgradeResponseRewrite::Rest(rewrite_101_to_200(bytes));
+        if self.rewrite == Http101To200RewriteState::WithoutUpgrade && !bytes.is_empty() {
+            self.rewrite = Http101To200RewriteState::Rest(rewrite_101_to_200(bytes));
             return Poll::Ready(Ok(bytes.len()));
         }
         Pin::new(&mut self.inner).poll_write(context, bytes)
@@ -246,7 +246,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RequestHeadRewriter<S> {
         context: &mut Context<'_>,
         pieces: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.rewrite != UpgradeResponseRewrite::AsItIs {
+        if self.rewrite != Http101To200RewriteState::AsItIs {
             let first = pieces.iter().find(|piece| !piece.is_empty()).map_or(&[][..], |piece| piece);
             return self.poll_write(context, first);
         }

@@ -8,7 +8,7 @@ use crate::backend::{
 use crate::drain_request_body::drain_body_on_drop;
 use crate::error::ApiError;
 use crate::http_settings::http1_connection_builder;
-use crate::node_forwarding::forwardable_call::ContainerOrExecApiCall;
+use crate::node_forwarding::forwardable_call::ForwardableApiCall;
 use crate::node_forwarding::is_task_container;
 use crate::request_log::log_request;
 use crate::route::{
@@ -127,9 +127,9 @@ fn check_request_allowed(engine: &Engine, method: &Method, path: &str) -> Result
         return Ok(true);
     }
     let log_lines = path.strip_prefix("/containers/").and_then(|rest| rest.strip_suffix("/log-lines"));
-    let container = match (log_lines, ContainerOrExecApiCall::parse(method, path)) {
-        (Some(name), _) | (None, Some(ContainerOrExecApiCall::Container { name, .. })) => name.to_owned(),
-        (None, Some(ContainerOrExecApiCall::Exec { id, .. })) => engine.exec_inspect(id)?.container_id.to_string(),
+    let container = match (log_lines, ForwardableApiCall::parse(method, path)) {
+        (Some(name), _) | (None, Some(ForwardableApiCall::Container { name, .. })) => name.to_owned(),
+        (None, Some(ForwardableApiCall::Exec { id, .. })) => engine.exec_inspect(id)?.container_id.to_string(),
         (None, None) => return Ok(false),
     };
     let info = engine.inspect_container(&container)?;

@@ -3,7 +3,7 @@
 use crate::backend::ApiBackend;
 use crate::drain_request_body::drain_body_on_drop;
 use crate::node_forwarding::TaskRequestForwarder;
-use crate::read_freshness::catch_up_or_mark_stale;
+use crate::read_freshness::sync_with_leader_before_read;
 use crate::request_log::log_request;
 use crate::route::{
     build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec, images,
@@ -30,7 +30,7 @@ pub fn build_router(backend: ApiBackend) -> Router {
             network_routes()
                 .merge(swarm_routes())
                 .merge(service_routes())
-                .route_layer(from_fn_with_state(backend.clone(), catch_up_or_mark_stale)),
+                .route_layer(from_fn_with_state(backend.clone(), sync_with_leader_before_read)),
         )
         .fallback(page_not_found_response)
         .method_not_allowed_fallback(page_not_found_response)

@@ -15,14 +15,14 @@ use std::convert::Infallible;
 pub async fn publish_swarm_events(engine: &Engine, control: &ControlApi) -> Infallible {
     let mut changes = control.subscribe_to_changes();
     let first = control
-        .watchable_objects()
+        .non_task_object_keys()
         .into_iter()
         .filter_map(|key| Some((key.clone(), snapshot_swarm_object(control, &key)?)));
     let mut last: BTreeMap<SwarmObjectKey, SwarmObjectSnapshot> = first.collect();
     loop {
         let changed = match changes.next().await {
             ChangedObjects::These(changed) => changed,
-            ChangedObjects::Anything => last.keys().cloned().chain(control.watchable_objects()).collect(),
+            ChangedObjects::Anything => last.keys().cloned().chain(control.non_task_object_keys()).collect(),
         };
         let mut changed = Vec::from_iter(changed);
         // Sorting by kind name puts a service after the configs, networks and secrets created for it.

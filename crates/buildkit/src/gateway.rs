@@ -139,7 +139,7 @@ impl LlbBridge for GatewayService {
         let request = request.into_inner();
         let outcome = match request.error {
             Some(error) => Err(Error::invalid(error.message)),
-            None => gateway.images_for_result(request.result),
+            None => gateway.images_for_build_result(request.result),
         };
         if let Some(sender) = gateway.returned.lock().unwrap_or_else(PoisonError::into_inner).take() {
             // The `Solve` call may have been cancelled.

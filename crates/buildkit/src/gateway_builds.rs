@@ -31,7 +31,7 @@ impl GatewayBuilds {
 }
 
 impl GatewayBuild {
-    pub(crate) fn images_for_result(&self, result: Option<BuildResult>) -> Result<BuiltImages> {
+    pub(crate) fn images_for_build_result(&self, result: Option<BuildResult>) -> Result<BuiltImages> {
         let id = match result.and_then(|result| result.result) {
             None => return Ok(BuiltImages::default()),
             Some(Reference::RefDeprecated(id)) => id,

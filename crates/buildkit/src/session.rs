@@ -31,13 +31,13 @@ impl<T: Read + Write + Send + Unpin + 'static> UpgradedConnection for T {}
 
 /// The session ID and gRPC methods that a client announces when it opens a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SessionIdAndMethods {
+pub struct ClientSessionInfo {
     pub id: String,
     /// The gRPC methods that the client serves, as `/package.Service/Method`.
     pub methods: HashSet<String>,
 }
 
-impl SessionIdAndMethods {
+impl ClientSessionInfo {
     /// Parses the headers of the upgrade request.
     ///
     /// # Errors
@@ -84,7 +84,7 @@ impl SessionRegistry {
     /// Registers the session and keeps it until its connection closes.
     pub(crate) fn serve_session(
         &self,
-        announced: SessionIdAndMethods,
+        announced: ClientSessionInfo,
         connection: Box<dyn UpgradedConnection>,
     ) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
@@ -178,11 +178,11 @@ mod tests {
     #[test]
     fn a_session_says_who_it_is_and_what_it_serves() {
         let mut headers = HeaderMap::new();
-        assert!(SessionIdAndMethods::from_headers(&headers).is_err());
+        assert!(ClientSessionInfo::from_headers(&headers).is_err());
         headers.insert(ID_HEADER, "abc".parse().unwrap());
         headers.append(METHOD_HEADER, "/a.B/C".parse().unwrap());
         headers.append(METHOD_HEADER, "/a.B/D".parse().unwrap());
-        let announced = SessionIdAndMethods::from_headers(&headers).unwrap();
+        let announced = ClientSessionInfo::from_headers(&headers).unwrap();
         assert_eq!((announced.id.as_str(), announced.methods.len()), ("abc", 2));
     }
 

@@ -3,7 +3,7 @@
 
 use crate::error::error_to_grpc_status;
 use crate::proto::control::BytesMessage;
-use crate::session::SessionIdAndMethods;
+use crate::session::ClientSessionInfo;
 use crate::shared_server_state::BuildKitServer;
 use futures_util::{Stream, StreamExt};
 use hyper_util::rt::TokioIo;
@@ -20,7 +20,7 @@ pub(crate) fn serve_tunnelled_session(
     request: Request<Streaming<BytesMessage>>,
 ) -> Result<impl Stream<Item = Result<BytesMessage, Status>> + Send + use<>, Status> {
     let (metadata, _, mut messages) = request.into_parts();
-    let announced = SessionIdAndMethods::from_headers(&metadata.into_headers()).map_err(error_to_grpc_status)?;
+    let announced = ClientSessionInfo::from_headers(&metadata.into_headers()).map_err(error_to_grpc_status)?;
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let (read, mut write) = tokio::io::split(theirs);
     tokio::spawn(async move {

@@ -2,7 +2,7 @@
 
 use crate::context_uploads::{PendingContextUploads, UploadedContext};
 use crate::gateway_builds::GatewayBuilds;
-use crate::session::{SessionIdAndMethods, SessionRegistry, UpgradedConnection};
+use crate::session::{ClientSessionInfo, SessionRegistry, UpgradedConnection};
 use crate::status_log::BuildStatusLogs;
 use skep_engine::Engine;
 use skep_model::Result;
@@ -47,11 +47,7 @@ impl BuildKitServer {
     ///
     /// # Errors
     /// The ID is in use, too many sessions are open, or the client does not speak HTTP/2.
-    pub async fn serve_session(
-        &self,
-        announced: SessionIdAndMethods,
-        connection: impl UpgradedConnection,
-    ) -> Result<()> {
+    pub async fn serve_session(&self, announced: ClientSessionInfo, connection: impl UpgradedConnection) -> Result<()> {
         self.0.sessions.serve_session(announced, Box::new(connection)).await
     }
 

@@ -6,8 +6,8 @@ use crate::session::Session;
 use crate::session_client::{self, SessionClient};
 use crate::shared_server_state::BuildKitServer;
 use skep_engine::build::{
-    BuildContextSource, BuildEvent, BuildInput, BuiltImages, NamedBuildContext, PreloadedBuildClient, build_image,
-    parse_dockerignore,
+    BuildContextSource, BuildEvent, BuildInput, BuiltImages, NamedBuildContext, StaticCredentialsBuildClient,
+    build_image, parse_dockerignore,
 };
 use skep_engine::progress::{Progress, ProgressSender};
 use skep_model::{Error, Result};
@@ -55,14 +55,14 @@ impl BuildKitServer {
         let client: Arc<dyn skep_engine::build::BuildClient> =
             match self.0.sessions.wait_for_session(&request.session).await {
                 Ok(session) => Arc::new(SessionClient(session)),
-                Err(_) => Arc::new(PreloadedBuildClient::default()),
+                Err(_) => Arc::new(StaticCredentialsBuildClient::default()),
             };
         let input = BuildInput::from_tar(context, client);
         build_image(&self.0.engine, input, request.options, progress).await
     }
 
     /// Returns the session that serves the named client directory.
-    pub(crate) async fn find_session_for_client_dir(
+    pub(crate) async fn find_session_serving_directory(
         &self,
         request: &BuildKitRequest,
         directory: &str,
@@ -81,8 +81,9 @@ impl BuildKitServer {
         session: &Session,
         progress: &ProgressSender,
     ) -> Result<BuildInput> {
-        let of_context = self.find_session_for_client_dir(request, &request.context_directory, session).await?;
-        let of_dockerfile = self.find_session_for_client_dir(request, &request.dockerfile_directory, session).await?;
+        let of_context = self.find_session_serving_directory(request, &request.context_directory, session).await?;
+        let of_dockerfile =
+            self.find_session_serving_directory(request, &request.dockerfile_directory, session).await?;
         let name = request.dockerfile_name();
         let mut steps = InternalStepReporter { progress, number: INTERNAL_STEPS };
         for warning in &request.warnings {
@@ -135,7 +136,7 @@ impl BuildKitServer {
         let Some(directory) = value.strip_prefix("local:") else {
             return Ok(NamedBuildContext::Files(open_remote_context(session, value).await?));
         };
-        let session_for_dir = self.find_session_for_client_dir(request, directory, session).await?;
+        let session_for_dir = self.find_session_serving_directory(request, directory, session).await?;
         let exclude = fetch_ignore_patterns(&session_for_dir, directory, None).await?;
         let wanted = ClientFilesToFetch { directory: directory.to_owned(), exclude, ..ClientFilesToFetch::default() };
         Ok(NamedBuildContext::Files(BuildContextSource::Tar(Box::new(

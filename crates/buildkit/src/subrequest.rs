@@ -30,7 +30,7 @@ impl BuildKitServer {
         }
         let session = self.0.sessions.wait_for_session(&request.session).await?;
         let session_for_dir =
-            self.find_session_for_client_dir(request, &request.dockerfile_directory, &session).await?;
+            self.find_session_serving_directory(request, &request.dockerfile_directory, &session).await?;
         let name = request.dockerfile_name();
         let (text, _) = fetch_dockerfile(&session_for_dir, &request.dockerfile_directory, name).await?;
         let reply = match question {

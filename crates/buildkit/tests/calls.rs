@@ -15,7 +15,7 @@ use skep_buildkit::proto::filesync::packet::Type;
 use skep_buildkit::proto::filesync::{Packet, Stat};
 use skep_buildkit::proto::gateway::llb_bridge_client::LlbBridgeClient;
 use skep_buildkit::proto::gateway::{self, PingRequest, ReturnRequest};
-use skep_buildkit::session::SessionIdAndMethods;
+use skep_buildkit::session::ClientSessionInfo;
 use skep_engine::netd::NoopNetd;
 use skep_engine::{Engine, EngineConfig};
 use std::collections::HashMap;
@@ -132,7 +132,7 @@ impl Lab {
         });
         let methods = ["/moby.filesync.v1.FileSync/DiffCopy".to_owned()].into();
         let buildkit = self.buildkit.clone();
-        let announced = SessionIdAndMethods { id: id.to_owned(), methods };
+        let announced = ClientSessionInfo { id: id.to_owned(), methods };
         tokio::spawn(async move { buildkit.serve_session(announced, TokioIo::new(ours)).await });
         asked
     }

@@ -39,12 +39,12 @@ const TASKS_FILE: &str = "tasks";
 /// On cgroup v1 this is the file that moves a single thread, because moving a whole process is slow: it takes a kernel
 /// lock that blocks all forks, and after an idle period acquiring that lock costs an RCU grace period (5 to 20 ms).
 #[derive(Debug)]
-pub struct CgroupProcsOrTasksFile {
+pub struct CgroupMembershipFile {
     pub file: PathBuf,
     pub is_version_2: bool,
 }
 
-impl CgroupProcsOrTasksFile {
+impl CgroupMembershipFile {
     /// Returns the file for joining the cgroup in the directory `group`.
     #[must_use]
     pub fn for_cgroup_dir(group: &Path) -> Self {
@@ -57,7 +57,7 @@ impl CgroupProcsOrTasksFile {
 /// Makes the kernel take its cgroup migration lock once, without changing any process's cgroup. Blocks until the lock
 /// was acquired.
 ///
-/// Only the first acquisition after an idle period is slow (see [`CgroupProcsOrTasksFile`]), so a process that changes
+/// Only the first acquisition after an idle period is slow (see [`CgroupMembershipFile`]), so a process that changes
 /// cgroups within about 10 ms of this call avoids the delay.
 pub fn warm_up_migration_lock() {
     static TURN: Mutex<()> = Mutex::new(());

@@ -66,7 +66,7 @@ fn create_v2_parent_cgroup(hierarchies: &[Hierarchy], path: &Path) -> Result<()>
 
 fn join_cgroup(group: &Path) -> Result<()> {
     // `0` means the writing process.
-    fs::write(crate::CgroupProcsOrTasksFile::for_cgroup_dir(group).file, "0")
+    fs::write(crate::CgroupMembershipFile::for_cgroup_dir(group).file, "0")
         .map_err(|error| add_cgroup_path_to_error(group, &error))
 }
 

@@ -235,7 +235,7 @@ impl Client {
     }
 
     /// Like [`Self::get_decoded`], but also keeps the response's JSON.
-    pub(crate) async fn get_decoded_keeping_json<T: DeserializeOwned + Default>(
+    pub(crate) async fn get_decoded_with_raw_json<T: DeserializeOwned + Default>(
         &self,
         path: &str,
     ) -> crate::CommandResult<DecodedWithRawJson<T>> {

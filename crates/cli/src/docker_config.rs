@@ -59,7 +59,7 @@ impl DockerConfig {
     }
 
     /// Reads `config.json`. On error, prints a warning and returns an empty config without credentials.
-    pub(crate) fn read_or_warn() -> Self {
+    pub(crate) fn read_or_default_with_warning() -> Self {
         Self::read().unwrap_or_else(|error| {
             eprintln!("WARNING: no credentials for registries are used: {error:#}");
             Self { content: json!({}) }

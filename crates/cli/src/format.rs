@@ -1,7 +1,7 @@
 //! Output formatting for lists and objects: tables, JSON and Go templates.
 
 use crate::docker_config::DockerConfig;
-use crate::raw_format::ListFormats;
+use crate::raw_format::ListCommandFormatSettings;
 use crate::table_cell::format_cell;
 use crate::template::FormatTemplate;
 use crate::{CommandError, CommandResult};
@@ -22,7 +22,7 @@ pub(crate) struct PrintableList<'a> {
     pub(crate) rows: Vec<Value>,
     /// Field printed by `--quiet`.
     pub(crate) id: &'a str,
-    pub(crate) formats: ListFormats,
+    pub(crate) formats: ListCommandFormatSettings,
 }
 
 impl PrintableList<'_> {
@@ -79,7 +79,7 @@ impl PrintableList<'_> {
 }
 
 /// Returns the `--format` value, falling back to the user's default for this list in `config.json`.
-pub(crate) fn effective_format(typed: &str, formats: &ListFormats, quiet: bool) -> String {
+pub(crate) fn effective_format(typed: &str, formats: &ListCommandFormatSettings, quiet: bool) -> String {
     let own = || DockerConfig::read().ok()?.string_setting(formats.setting);
     match typed.trim_matches(' ') {
         "" if !quiet && !formats.setting.is_empty() => own().unwrap_or_default(),

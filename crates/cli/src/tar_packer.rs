@@ -94,7 +94,7 @@ impl TarProgress {
 
     /// Returns the `outcome` of uploading the archive. If the upload failed and creating the archive did too, returns
     /// the archive's error instead, because that is the root cause.
-    pub(crate) fn prefer_packing_error<T>(&self, outcome: CommandResult<T>) -> CommandResult<T> {
+    pub(crate) fn replace_error_if_packing_failed<T>(&self, outcome: CommandResult<T>) -> CommandResult<T> {
         outcome.map_err(|failure| self.error_message().map_or(failure, |text| CommandError::Other(anyhow!(text))))
     }
 }
@@ -231,7 +231,7 @@ impl<W: Write> DirectoryWalker<'_, W> {
 
     fn should_enter_directory(&self, relative: &str) -> bool {
         let below = format!("{relative}/");
-        self.pack.ignore.may_have_exception_under(relative)
+        self.pack.ignore.may_reinclude_files_under(relative)
             || self.pack.always.iter().any(|name| name.starts_with(&below))
     }
 

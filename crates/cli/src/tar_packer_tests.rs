@@ -64,8 +64,9 @@ async fn an_archive_that_is_not_whole_ends_with_an_error() {
     let (mut packed, packing) = TarSource { source, name: Some("x".into()), ..TarSource::default() }.start_packing();
     let error = packed.read_to_end(&mut Vec::new()).await.unwrap_err();
     assert!(error.to_string().starts_with("cannot read /nowhere/at/all: No such file"), "{error}");
-    let last_printed =
-        packing.prefer_packing_error::<()>(Err(anyhow!("the daemon closed the connection").into())).unwrap_err();
+    let last_printed = packing
+        .replace_error_if_packing_failed::<()>(Err(anyhow!("the daemon closed the connection").into()))
+        .unwrap_err();
     assert_eq!(last_printed.to_string(), error.to_string());
 }
 

@@ -1,7 +1,7 @@
 //! Determines which nodes a command affects, so that only their assignments are recomputed. It must account for every
 //! input of [`crate::node_assignments`], or a node would miss a change.
 
-use crate::https_routing_table::{has_https_routes, may_still_serve, routing_depends_on_volumes};
+use crate::https_routing_table::{can_volume_changes_affect_routes, has_https_routes, may_task_still_serve_requests};
 use crate::node_assignments::{
     accepts_new_connections, container_aliases, has_ingress_port, is_started_but_not_listening, may_task_hold_addresses,
 };
@@ -34,10 +34,10 @@ pub struct AffectedNodes {
 
 /// The previous state of the objects that a command changes.
 #[derive(Debug, Default)]
-pub struct ObjectsBeforeCommand(Vec<(ObjectKey, ObjectBeforeCommand)>);
+pub struct PreviousObjectStates(Vec<(ObjectKey, PreviousObjectState)>);
 
 #[derive(Debug)]
-enum ObjectBeforeCommand {
+enum PreviousObjectState {
     Node(Option<Arc<Node>>),
     Service(Option<Arc<Service>>),
     Task(Option<Arc<Task>>),
@@ -49,19 +49,19 @@ enum ObjectBeforeCommand {
     Volume,
 }
 
-impl ObjectsBeforeCommand {
+impl PreviousObjectStates {
     /// Captures the objects that `command` writes. Must be called before the command is applied.
     pub fn capture(store: &Store, command: &Command) -> Self {
         let known = |key: &ObjectKey| match key.kind {
-            ObjectKind::Node => ObjectBeforeCommand::Node(store.node(&key.id).cloned()),
-            ObjectKind::Service => ObjectBeforeCommand::Service(store.service(&key.id).cloned()),
-            ObjectKind::Task => ObjectBeforeCommand::Task(store.task(&key.id).cloned()),
-            ObjectKind::Network => ObjectBeforeCommand::Network(store.network(&key.id).cloned()),
+            ObjectKind::Node => PreviousObjectState::Node(store.node(&key.id).cloned()),
+            ObjectKind::Service => PreviousObjectState::Service(store.service(&key.id).cloned()),
+            ObjectKind::Task => PreviousObjectState::Task(store.task(&key.id).cloned()),
+            ObjectKind::Network => PreviousObjectState::Network(store.network(&key.id).cloned()),
             ObjectKind::Secret | ObjectKind::Config | ObjectKind::Unknown => {
-                ObjectBeforeCommand::File(store.get(key).is_some())
+                PreviousObjectState::File(store.get(key).is_some())
             }
-            ObjectKind::Cluster => ObjectBeforeCommand::Cluster,
-            ObjectKind::Volume => ObjectBeforeCommand::Volume,
+            ObjectKind::Cluster => PreviousObjectState::Cluster,
+            ObjectKind::Volume => PreviousObjectState::Volume,
         };
         let keys = command.writes.iter().map(crate::store_command::Write::key);
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
@@ -72,25 +72,25 @@ impl ObjectsBeforeCommand {
         let mut audience = AffectedNodes::default();
         for (key, known) in &self.0 {
             match known {
-                ObjectBeforeCommand::Volume => audience.everyone |= routing_depends_on_volumes(after),
-                ObjectBeforeCommand::Node(old) => audience.add_for_node_change(after, &key.id, old.as_deref()),
-                ObjectBeforeCommand::Service(old) => {
-                    audience.add_for_service_change(old.as_deref(), after.service(&key.id).map(|s| &**s))
+                PreviousObjectState::Volume => audience.everyone |= can_volume_changes_affect_routes(after),
+                PreviousObjectState::Node(old) => audience.mark_affected_by_node_change(after, &key.id, old.as_deref()),
+                PreviousObjectState::Service(old) => {
+                    audience.mark_affected_by_service_change(old.as_deref(), after.service(&key.id).map(|s| &**s))
                 }
-                ObjectBeforeCommand::Task(old) => {
-                    audience.add_for_task_change(after, old.as_deref(), after.task(&key.id).map(|t| &**t))
+                PreviousObjectState::Task(old) => {
+                    audience.mark_affected_by_task_change(after, old.as_deref(), after.task(&key.id).map(|t| &**t))
                 }
-                ObjectBeforeCommand::Network(old) => {
-                    audience.add_for_network_change(old.as_deref(), after.network(&key.id).map(|n| &**n))
+                PreviousObjectState::Network(old) => {
+                    audience.mark_affected_by_network_change(old.as_deref(), after.network(&key.id).map(|n| &**n))
                 }
                 // No node has a new one yet, and tasks that use it cause their own change. But every proxy needs the
                 // HTTPS secrets.
-                ObjectBeforeCommand::File(was_there) => {
+                PreviousObjectState::File(was_there) => {
                     let is_for_https =
                         after.secret(&key.id).is_some_and(|new| new.spec.name.starts_with(SECRETS_PREFIX));
                     audience.everyone |= *was_there || is_for_https;
                 }
-                ObjectBeforeCommand::Cluster => {
+                PreviousObjectState::Cluster => {
                     audience.everyone = true;
                     audience.all_sessions = true;
                 }
@@ -111,7 +111,7 @@ impl AffectedNodes {
         *self == Self::default()
     }
 
-    fn add_for_node_change(&mut self, after: &Store, id: &str, old: Option<&Node>) {
+    fn mark_affected_by_node_change(&mut self, after: &Store, id: &str, old: Option<&Node>) {
         let new = after.node(id).map(|node| &**node);
         self.nodes.insert(id.into());
         self.sessions.insert(id.into());
@@ -131,7 +131,7 @@ impl AffectedNodes {
         }
     }
 
-    fn add_for_task_change(&mut self, after: &Store, old: Option<&Task>, new: Option<&Task>) {
+    fn mark_affected_by_task_change(&mut self, after: &Store, old: Option<&Task>, new: Option<&Task>) {
         for task in old.into_iter().chain(new).filter(|task| !task.node_id.is_empty()) {
             self.nodes.insert(task.node_id.clone());
         }
@@ -148,7 +148,7 @@ impl AffectedNodes {
             || service.is_some_and(|service| has_ingress_port(service) || has_https_routes(service));
     }
 
-    fn add_for_service_change(&mut self, old: Option<&Service>, new: Option<&Service>) {
+    fn mark_affected_by_service_change(&mut self, old: Option<&Service>, new: Option<&Service>) {
         let [routed, routes] =
             [old, new].map(|service| service.filter(|s| has_https_routes(s)).map(|s| &s.spec.labels));
         self.everyone |= routed != routes;
@@ -168,7 +168,7 @@ impl AffectedNodes {
         }
     }
 
-    fn add_for_network_change(&mut self, old: Option<&ClusterNetwork>, new: Option<&ClusterNetwork>) {
+    fn mark_affected_by_network_change(&mut self, old: Option<&ClusterNetwork>, new: Option<&ClusterNetwork>) {
         let face = |network: Option<&ClusterNetwork>| {
             // The last allocated address only matters to the managers.
             network.map(|n| ClusterNetwork {
@@ -207,7 +207,7 @@ fn task_fields_seen_by_peers(task: &Task) -> impl PartialEq + use<'_> {
     let status = &task.status;
     let has_names = status.state == TaskState::Running || is_started_but_not_listening(task);
     let aliases = has_names.then(|| (status.state, container_aliases(task)));
-    let serves = (accepts_new_connections(task), may_still_serve(task));
+    let serves = (accepts_new_connections(task), may_task_still_serve_requests(task));
     (status.has_ipv6(), may_task_hold_addresses(task), aliases, serves, &task.attachments)
 }
 
@@ -242,17 +242,17 @@ mod tests {
             let keys: BTreeSet<ObjectKey> =
                 kinds.into_iter().flat_map(|kind| keys(&before, kind).chain(keys(after, kind))).collect();
             let known = |key: &ObjectKey| match key.kind {
-                ObjectKind::Node => ObjectBeforeCommand::Node(before.node(&key.id).cloned()),
-                ObjectKind::Service => ObjectBeforeCommand::Service(before.service(&key.id).cloned()),
-                ObjectKind::Task => ObjectBeforeCommand::Task(before.task(&key.id).cloned()),
-                ObjectKind::Network => ObjectBeforeCommand::Network(before.network(&key.id).cloned()),
-                ObjectKind::Volume => ObjectBeforeCommand::Volume,
+                ObjectKind::Node => PreviousObjectState::Node(before.node(&key.id).cloned()),
+                ObjectKind::Service => PreviousObjectState::Service(before.service(&key.id).cloned()),
+                ObjectKind::Task => PreviousObjectState::Task(before.task(&key.id).cloned()),
+                ObjectKind::Network => PreviousObjectState::Network(before.network(&key.id).cloned()),
+                ObjectKind::Volume => PreviousObjectState::Volume,
                 ObjectKind::Secret | ObjectKind::Config | ObjectKind::Cluster | ObjectKind::Unknown => {
-                    ObjectBeforeCommand::File(before.get(key).is_some())
+                    PreviousObjectState::File(before.get(key).is_some())
                 }
             };
             let changed = keys.into_iter().filter(|key| before.get(key) != after.get(key));
-            let audience = ObjectsBeforeCommand(changed.map(|key| (key.clone(), known(&key))).collect())
+            let audience = PreviousObjectStates(changed.map(|key| (key.clone(), known(&key))).collect())
                 .find_affected_nodes(after);
             for number in 1..=NODES {
                 let node = NodeId(format!("n{number}"));
@@ -377,12 +377,12 @@ mod tests {
         let secret = SecretSpec { name: "key".into(), data: b"x".to_vec(), ..SecretSpec::default() };
         let (id, writes) = crate::edit::create_secret(&world.store, secret.clone(), &mut world.ids).unwrap();
         let command = Command { writes, ..Command::default() };
-        assert!(ObjectsBeforeCommand::capture(&world.store, &command).find_affected_nodes(&world.store).is_empty());
+        assert!(PreviousObjectStates::capture(&world.store, &command).find_affected_nodes(&world.store).is_empty());
         world.apply_writes(command.writes).unwrap();
         let version = world.store.secret(id.as_str()).unwrap().meta.version;
         let changed = SecretSpec { data: b"y".to_vec(), ..secret };
         let writes = crate::edit::update_secret(&world.store, &id, version, changed).unwrap();
         let command = Command { writes, ..Command::default() };
-        assert!(ObjectsBeforeCommand::capture(&world.store, &command).find_affected_nodes(&world.store).everyone);
+        assert!(PreviousObjectStates::capture(&world.store, &command).find_affected_nodes(&world.store).everyone);
     }
 }

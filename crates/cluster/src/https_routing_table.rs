@@ -96,7 +96,9 @@ fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) ->
     }
     placed()
         .filter(|task| {
-            may_still_serve(task) && awaits_first_replacement(store, task) && !has_replaced_volume(store, task)
+            may_task_still_serve_requests(task)
+                && awaits_first_replacement(store, task)
+                && !task_uses_stale_volume_copy(store, task)
         })
         .collect()
 }
@@ -112,13 +114,13 @@ fn awaits_first_replacement(store: &Store, task: &Task) -> bool {
     task.slot == 0 || slot.any(|other| other.desired_state <= TaskState::Running && other.meta.created_at <= created_by)
 }
 
-fn has_replaced_volume(store: &Store, task: &Task) -> bool {
+fn task_uses_stale_volume_copy(store: &Store, task: &Task) -> bool {
     let Some(node) = store.node(task.node_id.as_str()) else { return true };
     task.volumes.keys().chain(&task_volumes_on_node(task, node)).any(|name| is_volume_copy_stale(store, node, name))
 }
 
 /// Whether a change to a volume's record can change any routing table.
-pub(crate) fn routing_depends_on_volumes(store: &Store) -> bool {
+pub(crate) fn can_volume_changes_affect_routes(store: &Store) -> bool {
     store.nodes().any(|node| node.status.state == NodeState::Down)
         && store.services().any(|service| has_https_routes(service))
 }
@@ -129,7 +131,7 @@ fn is_placed(task: &Task) -> bool {
 }
 
 /// Whether the task was healthy at its node's last report, and has not been scaled away.
-pub(crate) fn may_still_serve(task: &Task) -> bool {
+pub(crate) fn may_task_still_serve_requests(task: &Task) -> bool {
     task.status.state == TaskState::Running && !task.status.draining && task.desired_state <= TaskState::Shutdown
 }
 

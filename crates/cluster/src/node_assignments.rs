@@ -127,8 +127,10 @@ fn derive_peer_encryption_keys(store: &Store, state: &ClusterNetState) -> PeerEn
         return PeerEncryptionKeys::new();
     };
     let encrypted = state.networks.iter().filter(|network| network.encrypted);
-    let peers: BTreeSet<IpAddr> =
-        encrypted.flat_map(|network| state.remote_endpoints_on(&network.id)).map(|remote| remote.tunnel).collect();
+    let peers: BTreeSet<IpAddr> = encrypted
+        .flat_map(|network| state.remote_endpoints_on_network(&network.id))
+        .map(|remote| remote.tunnel)
+        .collect();
     let mut keys = PeerEncryptionKeys::new();
     for overlay_key in &cluster.overlay_keys {
         let root = hmac::Key::new(hmac::HMAC_SHA256, &overlay_key.key.0);

@@ -228,7 +228,7 @@ pub fn parse_tag_poll_interval(labels: &Labels) -> Result<Option<Duration>, Stri
 ///
 /// # Errors
 /// A new name is not the id or host name of exactly one node.
-pub fn resolve_followed_nodes(
+pub fn resolve_follow_tag_node_ids(
     store: &crate::Store,
     labels: &Labels,
     before: Option<&ServiceSpec>,
@@ -250,7 +250,7 @@ pub fn resolve_followed_nodes(
 
 /// A service's volume policy, from its `skep.volumes` label.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct VolumeAffinityAndSharing {
+pub(crate) struct ServiceVolumePolicy {
     /// Whether tasks may run on any node, instead of being scheduled on the node that has their volumes and waiting for
     /// it.
     pub(crate) runs_anywhere: bool,
@@ -258,7 +258,7 @@ pub(crate) struct VolumeAffinityAndSharing {
     pub(crate) is_shared: Option<bool>,
 }
 
-pub(crate) fn parse_volume_policy(labels: &Labels) -> Result<VolumeAffinityAndSharing, String> {
+pub(crate) fn parse_volume_policy(labels: &Labels) -> Result<ServiceVolumePolicy, String> {
     let mut words: Vec<String> = split_list_label(labels, VOLUMES).map(str::to_ascii_lowercase).collect();
     words.sort();
     let (runs_anywhere, is_shared) = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -275,7 +275,7 @@ pub(crate) fn parse_volume_policy(labels: &Labels) -> Result<VolumeAffinityAndSh
             ));
         }
     };
-    Ok(VolumeAffinityAndSharing { runs_anywhere, is_shared })
+    Ok(ServiceVolumePolicy { runs_anywhere, is_shared })
 }
 
 /// A service's scheduled backups, from its `skep.backup*` labels.

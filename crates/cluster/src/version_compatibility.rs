@@ -18,7 +18,7 @@ const NODES_NAMED_MAX: usize = 10;
 
 /// Finds the most recently introduced setting that a service uses and that older versions of skep cannot read or would
 /// ignore. Returns it with the feature level (`major.minor` version) that it needs.
-fn newest_feature_used(service: &Service) -> Option<(String, FeatureLevel)> {
+fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String, FeatureLevel)> {
     let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
     let mut patterns = schedule
         .into_iter()
@@ -56,7 +56,7 @@ fn feature_level_in_use(store: &Store) -> FeatureLevel {
 /// # Errors
 /// Some nodes do not have that level.
 pub(crate) fn set_required_feature_level(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
-    let Some((name, since)) = newest_feature_used(service) else { return Ok(None) };
+    let Some((name, since)) = setting_requiring_highest_feature_level(service) else { return Ok(None) };
     // The level never decreases, since the previous spec and old tasks still use the feature.
     service.level = service.level.max(since);
     let Some(cluster) = store.cluster().filter(|cluster| cluster.level_in_use < since) else { return Ok(None) };

@@ -80,7 +80,7 @@ pub(crate) fn sync_backup_status(service: &mut Service, before: Option<&ServiceS
     };
     let status = service.backup.get_or_insert_with(|| BackupStatus { tried_at: now, ..BackupStatus::default() });
     // The change may have fixed the problem, so retry a failed backup after the shortest delay.
-    if before.and_then(backup_plan_from_spec).is_none_or(|before| !before.is_equivalent_to(&plan)) {
+    if before.and_then(backup_plan_from_spec).is_none_or(|before| !before.eq_ignoring_schedule(&plan)) {
         status.failures = status.failures.min(1);
     }
 }
@@ -88,7 +88,7 @@ pub(crate) fn sync_backup_status(service: &mut Service, before: Option<&ServiceS
 impl VolumeBackupPlan {
     /// Whether both plans write the same backups to the same destination, ignoring their schedules.
     #[must_use]
-    pub fn is_equivalent_to(&self, other: &Self) -> bool {
+    pub fn eq_ignoring_schedule(&self, other: &Self) -> bool {
         (&self.to, &self.secret, &self.command) == (&other.to, &other.secret, &other.command)
     }
 }

@@ -79,7 +79,7 @@ impl TestCluster {
     pub(crate) fn run_with_volumes_until_idle(&mut self) {
         for _ in 0..100 {
             self.plan_until_idle();
-            let marks = volumes::pending_staleness_updates(&self.store);
+            let marks = volumes::pending_volume_stale_flag_updates(&self.store);
             let steps = self.next_task_states();
             if steps.is_empty() && marks.is_empty() {
                 return;

@@ -19,8 +19,7 @@ pub(crate) fn check_no_dependency_cycle(project: &Project) -> Result<()> {
 pub(crate) fn services_in_start_order(project: &Project) -> Result<Vec<String>> {
     let mut waiting: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (name, _) in project.section_entries("services") {
-        let needs =
-            project.dependencies_skipping_invalid(name).into_iter().map(|dependency| dependency.service).collect();
+        let needs = project.valid_service_dependencies(name).into_iter().map(|dependency| dependency.service).collect();
         waiting.insert(name.clone(), needs);
     }
     topological_sort(waiting)

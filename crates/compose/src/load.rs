@@ -10,7 +10,7 @@ use crate::long_syntax::{
 };
 use crate::merge::{merge, remove_reset_entries};
 use crate::project::{Project, SingleHostSettings};
-use crate::schema_types::StackOrSingleHost;
+use crate::schema_types::DeploymentTarget;
 use crate::yaml::{self, FILE_BYTES_MAX};
 use crate::yaml_tree::Node;
 use crate::{dependency_order, dotenv, project_name, schema, service_env};
@@ -59,7 +59,7 @@ pub struct SingleHostLoadOptions {
 /// # Errors
 /// The first problem found, with its file position if it has one.
 pub fn load(request: &LoadRequest, files: &dyn FileReader) -> Result<Project> {
-    let purpose = if request.local.is_some() { StackOrSingleHost::Local } else { StackOrSingleHost::Stack };
+    let purpose = if request.local.is_some() { DeploymentTarget::Local } else { DeploymentTarget::Stack };
     let mut loader = ProjectLoader {
         files,
         purpose,
@@ -155,7 +155,7 @@ struct FileLoadContext<'a> {
 
 pub(crate) struct ProjectLoader<'a> {
     files: &'a dyn FileReader,
-    purpose: StackOrSingleHost,
+    purpose: DeploymentTarget,
     interpolate: bool,
     keep_paths: bool,
     home: Option<String>,
@@ -217,8 +217,8 @@ impl ProjectLoader<'_> {
         for mut node in yaml::parse(&shown, text)?.into_iter().filter(|node| !node.is_null()) {
             let mode = match self.purpose {
                 _ if !self.interpolate => InterpolationMode::Find,
-                StackOrSingleHost::Stack => InterpolationMode::ReplaceStrictly,
-                StackOrSingleHost::Local => InterpolationMode::Replace,
+                DeploymentTarget::Stack => InterpolationMode::ReplaceStrictly,
+                DeploymentTarget::Local => InterpolationMode::Replace,
             };
             interpolate::interpolate_tree(&mut node, scope.environment, &mut self.findings, mode)?;
             schema::validate_against_schema(&node, self.purpose, &mut self.ignored)?;

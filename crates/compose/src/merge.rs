@@ -230,7 +230,7 @@ mod tests {
                 &LongSyntaxRewriter::new(
                     std::path::Path::new("/p"),
                     None,
-                    crate::schema_types::StackOrSingleHost::Stack,
+                    crate::schema_types::DeploymentTarget::Stack,
                 ),
             )
             .unwrap();

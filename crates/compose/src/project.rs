@@ -258,7 +258,7 @@ impl Project {
     }
 
     /// Returns a service's valid dependencies and skips the invalid ones.
-    pub(crate) fn dependencies_skipping_invalid(&self, name: &str) -> Vec<Dependency> {
+    pub(crate) fn valid_service_dependencies(&self, name: &str) -> Vec<Dependency> {
         self.parse_dependencies(name).into_iter().flatten().collect()
     }
 

@@ -3,7 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
-use crate::schema_types::{KeySupport, SchemaKey, StackOrSingleHost, ValueShape};
+use crate::schema_types::{DeploymentTarget, KeySupport, SchemaKey, ValueShape};
 use crate::yaml_tree::{Node, Value};
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const SUGGESTION_KEY_BYTES_MAX: usize = 64;
 /// The first unknown key or value of the wrong type.
 pub(crate) fn validate_against_schema(
     root: &Node,
-    purpose: StackOrSingleHost,
+    purpose: DeploymentTarget,
     ignored: &mut BTreeSet<String>,
 ) -> Result<()> {
     if root.as_map().is_none() {
@@ -34,7 +34,7 @@ pub(crate) fn validate_against_schema(
 
 /// Collects the compose file keys that are valid but have no effect, so that the user can be warned about them.
 struct IgnoredKeys<'a> {
-    purpose: StackOrSingleHost,
+    purpose: DeploymentTarget,
     ignored: &'a mut BTreeSet<String>,
 }
 
@@ -54,11 +54,11 @@ fn validate_yaml_node(
         ValueShape::Words => validate_list_items(node, &ValueShape::Scalar, path, ignored, shape),
         ValueShape::List(of) => validate_list_items(node, of, path, ignored, shape),
         ValueShape::Pairs if node.as_map().is_some() => {
-            validate_named_entries(node, &ValueShape::Scalar, path, ignored)
+            validate_each_map_value(node, &ValueShape::Scalar, path, ignored)
         }
         ValueShape::Pairs => validate_list_items(node, &ValueShape::Scalar, path, ignored, shape),
         ValueShape::Table(keys) if node.as_map().is_some() => validate_mapping(node, keys, path, ignored),
-        ValueShape::Names(of) if node.as_map().is_some() => validate_named_entries(node, of, path, ignored),
+        ValueShape::Names(of) if node.as_map().is_some() => validate_each_map_value(node, of, path, ignored),
         ValueShape::Either(shapes) => match shapes.iter().find(|shape| matches_shape(node, shape)) {
             Some(shape) => validate_yaml_node(node, shape, path, ignored),
             None => Err(type_mismatch_error(node, shape, path)),
@@ -80,7 +80,7 @@ fn validate_list_items(
     items.iter().try_for_each(|item| validate_yaml_node(item, of, path, ignored))
 }
 
-fn validate_named_entries(
+fn validate_each_map_value(
     node: &Node,
     of: &ValueShape,
     path: &mut Vec<String>,
@@ -173,8 +173,7 @@ mod tests {
     fn run(text: &str) -> std::result::Result<Vec<String>, String> {
         let document = crate::yaml::parse("f.yml", text).unwrap().remove(0);
         let mut ignored = BTreeSet::new();
-        validate_against_schema(&document, StackOrSingleHost::Stack, &mut ignored)
-            .map_err(|error| error.to_string())?;
+        validate_against_schema(&document, DeploymentTarget::Stack, &mut ignored).map_err(|error| error.to_string())?;
         Ok(ignored.into_iter().collect())
     }
 
@@ -207,7 +206,7 @@ mod tests {
         let document =
             crate::yaml::parse("f.yml", "services: {a: {build: {sbom: true}, tty: true, models: [m]}}").unwrap();
         let mut ignored = BTreeSet::new();
-        validate_against_schema(&document[0], StackOrSingleHost::Local, &mut ignored).unwrap();
+        validate_against_schema(&document[0], DeploymentTarget::Local, &mut ignored).unwrap();
         assert_eq!(ignored.into_iter().collect::<Vec<_>>(), ["build.sbom", "models"]);
     }
 }

@@ -49,16 +49,16 @@ pub(crate) enum KeySupport {
 
 /// Whether a compose file is loaded for a swarm stack or for containers on a single host.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum StackOrSingleHost {
+pub(crate) enum DeploymentTarget {
     Stack,
     Local,
 }
 
 impl KeySupport {
-    pub(crate) fn is_ignored_by(self, purpose: StackOrSingleHost) -> bool {
+    pub(crate) fn is_ignored_by(self, purpose: DeploymentTarget) -> bool {
         match self {
             Self::Both => false,
-            Self::Local | Self::Unread => purpose == StackOrSingleHost::Stack,
+            Self::Local | Self::Unread => purpose == DeploymentTarget::Stack,
             Self::Unsupported => true,
         }
     }

@@ -1,7 +1,7 @@
 //! Expands the short syntax of ports, mounts and hosts into the long syntax.
 
 use crate::error::{Result, SourcePosition};
-use crate::schema_types::StackOrSingleHost;
+use crate::schema_types::DeploymentTarget;
 use crate::yaml_tree::{Map, MappingEntry, Node, Value};
 
 /// Maximum number of ports that one short-syntax range can expand to. This is the number of possible port numbers.
@@ -11,11 +11,11 @@ const PORTS_MAX: u32 = 65_536;
 ///
 /// # Errors
 /// The port specification is invalid.
-pub(crate) fn expand_port_spec(node: &Node, purpose: StackOrSingleHost) -> Result<Vec<Node>> {
+pub(crate) fn expand_port_spec(node: &Node, purpose: DeploymentTarget) -> Result<Vec<Node>> {
     let text = node.as_text().unwrap_or_default();
     let invalid = |why: &str| node.error_at_node(&format!("invalid port \"{text}\": {why}"));
     if let Some(route) = text.strip_suffix("/https") {
-        if purpose != StackOrSingleHost::Stack {
+        if purpose != DeploymentTarget::Stack {
             return Err(invalid("only a swarm routes by host name: use skep stack deploy"));
         }
         let (place, port) = route.rsplit_once(':').ok_or_else(|| invalid("write HOST[/PATH]:PORT/https"))?;
@@ -46,7 +46,7 @@ pub(crate) fn expand_port_spec(node: &Node, purpose: StackOrSingleHost) -> Resul
     match published {
         None => pairs.extend((first..=last).map(|target| (target, 0))),
         // Uses whichever port of the range is free when the container starts.
-        Some((from, to)) if first == last && from < to && purpose == StackOrSingleHost::Local => {
+        Some((from, to)) if first == last && from < to && purpose == DeploymentTarget::Local => {
             pairs.push((first, 0));
             free_choice = Some(format!("{from}-{to}"));
         }
@@ -215,7 +215,7 @@ mod tests {
     fn ports_in_every_form() {
         let check = |text: &str, expect: &[(u32, u32)]| {
             let found: Vec<Json> =
-                expand_port_spec(&node(text), StackOrSingleHost::Stack).unwrap().iter().map(Node::to_json).collect();
+                expand_port_spec(&node(text), DeploymentTarget::Stack).unwrap().iter().map(Node::to_json).collect();
             let pairs: Vec<(u32, u32)> = found
                 .iter()
                 .map(|p| (p["published"].as_u64().unwrap_or(0) as u32, p["target"].as_u64().unwrap() as u32))
@@ -232,19 +232,19 @@ mod tests {
         check("9000-9001:80-81", &[(9000, 80), (9001, 81)]);
         check("9000-9002:80", &[(9000, 80), (9001, 80), (9002, 80)]);
         for bad in ["", "x", "80:x", "0", "70000", "80/icmp", "1-2:1-3", "5-3", "::"] {
-            assert!(expand_port_spec(&node(bad), StackOrSingleHost::Stack).is_err(), "{bad}");
+            assert!(expand_port_spec(&node(bad), DeploymentTarget::Stack).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn one_of_a_range_is_chosen_on_one_machine() {
-        let found: Vec<Json> = expand_port_spec(&node("9000-9002:80"), StackOrSingleHost::Local)
+        let found: Vec<Json> = expand_port_spec(&node("9000-9002:80"), DeploymentTarget::Local)
             .unwrap()
             .iter()
             .map(Node::to_json)
             .collect();
         assert_eq!((found.len(), &found[0]["published"]), (1, &json!("9000-9002")));
-        assert_eq!(expand_port_spec(&node("9000-9001:80-81"), StackOrSingleHost::Local).unwrap().len(), 2);
+        assert_eq!(expand_port_spec(&node("9000-9001:80-81"), DeploymentTarget::Local).unwrap().len(), 2);
     }
 
     #[test]

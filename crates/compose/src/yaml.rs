@@ -78,7 +78,7 @@ fn replace_flow_collection_tabs(text: &str, line: usize) -> Option<String> {
 
 /// The size of a fully parsed YAML value, which counts against the file's size limits.
 #[derive(Clone, Copy, Default)]
-struct ExpandedValueSize {
+struct SizeAfterAliasExpansion {
     values: usize,
     bytes: usize,
     depth: usize,
@@ -88,7 +88,7 @@ struct ExpandedValueSize {
 struct TreeBuilder {
     file: Arc<str>,
     open: Vec<UnfinishedCollection>,
-    anchors: BTreeMap<usize, (Node, ExpandedValueSize)>,
+    anchors: BTreeMap<usize, (Node, SizeAfterAliasExpansion)>,
     documents: Vec<Node>,
     values: usize,
     bytes: usize,
@@ -99,7 +99,7 @@ struct UnfinishedCollection {
     at: SourcePosition,
     anchor: usize,
     merge: MergeMode,
-    size: ExpandedValueSize,
+    size: SizeAfterAliasExpansion,
     content: CollectionContent,
 }
 
@@ -128,7 +128,7 @@ impl TreeBuilder {
             Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let bytes = text.len();
                 let (value, merge) = parse_scalar(&text, style, tag.as_deref(), &at)?;
-                let size = ExpandedValueSize { values: 1, bytes, depth: 0 };
+                let size = SizeAfterAliasExpansion { values: 1, bytes, depth: 0 };
                 self.add_finished_node(Node { at, value, merge }, size, anchor, true)
             }
             Event::SequenceStart { anchor_id: anchor, tag, .. } => {
@@ -145,7 +145,7 @@ impl TreeBuilder {
                 };
                 let size = *size;
                 // Check the limits before copying the value.
-                self.count_against_limits(size, &at)?;
+                self.add_size_and_check_limits(size, &at)?;
                 match self.anchors.get(&anchor).cloned() {
                     Some((node, size)) => self.add_finished_node(node, size, 0, false),
                     None => Ok(()),
@@ -178,7 +178,7 @@ impl TreeBuilder {
             at,
             anchor,
             merge,
-            size: ExpandedValueSize { values: 1, bytes: 0, depth: 1 },
+            size: SizeAfterAliasExpansion { values: 1, bytes: 0, depth: 1 },
             content,
         });
         Ok(())
@@ -199,20 +199,26 @@ impl TreeBuilder {
                 Value::Map(map)
             }
         };
-        self.count_against_limits(ExpandedValueSize { values: 1, bytes: 0, depth: 0 }, &open.at)?;
+        self.add_size_and_check_limits(SizeAfterAliasExpansion { values: 1, bytes: 0, depth: 0 }, &open.at)?;
         self.add_finished_node(Node { at: open.at, value, merge: open.merge }, open.size, open.anchor, false)
     }
 
     /// Adds a fully parsed value to the list or mapping that contains it. A top-level value is stored as a complete
     /// YAML document.
-    fn add_finished_node(&mut self, node: Node, size: ExpandedValueSize, anchor: usize, count: bool) -> Result<()> {
+    fn add_finished_node(
+        &mut self,
+        node: Node,
+        size: SizeAfterAliasExpansion,
+        anchor: usize,
+        count: bool,
+    ) -> Result<()> {
         if count {
-            self.count_against_limits(size, &node.at)?;
+            self.add_size_and_check_limits(size, &node.at)?;
         }
         if anchor > 0 {
             self.anchors.insert(anchor, (node.clone(), size));
             // The copy stored for the anchor also uses memory.
-            self.count_against_limits(size, &node.at)?;
+            self.add_size_and_check_limits(size, &node.at)?;
         }
         let Some(open) = self.open.last_mut() else {
             self.documents.push(node);
@@ -236,7 +242,7 @@ impl TreeBuilder {
         Ok(())
     }
 
-    fn count_against_limits(&mut self, size: ExpandedValueSize, at: &SourcePosition) -> Result<()> {
+    fn add_size_and_check_limits(&mut self, size: SizeAfterAliasExpansion, at: &SourcePosition) -> Result<()> {
         self.values += size.values;
         self.bytes += size.bytes;
         if self.values > VALUES_MAX {

@@ -5,7 +5,7 @@ use crate::advertise_address::source_ip_towards_managers;
 use futures_util::FutureExt;
 use skep_agent::SwarmView;
 use skep_engine::Engine;
-use skep_engine::sys::allocator::stop_retaining_large_blocks;
+use skep_engine::sys::allocator::disable_dynamic_malloc_thresholds;
 use skep_identity::Identity;
 use skep_manager::{ControlApi, Manager, ManagerConfig};
 use skep_model::node::Role;
@@ -76,7 +76,7 @@ impl ManagerSupervisor {
     /// Shuts the manager down.
     pub(crate) async fn shutdown(self) {
         // The agent's database is closed too, and is opened again after an address change or the next join.
-        stop_retaining_large_blocks();
+        disable_dynamic_malloc_thresholds();
         self.stop.cancel();
         if let Err(error) = self.task.await {
             tracing::error!(%error, "the manager's supervisor panicked");
@@ -110,7 +110,7 @@ async fn supervise_manager(
             let ended = wait_for_stop_reason(&running, &params, &mut renewed, &stop).await;
             let wanted = !matches!(ended, ManagerStopReason::Demoted);
             state.send_replace(LocalManagerStatus { wanted, ..LocalManagerStatus::default() });
-            stop_retaining_large_blocks();
+            disable_dynamic_malloc_thresholds();
             running.shutdown().await;
             match ended {
                 ManagerStopReason::Stop => return,
@@ -132,9 +132,9 @@ async fn supervise_manager(
             }
         };
         // Each attempt opens and closes the Raft log.
-        stop_retaining_large_blocks();
+        disable_dynamic_malloc_thresholds();
         let delay = backoff.next_delay();
-        if Manager::is_planned_rejoin(&error) {
+        if Manager::is_raft_rejoin_error(&error) {
             tracing::info!(reason = %error, "restarting the manager");
         } else {
             tracing::error!(%error, retry_in = ?delay, "the manager is down");

@@ -41,7 +41,7 @@ impl WatchedComponent {
     }
 
     /// Advances by one tick and sends a probe if one is due. Returns `true` if the component is stuck.
-    fn tick_and_check_stuck(&mut self) -> bool {
+    fn probe_and_check_unresponsive(&mut self) -> bool {
         self.looks += 1;
         if !self.responded.load(Ordering::Relaxed) {
             return self.looks > SILENT_TICKS_MAX;
@@ -111,7 +111,7 @@ pub(crate) fn spawn_watchdog_thread(mut parts: Vec<WatchedComponent>) -> io::Res
         loop {
             std::thread::sleep(TICK_INTERVAL);
             let stuck: Vec<&str> =
-                parts.iter_mut().filter_map(|part| part.tick_and_check_stuck().then_some(part.name)).collect();
+                parts.iter_mut().filter_map(|part| part.probe_and_check_unresponsive().then_some(part.name)).collect();
             if !stuck.is_empty() {
                 let looks = SILENT_TICKS_MAX;
                 force_exit(&format!("no response for {looks} s from: {}", stuck.join(", ")));
@@ -172,7 +172,8 @@ mod tests {
     fn a_part_is_stuck_when_it_stays_silent_and_not_before() {
         let mut responds = WatchedComponent::new("answers", |responded| responded.store(true, Ordering::Relaxed));
         let mut silent = WatchedComponent::new("silent", |_| {});
-        let stuck = |part: &mut WatchedComponent| (0..SILENT_TICKS_MAX * 3).position(|_| part.tick_and_check_stuck());
+        let stuck =
+            |part: &mut WatchedComponent| (0..SILENT_TICKS_MAX * 3).position(|_| part.probe_and_check_unresponsive());
         assert_eq!(stuck(&mut responds), None);
         assert_eq!(stuck(&mut silent), Some(SILENT_TICKS_MAX as usize + 1));
     }

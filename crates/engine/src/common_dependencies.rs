@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// The dependencies that the engine's components have in common, such as the configuration and the event bus. Each
 /// component's constructor takes the parts it needs.
-pub(crate) struct CommonDependencies {
+pub(crate) struct SharedEngineContext {
     pub(crate) config: Arc<EngineConfig>,
     pub(crate) kernel: Arc<KernelFeatures>,
     pub(crate) paths: Arc<EnginePaths>,
@@ -17,7 +17,7 @@ pub(crate) struct CommonDependencies {
     pub(crate) tasks: Arc<AsyncTaskSpawner>,
 }
 
-impl CommonDependencies {
+impl SharedEngineContext {
     pub(crate) fn new(config: EngineConfig) -> Self {
         Self {
             kernel: Arc::new(KernelFeatures::probe()),

@@ -1,6 +1,6 @@
 //! Tags and removes images, taking into account the containers that use them, and emits the events for these changes.
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::ContainerIndex;
 use crate::events::EventBus;
 use crate::image::{ContainersUsingImageFn, ImageStore, UntaggedOrDeletedImage};
@@ -18,7 +18,7 @@ pub(crate) struct ImageManager {
 }
 
 impl ImageManager {
-    pub(crate) fn new(shared: &CommonDependencies, store: ImageStore, registry: Arc<ContainerIndex>) -> Self {
+    pub(crate) fn new(shared: &SharedEngineContext, store: ImageStore, registry: Arc<ContainerIndex>) -> Self {
         Self { store, registry, events: shared.events.clone() }
     }
 
@@ -43,7 +43,7 @@ impl ImageManager {
         &self,
         remove: impl FnOnce(&ImageStore, ContainersUsingImageFn<'_>) -> Result<Vec<UntaggedOrDeletedImage>>,
     ) -> Result<Vec<UntaggedOrDeletedImage>> {
-        let all = self.registry.list_infos();
+        let all = self.registry.list_container_infos();
         let mounts = |info: &ContainerInfo, image_id: &str| {
             info.mounts.iter().filter_map(|point| point.image.as_ref()).any(|image| image.id == image_id)
         };

@@ -53,7 +53,10 @@ impl AsyncTaskSpawner {
 
     /// Spawns a task that the engine's shutdown waits for. Unlike a new operation, it may be spawned even after the
     /// shutdown has begun.
-    pub(crate) fn spawn_awaited_at_shutdown(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    pub(crate) fn spawn_task_delaying_shutdown(
+        &self,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> JoinHandle<()> {
         self.operations.spawn(work)
     }
 

@@ -96,7 +96,7 @@ impl<'a> Evaluator<'a> {
 
     /// Charges the size of a function's arguments or result (`values`) against the template's step limit, because the
     /// function's time and memory grow with that size.
-    fn count_value_size_as_steps(&mut self, values: &[Value], term: &Operand) -> EvalResult {
+    fn charge_size_to_step_limit(&mut self, values: &[Value], term: &Operand) -> EvalResult {
         let length = |value: &Value| if let Value::Text(text) = value { text.len() } else { 0 };
         let bytes: usize = values.iter().map(length).sum();
         self.count_steps(bytes / BYTES_PER_STEP, term.begin, term.end)
@@ -336,14 +336,14 @@ impl<'a> Evaluator<'a> {
             operand_error(term, format!("{} is not a defined function", go_fmt::quote_go_string(name)))
         })?;
         let end = rest.last().map_or(term.end, |last| last.end);
-        self.count_value_size_as_steps(&arguments, term)?;
+        self.charge_size_to_step_limit(&arguments, term)?;
         let value = function(&arguments).map_err(|why| call_error(term, end, name, why))?;
         match &value {
             Value::Text(text) if text.len() > self.limits.output_bytes => {
                 Err(operand_error(term, format!("the result is larger than {} bytes", self.limits.output_bytes)))
             }
             _ => {
-                self.count_value_size_as_steps(std::slice::from_ref(&value), term)?;
+                self.charge_size_to_step_limit(std::slice::from_ref(&value), term)?;
                 Ok(value)
             }
         }

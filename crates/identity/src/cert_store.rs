@@ -58,7 +58,7 @@ impl CertStore {
     /// The files cannot be read, or the certificate and key do not match. [`IdentityError::Locked`] if the private key
     /// is encrypted and the swarm's unlock key has not been supplied.
     pub fn load(&self) -> Result<Option<StoredIdentity>> {
-        let _changing = self.vault.as_ref().map(DataKeyStore::lock_file_mutex);
+        let _changing = self.vault.as_ref().map(DataKeyStore::lock_key_files);
         self.load_with_mutex_held()
     }
 
@@ -85,7 +85,7 @@ impl CertStore {
     /// # Errors
     /// As for `load` and `save`.
     pub fn rewrite_private_key(&self) -> Result<()> {
-        let _changing = self.vault.as_ref().map(DataKeyStore::lock_file_mutex);
+        let _changing = self.vault.as_ref().map(DataKeyStore::lock_key_files);
         let Some(identity) = self.load_with_mutex_held()? else { return Ok(()) };
         let present = self.read_file(KEY_FILE)?.is_some_and(|text| data_key_store::is_private_key_encrypted(&text));
         if present == self.should_encrypt_private_key(&identity)? {
@@ -121,7 +121,7 @@ impl CertStore {
     /// # Errors
     /// The certificate and key do not match, or a file cannot be written.
     pub fn save(&self, identity: &StoredIdentity) -> Result<()> {
-        let _changing = self.vault.as_ref().map(DataKeyStore::lock_file_mutex);
+        let _changing = self.vault.as_ref().map(DataKeyStore::lock_key_files);
         self.save_with_mutex_held(identity)
     }
 

@@ -85,7 +85,7 @@ impl DataKeyStore {
     pub fn unlock(&self, key: &UnlockKey) -> Result<()> {
         if let Some(DataKeyFile { version, content: StoredDataKey::Wrapped(sealed) }) = self.read_key_file()? {
             unwrap_data_key(version, &sealed, key)?;
-            *self.known_unlock_key() = Some(key.clone());
+            *self.cached_unlock_key_guard() = Some(key.clone());
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ impl DataKeyStore {
             StoredDataKey::Plain(key) => return Ok(key),
             StoredDataKey::Wrapped(sealed) => sealed,
         };
-        let known = self.known_unlock_key().clone();
+        let known = self.cached_unlock_key_guard().clone();
         let key = known.as_ref().ok_or(IdentityError::Locked)?;
         // The file may belong to another swarm, if this process has left the one whose key it knows.
         unwrap_data_key(file.version, &sealed, key).map_err(|_| IdentityError::Locked)
@@ -132,7 +132,7 @@ impl DataKeyStore {
     /// # Errors
     /// There is no data key, the current unlock key has not been supplied, or the file cannot be written.
     pub fn rewrap_data_key(&self, wanted: Option<&UnlockKey>, version: u64) -> Result<bool> {
-        let _changing = self.lock_file_mutex();
+        let _changing = self.lock_key_files();
         let file = self.read_key_file()?.ok_or(IdentityError::Locked)?;
         if file.version >= version {
             return Ok(false);
@@ -147,12 +147,12 @@ impl DataKeyStore {
             None => bytes.extend_from_slice(key.as_ref()),
         }
         self.write_key_file(&bytes)?;
-        *self.known_unlock_key() = wanted.cloned();
+        *self.cached_unlock_key_guard() = wanted.cloned();
         Ok(true)
     }
 
     /// Takes the mutex that guards changes to the data key file, and to key files that are encrypted with the data key.
-    pub(crate) fn lock_file_mutex(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn lock_key_files(&self) -> MutexGuard<'_, ()> {
         self.shared.changing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -178,7 +178,7 @@ impl DataKeyStore {
         String::from_utf8(plain).map(Zeroizing::new).map_err(|_| IdentityError::Damaged)
     }
 
-    fn known_unlock_key(&self) -> MutexGuard<'_, Option<UnlockKey>> {
+    fn cached_unlock_key_guard(&self) -> MutexGuard<'_, Option<UnlockKey>> {
         self.shared.unlock_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

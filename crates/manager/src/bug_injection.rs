@@ -47,7 +47,7 @@ impl InjectedBug {
 
     /// Returns the command to forward to the leader. If the injected bug `ForgetIds` is enabled, the command gets a new
     /// id, so that a retry is not recognised as a duplicate.
-    pub(crate) fn maybe_replace_command_id(command: &Arc<Command>) -> Arc<Command> {
+    pub(crate) fn inject_new_command_id_bug(command: &Arc<Command>) -> Arc<Command> {
         if !Self::ForgetIds.is_enabled() {
             return command.clone();
         }

@@ -79,7 +79,7 @@ async fn a_store_that_differs_is_found_and_mended() {
     write(&first.control_api(), "later").await.unwrap();
 
     let reason = tokio::time::timeout(DEADLINE, second.wait_for_failure()).await.expect("it is not noticed");
-    assert!(Manager::is_planned_rejoin(&reason), "{reason}");
+    assert!(Manager::is_raft_rejoin_error(&reason), "{reason}");
     let second = begin_anew(&dirs[1], second, &first).await;
     eventually("all stores are the same", || {
         let digests = [&first, &second, &third].map(|manager| manager.control_api().store_digest());

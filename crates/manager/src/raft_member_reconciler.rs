@@ -48,7 +48,7 @@ pub(crate) async fn run_member_reconciler(replicator: RaftNode, stop: Cancellati
                 && let Some(better) = find_better_connected_leader(
                     &members,
                     &replicator.members_reachable_from_leader(),
-                    &replicator.cut_off_peers_by_member(),
+                    &replicator.leaderless_peers_by_reporter(),
                 )
             {
                 stepped_aside = Some(Instant::now());

@@ -1,6 +1,6 @@
 //! Shared access to the replicated store: cheap snapshots, a version to wait on, and a stream of changes.
 
-use skep_cluster::affected_nodes::{AffectedNodes, ObjectsBeforeCommand};
+use skep_cluster::affected_nodes::{AffectedNodes, PreviousObjectStates};
 use skep_cluster::store::{ApplyOutcome, CommandRejection, Store};
 use skep_cluster::store_command::{Command, ObjectKey};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -85,7 +85,7 @@ impl StoreHandle {
     pub(crate) fn apply_command(&self, index: u64, command: &Command) -> Result<ApplyOutcome, CommandRejection> {
         let (result, audience) = {
             let mut current = self.inner.current.write().unwrap_or_else(PoisonError::into_inner);
-            let before = ObjectsBeforeCommand::capture(&current, command);
+            let before = PreviousObjectStates::capture(&current, command);
             let result = Arc::make_mut(&mut current).apply(index, command);
             if command.writes.is_empty() {
                 self.inner.checkpoint.send_replace(Some(current.clone()));

@@ -85,7 +85,7 @@ impl DockerignoreRules {
     /// Whether an exception rule could match something below the directory. If not, an excluded directory can be
     /// skipped entirely.
     #[must_use]
-    pub fn may_have_exception_under(&self, directory: &str) -> bool {
+    pub fn may_reinclude_files_under(&self, directory: &str) -> bool {
         let directory: Vec<&str> = directory.split('/').collect();
         self.rules.iter().filter(|rule| rule.exception).any(|rule| {
             let parts = rule.text.split('/').map(|part| (part, has_glob_characters(part)));
@@ -159,11 +159,11 @@ mod tests {
     fn excluded_directories_are_looked_into_when_something_in_them_may_be_kept() {
         let ignore = DockerignoreRules::parse("*\n!src/app\n!docs/*/x.md\n!*.toml").unwrap();
         for (directory, expect) in [("src", true), ("src/app", true), ("src/app/deep", true), ("docs/a", true)] {
-            assert_eq!(ignore.may_have_exception_under(directory), expect, "{directory}");
+            assert_eq!(ignore.may_reinclude_files_under(directory), expect, "{directory}");
         }
         let ignore = DockerignoreRules::parse("*\n!src/app").unwrap();
         for directory in ["data", "src/lib", "app"] {
-            assert!(!ignore.may_have_exception_under(directory), "{directory}");
+            assert!(!ignore.may_reinclude_files_under(directory), "{directory}");
         }
     }
 

@@ -80,7 +80,7 @@ impl GlobPattern {
         for token in &self.tokens {
             let mut next = vec![false; path.len() + 1];
             for at in (0..=path.len()).filter(|at| reachable[*at]) {
-                token.mark_possible_end_positions(&path, at, &mut next);
+                token.mark_token_match_ends(&path, at, &mut next);
             }
             reachable = next;
         }
@@ -90,7 +90,7 @@ impl GlobPattern {
 
 impl GlobToken {
     /// Marks in `next` each position where this token can end if it starts at `at`.
-    fn mark_possible_end_positions(&self, path: &[char], at: usize, next: &mut [bool]) {
+    fn mark_token_match_ends(&self, path: &[char], at: usize, next: &mut [bool]) {
         let here = path.get(at).copied();
         match self {
             Self::Literal(c) if here == Some(*c) => next[at + 1] = true,

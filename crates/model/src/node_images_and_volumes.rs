@@ -77,7 +77,7 @@ impl ImageOnNode {
     }
 
     /// Whether this image was pulled from or pushed to the repository of `image`.
-    pub fn is_in_repository_of(&self, image: &str) -> bool {
+    pub fn has_digest_in_same_repository(&self, image: &str) -> bool {
         let prefix = ImageReference::parse(image).map(|reference| format!("{}@", reference.familiar_name()));
         prefix.is_ok_and(|prefix| self.names.iter().any(|name| name.starts_with(&prefix)))
     }
@@ -200,7 +200,7 @@ mod tests {
         assert!(
             image.matches_task_image("gone", Some(&PinnedImageRef { id: "3".into(), ..image.to_pinned_image_ref() }))
         );
-        assert!(image.is_in_repository_of("team/web:2") && !image.is_in_repository_of("web:1"));
+        assert!(image.has_digest_in_same_repository("team/web:2") && !image.has_digest_in_same_repository("web:1"));
     }
 
     #[test]

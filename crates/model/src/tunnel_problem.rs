@@ -51,9 +51,9 @@ pub fn explain_peer_problem(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &T
     let blocks_traffic = problem.kind != PeerProblemKind::Mtu;
     let verb = if blocks_traffic { "reach" } else { "send full-size packets to" };
     let (cause, remedy) = if blocks_traffic {
-        silence_cause_and_remedy(problem, own, peer)
+        diagnose_unresponsive_peer(problem, own, peer)
     } else {
-        mtu_cause_and_remedy(problem, own, peer)
+        diagnose_tunnel_mtu_problem(problem, own, peer)
     };
     let description =
         format!("{} cannot {verb} {} on {}: {cause}", own.name, peer.name, list_networks(&problem.networks));
@@ -66,7 +66,7 @@ pub fn explain_peer_problem(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &T
     }
 }
 
-fn silence_cause_and_remedy(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
+fn diagnose_unresponsive_peer(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
     let port = format!("{}/udp", problem.port);
     let own_name = &own.name;
     let peer_name = &peer.name;
@@ -111,7 +111,7 @@ fn silence_cause_and_remedy(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &T
     }
 }
 
-fn mtu_cause_and_remedy(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
+fn diagnose_tunnel_mtu_problem(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
     let mtu = problem.mtu;
     match problem.peer_mtu.filter(|peer_mtu| *peer_mtu < mtu) {
         Some(peer_mtu) => (

@@ -99,7 +99,7 @@ impl ClientConnection {
     }
 
     /// Whether the connection is finished and can be dropped.
-    pub(crate) fn can_be_dropped(&self) -> bool {
+    pub(crate) fn is_broken_or_finished(&self) -> bool {
         self.broken || (self.closing && self.output.is_empty())
     }
 

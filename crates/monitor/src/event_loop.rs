@@ -163,7 +163,7 @@ impl ShimEventLoop {
             client.closing |= client.role != ClientProtocolPhase::Requesting;
         }
         self.record = Some(record);
-        self.clients.retain(|client| !client.can_be_dropped());
+        self.clients.retain(|client| !client.is_broken_or_finished());
         while self.clients.iter().any(ClientConnection::has_pending_output) {
             self.run_one_iteration(None)?;
         }
@@ -463,7 +463,7 @@ impl ShimEventLoop {
         self.clients.retain(|client| {
             let stalled = (client.is_output_buffer_full() || (finishing && client.has_pending_output()))
                 && client.last_progress.elapsed() >= STALL_TIMEOUT;
-            !client.can_be_dropped() && !stalled
+            !client.is_broken_or_finished() && !stalled
         });
     }
 

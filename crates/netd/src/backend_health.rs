@@ -48,7 +48,7 @@ pub struct BackendHealth {
 }
 
 /// A service with its backends adjusted for load balancing: ended tasks are removed, and unreachable ones are avoided.
-pub struct BalancedService<'a> {
+pub struct HealthAdjustedService<'a> {
     pub service: Cow<'a, DesiredService>,
     /// Whether all backends are unreachable, so that new connections try them anyway.
     pub all_unreachable: bool,
@@ -78,10 +78,10 @@ impl BackendHealth {
 
     /// Removes a service's ended backends, and sets the weight of unreachable ones to 0, which keeps their open
     /// connections.
-    pub fn apply_to_service<'a>(&self, service: &'a DesiredService) -> BalancedService<'a> {
+    pub fn adjust_service_backends_for_health<'a>(&self, service: &'a DesiredService) -> HealthAdjustedService<'a> {
         let is_unreachable = |backend: &ServiceBackend| self.is_unreachable(&service.network, &backend.task);
         if !service.backends.iter().any(|backend| is_unreachable(backend) || self.has_ended(&backend.task)) {
-            return BalancedService { service: Cow::Borrowed(service), all_unreachable: false };
+            return HealthAdjustedService { service: Cow::Borrowed(service), all_unreachable: false };
         }
         let mut narrowed = service.clone();
         narrowed.backends.retain(|backend| !self.has_ended(&backend.task));
@@ -91,7 +91,7 @@ impl BackendHealth {
                 backend.weight = 0;
             }
         }
-        BalancedService { service: Cow::Owned(narrowed), all_unreachable }
+        HealthAdjustedService { service: Cow::Owned(narrowed), all_unreachable }
     }
 
     pub fn without_suspended_destinations(&self, netns: &NamespaceId, mut services: IpvsServices) -> IpvsServices {
@@ -104,7 +104,7 @@ impl BackendHealth {
     }
 
     /// Removes from `ended_local_tasks` the tasks that `cluster` no longer lists as load balancer backends.
-    pub fn forget_unlisted_tasks(&mut self, cluster: &ClusterNetState) {
+    pub fn prune_ended_local_tasks(&mut self, cluster: &ClusterNetState) {
         if self.ended_local_tasks.is_empty() {
             return;
         }
@@ -117,7 +117,7 @@ impl BackendHealth {
 
 /// Returns the tasks that `cluster` lists as backends at these local endpoints. Standalone containers are left out,
 /// because they can start again under the same id.
-pub fn tasks_at_endpoints<'a>(
+pub fn backend_task_ids_for_endpoints<'a>(
     cluster: &ClusterNetState,
     endpoints: impl Iterator<Item = &'a DesiredEndpoint>,
 ) -> BTreeSet<TaskId> {
@@ -169,7 +169,7 @@ mod tests {
         let mut health = BackendHealth::default();
         health.probes.unreachable_tasks.insert("back".into(), ids(unreachable));
         health.probes.ended_tasks = ids(ended);
-        let narrowed = health.apply_to_service(&service).service;
+        let narrowed = health.adjust_service_backends_for_health(&service).service;
         let backends = narrowed.backends.iter().map(|backend| format!("{}{}", backend.task, backend.weight));
         backends.collect::<Vec<_>>().join(" ")
     }

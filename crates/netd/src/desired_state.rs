@@ -246,7 +246,9 @@ impl DesiredState {
         let present = |cluster: &ClusterNetState| -> Vec<IpAddr> {
             let touched = change.remotes.iter().flat_map(|(network, change)| {
                 let members: BTreeSet<&RemoteEndpoint> = change.gone.iter().chain(&change.new).collect();
-                members.into_iter().filter(|member| cluster.remote_endpoints_on(network).binary_search(member).is_ok())
+                members
+                    .into_iter()
+                    .filter(|member| cluster.remote_endpoints_on_network(network).binary_search(member).is_ok())
             });
             touched.map(|remote| remote.tunnel).collect()
         };

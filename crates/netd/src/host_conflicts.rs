@@ -174,7 +174,7 @@ fn diagnose_blocked_forwarding(desired: &DesiredState, host: &ObservedNamespace)
         name != "lo" && !is_local && !is_ours(name) && is_guarded(name, IpFamily::from_address(address.addr()))
     });
     let links: BTreeSet<&str> = addresses.map(|(name, _)| name.as_str()).collect();
-    let pairs = host.table.as_ref().map(host_forwarding_filter::recently_blocked_iif_oif_pairs).unwrap_or_default();
+    let pairs = host.table.as_ref().map(host_forwarding_filter::recently_blocked_interface_pairs).unwrap_or_default();
     let (is_likely_needed, found) = if !pairs.is_empty() {
         let pairs: Vec<String> =
             pairs.iter().take(PAIRS_MAX).map(|(from, to)| format!("from {from} to {to}")).collect();

@@ -15,7 +15,7 @@ use crate::kernel_state::MESH_TUNNEL;
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::rule_comparison::dump_matches_sent_rule;
 use crate::nft::table::{BaseChainHook, HOOK_FORWARD, HOOK_INPUT};
-use rule_classifier::{FilterVerdict, PacketsMatchedByRule};
+use rule_classifier::{FilterVerdict, RuleMatchScope};
 use skep_model::network_state::{DesiredNetwork, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -192,7 +192,7 @@ impl SkepChainsForHook {
         let user_rules = Rule::new().with_verdict(&Verdict::Jump(USER_RULES.into()));
         let is_called =
             rules.iter().any(|rule| rule_classifier::classify_rule(rule).1 == FilterVerdict::Jump(USER_RULES.into()));
-        let user = (!is_called && filter.is_narrow_accept_or_reject_rule(&user_rules, 0)).then(|| JumpToSkepChain {
+        let user = (!is_called && filter.rule_filters_only_specific_packets(&user_rules, 0)).then(|| JumpToSkepChain {
             position: 0,
             target: self.user,
             rules: to(&Verdict::Goto(USER_RULES.into())),
@@ -268,10 +268,11 @@ impl FilterTableAnalyser<'_> {
     fn find_accept_rule_position(&self, rules: &[&Rule], drops: bool) -> Option<usize> {
         let refuses = |rule: &&Rule| {
             let (scope, act) = rule_classifier::classify_rule(rule);
-            scope == PacketsMatchedByRule::All && self.rejects_all_packets(&act, 0)
+            scope == RuleMatchScope::All && self.rejects_all_packets(&act, 0)
         };
         let end = rules.iter().position(refuses).or_else(|| drops.then_some(rules.len()))?;
-        let idle = rules[..end].iter().rev().take_while(|rule| !self.is_narrow_accept_or_reject_rule(rule, 0)).count();
+        let idle =
+            rules[..end].iter().rev().take_while(|rule| !self.rule_filters_only_specific_packets(rule, 0)).count();
         Some(end - idle)
     }
 
@@ -285,27 +286,27 @@ impl FilterTableAnalyser<'_> {
         }
         for (_, rule) in self.0.get(target).into_iter().flat_map(|chain| &chain.rules) {
             match rule_classifier::classify_rule(rule) {
-                (PacketsMatchedByRule::Protocol | PacketsMatchedByRule::Some, _) | (_, FilterVerdict::Nothing) => {}
-                (PacketsMatchedByRule::All, FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other) => {
+                (RuleMatchScope::Protocol | RuleMatchScope::Some, _) | (_, FilterVerdict::Nothing) => {}
+                (RuleMatchScope::All, FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other) => {
                     return false;
                 }
-                (PacketsMatchedByRule::All, act) if self.rejects_all_packets(&act, depth + 1) => return true,
-                (PacketsMatchedByRule::All, FilterVerdict::Goto(_)) => return false,
-                (PacketsMatchedByRule::All, _) => {}
+                (RuleMatchScope::All, act) if self.rejects_all_packets(&act, depth + 1) => return true,
+                (RuleMatchScope::All, FilterVerdict::Goto(_)) => return false,
+                (RuleMatchScope::All, _) => {}
             }
         }
         false
     }
 
     /// Whether a rule accepts or rejects only specific packets. Rejecting a whole protocol does not count as specific.
-    fn is_narrow_accept_or_reject_rule(&self, rule: &Rule, depth: usize) -> bool {
+    fn rule_filters_only_specific_packets(&self, rule: &Rule, depth: usize) -> bool {
         match rule_classifier::classify_rule(rule) {
-            (_, FilterVerdict::Nothing) | (PacketsMatchedByRule::Protocol, FilterVerdict::Refuse) => false,
+            (_, FilterVerdict::Nothing) | (RuleMatchScope::Protocol, FilterVerdict::Refuse) => false,
             (_, FilterVerdict::Return) => depth == 0,
             (_, FilterVerdict::Jump(target) | FilterVerdict::Goto(target)) => {
                 let rules = self.0.get(&target).into_iter().flat_map(|chain| &chain.rules);
                 depth < JUMPS_MAX
-                    && rules.into_iter().any(|(_, rule)| self.is_narrow_accept_or_reject_rule(rule, depth + 1))
+                    && rules.into_iter().any(|(_, rule)| self.rule_filters_only_specific_packets(rule, depth + 1))
             }
             (_, FilterVerdict::Accept | FilterVerdict::Refuse | FilterVerdict::Other) => true,
         }

@@ -45,7 +45,7 @@ impl Ipv6Relays {
 
     /// Starts an IPv6-to-IPv4 proxy for each local task in `backends` that listens only on IPv4 for the published
     /// `port`, unless it has one.
-    pub(crate) fn start_missing(
+    pub(crate) fn start_missing_relays(
         &mut self,
         desired: &DesiredState,
         port: &DesiredIngressPort,
@@ -57,7 +57,12 @@ impl Ipv6Relays {
             if self.access.contains_key(&key) {
                 continue;
             }
-            match self.provide_access(desired, container, port, target_port.unwrap_or(port.target_port)) {
+            match self.make_backend_reachable_over_ipv6(
+                desired,
+                container,
+                port,
+                target_port.unwrap_or(port.target_port),
+            ) {
                 Ok(access) => self.access.extend(access.map(|access| (key, access))),
                 Err(error) => {
                     tracing::warn!(%container, %error, "cannot relay IPv6 clients to a task that listens on IPv4")
@@ -67,7 +72,7 @@ impl Ipv6Relays {
     }
 
     /// Stops the relays of containers that were disconnected.
-    pub(crate) fn stop_unused(&mut self, desired: &DesiredState) {
+    pub(crate) fn stop_unused_relays(&mut self, desired: &DesiredState) {
         self.access.retain(|(container, ..), _| desired.gateway_bridge_endpoint(container).is_some());
     }
 
@@ -87,7 +92,7 @@ impl Ipv6Relays {
         ports
     }
 
-    fn provide_access(
+    fn make_backend_reachable_over_ipv6(
         &self,
         desired: &DesiredState,
         container: &ContainerId,
@@ -99,8 +104,9 @@ impl Ipv6Relays {
         let [Some(ipv4), Some(ipv6)] = addresses else { return Ok(None) };
         let Some(namespace) = NetworkNamespace::open(&endpoint.netns)? else { return Ok(None) };
         let protocol = port.protocol;
-        let listens =
-            |family| namespace.run_inside(|| Ok(has_listener_in_current_namespace(protocol, family, target_port)));
+        let listens = |family| {
+            namespace.run_inside_netns(|| Ok(has_listener_in_current_namespace(protocol, family, target_port)))
+        };
         if listens(IpFamily::V6)? {
             return Ok(Some(Ipv6Access::Direct));
         }
@@ -112,7 +118,7 @@ impl Ipv6Relays {
         let bind = |port| {
             bind_exclusive(protocol, SocketAddr::new(ipv6, port), (protocol == Protocol::Tcp).then_some(BACKLOG))
         };
-        let socket = namespace.run_inside(|| bind(previous).or_else(|_in_use| bind(0)))?;
+        let socket = namespace.run_inside_netns(|| bind(previous).or_else(|_in_use| bind(0)))?;
         let port = getsockname::<SockaddrIn6>(socket.as_raw_fd())?.port();
         let proxy = UserlandProxy::start(&self.runtime, protocol, socket, SocketAddr::new(ipv4, target_port))?;
         Ok(Some(Ipv6Access::Relayed { port, _proxy: proxy }))

@@ -62,7 +62,7 @@ fn trace_network(facts: &TraceInputs<'_>, service: &DesiredService) -> NetworkPa
     let netns = NamespaceId::Overlay(service.network.clone());
     let name = facts.desired.network(&service.network).map(|network| network.name.clone()).unwrap_or_default();
     let seen = facts.seen.namespaces.get(&netns);
-    let mut problems = namespace_problems(facts, &netns);
+    let mut problems = describe_namespace_drift(facts, &netns);
     problems.extend(backend_problems(facts, &service.network, service.backends.iter().map(|backend| &backend.task)));
     NetworkPathTrace {
         network: service.network.clone(),
@@ -149,7 +149,7 @@ fn trace_ingress_port(facts: &TraceInputs<'_>, port: &DesiredIngressPort) -> Ing
 
 /// Returns the host namespace's problems, plus any conflict with another program that bound the port first.
 fn ingress_port_problems(facts: &TraceInputs<'_>, port: &DesiredIngressPort) -> Vec<String> {
-    let mut problems = namespace_problems(facts, &NamespaceId::Host);
+    let mut problems = describe_namespace_drift(facts, &NamespaceId::Host);
     let is_it = |taken: &HostPort| taken.protocol == port.protocol && taken.address.port() == port.published_port;
     problems.extend(facts.taken_ports.iter().filter(|(taken, _)| is_it(taken)).map(|(_, why)| why.clone()));
     if let Some(mesh) = RoutingMesh::from_desired_state(facts.desired) {
@@ -241,7 +241,7 @@ fn counters_by_link(facts: &TraceInputs<'_>, netns: &NamespaceId, names: &[&str]
     there.map(|name| ((*name).to_owned(), link_counters(facts, netns, name))).collect()
 }
 
-fn namespace_problems(facts: &TraceInputs<'_>, netns: &NamespaceId) -> Vec<String> {
+fn describe_namespace_drift(facts: &TraceInputs<'_>, netns: &NamespaceId) -> Vec<String> {
     let ops = kernel_state_diff::diff_against_observed(facts.wanted, facts.seen);
     ops.iter().filter(|op| op.netns() == Some(netns)).map(ToString::to_string).collect()
 }

@@ -117,7 +117,7 @@ impl ReservedPorts {
     }
 
     /// Returns the ports that could not be reserved because another program listens on them.
-    pub fn used_by_other_programs(&self) -> &BTreeSet<ProtocolAndPort> {
+    pub fn ports_used_by_other_programs(&self) -> &BTreeSet<ProtocolAndPort> {
         &self.foreign
     }
 
@@ -130,7 +130,7 @@ impl ReservedPorts {
         })
     }
 
-    pub fn release_where(&mut self, gone: impl Fn(&PortOwner) -> bool) {
+    pub fn release_ports_of_matching_owners(&mut self, gone: impl Fn(&PortOwner) -> bool) {
         self.held.retain(|_, (holder, _)| !gone(holder));
     }
 
@@ -313,7 +313,7 @@ mod tests {
         let wanted = [(port(&format!("0.0.0.0:{number}")), PortOwner::Ingress(ServiceId("s".into())))];
         let mut ports = ReservedPorts::new(Handle::current());
         assert_eq!(ports.reconcile(&wanted).len(), 1);
-        assert_eq!(*ports.used_by_other_programs(), [(Protocol::Tcp, number)].into());
+        assert_eq!(*ports.ports_used_by_other_programs(), [(Protocol::Tcp, number)].into());
         // Only the client end of a connection remains, and it is not a listener.
         let client = std::net::TcpStream::connect(program.local_addr().unwrap()).unwrap();
         let _partner = program.accept().unwrap();
@@ -321,7 +321,7 @@ mod tests {
         let chance = client.local_addr().unwrap().port();
         let wanted = [(port(&format!("0.0.0.0:{chance}")), PortOwner::Ingress(ServiceId("s".into())))];
         assert_eq!(ports.reconcile(&wanted).len(), 1);
-        assert!(ports.used_by_other_programs().is_empty());
+        assert!(ports.ports_used_by_other_programs().is_empty());
     }
 
     #[tokio::test]
@@ -342,7 +342,7 @@ mod tests {
         let error = ports.reserve_all_or_none(&[(port(&any), holder("b"))]).unwrap_err();
         assert_eq!(error.message, format!("Bind for {any} failed: port is already allocated"));
         assert!(std::net::TcpListener::bind(taken).is_err());
-        ports.release_where(|owner| *owner == holder("a"));
+        ports.release_ports_of_matching_owners(|owner| *owner == holder("a"));
         assert!(std::net::TcpListener::bind(taken).is_ok());
     }
 }

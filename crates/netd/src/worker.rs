@@ -193,7 +193,7 @@ impl ReconcileWorker {
                 Ok(Some(WorkerEvent::KernelChanged)) => self.record_kernel_change(),
                 Ok(Some(WorkerEvent::ProbeResults(results))) => self.apply_probe_results(*results),
                 Ok(Some(WorkerEvent::ContainersExited(containers))) => {
-                    if self.withdraw_exited_containers(&containers) {
+                    if self.remove_exited_containers_from_backends(&containers) {
                         self.save_backend_health();
                     }
                 }
@@ -202,7 +202,7 @@ impl ReconcileWorker {
             }
             self.end_ipvs_suspension_if_due();
             if Instant::now() >= self.next_check_time() {
-                self.with_desired_state_mut(|desired| desired.health.forget_unlisted_tasks(&desired.cluster));
+                self.with_desired_state_mut(|desired| desired.health.prune_ended_local_tasks(&desired.cluster));
                 self.reconcile_kernel_state(ReconcileScope::Everything, ReconcileCause::Drift);
             }
         }
@@ -243,7 +243,7 @@ impl ReconcileWorker {
             WorkerCommand::RemoveNetwork(id, reply) => send_reply(reply, self.remove_network(&id)),
             WorkerCommand::Connect(request, reply) => send_reply(reply, self.connect_container(&request)),
             WorkerCommand::Disconnect(id, reply) => {
-                self.withdraw_exited_containers(&[id.clone()].into());
+                self.remove_exited_containers_from_backends(&[id.clone()].into());
                 send_reply(reply, self.disconnect_endpoints_where(|endpoint| endpoint.container == id))
             }
             WorkerCommand::RenameEndpoints(names, reply) => send_reply(reply, self.set_endpoint_dns_names(&names)),
@@ -382,7 +382,7 @@ impl ReconcileWorker {
             source: self.source,
             has_ipv6: is_host_ipv6_enabled(),
             encrypts: self.uses_encryption(),
-            foreign_ports: self.ports.used_by_other_programs(),
+            foreign_ports: self.ports.ports_used_by_other_programs(),
             foreign_tunnels: &self.foreign_tunnels,
             prepares_downgrade: self.prepares_downgrade,
             has_custom_half_closed_timeout: has_custom_half_closed_timeout(),
@@ -408,7 +408,7 @@ impl ReconcileWorker {
 
     fn with_desired_state_mut<T>(&self, change: impl FnOnce(&mut DesiredState) -> T) -> T {
         let result = change(&mut self.desired.write().unwrap_or_else(PoisonError::into_inner));
-        self.prober.notify_of_change(self.underlay);
+        self.prober.invalidate_probe_targets(self.underlay);
         result
     }
 

@@ -62,12 +62,12 @@ pub async fn resolve_node_built_image(
     present: Option<&Service>,
     trigger: ImageLookupTrigger,
 ) -> NodeBuiltImageLookupResult {
-    resolve_and_list_node_built_image(engine, control, spec, present, trigger).await.0
+    resolve_built_image_with_inventory(engine, control, spec, present, trigger).await.0
 }
 
 /// Like [`resolve_node_built_image`], but also returns the nodes' images of that name if the leader listed them, so
 /// that the caller need not ask it again.
-pub async fn resolve_and_list_node_built_image(
+pub async fn resolve_built_image_with_inventory(
     engine: &Engine,
     control: &ControlApi,
     spec: &ServiceSpec,
@@ -87,13 +87,13 @@ pub async fn resolve_and_list_node_built_image(
         }
     };
     // A build that just finished on this node may not have been reported yet.
-    images_by_node.insert(control.node_id().clone(), engine.images().describe_image_for_leader(image));
-    let chosen = choose_build(engine, control, spec, present, trigger, &images_by_node).await;
+    images_by_node.insert(control.node_id().clone(), engine.images().inventory_entries_for_image(image));
+    let chosen = choose_image_build_for_service(engine, control, spec, present, trigger, &images_by_node).await;
     (chosen, Some(images_by_node))
 }
 
 /// Decides which of the builds in `images_by_node` the service should run, if any.
-async fn choose_build(
+async fn choose_image_build_for_service(
     engine: &Engine,
     control: &ControlApi,
     spec: &ServiceSpec,
@@ -107,7 +107,7 @@ async fn choose_build(
     let Some((node, held)) = find_preferred_image_build(images_by_node, spec, find) else {
         return NodeBuiltImageLookupResult::Nowhere;
     };
-    if held.is_in_repository_of(image) {
+    if held.has_digest_in_same_repository(image) {
         return NodeBuiltImageLookupResult::Needless;
     }
     // Prefer this node's image, which is the one the user sees. A tag on another node must not override the registry.
@@ -201,7 +201,7 @@ impl NodeBuiltImageLookupResult {
     /// Returns the exact image to record in the service's spec after this lookup, or `None` if none is needed. `before`
     /// is the image recorded so far under the same name. It is kept if the lookup found the same content or no usable
     /// image.
-    pub fn into_exact_image_for_spec(self, before: Option<&PinnedImageRef>) -> Option<PinnedImageRef> {
+    pub fn into_pinned_image_ref(self, before: Option<&PinnedImageRef>) -> Option<PinnedImageRef> {
         match self {
             Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),
             Self::To { .. } | Self::Refused { .. } | Self::Nowhere | Self::Unknown { .. } => before.cloned(),

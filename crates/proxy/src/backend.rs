@@ -165,24 +165,33 @@ impl Backend {
             let was_reused = known.is_some();
             let mut shared = match known {
                 Some(shared) => shared,
-                None => match self.unless_silent(Box::pin(self.connect_http2()), &has_alternative).await.flatten() {
+                None => match self
+                    .await_unless_node_unresponsive(Box::pin(self.connect_http2()), &has_alternative)
+                    .await
+                    .flatten()
+                {
                     Ok(shared) => shared,
                     Err(error) => return Err(unreached(request, error)),
                 },
             };
             let response = pin!(shared.try_send_request(request));
-            (self.unless_silent(response, may_repeat).await, None, was_reused)
+            (self.await_unless_node_unresponsive(response, may_repeat).await, None, was_reused)
         } else {
             let known = self.take_idle_connection();
             let was_reused = known.is_some();
             let mut connection = match known {
                 Some(connection) => connection,
-                None => match self.unless_silent(Box::pin(self.connect_http1()), &has_alternative).await.flatten() {
+                None => match self
+                    .await_unless_node_unresponsive(Box::pin(self.connect_http1()), &has_alternative)
+                    .await
+                    .flatten()
+                {
                     Ok(connection) => connection,
                     Err(error) => return Err(unreached(request, error)),
                 },
             };
-            let outcome = self.unless_silent(pin!(connection.try_send_request(request)), may_repeat).await;
+            let outcome =
+                self.await_unless_node_unresponsive(pin!(connection.try_send_request(request)), may_repeat).await;
             (outcome, Some(connection), was_reused)
         };
         match outcome {
@@ -197,7 +206,7 @@ impl Backend {
     }
 
     /// Awaits `work`, but fails if the backend's node goes silent and `may_give_up` returns true at that time.
-    async fn unless_silent<T>(
+    async fn await_unless_node_unresponsive<T>(
         &self,
         mut work: impl Future<Output = T> + Unpin,
         may_give_up: impl Fn() -> bool,
@@ -206,7 +215,7 @@ impl Backend {
             tokio::select! {
                 biased;
                 outcome = &mut work => return Ok(outcome),
-                () = monitor.wait_until_silent() => {}
+                () = monitor.wait_until_peer_unresponsive() => {}
             }
             if may_give_up() {
                 return Err(io::Error::other("its node does not respond"));

@@ -195,15 +195,16 @@ async fn send_with_retries(
         };
         let again = is_repeatable.then(|| (request.method().clone(), request.version(), request.headers().clone()));
         let has_alternative =
-            || with_route(state, (host, uri.path()), |route| route.has_working_backend(&tried)) == Ok(true);
+            || with_matching_route(state, (host, uri.path()), |route| route.has_working_backend(&tried)) == Ok(true);
         let options = SendOptions { is_grpc: facts.is_grpc, is_repeatable, has_alternative };
         let failure = match backend.clone().send_request(request, options).await {
             Ok((mut response, lease)) => {
                 let lacks_task = response.headers_mut().remove(NO_LOCAL_TASK).is_some();
                 if let BackendAddress::Node(node) = place {
                     // The response is valid even if its route has been removed meanwhile.
-                    let _no_route =
-                        with_route(state, (host, uri.path()), |route| route.record_node_response(node, lacks_task));
+                    let _no_route = with_matching_route(state, (host, uri.path()), |route| {
+                        route.record_whether_node_lacks_task(node, lacks_task)
+                    });
                     if facts.hops > 0 {
                         response.headers_mut().insert(NO_LOCAL_TASK, HeaderValue::from_static("1"));
                     }
@@ -230,7 +231,7 @@ async fn send_with_retries(
 
 /// Looks up the route for `host` and the normalized `path` in the current routing table, and returns the result of
 /// calling `read` on it.
-fn with_route<T>(
+fn with_matching_route<T>(
     state: &ProxyState,
     (host, path): (&str, &str),
     read: impl FnOnce(&RouteEntry) -> T,
@@ -249,7 +250,8 @@ async fn choose_backend(
     facts: &RequestRoutingInfo,
     tried: &[BackendAddress],
 ) -> Result<Arc<Backend>, ProxyError> {
-    let look = || with_route(state, (host, path), |route| route.choose_backend(facts.client, facts.hops, tried));
+    let look =
+        || with_matching_route(state, (host, path), |route| route.choose_backend(facts.client, facts.hops, tried));
     match look()? {
         Some(backend) => return Ok(backend),
         None if !tried.is_empty() => return Err(NO_RESPONSE),

@@ -68,12 +68,12 @@ impl PeerMonitor {
         *self.is_silent.borrow()
     }
 
-    pub(crate) async fn wait_until_silent(&self) {
+    pub(crate) async fn wait_until_peer_unresponsive(&self) {
         self.is_silent.subscribe().wait_for(|is_silent| *is_silent).await.expect("`self` holds the sender");
     }
 
     /// Returns a future that completes when the node is next found to be lost.
-    pub(crate) fn next_loss(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn wait_until_peer_lost(&self) -> impl Future<Output = ()> + use<> {
         let mut losses = self.losses.subscribe();
         async move {
             if losses.changed().await.is_err() {
@@ -82,7 +82,7 @@ impl PeerMonitor {
         }
     }
 
-    fn take_response(&self) -> bool {
+    fn take_responded_flag(&self) -> bool {
         self.has_responded.swap(false, Ordering::Relaxed)
     }
 }
@@ -101,7 +101,7 @@ async fn watch_peer(monitor: Weak<PeerMonitor>, wakeup: Arc<Notify>, address: So
         let mut idle_checks = 0;
         while idle_checks < IDLE_CHECKS_MAX {
             sleep(CHECK_INTERVAL).await;
-            if monitor.upgrade()?.take_response() {
+            if monitor.upgrade()?.take_responded_flag() {
                 idle_checks = 0;
                 continue;
             }
@@ -124,9 +124,9 @@ async fn probe_until_response(monitor: &Weak<PeerMonitor>, address: SocketAddr) 
         probes.spawn(probe(address));
         sent = sent.saturating_add(1);
         let interval = if sent <= PROBES_UNTIL_LOST { RETRY_INTERVAL } else { LOST_RETRY_INTERVAL };
-        let succeeded = timeout(interval, first_success(&mut probes)).await.is_ok();
+        let succeeded = timeout(interval, wait_for_successful_probe(&mut probes)).await.is_ok();
         let monitor = monitor.upgrade()?;
-        if succeeded || monitor.take_response() {
+        if succeeded || monitor.take_responded_flag() {
             if monitor.is_silent.send_replace(false) {
                 tracing::info!(%address, "another node's proxy responds again");
             }
@@ -141,7 +141,7 @@ async fn probe_until_response(monitor: &Weak<PeerMonitor>, address: SocketAddr) 
     }
 }
 
-async fn first_success(probes: &mut JoinSet<bool>) {
+async fn wait_for_successful_probe(probes: &mut JoinSet<bool>) {
     while let Some(outcome) = probes.join_next().await {
         if matches!(outcome, Ok(true)) {
             return;

@@ -21,11 +21,20 @@ pub(crate) struct PeerStream {
 
 impl PeerStream {
     pub(crate) fn new(stream: TcpStream, monitor: &Arc<PeerMonitor>) -> Self {
-        Self { stream, monitor: Arc::downgrade(monitor), is_drained: false, loss: Some(Box::pin(monitor.next_loss())) }
+        Self {
+            stream,
+            monitor: Arc::downgrade(monitor),
+            is_drained: false,
+            loss: Some(Box::pin(monitor.wait_until_peer_lost())),
+        }
     }
 
     /// Turns a pending operation into an error once the node is lost.
-    fn fail_if_lost<T>(&mut self, operation: Poll<io::Result<T>>, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+    fn fail_if_peer_lost<T>(
+        &mut self,
+        operation: Poll<io::Result<T>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
         if operation.is_ready() || self.loss.as_mut().is_some_and(|loss| loss.as_mut().poll(context).is_pending()) {
             return operation;
         }
@@ -48,7 +57,7 @@ impl AsyncRead for PeerStream {
         {
             monitor.record_response();
         }
-        self.fail_if_lost(read, context)
+        self.fail_if_peer_lost(read, context)
     }
 }
 
@@ -63,7 +72,7 @@ impl AsyncWrite for PeerStream {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.fail_if_lost(written, context)
+        self.fail_if_peer_lost(written, context)
     }
 
     fn is_write_vectored(&self) -> bool {

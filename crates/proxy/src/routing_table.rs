@@ -214,7 +214,7 @@ impl RouteEntry {
     }
 
     /// Records whether the last response from the proxy at `node` said that it has no local task for this route.
-    pub(crate) fn record_node_response(&self, node: SocketAddr, lacks_task: bool) {
+    pub(crate) fn record_whether_node_lacks_task(&self, node: SocketAddr, lacks_task: bool) {
         let lacked_task = self.nodes_without_task.read().unwrap_or_else(PoisonError::into_inner).contains_key(&node);
         let nodes = || self.nodes_without_task.write().unwrap_or_else(PoisonError::into_inner);
         if lacks_task {

@@ -83,7 +83,7 @@ impl DatabaseReader<'_> {
     }
 }
 
-type ComputeChangesFn = Box<dyn FnOnce(&DatabaseReader<'_>) -> io::Result<Vec<KeyValueChange>> + Send>;
+type BuildWriteBatchFn = Box<dyn FnOnce(&DatabaseReader<'_>) -> io::Result<Vec<KeyValueChange>> + Send>;
 type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 type ReadFn = Box<dyn FnOnce(&DatabaseReader<'_>) + Send>;
 
@@ -91,7 +91,7 @@ type ReadFn = Box<dyn FnOnce(&DatabaseReader<'_>) + Send>;
 enum DatabaseRequest {
     /// Applies the changes that `plan` returns, and calls `done` once they are durable.
     Write {
-        plan: ComputeChangesFn,
+        plan: BuildWriteBatchFn,
         done: Option<WriteCallback>,
         _place: Option<OwnedSemaphorePermit>,
     },
@@ -119,7 +119,7 @@ impl KeyValueStore {
 
     /// Returns a receiver whose `changed` fails once the last handle is dropped and the files are closed.
     #[must_use]
-    pub fn watch_for_close(&self) -> watch::Receiver<()> {
+    pub fn subscribe_to_database_close(&self) -> watch::Receiver<()> {
         self.closed.clone()
     }
 

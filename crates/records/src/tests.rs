@@ -121,7 +121,7 @@ async fn filled() -> tempfile::TempDir {
         let changes = many.chain([promise]).collect();
         records.write_durably(move |_| Ok(changes)).await.unwrap();
     }
-    let mut closed = records.watch_for_close();
+    let mut closed = records.subscribe_to_database_close();
     drop(records);
     let _ = closed.changed().await;
     dir

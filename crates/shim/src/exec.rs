@@ -16,7 +16,7 @@ use nix::fcntl::OFlag;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::{AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair};
 use nix::unistd::{ForkResult, Pid, pipe2};
-use skep_cgroup::{CgroupDirs, CgroupProcsOrTasksFile};
+use skep_cgroup::{CgroupDirs, CgroupMembershipFile};
 use skep_model::shim_protocol::{ProcessStartRecord, ShimConfig};
 use skep_monitor::{ShimStdioFds, read_json, set_window_size};
 use std::fs::{File, OpenOptions};
@@ -53,7 +53,7 @@ struct PreparedExec<'a> {
 }
 
 /// The v2 cgroup of the container's init process. An exec is cloned directly into it, because migrating a process takes
-/// a slow kernel lock (see [`CgroupProcsOrTasksFile`]).
+/// a slow kernel lock (see [`CgroupMembershipFile`]).
 struct ContainerCgroupV2 {
     directory: File,
     /// The file that the exec's process writes to in order to join the cgroup after the fork. It is needed on kernels
@@ -174,7 +174,7 @@ fn open_cgroups(groups: &CgroupDirs) -> (Vec<File>, Option<ContainerCgroupV2>) {
     let mut entries = Vec::new();
     let mut unified_cgroup = None;
     for group in groups.dirs() {
-        let CgroupProcsOrTasksFile { file, is_version_2 } = CgroupProcsOrTasksFile::for_cgroup_dir(group);
+        let CgroupMembershipFile { file, is_version_2 } = CgroupMembershipFile::for_cgroup_dir(group);
         let Ok(entry) = OpenOptions::new().write(true).open(file) else { continue };
         match File::open(group) {
             Ok(directory) if is_version_2 => unified_cgroup = Some(ContainerCgroupV2 { directory, entry }),

@@ -100,7 +100,7 @@ async fn desired_jobs(control: &ControlApi) -> BTreeSet<UpkeepJob> {
             node.moves.iter().map(|moving| UpkeepJob::Move(node.id.clone(), moving.id.clone(), moving.phase as u8)),
         );
     }
-    desired_jobs.extend(control.pending_staleness_updates().into_iter().map(UpkeepJob::Mark));
+    desired_jobs.extend(control.pending_volume_stale_flag_updates().into_iter().map(UpkeepJob::Mark));
     desired_jobs
 }
 

@@ -29,14 +29,14 @@ const HANDSHAKES_MAX: usize = 32;
 /// because another program uses the port.
 const NO_TOKEN: u128 = 0;
 
-type PendingOffers = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<NodeTlsStream>>>>;
+type AwaitedPeerConnections = Arc<Mutex<BTreeMap<(NodeId, u128), oneshot::Sender<NodeTlsStream>>>>;
 
 pub(super) struct ImageTransferListener {
     identity: Identity,
     address: SocketAddr,
     /// The listening socket, shared by all image transfers that are waiting for their receiver to connect.
     listener: tokio::sync::Mutex<Weak<TcpListener>>,
-    expected: PendingOffers,
+    expected: AwaitedPeerConnections,
     handshakes: Arc<Semaphore>,
 }
 
@@ -44,7 +44,13 @@ impl ImageTransferListener {
     pub(super) fn new(identity: Identity, address: IpAddr) -> Self {
         let address = SocketAddr::new(address, IMAGE_PORT);
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        Self { identity, address, listener: Default::default(), expected: PendingOffers::default(), handshakes }
+        Self {
+            identity,
+            address,
+            listener: Default::default(),
+            expected: AwaitedPeerConnections::default(),
+            handshakes,
+        }
     }
 
     /// Offers a direct connection to the receiver. Returns the connection, if the receiver made one, and the tunnel.

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use direct_connection::ImageTransferListener;
 pub(crate) use fetch_image::ImageFetchOutcome;
 pub(crate) use layer_source::SwarmLayerSource;
-use skep_engine::image::ContentPeerMayFetch;
+use skep_engine::image::PeerFetchPermission;
 use skep_engine::{Engine, ImageRetentionPolicy, VolumeWatcher};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
@@ -178,7 +178,7 @@ impl ImageSharing {
     }
 
     /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
-    pub(crate) async fn send_image(&self, granted: ContentPeerMayFetch<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    pub(crate) async fn send_image(&self, granted: PeerFetchPermission<'_>, receiver: NodeId, tunnel: DuplexStream) {
         let sent = match self.direct_listener.offer_direct_connection(&receiver, tunnel).await {
             // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
             Ok((Some(direct), _tunnel)) => self.engine.images().send_to_peer(granted, Box::new(direct)).await,

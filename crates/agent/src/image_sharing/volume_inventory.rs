@@ -42,7 +42,7 @@ pub(super) struct VolumeUsageMeter {
 impl VolumeUsageMeter {
     /// Describes the named volumes in the data root, and the free space there.
     pub(super) fn list_volumes_and_free_space(&self, engine: &Engine) -> (BTreeMap<String, VolumeCopy>, Option<u64>) {
-        let figures = self.lock_disk_usage();
+        let figures = self.lock_measured_volume_sizes();
         let describe = |volume: VolumeInfo| {
             let is_empty = std::fs::read_dir(&volume.mountpoint).is_ok_and(|mut entries| entries.next().is_none());
             let copy = VolumeCopy {
@@ -73,13 +73,13 @@ impl VolumeUsageMeter {
     async fn measure_disk_usage(&self, engine: &Engine) -> bool {
         let mut has_changed = false;
         let volumes: Vec<VolumeInfo> = named_volumes(engine).collect();
-        self.lock_disk_usage().sizes.retain(|(name, created), _| {
+        self.lock_measured_volume_sizes().sizes.retain(|(name, created), _| {
             engine.find_volume_on_this_host(name).is_some_and(|volume| volume.created == *created)
         });
         for volume in volumes {
             let key = (volume.name.clone(), volume.created);
             let began = Instant::now();
-            if self.lock_disk_usage().sizes.get(&key).is_some_and(|size| size.due > began) {
+            if self.lock_measured_volume_sizes().sizes.get(&key).is_some_and(|size| size.due > began) {
                 continue;
             }
             let measured = match engine.volume_size_on_disk(&volume.name).await {
@@ -89,7 +89,7 @@ impl VolumeUsageMeter {
                     continue;
                 }
             };
-            let mut figures = self.lock_disk_usage();
+            let mut figures = self.lock_measured_volume_sizes();
             let before = figures.sizes.get(&key).map(|size| size.bytes);
             let bytes = ignore_small_size_change(before, measured);
             has_changed |= before != Some(bytes);
@@ -97,7 +97,7 @@ impl VolumeUsageMeter {
         }
         // A node that cannot measure its free space is treated like one of an earlier version.
         let space = engine.disk_space_for_volume_move(Vec::new()).await.ok();
-        let mut figures = self.lock_disk_usage();
+        let mut figures = self.lock_measured_volume_sizes();
         let free_bytes = space.map(|space| {
             ignore_small_size_change(figures.free_bytes, space.free_bytes.saturating_sub(space.reserve_bytes))
         });
@@ -106,7 +106,7 @@ impl VolumeUsageMeter {
         has_changed
     }
 
-    fn lock_disk_usage(&self) -> MutexGuard<'_, VolumeDiskUsage> {
+    fn lock_measured_volume_sizes(&self) -> MutexGuard<'_, VolumeDiskUsage> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

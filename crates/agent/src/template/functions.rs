@@ -15,7 +15,7 @@ pub(super) fn file_template_functions(template: &str, values: &TemplateValues) -
     });
     for (kind, contents) in [("secret", &values.secrets), ("config", &values.configs)] {
         let files = SecretOrConfigLookup::new(kind, contents, template);
-        functions.add(kind, move |arguments| files.look_up_content(arguments));
+        functions.add(kind, move |arguments| files.content_by_target_name(arguments));
     }
     functions
 }
@@ -35,7 +35,7 @@ impl SecretOrConfigLookup {
         Self { kind, contents, template: template.to_owned() }
     }
 
-    fn look_up_content(&self, arguments: &[Value]) -> TemplateFunctionResult {
+    fn content_by_target_name(&self, arguments: &[Value]) -> TemplateFunctionResult {
         let kind = self.kind;
         let name = string_argument(kind, arguments)?;
         match self.contents.get(name) {

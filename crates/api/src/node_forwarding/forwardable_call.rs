@@ -23,12 +23,12 @@ const EXEC_CALLS: [(Method, &str); 3] = [(Method::POST, "start"), (Method::POST,
 
 /// An API call that can be forwarded to the node that runs the container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ContainerOrExecApiCall<'a> {
+pub(crate) enum ForwardableApiCall<'a> {
     Container { name: &'a str, verb: &'a str },
     Exec { id: &'a str, verb: &'a str },
 }
 
-impl<'a> ContainerOrExecApiCall<'a> {
+impl<'a> ForwardableApiCall<'a> {
     /// Parses a request whose `path` has no version prefix. Returns `None` if the call cannot be forwarded.
     pub(crate) fn parse(method: &Method, path: &'a str) -> Option<Self> {
         let mut words = path.strip_prefix('/')?.split('/');
@@ -51,17 +51,17 @@ impl<'a> ContainerOrExecApiCall<'a> {
 mod tests {
     use super::*;
 
-    fn check(method: Method, path: &str, expect: Option<ContainerOrExecApiCall<'_>>) {
-        assert_eq!(ContainerOrExecApiCall::parse(&method, path), expect, "{method} {path}");
+    fn check(method: Method, path: &str, expect: Option<ForwardableApiCall<'_>>) {
+        assert_eq!(ForwardableApiCall::parse(&method, path), expect, "{method} {path}");
     }
 
     #[test]
     fn looking_crosses_and_changing_does_not() {
-        let container = |name, verb| Some(ContainerOrExecApiCall::Container { name, verb });
+        let container = |name, verb| Some(ForwardableApiCall::Container { name, verb });
         check(Method::GET, "/containers/web.1/logs", container("web.1", "logs"));
         check(Method::POST, "/containers/web.1/exec", container("web.1", "exec"));
         check(Method::HEAD, "/containers/web.1/archive", container("web.1", "archive"));
-        check(Method::POST, "/exec/abc/start", Some(ContainerOrExecApiCall::Exec { id: "abc", verb: "start" }));
+        check(Method::POST, "/exec/abc/start", Some(ForwardableApiCall::Exec { id: "abc", verb: "start" }));
         for verb in ["start", "stop", "kill", "restart", "pause", "unpause", "rename", "update", "wait"] {
             check(Method::POST, &format!("/containers/web.1/{verb}"), None);
         }

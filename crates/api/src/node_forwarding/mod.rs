@@ -15,7 +15,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
-use forwardable_call::ContainerOrExecApiCall;
+use forwardable_call::ForwardableApiCall;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use skep_manager::ControlApi;
@@ -78,13 +78,13 @@ impl TaskRequestForwarder {
     async fn handle_request(self, request: Request) -> Result<Response, ApiError> {
         let method = request.method().clone();
         let path = request.uri().path().to_owned();
-        let Some(call) = ContainerOrExecApiCall::parse(&method, &path) else {
+        let Some(call) = ForwardableApiCall::parse(&method, &path) else {
             return self.serve_locally(request).await;
         };
         match self.resolve_destination(call)? {
             RequestDestination::Here => self.serve_locally(request).await,
             RequestDestination::HereAs(container) => {
-                let ContainerOrExecApiCall::Container { verb, .. } = call else {
+                let ForwardableApiCall::Container { verb, .. } = call else {
                     return self.serve_locally(request).await;
                 };
                 self.serve_locally(rewrite_path_to_container_id(request, &container, verb)?).await
@@ -93,7 +93,7 @@ impl TaskRequestForwarder {
                 Ok(forward_request_to_node(&self.backend.swarm.manager_handle()?, &node, request).await?)
             }
             RequestDestination::Task(found) => {
-                let ContainerOrExecApiCall::Container { verb, .. } = call else {
+                let ForwardableApiCall::Container { verb, .. } = call else {
                     return self.serve_locally(request).await;
                 };
                 self.serve_task_container_request(*found, verb, request).await
@@ -108,10 +108,10 @@ impl TaskRequestForwarder {
         }
     }
 
-    fn resolve_destination(&self, call: ContainerOrExecApiCall<'_>) -> Result<RequestDestination> {
+    fn resolve_destination(&self, call: ForwardableApiCall<'_>) -> Result<RequestDestination> {
         match call {
-            ContainerOrExecApiCall::Container { name, .. } => self.locate_container(name),
-            ContainerOrExecApiCall::Exec { id, .. } => {
+            ForwardableApiCall::Container { name, .. } => self.locate_container(name),
+            ForwardableApiCall::Exec { id, .. } => {
                 let here = self.backend.engine.exec_inspect(id).is_ok();
                 let execs = self.execs.lock().unwrap_or_else(PoisonError::into_inner);
                 let there = execs.iter().find(|(known, _)| known == id).filter(|_| !here);

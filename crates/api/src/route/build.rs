@@ -16,7 +16,7 @@ use http::HeaderMap;
 use serde_json::json;
 use skep_buildkit::BuildKitServer;
 use skep_engine::build::{
-    BuildContextSource, BuildInput, NamedBuildContext, OutputStyle, PreloadedBuildClient, PruneOptions,
+    BuildContextSource, BuildInput, NamedBuildContext, OutputStyle, PruneOptions, StaticCredentialsBuildClient,
     build_image as run_build,
 };
 use skep_engine::progress::Progress;
@@ -44,7 +44,7 @@ pub(crate) async fn build_image(
         return super::buildkit::run_buildkit_build(&buildkit, &backend, &query, body).await;
     }
     let (options, warnings) = parse_build_options(&query)?;
-    let client = PreloadedBuildClient {
+    let client = StaticCredentialsBuildClient {
         auth: parse_registry_config_header(&headers),
         secrets: parse_secrets_header(&headers)?,
         agents: parse_json_parameter(&query, AGENTS_PARAMETER)?,

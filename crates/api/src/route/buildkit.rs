@@ -15,11 +15,11 @@ use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
-use skep_buildkit::session::SessionIdAndMethods;
+use skep_buildkit::session::ClientSessionInfo;
 use skep_buildkit::status_encoder::StatusEncoder;
 use skep_buildkit::{BuildKitRequest, BuildKitServer, CancellableBuildGuard};
 use skep_engine::build::{
-    BuildInput, BuildOptions, BuiltImages, DockerfileDialect, OutputStyle, PreloadedBuildClient,
+    BuildInput, BuildOptions, BuiltImages, DockerfileDialect, OutputStyle, StaticCredentialsBuildClient,
     build_image as run_build,
 };
 use skep_engine::progress::{Progress, ProgressSender};
@@ -43,7 +43,7 @@ pub(crate) async fn serve_session(
     Extension(buildkit): Extension<BuildKitServer>,
     mut request: Request,
 ) -> std::result::Result<Response, ApiError> {
-    let announced = SessionIdAndMethods::from_headers(request.headers())?;
+    let announced = ClientSessionInfo::from_headers(request.headers())?;
     upgrade_to_h2c(&mut request, |upgrade| async move {
         let served = match upgrade.await {
             Ok(connection) => buildkit.serve_session(announced, connection).await,
@@ -113,8 +113,10 @@ pub(crate) async fn run_buildkit_build(
         match remote.as_str() {
             UPLOAD_REMOTE => buildkit.build_from_uploaded_context(&name, request, progress).await,
             "" => {
-                let input =
-                    BuildInput::from_tar(Box::new(body_reader(body)), Arc::new(PreloadedBuildClient::default()));
+                let input = BuildInput::from_tar(
+                    Box::new(body_reader(body)),
+                    Arc::new(StaticCredentialsBuildClient::default()),
+                );
                 run_build(
                     &engine,
                     input,

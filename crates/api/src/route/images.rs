@@ -368,7 +368,7 @@ pub(crate) async fn commit_container(
     let info = backend.engine.inspect_container(container)?;
     let mut config = info.config.clone();
     if let Some(wanted) = body {
-        override_config(&mut config, wanted.into_model()?);
+        apply_container_config_overrides(&mut config, wanted.into_model()?);
     }
     apply_config_changes(&mut config, &query.get_all("changes"))?;
     let target = query.get_nonempty("repo").map(|repo| join_repository_and_tag(repo, query.get("tag"))).transpose()?;
@@ -388,22 +388,22 @@ pub(crate) async fn commit_container(
     Ok(json_reply(StatusCode::CREATED, &json!({ "Id": id })))
 }
 
-fn override_config(config: &mut ContainerConfig, wanted: ContainerConfig) {
-    fn replace_unless_default<T: Default + PartialEq>(present: &mut T, wanted: T) {
+fn apply_container_config_overrides(config: &mut ContainerConfig, wanted: ContainerConfig) {
+    fn override_if_set<T: Default + PartialEq>(present: &mut T, wanted: T) {
         if wanted != T::default() {
             *present = wanted;
         }
     }
-    replace_unless_default(&mut config.user, wanted.user);
-    replace_unless_default(&mut config.exposed_ports, wanted.exposed_ports);
-    replace_unless_default(&mut config.env, wanted.env);
-    replace_unless_default(&mut config.cmd, wanted.cmd);
-    replace_unless_default(&mut config.entrypoint, wanted.entrypoint);
-    replace_unless_default(&mut config.volumes, wanted.volumes);
-    replace_unless_default(&mut config.working_dir, wanted.working_dir);
-    replace_unless_default(&mut config.stop_signal, wanted.stop_signal);
-    replace_unless_default(&mut config.healthcheck, wanted.healthcheck);
-    replace_unless_default(&mut config.on_build, wanted.on_build);
+    override_if_set(&mut config.user, wanted.user);
+    override_if_set(&mut config.exposed_ports, wanted.exposed_ports);
+    override_if_set(&mut config.env, wanted.env);
+    override_if_set(&mut config.cmd, wanted.cmd);
+    override_if_set(&mut config.entrypoint, wanted.entrypoint);
+    override_if_set(&mut config.volumes, wanted.volumes);
+    override_if_set(&mut config.working_dir, wanted.working_dir);
+    override_if_set(&mut config.stop_signal, wanted.stop_signal);
+    override_if_set(&mut config.healthcheck, wanted.healthcheck);
+    override_if_set(&mut config.on_build, wanted.on_build);
     config.labels.extend(wanted.labels);
 }
 

@@ -29,7 +29,7 @@ const PARTIAL: &str = ".partial";
 pub(crate) fn routes() -> Router<ApiBackend> {
     Router::new()
         .route("/skep/backups/check", post(check_backup_dir_writable))
-        .route("/skep/backups/series", post(get_deletable_backup_ranges))
+        .route("/skep/backups/series", post(get_prunable_backup_series))
         .route("/skep/backups/store", post(store_backup))
         .route("/skep/backups/stream", post(stream_backup))
         .route("/skep/volumes/{name}/store", post(back_up_single_volume))
@@ -50,7 +50,7 @@ async fn check_backup_dir_writable(query: QueryParams) -> HandlerResult {
 
 /// Tells the leader which backups of each volume in the request it may delete as too old. Only those made since the
 /// volume's last restore qualify; see [`backup_series_since_restore`].
-async fn get_deletable_backup_ranges(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
+async fn get_prunable_backup_series(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
     ok_json(&backup_series_since_restore(&backend.engine, &read_backup_request(body).await?))
 }
 

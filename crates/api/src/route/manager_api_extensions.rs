@@ -56,7 +56,7 @@ pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, 
     }
     let before = before.as_ref().and_then(|service| service.spec.task.container.image_pin.as_ref());
     let worker = pinned.hostname_of_worker_that_built_image().map(str::to_owned);
-    ok_json(&json!({"ImageID": pinned.into_exact_image_for_spec(before).map(|pin| pin.id), "Worker": worker}))
+    ok_json(&json!({"ImageID": pinned.into_pinned_image_ref(before).map(|pin| pin.id), "Worker": worker}))
 }
 
 pub(crate) async fn run_job_service_now(

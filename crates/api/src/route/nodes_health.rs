@@ -52,12 +52,12 @@ async fn clock_offset_seconds(control: &ControlApi, node: &Node) -> Option<i64> 
         .ok()?
         .ok()?;
     let date = DateTime::parse_from_rfc2822(response.headers().get(DATE)?.to_str().ok()?).ok()?;
-    Some(seconds_outside_interval(before, date.into(), Utc::now()))
+    Some(clock_offset_beyond_round_trip(before, date.into(), Utc::now()))
 }
 
 /// Returns how many seconds `node_time`, a time truncated to whole seconds, lies outside the interval from `before` to
 /// `after`.
-fn seconds_outside_interval(before: DateTime<Utc>, node_time: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
+fn clock_offset_beyond_round_trip(before: DateTime<Utc>, node_time: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
     let ahead = node_time - after;
     let behind = before - node_time - chrono::Duration::seconds(1);
     ahead.num_seconds().max(0) - behind.num_seconds().max(0)
@@ -71,7 +71,7 @@ mod tests {
     fn clock_offset_excludes_the_round_trip_time() {
         let at = |millis: i64| DateTime::from_timestamp_millis(1_000_000_000 + millis).unwrap();
         let check = |node_time: i64, expect: i64| {
-            assert_eq!(seconds_outside_interval(at(500), at(node_time), at(2500)), expect, "{node_time}")
+            assert_eq!(clock_offset_beyond_round_trip(at(500), at(node_time), at(2500)), expect, "{node_time}")
         };
         check(0, 0);
         check(2000, 0);

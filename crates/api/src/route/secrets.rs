@@ -18,11 +18,11 @@ enum SecretOrConfigKind {
 }
 
 pub(crate) fn routes() -> Router<ApiBackend> {
-    routes_for_kind("/secrets", SecretOrConfigKind::Secret)
-        .merge(routes_for_kind("/configs", SecretOrConfigKind::Config))
+    secret_or_config_routes("/secrets", SecretOrConfigKind::Secret)
+        .merge(secret_or_config_routes("/configs", SecretOrConfigKind::Config))
 }
 
-fn routes_for_kind(prefix: &str, kind: SecretOrConfigKind) -> Router<ApiBackend> {
+fn secret_or_config_routes(prefix: &str, kind: SecretOrConfigKind) -> Router<ApiBackend> {
     Router::new()
         .route(prefix, get(list))
         .route(&format!("{prefix}/create"), post(create))

@@ -24,7 +24,7 @@ use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
 use skep_operations::node_built_images::{
-    ImageLookupTrigger, NodeBuiltImageLookupResult, resolve_and_list_node_built_image, resolve_node_built_image,
+    ImageLookupTrigger, NodeBuiltImageLookupResult, resolve_built_image_with_inventory, resolve_node_built_image,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -107,7 +107,7 @@ async fn resolve_image_and_collect_warnings(
     should_resolve: bool,
 ) -> Result<Vec<String>> {
     let before = present.map(|present| &present.spec);
-    spec.followed_nodes = control.resolve_followed_nodes(spec, before)?;
+    spec.followed_nodes = control.resolve_follow_tag_node_ids(spec, before)?;
     let container = &spec.task.container;
     let same = present.filter(|present| {
         normalise_image_name(&present.spec.task.container.image) == normalise_image_name(&container.image)
@@ -120,7 +120,7 @@ async fn resolve_image_and_collect_warnings(
     all.extend(before.and_then(|before| removed_skep_labels_warning(spec, before)));
     all.extend(control.cronjob_warnings(spec, present));
     spec.task.container.image_pin =
-        pinned.into_exact_image_for_spec(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
+        pinned.into_pinned_image_ref(same.and_then(|same| same.spec.task.container.image_pin.as_ref()));
     all.extend(Box::pin(collect_data_loss_warnings(backend, control, spec, before, listed)).await);
     Ok(all)
 }
@@ -140,7 +140,7 @@ async fn resolve_service_image_id(
     if unforced.is_some() && !should_resolve {
         return (NodeBuiltImageLookupResult::Nowhere, None);
     }
-    match resolve_and_list_node_built_image(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
+    match resolve_built_image_with_inventory(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
         (NodeBuiltImageLookupResult::To { worker: None, .. }, listed)
             if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) =>

@@ -31,7 +31,7 @@ mod volume;
 use crate::client::{build_query_string, encode_path_segment};
 use crate::context::ConnectionSettings;
 use crate::flags::container::TopFlags;
-use crate::flags::system::TopOrDashboardFlags;
+use crate::flags::system::TopCommandFlags;
 use crate::flags::{RemoveFlags, SkepCli, TopLevelCommand};
 use crate::{Client, CommandError, CommandResult, docker_config};
 use anyhow::anyhow;
@@ -88,7 +88,7 @@ pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
         TopLevelCommand::Restart(flags) => container::stop_or_restart(client, &flags, "restart").await,
         TopLevelCommand::Stop(flags) => container::stop_or_restart(client, &flags, "stop").await,
         TopLevelCommand::Rm(flags) => container::remove(client, &flags).await,
-        TopLevelCommand::Top(TopOrDashboardFlags { container: Some(container), options }) => {
+        TopLevelCommand::Top(TopCommandFlags { container: Some(container), options }) => {
             container::list_processes(client, &TopFlags { container, options }).await
         }
         TopLevelCommand::Top(_) => top::run_dashboard(client, &program).await,

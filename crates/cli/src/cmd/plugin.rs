@@ -144,7 +144,7 @@ async fn create(client: &Client, flags: &PluginCreateFlags) -> CommandResult {
     let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let options = build_query_string(&[("name", &flags.name)]);
     let sent = client.send(Method::POST, &format!("/plugins/create{options}"), &[], payload).await;
-    packing.prefer_packing_error(sent)?;
+    packing.replace_error_if_packing_failed(sent)?;
     println!("{}", flags.name);
     Ok(())
 }

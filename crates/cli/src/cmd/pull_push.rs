@@ -136,7 +136,7 @@ pub(crate) fn auth_header(image: &str) -> Vec<(&'static str, String)> {
 /// Returns the stored credentials for the image's registry, encoded for `X-Registry-Auth`.
 pub(crate) fn encoded_registry_credentials(image: &str) -> Option<String> {
     let reference = skep_model::image::ImageReference::parse(image).ok()?;
-    let mut auth = DockerConfig::read_or_warn().credentials(&reference.registry)?;
+    let mut auth = DockerConfig::read_or_default_with_warning().credentials(&reference.registry)?;
     auth["serveraddress"] = normalize_registry_address(&reference.registry).into();
     Some(URL_SAFE.encode(auth.to_string()))
 }

@@ -273,7 +273,7 @@ pub(crate) enum TopLevelCommand {
     /// Add a tag to an image
     Tag(image::TagFlags),
     /// Show a container's processes, or a live dashboard of nodes, services and tasks if none is given
-    Top(system::TopOrDashboardFlags),
+    Top(system::TopCommandFlags),
     /// Unpause all processes of containers
     Unpause(ObjectNamesFlags),
     /// Update the resource limits of containers

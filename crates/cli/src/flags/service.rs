@@ -30,9 +30,9 @@ pub(crate) enum ServiceCommand {
     #[command(visible_alias = "remove")]
     Rm(ObjectNamesFlags),
     /// Undo the last update of a service
-    Rollback(RollbackOrRunJobFlags),
+    Rollback(ServiceNameAndWaitFlags),
     /// Run a job now
-    Run(RollbackOrRunJobFlags),
+    Run(ServiceNameAndWaitFlags),
     /// List the last runs of a scheduled job
     Runs(JobRunsFlags),
     /// Change how many replicas services have (SERVICE=REPLICAS ...)
@@ -213,7 +213,7 @@ pub(crate) struct PsFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct RollbackOrRunJobFlags {
+pub(crate) struct ServiceNameAndWaitFlags {
     #[command(flatten)]
     pub(crate) convergence: WaitForTasksFlags,
     /// Service by name or id

@@ -117,7 +117,7 @@ pub(crate) struct CompletionFlags {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct TopOrDashboardFlags {
+pub(crate) struct TopCommandFlags {
     /// Container by name or id
     pub(crate) container: Option<String>,
     /// Options for the ps command that lists the processes

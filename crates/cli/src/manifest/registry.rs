@@ -34,7 +34,7 @@ impl ManifestClient {
         access: RequestedRepositoryScope,
         is_insecure: bool,
     ) -> Result<Self> {
-        let login = DockerConfig::read_or_warn().credentials(&image.registry);
+        let login = DockerConfig::read_or_default_with_warning().credentials(&image.registry);
         let auth = login.as_ref().map(credentials_to_registry_auth);
         let trust = if is_insecure { RegistryTlsPolicy::Any } else { RegistryTlsPolicy::Known };
         let endpoint = RegistrySettings::default().endpoint_with_tls_policy(image, trust);

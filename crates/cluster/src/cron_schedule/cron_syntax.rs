@@ -27,7 +27,7 @@ const FIELDS: [CronField; 6] = [
 /// Rewrites robfig/cron syntax into plain cron: quotes, `?`, steps from a single value, and days or weeks in `@every`.
 pub(super) fn rewrite_to_plain_cron(pattern: &str) -> String {
     let (prefix, mut words) = split_zone_and_fields(pattern);
-    if let Some(span) = extract_fixed_interval(&words) {
+    if let Some(span) = duration_after_every_keyword(&words) {
         let whole = parse_ns_with_days(&span).filter(|ns| *ns > 0 && ns % SECOND_NS == 0);
         words = vec!["@every".to_owned(), whole.map_or(span, |ns| format!("{}s", ns / SECOND_NS))];
     } else {
@@ -45,7 +45,10 @@ pub(super) fn rewrite_to_plain_cron(pattern: &str) -> String {
 /// The pattern is misleading. The message tells the user why and what to write instead.
 pub(super) fn reject_misleading_pattern(pattern: &str) -> Result<(), String> {
     let (_, words) = split_zone_and_fields(pattern);
-    if extract_fixed_interval(&words).and_then(|span| parse_ns_with_days(&span)).is_some_and(|ns| ns % SECOND_NS != 0) {
+    if duration_after_every_keyword(&words)
+        .and_then(|span| parse_ns_with_days(&span))
+        .is_some_and(|ns| ns % SECOND_NS != 0)
+    {
         return Err(format!("{pattern:?} has a fraction of a second: give whole seconds"));
     }
     for (word, CronField { name, count, unit, .. }) in words.iter().zip(cron_fields(&words)) {
@@ -73,7 +76,7 @@ fn split_zone_and_fields(pattern: &str) -> (Option<String>, Vec<String>) {
 }
 
 /// Returns the duration after `@every`.
-fn extract_fixed_interval(words: &[String]) -> Option<String> {
+fn duration_after_every_keyword(words: &[String]) -> Option<String> {
     let (first, rest) = words.split_first()?;
     // `1 5m` must not become `15m`.
     let separator = if rest.iter().all(|word| parse_ns_with_days(word).is_some()) { "" } else { " " };

@@ -33,7 +33,7 @@ pub fn update_node(store: &Store, id: &NodeId, version: u64, spec: NodeSpec) -> 
     node.spec = NodeSpec { unknown: node.spec.unknown, ..spec };
     let mut writes = vec![Write::put(Object::Node(Arc::new(node)))];
     if demoted {
-        writes.extend(version_checks_of_remaining_voters(store, present));
+        writes.extend(writes_asserting_voters_unchanged(store, present));
     }
     Ok(writes)
 }
@@ -60,7 +60,7 @@ pub fn remove_node(store: &Store, id: &NodeId, force: bool) -> Result<Vec<Write>
     }
     let key = ObjectKey::new(ObjectKind::Node, id.as_str());
     let mut writes = vec![Write::Remove { key, expected: node.meta.version }];
-    writes.extend(version_checks_of_remaining_voters(store, node));
+    writes.extend(writes_asserting_voters_unchanged(store, node));
     Ok(writes)
 }
 
@@ -122,7 +122,7 @@ fn has_quorum_without_node(store: &Store, leaving: &Node) -> bool {
 /// Returns writes that store the Raft voters other than `leaving` unchanged. Their version checks make the command fail
 /// if one of those nodes has changed since the quorum was checked. Without them, two managers that demote each other at
 /// the same time would both succeed.
-fn version_checks_of_remaining_voters(store: &Store, leaving: &Node) -> Vec<Write> {
+fn writes_asserting_voters_unchanged(store: &Store, leaving: &Node) -> Vec<Write> {
     if manager_status_if_voter(leaving).is_none() {
         return Vec::new();
     }

@@ -69,7 +69,7 @@ pub fn record_peer_problems(store: &Store, id: &NodeId, problems: &[PeerProblem]
     let nodes = || store.nodes().map(|node| &**node);
     let reporters = nodes().filter(|node| node.id != *id && !node.current_tunnel_problems().is_empty()).count();
     // A manager of 0.1 would drop the field, and its store would differ from the others'.
-    let is_storable = reporters < NODES_WITH_TUNNEL_PROBLEMS_MAX && !has_first_version_manager(store);
+    let is_storable = reporters < NODES_WITH_TUNNEL_PROBLEMS_MAX && !has_v0_1_manager(store);
     let limit = if is_storable { TUNNEL_PROBLEMS_PER_NODE_MAX } else { 0 };
     modify_node(store, id, |node| {
         let own = TunnelEnd::from_node(node);
@@ -80,7 +80,7 @@ pub fn record_peer_problems(store: &Store, id: &NodeId, problems: &[PeerProblem]
     })
 }
 
-fn has_first_version_manager(store: &Store) -> bool {
+fn has_v0_1_manager(store: &Store) -> bool {
     store.nodes().any(|node| node.manager_status.is_some() && node.feature_level() == Some(FeatureLevel::FIRST))
 }
 
@@ -115,7 +115,7 @@ pub fn record_task_statuses(store: &Store, node: &NodeId, updates: &[(String, Ta
             task.status = status.clone();
             // A manager of 0.1 would drop the field, and its store would differ from the others'.
             if let Some(container) = task.status.container.as_mut().filter(|container| container.awaits_ports) {
-                container.awaits_ports = !has_first_version_manager(store);
+                container.awaits_ports = !has_v0_1_manager(store);
             }
         }
     }

@@ -26,8 +26,8 @@ pub(super) fn fill_spec_from_labels(
     reserved.extend((access.gpus > 0).then(|| (GPU_RESOURCE.to_owned(), access.gpus)));
     spec.task.container.host_access = access;
     let before = present.map(|present| &present.spec);
-    spec.followed_nodes =
-        service_label_parsing::resolve_followed_nodes(store, &spec.labels, before).map_err(invalid_argument_error)?;
+    spec.followed_nodes = service_label_parsing::resolve_follow_tag_node_ids(store, &spec.labels, before)
+        .map_err(invalid_argument_error)?;
     validate_cron_patterns(&spec, before).map_err(invalid_argument_error)?;
 
     let is_scheduled = service_label_parsing::non_empty_label(&spec.labels, service_label_parsing::SCHEDULE).is_some();

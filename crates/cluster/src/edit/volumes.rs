@@ -11,7 +11,7 @@ use crate::volumes::{
     VolumeAvailability, find_volume_move, find_volume_record_on_node, has_incoming_volume_move, has_volume_affinity,
     is_used_by_service_with_affinity, is_volume_copy_stale, node_has_current_copy, node_has_volume, set_current_copy,
     slots_mounting_volume, task_volumes_on_node, update_record_from_node_report, volume_availability,
-    volumes_used_together,
+    volumes_that_must_move_together,
 };
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::{NodeId, VolumeId};
@@ -118,7 +118,7 @@ pub fn start_volume_move(
              current with skep volume use {volume} {host}"
         )));
     }
-    let volumes = volumes_used_together(store, &node, BTreeSet::from([volume.to_owned()]));
+    let volumes = volumes_that_must_move_together(store, &node, BTreeSet::from([volume.to_owned()]));
     node.moves.retain(|moving| moving.phase != VolumeMovePhase::Failed || moving.volumes.is_disjoint(&volumes));
     let is_moving = find_volume_move(&node, &volumes).map(|_| "it is being moved already".to_owned());
     if let Some(reason) = is_moving.or_else(|| move_refusal(store, &node, &target, &volumes)) {

@@ -89,7 +89,7 @@ impl<'a> DraftPlan<'a> {
 
     /// Starts a new planning round by clearing the previous round's replan time and its reasons for waiting. Returns
     /// the number of changes that the plan has made so far.
-    pub(crate) fn begin_round(&mut self) -> usize {
+    pub(crate) fn begin_planning_round(&mut self) -> usize {
         self.wake_at = None;
         self.waiting.clear();
         self.changes
@@ -118,7 +118,7 @@ impl<'a> DraftPlan<'a> {
     }
 
     /// The store as it was before this plan.
-    pub(crate) fn original_store(&self) -> &Store {
+    pub(crate) fn store_before_plan(&self) -> &Store {
         self.base
     }
 

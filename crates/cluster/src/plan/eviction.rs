@@ -6,7 +6,7 @@ use super::task_slots::{
     SlotKey, SlotRestartDecision, create_start_first_replacement, create_task_in_slot, evaluate_restart_policy,
     placement_allows_node, slot_key_of_task, task_age_sort_key,
 };
-use super::volume_affinity::{self, RelocationOutcome};
+use super::volume_affinity::{self, VolumeMoveRequestOutcome};
 use crate::store::Store;
 use crate::volumes;
 use skep_model::node::{Availability, Node, NodeState};
@@ -81,7 +81,7 @@ fn should_defer_eviction(draft: &mut DraftPlan<'_>, task: &Task, reason: Evictio
             let service = draft.store.service(task.service_id.as_str()).cloned();
             let relocation =
                 service.and_then(|service| volume_affinity::move_volumes_for_constraints(draft, &service, task));
-            matches!(relocation, Some(RelocationOutcome::Moving(_)))
+            matches!(relocation, Some(VolumeMoveRequestOutcome::Moving(_)))
         }
         _ => false,
     }

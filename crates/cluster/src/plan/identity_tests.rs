@@ -5,7 +5,7 @@ use crate::store_command::{Object, ObjectKey, ObjectKind, Write};
 use crate::testing::TestCluster;
 use crate::volume_test_helpers::{cluster_with_database, constrained_to_node, spec_with_volumes};
 use crate::volumes::VolumeCopyStatus::{Current, Missing, Stale, Unknown};
-use crate::volumes::backup_groups_of_service;
+use crate::volumes::backup_volumes_grouped_by_slot;
 use skep_model::id::ServiceId;
 use skep_model::node::{Availability, Node, NodeState};
 use skep_model::service::{Service, ServiceMode, ServiceSpec};
@@ -224,7 +224,8 @@ fn a_backup_takes_the_current_copies_of_a_slot_also_while_it_is_stopped() {
     let (mut world, id) = cluster_with_database();
     world.create_volumes("n1", &["data"]);
     world.scale_service(&id, 0);
-    let units = |world: &TestCluster| backup_groups_of_service(&world.store, world.store.service(id.as_str()).unwrap());
+    let units =
+        |world: &TestCluster| backup_volumes_grouped_by_slot(&world.store, world.store.service(id.as_str()).unwrap());
     let unit = units(&world).remove(0);
     assert_eq!(
         (unit.slot_name.as_str(), unit.node.as_str(), unit.volumes.len(), unit.problem),

@@ -93,7 +93,7 @@ pub fn run_planners(
     let mut draft = DraftPlan::new(store, now, ids);
     let mut scope = PlanScope::from_changed_keys(store, dirty);
     for _ in 0..ROUNDS_MAX {
-        let before = draft.begin_round();
+        let before = draft.begin_planning_round();
         run_planning_round(&mut draft, &mut scope);
         if draft.change_count() == before {
             break;
@@ -149,7 +149,7 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
     }
     volume_affinity::record_service_volumes(draft, service);
     eviction::evict_or_replace_service_tasks(draft, service);
-    if has_exactly_desired_tasks(draft, service) {
+    if is_replicated_service_reconciled(draft, service) {
         scope.calm.insert(service.id.0.clone());
         return;
     }
@@ -185,7 +185,7 @@ fn orchestrate_service(draft: &mut DraftPlan<'_>, scope: &mut PlanScope, service
 
 /// Whether a replicated service already has exactly the tasks that it should have, as far as one quick pass over its
 /// tasks can tell.
-fn has_exactly_desired_tasks(draft: &DraftPlan<'_>, service: &Service) -> bool {
+fn is_replicated_service_reconciled(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let ServiceMode::Replicated { replicas } = service.spec.mode else { return false };
     !rolling_update::is_update_in_progress(service)
         && task_slots::are_all_replicas_up_to_date(&draft.store, service, replicas)

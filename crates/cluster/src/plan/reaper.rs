@@ -1,7 +1,7 @@
 //! The reaper, which deletes removed tasks, old task history, and services and networks marked for removal.
 
 use super::draft_plan::DraftPlan;
-use super::required_history::{tasks_required_for_restart, tasks_required_for_update};
+use super::required_history::{tasks_retained_for_restart_decision, tasks_retained_for_update_progress};
 use super::task_slots::{SlotTasks, completed_in_current_iteration, may_still_be_running, tasks_by_slot};
 use crate::secret_config_history::unused_previous_versions;
 use crate::store_command::{ObjectKey, ObjectKind};
@@ -38,7 +38,7 @@ fn reap_tasks(draft: &mut DraftPlan<'_>, service: Option<&Service>, id: &str) {
     let all = tasks_by_slot(&draft.store, id);
     let limit = service.map_or(Some(0), |service| task_history_limit(draft, service));
     // The write that ends an update may be dropped, so the update keeps its tasks until that write is committed.
-    let committed = draft.original_store().service(id).cloned();
+    let committed = draft.store_before_plan().service(id).cloned();
     for slot in all.values() {
         let (gone, history): (SlotTasks, SlotTasks) = slot
             .iter()
@@ -52,9 +52,9 @@ fn reap_tasks(draft: &mut DraftPlan<'_>, service: Option<&Service>, id: &str) {
         if excess == 0 {
             continue;
         }
-        let mut required = tasks_required_for_restart(slot, &history);
+        let mut required = tasks_retained_for_restart_decision(slot, &history);
         for service in service.into_iter().chain(committed.as_deref()) {
-            required.extend(tasks_required_for_update(service, slot));
+            required.extend(tasks_retained_for_update_progress(service, slot));
         }
         let removable = history.iter().filter(|task| !required.contains(&&task.id));
         removable.take(excess).for_each(|task| draft.remove_task(task));
@@ -106,7 +106,7 @@ pub(super) fn reap_old_secrets_and_configs(draft: &mut DraftPlan<'_>) {
     }
     // Removals are applied first, so the store would refuse to remove a version that this very plan stops using. The
     // write to the service causes another plan, which removes it.
-    let unused_before = unused_previous_versions(draft.original_store());
+    let unused_before = unused_previous_versions(draft.store_before_plan());
     unused.retain(|key| unused_before.contains(key));
     unused.into_iter().for_each(|key| draft.remove_object(key));
 }

@@ -101,7 +101,7 @@ fn start_replacement_on_node(draft: &mut DraftPlan<'_>, service: &Service, old: 
 ///
 /// Each preference splits every group of the previous preference by the value of one label, and the parts are balanced
 /// against each other. After the last preference, each node is a group of its own.
-type NodesBySpreadBranch<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
+type NodesBySpreadGroup<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.
 struct TaskDistribution {
@@ -167,7 +167,7 @@ impl TaskDistribution {
         let levels = self.service.spec.task.placement.spread.len();
         (0..=levels).find_map(|level| {
             // Siblings share all labels above this level.
-            let mut families: BTreeMap<&[String], NodesBySpreadBranch<'_>> = BTreeMap::new();
+            let mut families: BTreeMap<&[String], NodesBySpreadGroup<'_>> = BTreeMap::new();
             for (at, path) in self.paths.iter().enumerate() {
                 let own = if level < levels { (&path[..=level], 0) } else { (&path[..], at) };
                 families.entry(&path[..level]).or_default().entry(own).or_default().push(at);
@@ -201,7 +201,7 @@ impl TaskDistribution {
 
     /// Whether the service's tasks would be spread at least as evenly after moving one from the node with index `from`
     /// to the node with index `to`.
-    fn move_keeps_balance(&self, from: usize, to: usize) -> bool {
+    fn task_move_preserves_spread(&self, from: usize, to: usize) -> bool {
         let branch = |at: usize, level: usize| {
             let prefix = &self.paths[at][..=level];
             let members = self.paths.iter().zip(&self.counts).filter(|(path, _)| path.starts_with(prefix));
@@ -260,7 +260,7 @@ fn find_next_balancing_move(shares: &[TaskDistribution], loads: &NodeLoads) -> O
                 share.suits[*from]
                     && share.movable.contains_key(from)
                     && share.node_accepts_task(loads, *to)
-                    && share.move_keeps_balance(*from, *to)
+                    && share.task_move_preserves_spread(*from, *to)
             };
             if let Some(number) = shares.iter().position(fits) {
                 return Some((number, *from, *to));

@@ -26,7 +26,7 @@ pub(super) fn recent_failures(task: &Task, now: Timestamp) -> impl Iterator<Item
 /// Copies the recent failures of `exited` and its predecessors to `task`, which replaces it, so that the scheduler can
 /// avoid the nodes on which they failed.
 pub(super) fn inherit_failures(store: &Store, task: &mut Task, exited: &Task, now: Timestamp) {
-    if task.spec_version != exited.spec_version || !can_store_inherited_failures(store) {
+    if task.spec_version != exited.spec_version || !managers_support_task_failure_history(store) {
         return;
     }
     let excess = recent_failures(exited, now).count().saturating_sub(INHERITED_FAILURES_MAX);
@@ -37,6 +37,6 @@ pub(super) fn inherit_failures(store: &Store, task: &mut Task, exited: &Task, no
 
 /// Whether all managers preserve [`Task::earlier_failures`]. A manager of 0.1 would drop the field, and its store would
 /// differ from the others'.
-pub(super) fn can_store_inherited_failures(store: &Store) -> bool {
+pub(super) fn managers_support_task_failure_history(store: &Store) -> bool {
     !store.managers().any(|node| node.feature_level() == Some(FeatureLevel::FIRST))
 }

@@ -5,7 +5,7 @@
 //! [`Service::restarts`] and [`Task::earlier_failures`] instead.
 
 use super::task_slots::{SlotTasks, active_tasks, has_exited_on_its_own, task_age_sort_key};
-use super::update_progress::{effective_update_config, first_failed_task, first_settled_task};
+use super::update_progress::{effective_update_config, first_failed_task, first_started_or_exited_task};
 use skep_model::id::TaskId;
 use skep_model::service::{Service, UpdateState};
 use skep_model::task::{Task, TaskState};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 ///
 /// The last task decides whether the slot is restarted and shows that the slot is not new. The last one that exited on
 /// its own sets the restart delay, and `service why` shows its error. Both are obsolete once a newer task has run.
-pub(super) fn tasks_required_for_restart<'a>(slot: &'a SlotTasks, history: &'a SlotTasks) -> Vec<&'a TaskId> {
+pub(super) fn tasks_retained_for_restart_decision<'a>(slot: &'a SlotTasks, history: &'a SlotTasks) -> Vec<&'a TaskId> {
     let has_run = |task: &&Arc<Task>| task.running_at.is_set() || task.status.state == TaskState::Complete;
     let last_run = slot.iter().rfind(has_run).map(|task| task_age_sort_key(task));
     let last = history.last().into_iter().chain(history.iter().rfind(|task| has_exited_on_its_own(task)));
@@ -25,11 +25,11 @@ pub(super) fn tasks_required_for_restart<'a>(slot: &'a SlotTasks, history: &'a S
 }
 
 /// Lists the tasks that tell an ongoing update or rollback when the slot was updated, and whether that failed.
-pub(super) fn tasks_required_for_update<'a>(service: &Service, slot: &'a SlotTasks) -> Vec<&'a TaskId> {
+pub(super) fn tasks_retained_for_update_progress<'a>(service: &Service, slot: &'a SlotTasks) -> Vec<&'a TaskId> {
     let state = service.update_status.as_ref().map(|status| status.state);
     if !matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted)) {
         return Vec::new();
     }
     let failed = first_failed_task(service, slot, &effective_update_config(service));
-    first_settled_task(service, slot).into_iter().chain(failed).map(|task| &task.id).collect()
+    first_started_or_exited_task(service, slot).into_iter().chain(failed).map(|task| &task.id).collect()
 }

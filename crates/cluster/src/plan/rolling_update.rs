@@ -3,14 +3,14 @@
 
 use super::draft_plan::DraftPlan;
 use super::task_slots::{
-    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, configure_as_restart, create_task_in_slot,
+    SlotKey, SlotRestartDecision, SlotTasks, active_tasks, apply_restart_delay_and_history, create_task_in_slot,
     earliest_retry_time, evaluate_restart_policy, has_exited_on_its_own, is_task_up_to_date, new_task, record_restart,
     tasks_by_slot,
 };
 use super::update_progress::{
     UpdateProgress, compute_update_progress, effective_update_config, monitoring_period, task_kept_during_replacement,
 };
-use super::volume_affinity::{self, RelocationOutcome};
+use super::volume_affinity::{self, VolumeMoveRequestOutcome};
 use skep_model::Timestamp;
 use skep_model::service::{FailureAction, Service, UpdateConfig, UpdateState, UpdateStatus};
 use skep_model::stored::UnknownFields;
@@ -97,7 +97,7 @@ fn stop_replaced_tasks(draft: &mut DraftPlan<'_>, slot: &SlotTasks) {
 /// Whether a task with an outdated spec had exited and was due for a restart when this plan began. A restart uses the
 /// current spec, so it can begin a rolling update and leave no outdated task to replace.
 fn has_restarted_outdated_task(draft: &DraftPlan<'_>, service: &Service) -> bool {
-    let store = draft.original_store();
+    let store = draft.store_before_plan();
     store.tasks_of_service(service.id.as_str()).any(|task| {
         task.desired_state <= TaskState::Running
             && has_exited_on_its_own(task)
@@ -130,12 +130,12 @@ fn advance_update(
         match running
             .and_then(|task| Some((task, volume_affinity::move_volumes_for_constraints(draft, service, task)?)))
         {
-            Some((task, RelocationOutcome::Moving(to))) => {
+            Some((task, VolumeMoveRequestOutcome::Moving(to))) => {
                 free -= 1;
                 obstacle = Some(format!("the volumes of {} are being copied to node {to}", task.slot_name()));
                 continue;
             }
-            Some((task, RelocationOutcome::Blocked(reason))) => {
+            Some((task, VolumeMoveRequestOutcome::Blocked(reason))) => {
                 obstacle = Some(format!("the volumes of {} cannot move: {reason}", task.slot_name()));
                 continue;
             }
@@ -276,7 +276,7 @@ fn begin_start_first_replacement(
     draft.require_task_unchanged(&running.id);
     let mut task = new_task(draft, service, key);
     if let Some(failed) = last_failed_replacement(service, slot) {
-        configure_as_restart(draft, service, &mut task, failed);
+        apply_restart_delay_and_history(draft, service, &mut task, failed);
     }
     draft.add_action_to_report(|| format!("service {}: new task {} beside the old one", service.spec.name, task.id));
     draft.put_task(task);

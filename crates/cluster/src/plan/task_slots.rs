@@ -204,7 +204,7 @@ pub(crate) fn create_task_in_slot(
     match predecessor {
         // The failure of another spec version does not delay this one.
         Some(old) if has_exited_on_its_own(old) && old.spec_version != service.spec_version => {}
-        Some(old) if has_exited_on_its_own(old) => configure_as_restart(draft, service, &mut task, old),
+        Some(old) if has_exited_on_its_own(old) => apply_restart_delay_and_history(draft, service, &mut task, old),
         // Wait even if the old task's node is down, since the write that stops the old task may be dropped.
         Some(old) if is_assigned_and_not_terminated(old) => {
             task.replaces = Some(old.id.clone());
@@ -237,7 +237,7 @@ pub(crate) fn create_start_first_replacement(
     draft.require_task_unchanged(&old.id);
     task.beside = Some(old.id.clone());
     if let Some(failed) = failed {
-        configure_as_restart(draft, service, &mut task, failed);
+        apply_restart_delay_and_history(draft, service, &mut task, failed);
     }
     draft.add_action_to_report(|| format!("service {}: new task {} to relieve {}", service.spec.name, task.id, old.id));
     draft.put_task(task);
@@ -246,7 +246,12 @@ pub(crate) fn create_start_first_replacement(
 /// Sets up `task` as the replacement of `failed`. It inherits the record of recent failures, and waits in the READY
 /// state for the restart delay. If the failed task's own restart delay is not over yet, the new delay begins when that
 /// one ends.
-pub(crate) fn configure_as_restart(draft: &DraftPlan<'_>, service: &Service, task: &mut Task, failed: &Task) {
+pub(crate) fn apply_restart_delay_and_history(
+    draft: &DraftPlan<'_>,
+    service: &Service,
+    task: &mut Task,
+    failed: &Task,
+) {
     inherit_failures(&draft.store, task, failed, draft.now);
     let begin = failed.ended_at.max(failed.meta.created_at).max(failed.start_not_before);
     task.start_not_before = begin.saturating_add(service.spec.task.restart.delay);

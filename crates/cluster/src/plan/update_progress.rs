@@ -48,7 +48,7 @@ pub(super) fn compute_update_progress<'a>(
     for (key, slot) in slots {
         let failed = first_failed_task(service, slot, config);
         progress.failed.extend(failed);
-        let replacements = || tasks_of_update(service, slot).filter(|task| task.is_active());
+        let replacements = || slot_tasks_in_current_update(service, slot).filter(|task| task.is_active());
         let replacing = replacements().next().is_some();
         let has_old_task = is_slot_updatable(draft, service, key) && is_slot_outdated(draft, service, key, slot);
         // If its retries kept a failed slot busy, the update would never reach the other slots or its failure ratio.
@@ -58,7 +58,7 @@ pub(super) fn compute_update_progress<'a>(
         let was_old = |id: &TaskId| slot.iter().any(|other| other.id == *id && is_old(other));
         let takes_over = |task: &Task| !task.running_at.is_set() && task.replaces.as_ref().is_some_and(was_old);
         let unsettled = (outdated && replacing) || replacements().any(takes_over);
-        let settled = first_settled_task(service, slot).and_then(started_or_exited_at).filter(|_| !unsettled);
+        let settled = first_started_or_exited_task(service, slot).and_then(started_or_exited_at).filter(|_| !unsettled);
         let mut takes_part = outdated || settled.is_some();
         match settled {
             Some(at) => {
@@ -110,7 +110,7 @@ pub(super) fn monitoring_period(config: &UpdateConfig) -> Duration {
 
 /// Returns the slot's first new task that exited before it ran or within the monitoring period.
 pub(super) fn first_failed_task<'a>(service: &Service, slot: &'a SlotTasks, config: &UpdateConfig) -> Option<&'a Task> {
-    tasks_of_update(service, slot).find(|task| {
+    slot_tasks_in_current_update(service, slot).find(|task| {
         has_exited_on_its_own(task)
             && (!task.running_at.is_set() || task.ended_at.duration_since(task.running_at) <= monitoring_period(config))
     })
@@ -118,14 +118,18 @@ pub(super) fn first_failed_task<'a>(service: &Service, slot: &'a SlotTasks, conf
 
 /// Among the tasks that a rolling update created for one replica, returns the first that started running or exited. The
 /// update delay is counted from that moment.
-pub(super) fn first_settled_task<'a>(service: &Service, slot: &'a SlotTasks) -> Option<&'a Task> {
-    let settled = tasks_of_update(service, slot).filter_map(|task| Some((started_or_exited_at(task)?, task)));
+pub(super) fn first_started_or_exited_task<'a>(service: &Service, slot: &'a SlotTasks) -> Option<&'a Task> {
+    let settled =
+        slot_tasks_in_current_update(service, slot).filter_map(|task| Some((started_or_exited_at(task)?, task)));
     settled.min_by_key(|(at, _)| *at).map(|(_, task)| task)
 }
 
 /// Iterates over the slot's tasks of the current spec. Those that ended before the update began are left out, so that a
 /// resumed update retries what failed before.
-fn tasks_of_update<'a>(service: &Service, slot: &'a SlotTasks) -> impl Iterator<Item = &'a Task> + use<'a> {
+fn slot_tasks_in_current_update<'a>(
+    service: &Service,
+    slot: &'a SlotTasks,
+) -> impl Iterator<Item = &'a Task> + use<'a> {
     let began_at = service.update_status.as_ref().map(|status| status.started_at);
     let spec_version = service.spec_version;
     slot.iter().map(Arc::as_ref).filter(move |task| {
@@ -136,7 +140,7 @@ fn tasks_of_update<'a>(service: &Service, slot: &'a SlotTasks) -> impl Iterator<
 
 fn has_failed_start_first_replacement(service: &Service, slot: &SlotTasks, config: &UpdateConfig) -> bool {
     task_kept_during_replacement(service, slot, config).is_some()
-        && tasks_of_update(service, slot).any(has_exited_on_its_own)
+        && slot_tasks_in_current_update(service, slot).any(has_exited_on_its_own)
 }
 
 /// Returns the task that keeps running while its replacement starts, or `None` if the slot is updated stop-first.

@@ -141,7 +141,7 @@ impl Store {
                     return Err(CommandRejection::OutOfSequence(key));
                 }
                 let object = with_version_and_timestamps(object.clone(), old.as_ref(), self.index, at);
-                violation_to_rejection(self.validate_put(old.as_ref(), &object), &object)?;
+                reject_write_on_invariant_violation(self.validate_put(old.as_ref(), &object), &object)?;
                 self.user_changes.record_change(old.as_ref(), &object);
                 self.replace_object(old.as_ref(), object);
             }
@@ -150,7 +150,7 @@ impl Store {
                 if version != *expected {
                     return Err(CommandRejection::OutOfSequence(key));
                 }
-                violation_to_rejection(self.validate_removal(&old), &old)?;
+                reject_write_on_invariant_violation(self.validate_removal(&old), &old)?;
                 self.remove_object(&old);
             }
         }
@@ -417,7 +417,7 @@ impl Store {
 ///
 /// The failure is ignored if the object contains an enum variant from a newer version of skep. The check then saw only
 /// a placeholder for that variant, and this manager must not reject a write that newer managers accept.
-fn violation_to_rejection(check: Result<(), String>, object: &Object) -> Result<(), CommandRejection> {
+fn reject_write_on_invariant_violation(check: Result<(), String>, object: &Object) -> Result<(), CommandRejection> {
     check.or_else(|reason| object.unknown_variant().map(drop).ok_or(CommandRejection::Invariant(reason)))
 }
 

@@ -42,12 +42,12 @@ impl Store {
     /// Whether any write claims an address, port or VNI that another object holds, so that the order of writes matters.
     pub(crate) fn any_write_has_allocation_conflict(&self, writes: &[Write]) -> bool {
         writes.iter().any(|write| match write {
-            Write::Put { object, .. } => self.claims_taken_address_port_or_vni(object),
+            Write::Put { object, .. } => self.object_has_allocation_conflict(object),
             Write::Remove { .. } => false,
         })
     }
 
-    fn claims_taken_address_port_or_vni(&self, object: &Object) -> bool {
+    fn object_has_allocation_conflict(&self, object: &Object) -> bool {
         match object {
             Object::Task(task) => {
                 let addresses = task_addresses(task);

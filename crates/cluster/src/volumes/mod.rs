@@ -15,13 +15,13 @@ pub(crate) use concurrent_writers::{
 pub use concurrent_writers::{concurrent_write_risk_warning, concurrent_writer_warnings};
 pub(crate) use volume_listing::is_used_by_service_with_affinity;
 pub use volume_listing::{
-    MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeCopyStatus, VolumeListEntry, backup_groups_of_service,
-    list_volume_copies, pending_staleness_updates,
+    MarkVolumeStaleRequest, SlotVolumesToBackUp, VolumeCopyStatus, VolumeListEntry, backup_volumes_grouped_by_slot,
+    list_volume_copies, pending_volume_stale_flag_updates,
 };
 pub(crate) use volume_records::{
     VolumeAvailability, find_volume_record_on_node, is_volume_copy_stale, is_volume_pair_out_of_sync,
     is_volume_used_by_slot, node_has_current_copy, set_current_copy, slots_mounting_volume,
-    update_record_from_node_report, volume_availability, volumes_used_together,
+    update_record_from_node_report, volume_availability, volumes_that_must_move_together,
 };
 
 use crate::service_label_parsing;

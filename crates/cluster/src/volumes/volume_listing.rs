@@ -168,7 +168,7 @@ pub struct SlotVolumesToBackUp {
 }
 
 /// Lists the volumes that a service uses, grouped by slot for backing up. Includes slots that have no task now.
-pub fn backup_groups_of_service(store: &Store, service: &Service) -> Vec<SlotVolumesToBackUp> {
+pub fn backup_volumes_grouped_by_slot(store: &Store, service: &Service) -> Vec<SlotVolumesToBackUp> {
     let mut by_slot = BTreeMap::<(u64, Option<&NodeId>), Vec<Arc<Volume>>>::new();
     for record in store.volumes().filter(|record| record.users.contains_key(&service.spec.name)) {
         for (_, slot) in slots_mounting_volume(store, record).filter(|(user, _)| user.id == service.id) {
@@ -224,7 +224,7 @@ pub struct MarkVolumeStaleRequest {
 
 /// Lists the volumes that reachable nodes must mark or unmark as stale (replaced by another copy) to agree with the
 /// swarm's volume records.
-pub fn pending_staleness_updates(store: &Store) -> Vec<MarkVolumeStaleRequest> {
+pub fn pending_volume_stale_flag_updates(store: &Store) -> Vec<MarkVolumeStaleRequest> {
     let mut marks = Vec::new();
     for node in store.nodes().filter(|node| node.status.state == NodeState::Ready) {
         for (name, copy) in node.copies.iter().filter(|(name, _)| node_has_volume(node, name)) {

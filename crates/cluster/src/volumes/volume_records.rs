@@ -97,7 +97,11 @@ pub(crate) fn slots_mounting_volume<'a>(
 
 /// Extends `volumes` with all volumes on `node` that must move with them because a slot uses them together. Based on
 /// the records, so it also covers stopped and removed services and jobs between runs.
-pub(crate) fn volumes_used_together(store: &Store, node: &Node, mut volumes: BTreeSet<String>) -> BTreeSet<String> {
+pub(crate) fn volumes_that_must_move_together(
+    store: &Store,
+    node: &Node,
+    mut volumes: BTreeSet<String>,
+) -> BTreeSet<String> {
     let mut uses = volume_names_per_slot_on_node(store, node);
     while let Some(at) = uses.iter().position(|used| !used.is_disjoint(&volumes)) {
         volumes.append(&mut uses.swap_remove(at));

@@ -3,7 +3,7 @@
 use super::mapping_value_mut;
 use crate::command_splitting;
 use crate::error::Result;
-use crate::schema_types::StackOrSingleHost;
+use crate::schema_types::DeploymentTarget;
 use crate::short_syntax::build_yaml_mapping;
 use crate::yaml_tree::{Map, MappingEntry, MergeMode, Node, Value};
 
@@ -41,14 +41,14 @@ pub(super) fn to_label_map(node: &Node) -> Value {
 }
 
 /// Converts a command, given as a string or a list, to a list of words.
-pub(super) fn command_to_word_list(node: &Node, purpose: StackOrSingleHost) -> Result<Value> {
+pub(super) fn command_to_word_list(node: &Node, purpose: DeploymentTarget) -> Result<Value> {
     let texts = match &node.value {
         Value::List(items) => {
             items.iter().map(|item| Node::new_string(&item.at, item.as_text().unwrap_or_default())).collect()
         }
         _ => {
             let line = node.as_text().unwrap_or_default();
-            let words = if purpose == StackOrSingleHost::Local {
+            let words = if purpose == DeploymentTarget::Local {
                 command_splitting::split_command_line(&line)
             } else {
                 shlex::split(&line)

@@ -5,7 +5,7 @@ mod expand_values;
 
 use crate::error::{Error, Result};
 use crate::merge::{deduplicate, first_duplicate};
-use crate::schema_types::StackOrSingleHost;
+use crate::schema_types::DeploymentTarget;
 use crate::short_syntax::{
     build_yaml_mapping, expand_device, expand_mount, expand_port_spec, expand_published_range, normalize_extra_hosts,
 };
@@ -28,7 +28,7 @@ pub(crate) struct LongSyntaxRewriter<'a> {
     pub(crate) home: Option<&'a str>,
     /// The number of ports seen so far, counting each port of a range.
     pub(crate) ports: Cell<usize>,
-    pub(crate) purpose: StackOrSingleHost,
+    pub(crate) purpose: DeploymentTarget,
     /// Whether variables have been interpolated.
     pub(crate) interpolated: bool,
     /// Whether to leave a service's invalid values unchanged, deferring the error until the service is created
@@ -39,8 +39,8 @@ pub(crate) struct LongSyntaxRewriter<'a> {
 }
 
 impl<'a> LongSyntaxRewriter<'a> {
-    pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: StackOrSingleHost) -> Self {
-        let lenient = purpose == StackOrSingleHost::Local;
+    pub(crate) fn new(directory: &'a Path, home: Option<&'a str>, purpose: DeploymentTarget) -> Self {
+        let lenient = purpose == DeploymentTarget::Local;
         Self { directory, home, ports: Cell::new(0), purpose, interpolated: true, lenient, keep_paths: false }
     }
 
@@ -52,7 +52,7 @@ impl<'a> LongSyntaxRewriter<'a> {
 
     /// Returns `long`, the result of converting a value to the long syntax. If the conversion failed and lenient mode
     /// is on, returns the original value from `written` instead.
-    fn fall_back_on_error_if_lenient<T>(&self, written: impl FnOnce() -> T, long: Result<T>) -> Result<T> {
+    fn keep_invalid_value_if_lenient<T>(&self, written: impl FnOnce() -> T, long: Result<T>) -> Result<T> {
         match long {
             Err(_) if self.lenient => Ok(written()),
             long => long,
@@ -60,7 +60,7 @@ impl<'a> LongSyntaxRewriter<'a> {
     }
 
     /// Resolves a path against the compose file's directory, unless `keep_paths` is set.
-    fn resolve_path_if_enabled(&self, path: &str) -> String {
+    fn resolve_path_unless_keep_paths(&self, path: &str) -> String {
         if self.keep_paths { path.to_owned() } else { resolve_path(self, path) }
     }
 }
@@ -75,7 +75,7 @@ pub(crate) fn validate_service_values(node: &Node, interpolated: bool) -> Result
         interpolated,
         lenient: false,
         keep_paths: true,
-        ..LongSyntaxRewriter::new(Path::new("/"), None, StackOrSingleHost::Local)
+        ..LongSyntaxRewriter::new(Path::new("/"), None, DeploymentTarget::Local)
     };
     rewrite_service(&mut node.clone(), &base)
 }
@@ -142,13 +142,13 @@ fn rewrite_service(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()>
     rewrite_value_at_key(node, "volumes", |value| {
         expand_scalar_list_items(value, |item| {
             let long = if base.has_unexpanded_variables(item) { Ok(item.clone()) } else { expand_mount(item) };
-            Ok(vec![base.fall_back_on_error_if_lenient(|| item.clone(), long)?])
+            Ok(vec![base.keep_invalid_value_if_lenient(|| item.clone(), long)?])
         })
     })?;
     for mount in list_items_mut(node, "volumes") {
-        base.fall_back_on_error_if_lenient(|| (), resolve_mount_paths(mount, base))?;
+        base.keep_invalid_value_if_lenient(|| (), resolve_mount_paths(mount, base))?;
     }
-    if base.purpose == StackOrSingleHost::Local {
+    if base.purpose == DeploymentTarget::Local {
         expand_non_swarm_service_fields(node, base)?;
     }
     for key in ["secrets", "configs"] {
@@ -171,10 +171,10 @@ fn rewrite_service(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()>
 /// duplicate ports and volumes are an error, because the swarm would reject them midway through the deployment.
 fn drop_or_reject_duplicate_items(key: &str, value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     match first_duplicate(key, value.list_items()) {
-        Some(double) if base.purpose == StackOrSingleHost::Stack && matches!(key, "ports" | "volumes") => {
+        Some(double) if base.purpose == DeploymentTarget::Stack && matches!(key, "ports" | "volumes") => {
             Err(double.error_at_node(&format!("{key}: the entry is a duplicate: remove one of the two")))
         }
-        Some(_) if base.purpose == StackOrSingleHost::Local => {
+        Some(_) if base.purpose == DeploymentTarget::Local => {
             Ok(Value::List(deduplicate(key, value.list_items().to_vec())))
         }
         _ => Ok(value.value.clone()),
@@ -192,7 +192,7 @@ fn expand_non_swarm_service_fields(node: &mut Node, base: &LongSyntaxRewriter<'_
         mapping_value_mut(node, "develop").map(|develop| list_items_mut(develop, "watch")).into_iter().flatten()
     {
         rewrite_value_at_key(watched, "path", |path| {
-            Ok(Value::Text(base.resolve_path_if_enabled(&path.as_text().unwrap_or_default())))
+            Ok(Value::Text(base.resolve_path_unless_keep_paths(&path.as_text().unwrap_or_default())))
         })?;
         for key in ["ignore", "include"] {
             rewrite_value_at_key(watched, key, |value| Ok(scalar_to_list(value)))?;
@@ -210,7 +210,7 @@ fn rewrite_command(value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value>
     if base.has_unexpanded_variables(value) {
         Ok(written())
     } else {
-        base.fall_back_on_error_if_lenient(written, command_to_word_list(value, base.purpose))
+        base.keep_invalid_value_if_lenient(written, command_to_word_list(value, base.purpose))
     }
 }
 
@@ -229,10 +229,10 @@ fn expand_labels_and_external_name(
 ) -> Result<()> {
     rewrite_value_at_key(node, "labels", |value| Ok(to_label_map(value)))?;
     if let Some(file) = node.get("file").and_then(Node::as_text) {
-        let path = base.resolve_path_if_enabled(&file);
+        let path = base.resolve_path_unless_keep_paths(&file);
         set_mapping_value(node, "file", Value::Text(path));
     }
-    if kind == "volume" && base.purpose == StackOrSingleHost::Local && node.get_string_or_empty("driver") == "local" {
+    if kind == "volume" && base.purpose == DeploymentTarget::Local && node.get_string_or_empty("driver") == "local" {
         let options = mapping_value_mut(node, "driver_opts");
         options.map_or(Ok(()), |options| resolve_volume_device(options, base))?;
     }
@@ -271,7 +271,7 @@ fn resolve_volume_device(options: &mut Node, base: &LongSyntaxRewriter<'_>) -> R
         return Ok(());
     }
     rewrite_value_at_key(options, "device", |device| {
-        Ok(Value::Text(base.resolve_path_if_enabled(&device.as_text().unwrap_or_default())))
+        Ok(Value::Text(base.resolve_path_unless_keep_paths(&device.as_text().unwrap_or_default())))
     })
 }
 
@@ -346,14 +346,14 @@ fn rewrite_build(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     rewrite_value_at_key(&mut long, "extra_hosts", |value| Ok(Value::List(normalize_extra_hosts(value))))?;
     // Do not add a default context here, or it would override that of an earlier file.
     if let Some(context) = long.get("context").and_then(Node::as_text).filter(|context| !is_remote_context(context)) {
-        set_mapping_value(&mut long, "context", Value::Text(base.resolve_path_if_enabled(&context)));
+        set_mapping_value(&mut long, "context", Value::Text(base.resolve_path_unless_keep_paths(&context)));
     }
     let named = mapping_value_mut(&mut long, "additional_contexts").and_then(Node::as_map_mut);
     for (_, entry) in named.into_iter().flatten() {
         let is_directory =
             |text: &String| !text.contains("://") && !text.starts_with("service:") && !is_remote_context(text);
         if let Some(directory) = entry.node.as_text().filter(is_directory) {
-            entry.node.value = Value::Text(base.resolve_path_if_enabled(&directory));
+            entry.node.value = Value::Text(base.resolve_path_unless_keep_paths(&directory));
         }
     }
     Ok(long.value)
@@ -372,7 +372,7 @@ fn resolve_paths(node: &Node, base: &LongSyntaxRewriter<'_>) -> Value {
 fn rewrite_env_files(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     let one = std::slice::from_ref(node);
     let items = if node.is_scalar() { one } else { node.list_items() };
-    let long = |item: &Node| base.fall_back_on_error_if_lenient(|| item.clone(), rewrite_env_file(item, base));
+    let long = |item: &Node| base.keep_invalid_value_if_lenient(|| item.clone(), rewrite_env_file(item, base));
     Ok(Value::List(items.iter().map(long).collect::<Result<_>>()?))
 }
 
@@ -403,10 +403,10 @@ fn expand_ports(node: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
         let added = match base.purpose {
             _ if base.has_unexpanded_variables(item) => vec![item.clone()],
             _ if item.is_scalar() => {
-                base.fall_back_on_error_if_lenient(|| vec![item.clone()], expand_port_spec(item, base.purpose))?
+                base.keep_invalid_value_if_lenient(|| vec![item.clone()], expand_port_spec(item, base.purpose))?
             }
-            StackOrSingleHost::Stack => expand_published_range(item)?,
-            StackOrSingleHost::Local => vec![item.clone()],
+            DeploymentTarget::Stack => expand_published_range(item)?,
+            DeploymentTarget::Local => vec![item.clone()],
         };
         base.ports.set(base.ports.get() + added.len());
         if base.ports.get() > PORTS_MAX {
@@ -423,7 +423,7 @@ fn resolve_mount_paths(mount: &mut Node, base: &LongSyntaxRewriter<'_>) -> Resul
         if source.is_empty() {
             return Err(mount.error_at_node("invalid mount config for type \"bind\": field Source must not be empty"));
         }
-        set_mapping_value(mount, "source", Value::Text(base.resolve_path_if_enabled(&source)));
+        set_mapping_value(mount, "source", Value::Text(base.resolve_path_unless_keep_paths(&source)));
     }
     match mapping_value_mut(mount, "volume") {
         Some(volume) => rewrite_value_at_key(volume, "labels", |value| Ok(to_string_map(value))),

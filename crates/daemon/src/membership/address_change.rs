@@ -22,7 +22,7 @@ impl MembershipController {
         loop {
             tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
             let MembershipState::Participant(participant) = self.state() else { continue };
-            if !is_address_gone(&participant.settings, &advertise_address::list_interfaces()) {
+            if !host_lost_detected_address(&participant.settings, &advertise_address::list_interfaces()) {
                 continue;
             }
             let _changing = self.changing.lock().await;
@@ -99,7 +99,7 @@ impl MembershipController {
     /// the user gave explicitly are kept.
     pub(super) async fn refresh_detected_addresses(&self, settings: SwarmSettings) -> Result<SwarmSettings> {
         let interfaces = advertise_address::list_interfaces();
-        if !is_address_gone(&settings, &interfaces) {
+        if !host_lost_detected_address(&settings, &interfaces) {
             return Ok(settings);
         }
         let listen = IpAndPort { ip: settings.listen_addr.ip(), port: settings.listen_addr.port() };
@@ -155,7 +155,7 @@ async fn verify_manager_address(participant: &JoinedNode, typed: &str) -> Result
 }
 
 /// Returns whether an automatically detected address is no longer on any interface.
-fn is_address_gone(settings: &SwarmSettings, interfaces: &[NetworkInterface]) -> bool {
+fn host_lost_detected_address(settings: &SwarmSettings, interfaces: &[NetworkInterface]) -> bool {
     let is_here = |text: &str| {
         let ip = strip_port(text).parse::<IpAddr>();
         ip.is_ok_and(|ip| interfaces.iter().any(|interface| interface.addresses.contains(&ip)))
@@ -190,8 +190,8 @@ fn replace_detected_addresses(
             Err(_) => return present.clone(),
         }
     }
-    if is_fallback_address(&present.advertise_addr, &moved.advertise_addr)
-        || is_fallback_address(&present.data_path_addr, &moved.data_path_addr)
+    if address_suggests_lost_dhcp_lease(&present.advertise_addr, &moved.advertise_addr)
+        || address_suggests_lost_dhcp_lease(&present.data_path_addr, &moved.data_path_addr)
     {
         return present.clone();
     }
@@ -201,7 +201,7 @@ fn replace_detected_addresses(
 /// Whether the host's new address `found` looks like the result of losing the DHCP lease for `previous`, because it is
 /// link-local or of the other IP family. The node must not switch to such an address, since it would not switch back
 /// when the lease returns.
-fn is_fallback_address(previous: &str, found: &str) -> bool {
+fn address_suggests_lost_dhcp_lease(previous: &str, found: &str) -> bool {
     let [Ok(previous), Ok(found)] = [previous, found].map(|address| strip_port(address).parse::<IpAddr>()) else {
         return false;
     };
@@ -251,8 +251,8 @@ mod tests {
             (None, None, false),
         ] {
             let settings = joined(advertise, data_path);
-            assert!(!is_address_gone(&settings, &interfaces("10.0.0.3")), "{advertise:?}");
-            assert_eq!(is_address_gone(&settings, &interfaces("10.0.0.33")), follows, "{advertise:?}");
+            assert!(!host_lost_detected_address(&settings, &interfaces("10.0.0.3")), "{advertise:?}");
+            assert_eq!(host_lost_detected_address(&settings, &interfaces("10.0.0.33")), follows, "{advertise:?}");
         }
     }
 

@@ -82,7 +82,7 @@ impl BuildArgs {
     }
 
     /// Whether the argument's value appears in the image history and therefore affects the cache key.
-    pub(crate) fn appears_in_history(&self, name: &str) -> bool {
+    pub(crate) fn is_recorded_in_image_history(&self, name: &str) -> bool {
         !PREDEFINED.contains(&name) || self.ever_declared.contains(name)
     }
 
@@ -156,10 +156,10 @@ mod tests {
     fn proxies_need_no_declaration_and_stay_out_of_the_history() {
         let mut args = args(&[("http_proxy", "p"), ("nope", "x")]);
         assert_eq!(args.visible_in_stage(&[]).get("http_proxy"), Some(&"p".to_owned()));
-        assert!(!args.appears_in_history("http_proxy"));
+        assert!(!args.is_recorded_in_image_history("http_proxy"));
         assert_eq!(args.undeclared_names(), vec!["nope"]);
         args.declare_in_stage("http_proxy", None);
-        assert!(args.appears_in_history("http_proxy"));
+        assert!(args.is_recorded_in_image_history("http_proxy"));
     }
 
     #[test]

@@ -69,11 +69,11 @@ struct CacheUsageRecord {
 #[derive(Debug)]
 pub(crate) struct CacheMounts {
     root: PathBuf,
-    state: Mutex<CacheUseCountsAndLocks>,
+    state: Mutex<CacheMountUsageTable>,
 }
 
 #[derive(Debug, Default)]
-struct CacheUseCountsAndLocks {
+struct CacheMountUsageTable {
     /// Number of steps using each cache, by directory name.
     users: HashMap<String, usize>,
     locks: HashMap<String, Arc<tokio::sync::Mutex<()>>>,
@@ -250,7 +250,7 @@ impl CacheMounts {
         state.made
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, CacheUseCountsAndLocks> {
+    fn lock_state(&self) -> MutexGuard<'_, CacheMountUsageTable> {
         // Poisoning is harmless: each count changes in a single step.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -264,7 +264,8 @@ fn cache_dir_name(id: &str) -> String {
 
 /// Fills a new cache with the directory `path` of an image's layers.
 fn populate_cache(layers: &[PathBuf], path: &str, data: &Path) -> BuildResult<()> {
-    let layer_path_lookup::PathInLayers::Directories(lower) = layer_path_lookup::find_in_layers(layers, path)? else {
+    let layer_path_lookup::MergedLayerEntry::Directories(lower) = layer_path_lookup::find_in_layers(layers, path)?
+    else {
         return Err(BuildError::Instruction(format!(
             "the source of a cache mount must be a directory, not a file: {path}"
         )));

@@ -31,7 +31,7 @@ pub trait BuildClient: Send + Sync + 'static {
 /// A [`BuildClient`] that never has to ask the client, because all secrets, SSH agents and registry credentials were
 /// supplied with the build request.
 #[derive(Clone, Default)]
-pub struct PreloadedBuildClient {
+pub struct StaticCredentialsBuildClient {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// Paths of SSH agent sockets on this host, by ID.
     pub agents: BTreeMap<String, PathBuf>,
@@ -39,14 +39,14 @@ pub struct PreloadedBuildClient {
     pub auth: BTreeMap<String, RegistryAuth>,
 }
 
-impl std::fmt::Debug for PreloadedBuildClient {
+impl std::fmt::Debug for StaticCredentialsBuildClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Given").field("agents", &self.agents).finish_non_exhaustive()
     }
 }
 
 #[async_trait]
-impl BuildClient for PreloadedBuildClient {
+impl BuildClient for StaticCredentialsBuildClient {
     async fn secret(&self, id: &str) -> Result<Option<Vec<u8>>> {
         Ok(self.secrets.get(id).cloned())
     }

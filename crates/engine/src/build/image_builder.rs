@@ -3,7 +3,7 @@
 use super::cache_mounts::{CacheMountInfo, CacheMounts};
 use super::step_cache;
 use crate::build::BuildStepContainers;
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::image::ImageStore;
 use crate::tag_and_remove_images::{ImageManager, treat_images_as_in_use};
 use crate::task_spawner::AsyncTaskSpawner;
@@ -47,7 +47,7 @@ pub struct PruneReport {
 impl ImageBuilder {
     /// Opens the builder's state on disk. Blocks briefly.
     pub(crate) fn open(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         images: Arc<ImageManager>,
         containers: Arc<BuildStepContainers>,
     ) -> Self {

@@ -13,7 +13,7 @@ use std::path::{Component, Path, PathBuf};
 
 /// What a path refers to in the merged view of an image's layers.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum PathInLayers {
+pub(crate) enum MergedLayerEntry {
     /// The path is a directory. Holds its host path in each layer that contributes to it, topmost first.
     Directories(Vec<PathBuf>),
     File(PathBuf),
@@ -23,14 +23,14 @@ pub(crate) enum PathInLayers {
 ///
 /// # Errors
 /// The path does not exist.
-pub(crate) fn find_in_layers(layers: &[PathBuf], path: &str) -> BuildResult<PathInLayers> {
+pub(crate) fn find_in_layers(layers: &[PathBuf], path: &str) -> BuildResult<MergedLayerEntry> {
     let real = resolve_symlinks_in_layers(layers, path)?;
     let mut directories = Vec::new();
     for layer in layers {
         match lookup_in_layer(layer, &real)? {
             LayerLookupResult::Nothing => {}
             LayerLookupResult::Hidden => break,
-            LayerLookupResult::File(path) if directories.is_empty() => return Ok(PathInLayers::File(path)),
+            LayerLookupResult::File(path) if directories.is_empty() => return Ok(MergedLayerEntry::File(path)),
             // A directory in a higher layer hides this file.
             LayerLookupResult::File(_) => break,
             LayerLookupResult::Directory { path, is_bottom } => {
@@ -44,7 +44,7 @@ pub(crate) fn find_in_layers(layers: &[PathBuf], path: &str) -> BuildResult<Path
     if directories.is_empty() && !real.as_os_str().is_empty() {
         return Err(not_found_error(path));
     }
-    Ok(PathInLayers::Directories(directories))
+    Ok(MergedLayerEntry::Directories(directories))
 }
 
 /// Copies the merged content of the layers (topmost first) into an empty directory.
@@ -142,17 +142,17 @@ mod tests {
             .unwrap();
         let layers = [top.clone(), middle.clone(), bottom.clone()];
         let stacked = |path: &str| find_in_layers(&layers, path);
-        assert_eq!(stacked("/a/b").unwrap(), PathInLayers::Directories(vec![top.join("a/b"), middle.join("a/b")]));
+        assert_eq!(stacked("/a/b").unwrap(), MergedLayerEntry::Directories(vec![top.join("a/b"), middle.join("a/b")]));
         assert_eq!(stacked("link").unwrap(), stacked("a/b").unwrap());
-        assert_eq!(stacked("").unwrap(), PathInLayers::Directories(layers.to_vec()));
-        assert_eq!(stacked("deep").unwrap(), PathInLayers::Directories(vec![bottom.join("deep")]));
+        assert_eq!(stacked("").unwrap(), MergedLayerEntry::Directories(layers.to_vec()));
+        assert_eq!(stacked("deep").unwrap(), MergedLayerEntry::Directories(vec![bottom.join("deep")]));
         for gone in ["gone", "a/file", "nope", "../../etc/passwd"] {
             assert!(stacked(gone).is_err(), "{gone}");
         }
         assert_eq!(
             find_in_layers(std::slice::from_ref(&bottom), "a/file").unwrap(),
-            PathInLayers::File(bottom.join("a/file"))
+            MergedLayerEntry::File(bottom.join("a/file"))
         );
-        assert_eq!(find_in_layers(&[], "/").unwrap(), PathInLayers::Directories(Vec::new()));
+        assert_eq!(find_in_layers(&[], "/").unwrap(), MergedLayerEntry::Directories(Vec::new()));
     }
 }

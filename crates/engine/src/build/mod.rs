@@ -30,11 +30,11 @@ mod step_containers;
 mod url_download;
 mod variable_expansion;
 
-use crate::image::{ImageStore, Platform, TemporaryPath, normalize_platform_empty_if_host};
+use crate::image::{ImageStore, Platform, TemporaryPath, non_host_platform_or_empty};
 pub use crate::progress::BuildEvent;
 use crate::progress::ProgressSender;
 pub use cache_mounts::CacheMountInfo;
-pub use client_secrets_and_auth::{BuildClient, PreloadedBuildClient, SECRET_BYTES_MAX, SshAgentStream};
+pub use client_secrets_and_auth::{BuildClient, SECRET_BYTES_MAX, SshAgentStream, StaticCredentialsBuildClient};
 pub use context_sources::{BuildContextSource, NamedBuildContext};
 use error::{BuildError, BuildResult};
 use execute::BuildContexts;
@@ -209,7 +209,7 @@ async fn receive_context_and_build(
             printer.set_platform_label(platform);
             printer.print(format!("Building for {platform}\n")).await?;
         }
-        if normalize_platform_empty_if_host(platform)?.is_empty() {
+        if non_host_platform_or_empty(platform)?.is_empty() {
             runs_here = number;
         }
         let directory = &directory.join(format!("platform-{number}"));

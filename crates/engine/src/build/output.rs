@@ -142,7 +142,7 @@ impl ProgressPrinter {
         let mut current = 0;
         while let Some(lane) = held.get_mut(current) {
             while let Some(progress) = lane.pop() {
-                if self.send_or_buffer(progress).await.is_err() {
+                if self.send_or_buffer_if_quiet(progress).await.is_err() {
                     // Dropping the receivers cancels the stages.
                     return;
                 }
@@ -170,14 +170,14 @@ impl ProgressPrinter {
         if self.style == OutputStyle::Events {
             Ok(())
         } else {
-            self.send_or_buffer(Progress::Stream(text.into())).await
+            self.send_or_buffer_if_quiet(Progress::Stream(text.into())).await
         }
     }
 
     /// Reports a warning about the whole build.
     pub(crate) async fn warn(&mut self, text: &str) -> BuildResult<()> {
         if self.style != OutputStyle::Events {
-            return self.send_or_buffer(Progress::Stream(format!("[Warning] {text}\n"))).await;
+            return self.send_or_buffer_if_quiet(Progress::Stream(format!("[Warning] {text}\n"))).await;
         }
         self.warnings += 1;
         let step = FIRST_WARNING + self.warnings;
@@ -202,7 +202,7 @@ impl ProgressPrinter {
         }
     }
 
-    async fn send_or_buffer(&mut self, progress: Progress) -> BuildResult<()> {
+    async fn send_or_buffer_if_quiet(&mut self, progress: Progress) -> BuildResult<()> {
         if self.style != OutputStyle::Quiet {
             return self.send(progress).await;
         }

@@ -67,7 +67,7 @@ async fn forward_agent_connections(listener: UnixListener, client: Arc<dyn Build
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::build::client_secrets_and_auth::PreloadedBuildClient;
+    use crate::build::client_secrets_and_auth::StaticCredentialsBuildClient;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixStream;
 
@@ -76,8 +76,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let agent = dir.path().join("agent");
         let real = UnixListener::bind(&agent).unwrap();
-        let given =
-            PreloadedBuildClient { agents: [("default".to_owned(), agent)].into(), ..PreloadedBuildClient::default() };
+        let given = StaticCredentialsBuildClient {
+            agents: [("default".to_owned(), agent)].into(),
+            ..StaticCredentialsBuildClient::default()
+        };
         let socket = ForwardedAgentSocket::listen(dir.path(), Arc::new(given), "default".into()).unwrap();
         let mut command = UnixStream::connect(socket.path()).await.unwrap();
         let (mut answering, _) = real.accept().await.unwrap();

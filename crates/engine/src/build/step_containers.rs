@@ -1,6 +1,6 @@
 //! The containers in which `RUN` steps execute.
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::{
     AttachOptions, AttachedStreams, ContainerIndex, ContainerLifecycle, ContainerStdio, RemoveOptions,
 };
@@ -21,7 +21,7 @@ pub(crate) struct BuildStepContainers {
 
 impl BuildStepContainers {
     pub(crate) fn new(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         registry: Arc<ContainerIndex>,
         containers: Arc<ContainerLifecycle>,
         stdio: Arc<ContainerStdio>,

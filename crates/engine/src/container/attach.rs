@@ -1,6 +1,6 @@
 //! Attaches clients to a process's standard streams.
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::attach_channels::{PendingStdioClient, create_attach_channels};
 use crate::container::index::Container;
 use crate::container::{
@@ -36,7 +36,7 @@ pub(crate) struct ContainerStdio {
 
 impl ContainerStdio {
     pub(crate) fn new(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         registry: Arc<ContainerIndex>,
         logs: Arc<ContainerLogReader>,
     ) -> Self {
@@ -181,7 +181,7 @@ async fn forward_output(mut output: mpsc::Receiver<OutputChunk>, to: &mpsc::Send
 async fn relay_stdio_until_exit(container: &Container, stream: BufReader<UnixStream>, client: PendingStdioClient) {
     let mut snapshots = container.subscribe();
     let exits = snapshots.borrow().exits;
-    let hold = client.keep_output_open();
+    let hold = client.clone_output_sender();
     relay_stdio(stream, client).await;
     tokio::select! {
         _ = snapshots.wait_for(|now| now.removed || now.exits > exits) => {}

@@ -18,7 +18,7 @@ pub(crate) struct PendingStdioClient {
 
 impl PendingStdioClient {
     /// Returns a sender that keeps the client's output stream open until it is dropped.
-    pub(crate) fn keep_output_open(&self) -> mpsc::Sender<OutputChunk> {
+    pub(crate) fn clone_output_sender(&self) -> mpsc::Sender<OutputChunk> {
         self.output.clone()
     }
 }

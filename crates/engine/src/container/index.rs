@@ -31,7 +31,7 @@ pub(crate) struct Container {
     operations: Arc<tokio::sync::Mutex<LockedContainerState>>,
     /// Clients that attached before the process started.
     pub(crate) pending: Mutex<Vec<PendingStdioClient>>,
-    files: Mutex<InjectedFiles>,
+    files: Mutex<InMemoryFileMountState>,
     /// The token that aborts a scheduled automatic restart. After it is cancelled, a fresh token takes its place.
     restart: Mutex<CancellationToken>,
     /// Whether an `oom` event was emitted since the container last started.
@@ -43,7 +43,7 @@ pub(crate) struct Container {
 /// The files, such as secrets, that are mounted into a container from memory. They are never written to disk, so they
 /// are lost when the engine exits.
 #[derive(Debug)]
-enum InjectedFiles {
+enum InMemoryFileMountState {
     Here(Vec<InjectedFile>),
     /// The files were dropped from memory when the container exited, because secrets must not be kept longer than the
     /// process they were provided for.
@@ -70,7 +70,7 @@ impl Container {
             snapshot: watch::Sender::new(snapshot),
             operations: Arc::default(),
             pending: Mutex::default(),
-            files: Mutex::new(InjectedFiles::Here(files)),
+            files: Mutex::new(InMemoryFileMountState::Here(files)),
             restart: Mutex::default(),
             oom_reported: AtomicBool::default(),
             shipping: Arc::default(),
@@ -83,8 +83,8 @@ impl Container {
     /// The files are no longer in memory, because the run that they were provided for has ended.
     pub(crate) fn injected_files(&self) -> Result<Vec<InjectedFile>> {
         match &*lock_ignoring_poison(&self.files) {
-            InjectedFiles::Here(files) => Ok(files.clone()),
-            InjectedFiles::Forgotten => Err(Error::conflict(
+            InMemoryFileMountState::Here(files) => Ok(files.clone()),
+            InMemoryFileMountState::Forgotten => Err(Error::conflict(
                 "the secrets and configs that this container was given for its one run are gone with it",
             )),
         }
@@ -94,8 +94,8 @@ impl Container {
     /// has exited and will not be restarted.
     pub(crate) fn drop_injected_files(&self) {
         let mut files = lock_ignoring_poison(&self.files);
-        if matches!(&*files, InjectedFiles::Here(files) if !files.is_empty()) {
-            *files = InjectedFiles::Forgotten;
+        if matches!(&*files, InMemoryFileMountState::Here(files) if !files.is_empty()) {
+            *files = InMemoryFileMountState::Forgotten;
         }
     }
 
@@ -126,7 +126,7 @@ impl Container {
 
     /// Applies `edit` to the container's state like [`Container::update_info`], and also increments the number of times
     /// that its process has exited.
-    pub(crate) fn update_info_on_exit(&self, edit: impl FnOnce(&mut ContainerInfo)) -> Arc<ContainerInfo> {
+    pub(crate) fn update_info_and_count_exit(&self, edit: impl FnOnce(&mut ContainerInfo)) -> Arc<ContainerInfo> {
         let mut edit = Some(edit);
         self.snapshot.send_modify(|snapshot| {
             snapshot.exits += 1;
@@ -208,7 +208,7 @@ impl ContainerIndex {
     /// # Errors
     /// The container does not exist, or its record cannot be read.
     pub(crate) fn find(&self, name: &str) -> Result<Arc<Container>> {
-        let container = self.find_including_unreadable(name)?;
+        let container = self.find_container_including_unreadable(name)?;
         match unreadable_state_file_error(&container.info()) {
             Some(unreadable_state_file_error) => Err(unreadable_state_file_error),
             None => Ok(container),
@@ -217,7 +217,7 @@ impl ContainerIndex {
 
     /// Finds a container by ID, name (with or without a slash) or unique ID prefix, in that order. Also finds
     /// containers whose state file cannot be read.
-    pub(crate) fn find_including_unreadable(&self, name: &str) -> Result<Arc<Container>> {
+    pub(crate) fn find_container_including_unreadable(&self, name: &str) -> Result<Arc<Container>> {
         let index = self.read_lock();
         let wanted = name.strip_prefix('/').unwrap_or(name);
         if let Some(container) = index.by_id.get(wanted) {
@@ -243,18 +243,18 @@ impl ContainerIndex {
     }
 
     /// Finds a container by ID, name or ID prefix like [`ContainerIndex::find`], and returns its current state.
-    pub(crate) fn find_info(&self, name: &str) -> Result<Arc<ContainerInfo>> {
+    pub(crate) fn find_container_info(&self, name: &str) -> Result<Arc<ContainerInfo>> {
         Ok(self.find(name)?.info())
     }
 
     /// Returns the current state of all containers, newest first.
-    pub(crate) fn list_infos(&self) -> Vec<Arc<ContainerInfo>> {
+    pub(crate) fn list_container_infos(&self) -> Vec<Arc<ContainerInfo>> {
         self.list_all().iter().map(|container| container.info()).collect()
     }
 
     /// Returns the current state of all containers except those of plugins, newest first.
     pub(crate) fn list_excluding_plugins(&self) -> Vec<Arc<ContainerInfo>> {
-        self.list_infos().into_iter().filter(|info| info.plugin.is_empty()).collect()
+        self.list_container_infos().into_iter().filter(|info| info.plugin.is_empty()).collect()
     }
 
     /// Reserves a container name.
@@ -363,7 +363,7 @@ mod tests {
         registry.find("web").unwrap().update_info(|info| info.unreadable = Some(unreadable));
         let error = registry.find("abc").unwrap_err();
         assert!(error.message.starts_with("container web: its record is empty. It is kept"), "{error}");
-        assert_eq!(registry.find_including_unreadable("web").unwrap().info().id.0, "abc1");
+        assert_eq!(registry.find_container_including_unreadable("web").unwrap().info().id.0, "abc1");
         assert!(registry.reserve_name("web", &"x".into()).is_err());
     }
 

@@ -1,6 +1,6 @@
 //! `logs`: streams a container's log to a client.
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::index::ContainerStateSnapshot;
 use crate::container::log_file::{LINES_MAX, follow_log, send_existing_lines};
 use crate::container::{ContainerIndex, LogLine, LogOptions};
@@ -18,7 +18,7 @@ pub(crate) struct ContainerLogReader {
 }
 
 impl ContainerLogReader {
-    pub(crate) fn new(shared: &CommonDependencies, registry: Arc<ContainerIndex>) -> Self {
+    pub(crate) fn new(shared: &SharedEngineContext, registry: Arc<ContainerIndex>) -> Self {
         Self { registry, paths: shared.paths.clone(), tasks: shared.tasks.clone() }
     }
 
@@ -26,7 +26,7 @@ impl ContainerLogReader {
         if !options.stdout && !options.stderr {
             return Err(Error::invalid("You must choose at least one stream"));
         }
-        let container = self.registry.find_including_unreadable(name)?;
+        let container = self.registry.find_container_including_unreadable(name)?;
         let info = container.info();
         if info.host.log_config.driver == "none" {
             return Err(Error::not_implemented("configured logging driver does not support reading"));

@@ -52,7 +52,7 @@ pub(crate) use lifecycle::{BackupPauseHandle, ContainerLifecycle, LifecycleDepen
 pub use log_driver::{LOG_DRIVERS, log_line_attributes};
 pub(crate) use log_shipping::LogShipper;
 pub(crate) use logs::ContainerLogReader;
-pub(crate) use overlay_rootfs::ContainerFilesystems;
+pub(crate) use overlay_rootfs::ContainerRootfsProvider;
 pub(crate) use shim_launcher::ShimLauncher;
 pub use spec::{MASKED_PATHS, READONLY_PATHS};
 pub(crate) use stats::read_container_stats;

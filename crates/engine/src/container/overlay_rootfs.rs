@@ -1,6 +1,6 @@
 //! A container's root file system: an overlay of its writable layer on the image's layers.
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::user::{self, ProcessUser};
 use crate::container::{image_mounts, shim_client, spec};
@@ -16,14 +16,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Finds the overlayfs layers of containers and opens their root file systems.
-pub(crate) struct ContainerFilesystems {
+pub(crate) struct ContainerRootfsProvider {
     images: ImageStore,
     config: Arc<EngineConfig>,
     paths: Arc<EnginePaths>,
 }
 
-impl ContainerFilesystems {
-    pub(crate) fn new(shared: &CommonDependencies, images: ImageStore) -> Self {
+impl ContainerRootfsProvider {
+    pub(crate) fn new(shared: &SharedEngineContext, images: ImageStore) -> Self {
         Self { images, config: shared.config.clone(), paths: shared.paths.clone() }
     }
 
@@ -32,7 +32,7 @@ impl ContainerFilesystems {
     pub(super) fn overlay_dirs(&self, info: &ContainerInfo) -> Result<OverlayMount> {
         let mut lower = self.images.layer_dirs(&info.image_id)?;
         let overlay = self.paths.overlay_dir(&info.id);
-        lower.push(ensure_base_layer(&self.config.data_root)?);
+        lower.push(ensure_dockerenv_layer(&self.config.data_root)?);
         Ok(OverlayMount { lower, upper: overlay.join("diff"), work: overlay.join("work") })
     }
 
@@ -92,7 +92,7 @@ impl ContainerFilesystems {
 
 /// Returns the directory that is used as the bottom overlayfs layer of every container, creating it if needed. It
 /// provides `/.dockerenv` and `/etc/mtab`, which programs expect in a container.
-fn ensure_base_layer(data_root: &Path) -> Result<PathBuf> {
+fn ensure_dockerenv_layer(data_root: &Path) -> Result<PathBuf> {
     let layer = data_root.join("base-layer");
     let mark = layer.join(".dockerenv");
     let mounts = layer.join("etc/mtab");

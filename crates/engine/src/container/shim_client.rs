@@ -54,7 +54,7 @@ pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &Sh
     let mut command = std::process::Command::new(program.executable_path());
     // Without a `pre_exec` hook, the child is spawned without copying our page tables.
     command.arg0("skep").arg("shim").arg(run_dir).stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)));
-    command.stdout(program.monitor_memfd_for_shim_stdout()?).stderr(stderr_file);
+    command.stdout(program.monitor_binary_as_stdio()?).stderr(stderr_file);
     let mut child = Command::from(command).spawn().map_err(|e| Error::internal(format!("start shim: {e}")))?;
     // The shim is our child until the engine exits, so it must be reaped.
     tokio::spawn(async move {

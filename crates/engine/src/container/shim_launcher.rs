@@ -1,12 +1,12 @@
 //! Prepares the run directory of a shim (OCI bundle, configuration, network files) and spawns it.
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::index::Container;
 use crate::container::spec::{self, ContainerNamespaces, HostBindMount, NamespaceSource, confinement};
 use crate::container::volume_subpaths::VolumeSubpathMounts;
 use crate::container::{
-    AppArmorProfiles, ContainerFilesystems, ContainerIndex, image_mounts, injected_files, log_driver, shim_client,
+    AppArmorProfiles, ContainerIndex, ContainerRootfsProvider, image_mounts, injected_files, log_driver, shim_client,
     sysctls,
 };
 use crate::data_dir_permissions;
@@ -36,7 +36,7 @@ pub(crate) struct ShimLauncher {
     program: ShimBinary,
     apparmor: Arc<AppArmorProfiles>,
     registry: Arc<ContainerIndex>,
-    overlays: Arc<ContainerFilesystems>,
+    overlays: Arc<ContainerRootfsProvider>,
     config: Arc<EngineConfig>,
     kernel: Arc<KernelFeatures>,
     paths: Arc<EnginePaths>,
@@ -44,9 +44,9 @@ pub(crate) struct ShimLauncher {
 
 impl ShimLauncher {
     pub(crate) fn new(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         registry: Arc<ContainerIndex>,
-        overlays: Arc<ContainerFilesystems>,
+        overlays: Arc<ContainerRootfsProvider>,
     ) -> Self {
         Self {
             program: ShimBinary::open(&shared.config.program, shared.config.monitor),
@@ -96,7 +96,7 @@ impl ShimLauncher {
     fn namespace_owner_processes(&self, info: &ContainerInfo) -> Result<Vec<ProcessStartRecord>> {
         let mut joined = Vec::new();
         for name in namespace_owner_container_ids(info) {
-            let other = self.registry.find_info(name)?;
+            let other = self.registry.find_container_info(name)?;
             // `resolve_namespaces` rejects a stopped container, with Docker's message.
             if other.state.pid != 0 {
                 joined
@@ -123,7 +123,7 @@ impl ShimLauncher {
             container.injected_files()?.into_iter().partition(|file| file.variable.is_some());
         shown.extend(injected_files::write_injected_files(run_dir, &given)?);
         let mut variables = variables.iter().map(injected_files::format_env_variable).collect::<Result<Vec<_>>>()?;
-        variables.extend(env_for_all_links(&|name| self.registry.find_info(name), info));
+        variables.extend(env_for_all_links(&|name| self.registry.find_container_info(name), info));
         let user = self.overlays.resolve_container_user(info)?;
         let namespaces = self.resolve_namespaces(info)?;
         let shared_memory = self.prepare_shared_shm_dir(info, run_dir)?;
@@ -207,7 +207,7 @@ impl ShimLauncher {
             let Some(other) = mode.strip_prefix("container:") else {
                 return Ok(if mode == "host" { NamespaceSource::Inherited } else { NamespaceSource::Own });
             };
-            let other = self.registry.find_info(other)?;
+            let other = self.registry.find_container_info(other)?;
             if other.state.pid == 0 {
                 return Err(Error::conflict(format!("cannot join {kind} of a non running container: {}", other.id)));
             }
@@ -234,8 +234,10 @@ impl ShimLauncher {
     /// container's IPC namespace.
     fn prepare_shared_shm_dir(&self, info: &ContainerInfo, run_dir: &Path) -> Result<Option<PathBuf>> {
         if let Some(other) = info.host.ipc_mode.strip_prefix("container:") {
-            let shared =
-                self.paths.container_run_dir(&self.registry.find_info(other)?.id).join(injected_files::SHARED_MEMORY);
+            let shared = self
+                .paths
+                .container_run_dir(&self.registry.find_container_info(other)?.id)
+                .join(injected_files::SHARED_MEMORY);
             return Ok(shared.is_dir().then_some(shared));
         }
         let offers = info.host.ipc_mode == "shareable";
@@ -245,7 +247,7 @@ impl ShimLauncher {
     /// Rejects `--ipc container:NAME` unless that container's IPC namespace is shareable.
     fn require_shareable_ipc(&self, mode: &str) -> Result<()> {
         let Some(other) = mode.strip_prefix("container:") else { return Ok(()) };
-        let other = self.registry.find_info(other)?;
+        let other = self.registry.find_container_info(other)?;
         if matches!(other.host.ipc_mode.as_str(), "private" | "none") {
             let hint = "non-shareable IPC (hint: use IpcMode:shareable for the donor container)";
             return Err(Error::conflict(format!("cannot join IPC of container {}: {hint}", other.id)));

@@ -1,7 +1,7 @@
 //! The engine's container operations. `name` is an ID, a unique ID prefix, or a name with or without a slash.
 
 use super::Engine;
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::{
     self, AttachOptions, AttachedStreams, ContainerResourceUsage, LogLine, LogOptions, RemoveOptions, WaitCondition,
     WaitResult,
@@ -114,7 +114,7 @@ impl Engine {
 
     /// Returns a container's current state. Fails with `No such container: x`.
     pub fn inspect_container(&self, name: &str) -> Result<Arc<ContainerInfo>> {
-        Ok(self.registry.find_including_unreadable(name)?.info())
+        Ok(self.registry.find_container_including_unreadable(name)?.info())
     }
 
     /// Lists all containers except those that run plugins, newest first.
@@ -153,12 +153,16 @@ impl Engine {
 
     /// Lists a container's processes as `ps` column titles and rows.
     pub async fn list_container_processes(&self, name: &str, ps_args: &str) -> Result<(Vec<String>, Vec<Vec<String>>)> {
-        let CommonDependencies { kernel, paths, events, .. } = &*self.shared;
-        container::list_container_processes(&*self.registry.find_info(name)?, ps_args, kernel, paths, events)
+        let SharedEngineContext { kernel, paths, events, .. } = &*self.shared;
+        container::list_container_processes(&*self.registry.find_container_info(name)?, ps_args, kernel, paths, events)
     }
 
     /// Reads a container's resource counters; zeros if it does not run.
     pub async fn container_stats(&self, name: &str) -> Result<ContainerResourceUsage> {
-        Ok(container::read_container_stats(&*self.registry.find_info(name)?, &self.shared.kernel, &self.shared.paths))
+        Ok(container::read_container_stats(
+            &*self.registry.find_container_info(name)?,
+            &self.shared.kernel,
+            &self.shared.paths,
+        ))
     }
 }

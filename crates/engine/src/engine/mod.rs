@@ -13,7 +13,7 @@ mod volume_restore_and_move;
 mod volumes;
 
 use crate::build::ImageBuilder;
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::{
     AppArmorProfiles, AppArmorStatus, ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader,
@@ -39,7 +39,7 @@ pub use volumes::VolumeWatcher;
 /// The container engine of this host. Cheap to clone; all clones share one state.
 #[derive(Clone)]
 pub struct Engine {
-    shared: Arc<CommonDependencies>,
+    shared: Arc<SharedEngineContext>,
     registry: Arc<ContainerIndex>,
     images: Arc<ImageManager>,
     networks: Arc<NetworkManager>,

@@ -2,10 +2,10 @@
 
 use super::Engine;
 use crate::build::{self, BuildStepContainers, ImageBuilder};
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::{
-    ContainerFileOperations, ContainerFilesystems, ContainerIndex, ContainerLifecycle, ContainerLogReader,
+    ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader, ContainerRootfsProvider,
     ContainerStdio, ExecRunner, LifecycleDependencies, LogShipper, ShimLauncher,
 };
 use crate::data_dir_permissions;
@@ -27,13 +27,13 @@ impl Engine {
         data_dir_permissions::create_data_and_exec_roots(&config.data_root, &config.exec_root)?;
         network::repair_networks_file(&config.data_root)?;
         let store = ImageStore::open(&config).await?;
-        let shared = Arc::new(CommonDependencies::new(config));
+        let shared = Arc::new(SharedEngineContext::new(config));
         let networks = Arc::new(NetworkManager::open(&shared, netd)?);
         let installed = Arc::new(InstalledPlugins::open(&shared)?);
         let volumes = Arc::new(VolumeManager::open(&shared, installed.clone())?);
 
         let registry = Arc::new(ContainerIndex::default());
-        let overlays = Arc::new(ContainerFilesystems::new(&shared, store.clone()));
+        let overlays = Arc::new(ContainerRootfsProvider::new(&shared, store.clone()));
         let launcher = Arc::new(ShimLauncher::new(&shared, registry.clone(), overlays.clone()));
         let apparmor = launcher.apparmor().clone();
         let execs = Arc::new(ExecRunner::new(&shared, registry.clone(), launcher.clone()));
@@ -98,7 +98,7 @@ impl Engine {
         }
         self.clean_up_interrupted_transfers().await;
         self.shipper.ship_stopped_container_logs();
-        self.networks.send_desired_state_to_netd(&self.registry.list_infos()).await?;
+        self.networks.send_desired_state_to_netd(&self.registry.list_container_infos()).await?;
         let plugins_ready = CancellationToken::new();
         self.plugins.start_enabled_plugins(plugins_ready.clone());
         self.containers.apply_restart_and_autoremove(plugins_ready).await;

@@ -55,7 +55,10 @@ impl Engine {
         let tar = BlockingTimeoutStream::new(tar);
         let replaces = if force { VolumeOverwritePolicy::Anything } else { VolumeOverwritePolicy::EmptyVolume };
         dedicated_thread::spawn_and_wait("volume", move || {
-            engine.volumes.copies.run_exclusive_transfer(&name, || engine.restore_volume_from_tar(&name, replaces, tar))
+            engine
+                .volumes
+                .copies
+                .with_volume_transfer_lock(&name, || engine.restore_volume_from_tar(&name, replaces, tar))
         })
         .await
     }
@@ -170,7 +173,7 @@ impl Engine {
             engine
                 .volumes
                 .copies
-                .run_exclusive_transfer(&name, || engine.unpack_moving_volume_data(&name, &pass, stream))
+                .with_volume_transfer_lock(&name, || engine.unpack_moving_volume_data(&name, &pass, stream))
         })
         .await
     }
@@ -198,7 +201,7 @@ impl Engine {
         let volumes = self.volumes.clone();
         let own = name.to_owned();
         let discard = move || {
-            volumes.copies.run_exclusive_transfer(&own, || {
+            volumes.copies.with_volume_transfer_lock(&own, || {
                 volumes.copies.discard_staged_content(&own);
                 Ok(())
             })

@@ -273,15 +273,15 @@ impl ImageIndex {
         self.images.values().any(|image| image.record.parent.as_ref() == Some(id))
     }
 
-    /// Finds a usable image like [`ImageIndex::find_including_damaged`]. A damaged image is reported as missing, so
+    /// Finds a usable image like [`ImageIndex::find_image_including_damaged`]. A damaged image is reported as missing, so
     /// that clients pull it again.
     pub(crate) fn find(&self, name: &str) -> Result<&Arc<StoredImage>> {
-        let image = self.find_including_damaged(name)?;
+        let image = self.find_image_including_damaged(name)?;
         if self.is_image_complete(image) { Ok(image) } else { Err(Error::not_found(format!("No such image: {name}"))) }
     }
 
     /// Finds an image by reference, ID, `sha256:id` or unique ID prefix, even if it is damaged.
-    pub(crate) fn find_including_damaged(&self, name: &str) -> Result<&Arc<StoredImage>> {
+    pub(crate) fn find_image_including_damaged(&self, name: &str) -> Result<&Arc<StoredImage>> {
         let missing = || Error::not_found(format!("No such image: {name}"));
         if let Ok(id) = Digest::parse(name) {
             return self.images.get(&id).ok_or_else(missing);

@@ -72,7 +72,7 @@ impl ContentStore {
         store::make_world_readable(&diff)?;
         let recorder = match keep {
             OriginalTarStorageMode::Directory | OriginalTarStorageMode::Blob(_) => None,
-            OriginalTarStorageMode::Compress => Some(OriginalTarRecorder::new_compressing_whole_tar(directory.path())?),
+            OriginalTarStorageMode::Compress => Some(OriginalTarRecorder::new_gzip_recorder(directory.path())?),
             OriginalTarStorageMode::Split => Some(OriginalTarRecorder::new_tar_split(directory.path())?),
         };
         let mut reader = HashingStream::new(tar);
@@ -186,7 +186,7 @@ impl ContentStore {
     }
 
     /// Creates a layer with the same content as `layer`, but on top of the layer `parent`. Blocking.
-    pub(crate) fn copy_layer_onto_parent(
+    pub(crate) fn copy_layer_with_new_parent(
         self: &Arc<Self>,
         layer: &LayerRecord,
         parent: Option<&Digest>,

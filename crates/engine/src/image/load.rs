@@ -346,7 +346,7 @@ impl ImageLoader<'_> {
 
     fn load_layer(&mut self, name: &Path, diff_id: &Digest, parent: Option<&Digest>) -> ImageResult<()> {
         let chain_id = Digest::chain_id(parent, diff_id);
-        let work_lock = self.store.lock_for_digest(&chain_id);
+        let work_lock = self.store.per_digest_mutex(&chain_id);
         let _turn = work_lock.blocking_lock();
         self.pins.push(self.store.protect_from_gc(&chain_id));
         if self.store.index().layer(&chain_id).is_some() {
@@ -398,7 +398,7 @@ impl ImageLoader<'_> {
         }
         let found = self.store.find_layer_by_diff_id(actual);
         let (layer, _pins) = found.ok_or_else(|| ImageError::Archive(format!("the layer {actual} disappeared")))?;
-        self.store.copy_layer_onto_parent(&layer, parent)
+        self.store.copy_layer_with_new_parent(&layer, parent)
     }
 
     /// Adds a compressed layer file to the blob store. It is hard-linked rather than moved, because another image of

@@ -210,7 +210,7 @@ impl fmt::Display for Platform {
 }
 
 /// Normalizes a platform string. Returns an empty string for the host's platform.
-pub(crate) fn normalize_platform_empty_if_host(text: &str) -> Result<String, skep_model::Error> {
+pub(crate) fn non_host_platform_or_empty(text: &str) -> Result<String, skep_model::Error> {
     let wanted = Platform::parse(text)?;
     let here = Platform::parse("")?;
     Ok(if wanted == here { String::new() } else { wanted.to_string() })

@@ -46,10 +46,10 @@ use crate::dedicated_thread;
 use crate::progress::ProgressSender;
 pub(crate) use error::{ImageError, ImageResult};
 pub use manifest::matches_platform;
-pub(crate) use manifest::{Platform, normalize_platform_empty_if_host};
+pub(crate) use manifest::{Platform, non_host_platform_or_empty};
 pub use merged_filesystem::MountedImages;
 pub use peer_transfer::{
-    ContentPeerMayFetch, ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection, PeerLayerSource,
+    ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection, PeerFetchPermission, PeerLayerSource,
 };
 pub(crate) use registry::plugin::PulledPlugin;
 pub use remove::ContainersUsingImageFn;
@@ -378,7 +378,7 @@ impl ImageStore {
     pub fn tag(&self, name: &str, target: &str) -> Result<()> {
         let target = create::parse_tag(target)?;
         self.store.update_index(|index| {
-            let id = index.find_including_damaged(name)?.id.clone();
+            let id = index.find_image_including_damaged(name)?.id.clone();
             index.set_reference(target, &id, now());
             Ok(())
         })

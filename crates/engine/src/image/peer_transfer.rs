@@ -55,7 +55,7 @@ pub struct ImageOfferedByPeer {
 
 /// The content that another node is allowed to fetch from this store.
 #[derive(Debug, Clone, Copy)]
-pub enum ContentPeerMayFetch<'a> {
+pub enum PeerFetchPermission<'a> {
     /// A whole image, given by its ID.
     Image(&'a str),
     /// The layers of the image with this registry digest.
@@ -103,23 +103,23 @@ impl ImageStore {
     /// Returns when an image was last pulled, loaded, imported or committed on this node. Returns `Timestamp::NEVER`
     /// for an image that was only copied from another node.
     pub fn image_added_time(&self, id: &str) -> Timestamp {
-        self.store.index().find_including_damaged(id).map_or(Timestamp::NEVER, |image| image.record.added_at)
+        self.store.index().find_image_including_damaged(id).map_or(Timestamp::NEVER, |image| image.record.added_at)
     }
 
     /// Describes the image `name` in the form reported to the swarm's leader, like [`Self::image_inventory`]. The
     /// result is empty if there is no such image.
-    pub fn describe_image_for_leader(&self, name: &str) -> Vec<ImageOnNode> {
+    pub fn inventory_entries_for_image(&self, name: &str) -> Vec<ImageOnNode> {
         let index = self.store.index();
         inventory_entries(&index, index.find_by_reference(name).into_iter())
     }
 
     /// Serves another node's requests on `stream` until that node closes it. Only the image or layers that `granted`
     /// names are served.
-    pub async fn send_to_peer(&self, granted: ContentPeerMayFetch<'_>, stream: Box<dyn PeerConnection>) -> Result<()> {
-        let (ContentPeerMayFetch::Image(digest) | ContentPeerMayFetch::LayersOf(digest)) = granted;
+    pub async fn send_to_peer(&self, granted: PeerFetchPermission<'_>, stream: Box<dyn PeerConnection>) -> Result<()> {
+        let (PeerFetchPermission::Image(digest) | PeerFetchPermission::LayersOf(digest)) = granted;
         let store = Arc::clone(&self.store);
         let digest = Digest::parse(digest)?;
-        let is_whole = matches!(granted, ContentPeerMayFetch::Image(_));
+        let is_whole = matches!(granted, PeerFetchPermission::Image(_));
         let pinned = is_whole.then(|| save::resolve_images_to_save(&store, &[digest.to_string()])).transpose()?;
         let mut stream = BlockingTimeoutStream::new(stream);
         let _cancel = stream.cancel.clone().drop_guard();

@@ -101,7 +101,7 @@ fn collect_garbage(store: &ContentStore, gone: &[Arc<StoredImage>]) -> ImageResu
 
 impl ImageRemovalTransaction<'_> {
     fn remove_by_name_or_id(&mut self, name: &str, force: bool) -> Result<()> {
-        let image = Arc::clone(self.index.find_including_damaged(name)?);
+        let image = Arc::clone(self.index.find_image_including_damaged(name)?);
         if ImageIndex::is_id_prefix(&image, name) {
             if has_one_repo_and_at_most_one_tag(&image.names) {
                 self.check_conflicts(&image, RemovalConflictChecks { names: false, stopped: !force })

@@ -335,7 +335,7 @@ impl ContentStore {
 
     /// Returns the lock to hold while downloading or unpacking the content with this digest, so that the same work is
     /// not done twice concurrently.
-    pub(crate) fn lock_for_digest(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
+    pub(crate) fn per_digest_mutex(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
         let mut work_lock = lock_ignoring_poison(&self.work_lock);
         work_lock.retain(|_, held| held.strong_count() > 0);
         if let Some(held) = work_lock.get(digest).and_then(Weak::upgrade) {

@@ -16,7 +16,7 @@ const BLOCK: usize = 512;
 /// The handle that tells a [`TarHeaderLimitedReader`] whether tar headers or file content come next. It also holds the
 /// header bytes that the reader has captured.
 #[derive(Default)]
-pub(crate) struct TarHeaderLimitHandle {
+pub(crate) struct TarHeaderCaptureState {
     /// Bytes read so far.
     position: Cell<u64>,
     /// The offset in the tar stream at which the recorded metadata starts.
@@ -25,7 +25,7 @@ pub(crate) struct TarHeaderLimitHandle {
     metadata: RefCell<Option<Vec<u8>>>,
 }
 
-impl TarHeaderLimitHandle {
+impl TarHeaderCaptureState {
     /// Signals that a tar entry's headers come next, so that the reader captures the following bytes and limits their
     /// size.
     pub(crate) fn begin_entry_metadata(&self) {
@@ -43,14 +43,14 @@ impl TarHeaderLimitHandle {
 }
 
 /// A tar input stream that captures each entry's headers and limits their size. It is controlled through a
-/// [`TarHeaderLimitHandle`].
+/// [`TarHeaderCaptureState`].
 pub(crate) struct TarHeaderLimitedReader<R> {
     inner: R,
-    meter: Rc<TarHeaderLimitHandle>,
+    meter: Rc<TarHeaderCaptureState>,
 }
 
 impl<R> TarHeaderLimitedReader<R> {
-    pub(crate) fn new(inner: R) -> (Self, Rc<TarHeaderLimitHandle>) {
+    pub(crate) fn new(inner: R) -> (Self, Rc<TarHeaderCaptureState>) {
         let meter = Rc::default();
         (Self { inner, meter: Rc::clone(&meter) }, meter)
     }

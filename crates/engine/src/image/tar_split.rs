@@ -56,7 +56,7 @@ impl OriginalTarRecorder {
     }
 
     /// Creates a recorder that compresses the whole tar.
-    pub(crate) fn new_compressing_whole_tar(directory: &Path) -> ImageResult<Self> {
+    pub(crate) fn new_gzip_recorder(directory: &Path) -> ImageResult<Self> {
         let whole = gzip::create_gzip_blob(&directory.join(WHOLE_FILE_NAME))?;
         Ok(Self { directory: directory.to_owned(), split: RefCell::default(), whole: RefCell::new(Some(whole)) })
     }

@@ -34,7 +34,7 @@ fn check(tar: &[u8], split: bool) {
     let mut inflated = Vec::new();
     flate2::read::GzDecoder::new(blob).read_to_end(&mut inflated).unwrap();
     assert!(inflated == tar);
-    let (copy, _pin) = store.copy_layer_onto_parent(&layer, Some(&Digest::compute(b"below"))).unwrap();
+    let (copy, _pin) = store.copy_layer_with_new_parent(&layer, Some(&Digest::compute(b"below"))).unwrap();
     assert_eq!(copy.diff_id, layer.diff_id);
 }
 

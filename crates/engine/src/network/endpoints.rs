@@ -117,7 +117,7 @@ impl NetworkManager {
     }
 
     /// Returns a container's `resolv.conf` in two variants: with the host's DNS servers and with the embedded resolver.
-    pub(crate) fn render_resolv_conf_variants(&self, info: &ContainerInfo) -> (String, String) {
+    pub(crate) fn host_and_embedded_resolv_confs(&self, info: &ContainerInfo) -> (String, String) {
         let settings = self.container_dns_settings(info);
         let host_file = host_resolv_conf();
         let from = netns_for_upstream_dns(&info.host.network_mode, &info.endpoints);

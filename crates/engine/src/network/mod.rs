@@ -20,7 +20,7 @@ pub(crate) use legacy_links::{check_linked_containers_exist, env_for_all_links};
 pub(crate) use networks_file_repair::repair_networks_file;
 pub use skep_model::network_state::GATEWAY_NETWORK;
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::events::EventBus;
 use crate::id::generate_id;
@@ -92,7 +92,7 @@ pub(crate) struct NetworkTable {
 
 impl NetworkManager {
     /// Loads the network records and creates any missing predefined networks.
-    pub(crate) fn open(shared: &CommonDependencies, netd: Arc<dyn Netd>) -> Result<Self> {
+    pub(crate) fn open(shared: &SharedEngineContext, netd: Arc<dyn Netd>) -> Result<Self> {
         let config = &shared.config;
         let path = config.data_root.join(RECORDS);
         let records: Vec<NetworkInfo> = match std::fs::read(&path) {
@@ -232,7 +232,7 @@ impl NetworkTable {
 
     fn insert(&mut self, record: NetworkInfo) {
         let configs = record.spec.ipam.iter().filter(|_| !record.spec.config_only);
-        let pools = configs.filter_map(ipam_config_to_allocator).collect();
+        let pools = configs.filter_map(new_subnet_address_allocator).collect();
         self.pools.insert(record.id.clone(), pools);
         self.records.insert(record.id.clone(), record);
     }
@@ -249,7 +249,7 @@ impl NetworkTable {
     }
 }
 
-fn ipam_config_to_allocator(config: &IpamConfig) -> Option<AddressAllocator> {
+fn new_subnet_address_allocator(config: &IpamConfig) -> Option<AddressAllocator> {
     let reserved = config.gateway.into_iter().chain(config.aux_addresses.values().copied());
     Some(AddressAllocator::new(config.subnet?, config.ip_range, reserved))
 }

@@ -117,7 +117,7 @@ impl NetworkManager {
     /// Switches a container's `resolv.conf` from the host's servers to the embedded resolver when it joins its first
     /// network with DNS.
     fn switch_to_embedded_dns(&self, info: &ContainerInfo) -> Result<()> {
-        let (before, after) = self.render_resolv_conf_variants(info);
+        let (before, after) = self.host_and_embedded_resolv_confs(info);
         // Keep the file if the user has modified it.
         if std::fs::read_to_string(&info.resolv_conf_path).is_ok_and(|present| present == before) {
             // Write in place, because this inode is bind-mounted into the container.

@@ -4,7 +4,7 @@
 
 use super::client::{PluginAddress, PluginClient};
 use super::config::{self, PluginConfig, PluginSettings};
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::dir_cleanup::{has_removal_suffix, list_subdirectories, remove_dir_tree};
 use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
@@ -47,7 +47,7 @@ pub(crate) struct InstalledPlugins {
 }
 
 impl InstalledPlugins {
-    pub(crate) fn open(shared: &CommonDependencies) -> Result<Self> {
+    pub(crate) fn open(shared: &SharedEngineContext) -> Result<Self> {
         let root = shared.config.data_root.join("plugins");
         let paths = shared.paths.clone();
         crate::data_dir_permissions::create_private_dir(&root)?;

@@ -225,7 +225,7 @@ impl PluginManager {
             return ready.cancel();
         }
         let this = self.clone();
-        self.tasks.spawn_awaited_at_shutdown(async move {
+        self.tasks.spawn_task_delaying_shutdown(async move {
             // Start concurrently, since each may be slow to respond.
             let starts = enabled.iter().map(async |plugin| {
                 if let Err(error) = this.restart_at_startup(plugin).await {
@@ -238,7 +238,7 @@ impl PluginManager {
     }
 
     async fn restart_at_startup(self: &Arc<Self>, plugin: &PluginInfo) -> Result<()> {
-        let info = self.registry.find_info(plugin.container.as_str())?;
+        let info = self.registry.find_container_info(plugin.container.as_str())?;
         let place = self.paths.plugin_run_dir(&plugin.id).join("m");
         let cut_off = !crate::sys::mount_propagation::is_shared_mount(&place).unwrap_or(false);
         if info.state.status.is_running() && cut_off {

@@ -5,7 +5,7 @@
 
 mod lifecycle;
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::{ContainerIndex, ContainerLifecycle, ContainerLogReader, RemoveOptions};
 use crate::events::EventBus;
 use crate::id::generate_id;
@@ -57,7 +57,7 @@ pub(crate) struct PluginManager {
 
 impl PluginManager {
     pub(crate) fn new(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         installed: Arc<InstalledPlugins>,
         registry: Arc<ContainerIndex>,
         containers: Arc<ContainerLifecycle>,
@@ -151,7 +151,7 @@ impl PluginManager {
         let config: PluginConfig = config::parse_json_case_insensitive(&material.config)?;
         let settings = config.settings_after_upgrade(&before.settings);
         let mut plugin = PluginInfo { reference, config, settings, ..before.clone() };
-        let old_image = self.registry.find_info(before.container.as_str())?.image_id.clone();
+        let old_image = self.registry.find_container_info(before.container.as_str())?.image_id.clone();
         plugin.container = self.containers.create(self.plugin_container_spec(&plugin, &material.image)?).await?.0;
         // Once the record is saved, the old container is orphaned and can be swept.
         state_file::write_state_file(
@@ -307,7 +307,7 @@ impl PluginManager {
         let plugin = self.installed.get(name)?;
         let reference = ImageReference::parse(&plugin.name)?;
         let config = std::fs::read(self.installed.plugin_dir(&plugin.id).join(CONFIG))?;
-        let image = self.registry.find_info(plugin.container.as_str())?.image_id.clone();
+        let image = self.registry.find_container_info(plugin.container.as_str())?.image_id.clone();
         self.images.store().push_plugin(&reference, (&image, config), auth.as_ref(), &progress).await
     }
 

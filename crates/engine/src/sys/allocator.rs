@@ -6,7 +6,7 @@
 /// a page table of 4 MiB, after which each thread's arena keeps up to 8 MiB, and the mostly unused page tables of later
 /// databases become resident. Fixed thresholds cost page faults for large buffers, so only a process that reopens
 /// databases should call this.
-pub fn stop_retaining_large_blocks() {
+pub fn disable_dynamic_malloc_thresholds() {
     #[cfg(target_env = "gnu")]
     for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {
         /// glibc's default for `M_MMAP_THRESHOLD` and `M_TRIM_THRESHOLD`.

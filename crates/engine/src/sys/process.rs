@@ -36,7 +36,7 @@ impl ShimBinary {
 
     /// Returns a memfd with the monitor program, which is handed to a new shim as its stdout. If the memfd cannot be
     /// created, returns `/dev/null`, and the shim then supervises its container without switching to the monitor.
-    pub(crate) fn monitor_memfd_for_shim_stdout(&self) -> std::io::Result<Stdio> {
+    pub(crate) fn monitor_binary_as_stdio(&self) -> std::io::Result<Stdio> {
         let file = self.monitor.get_or_init(|| {
             skep_os::create_executable_memfd(c"skep-monitor", self.monitor_bytes)
                 .inspect_err(

@@ -179,7 +179,7 @@ impl VolumeTransfers {
             // Use mode 0700, because the content may include setuid files.
             std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.incoming).map_err(archive_error)?;
             std::fs::create_dir_all(&place).map_err(archive_error)?;
-            remove_all_except(&place, kept)?;
+            remove_files_not_listed(&place, kept)?;
             let (compression, stream) = decompress::detect_compression(stream)?;
             match unpack_volume(decompress::decompressing_reader(compression, stream)?, &place)? {
                 UnpackSummary { entries: 0, .. } => Err(ImageError::Archive("it is empty".into())),
@@ -237,7 +237,7 @@ impl VolumeTransfers {
 
     /// Runs `work`, which restores a volume or receives it from another node. Fails if another such transfer of the
     /// same volume is in progress.
-    pub(crate) fn run_exclusive_transfer<T>(
+    pub(crate) fn with_volume_transfer_lock<T>(
         &self,
         volume: &str,
         work: impl FnOnce() -> skep_model::Result<T>,
@@ -270,7 +270,7 @@ fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Removes everything below `place` except the `kept` files and their parent directories.
-fn remove_all_except(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
+fn remove_files_not_listed(place: &Path, kept: &BTreeSet<PathBuf>) -> ImageResult<()> {
     let root = dir_walk::open_root_dir(place)?;
     let is_needed = |path: &Path| kept.range(path.to_owned()..).next().is_some_and(|file| file.starts_with(path));
     let mut found = 0;

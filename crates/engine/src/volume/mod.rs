@@ -14,7 +14,7 @@ mod password_options;
 mod records;
 mod sshfs;
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::events::EventBus;
 use crate::plugin::{InstalledPlugins, PluginSearchPath};
 use crate::task_spawner::AsyncTaskSpawner;
@@ -49,7 +49,7 @@ pub(crate) struct VolumeManager {
 }
 
 impl VolumeManager {
-    pub(crate) fn open(shared: &CommonDependencies, installed: Arc<InstalledPlugins>) -> Result<Self> {
+    pub(crate) fn open(shared: &SharedEngineContext, installed: Arc<InstalledPlugins>) -> Result<Self> {
         let config = &shared.config;
         Ok(Self {
             records: VolumeRecordStore::open(&config.data_root.join(DIRECTORY), config.exec_root.join("volumes"))?,

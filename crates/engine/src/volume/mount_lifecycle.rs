@@ -118,7 +118,7 @@ impl VolumeManager {
         let Some(volume) = self.records.find(name) else { return };
         if let Ok(VolumeDriver::Plugin(plugin)) = self.driver_for_volume(&volume) {
             // Call the plugin in the background, so that only this volume's next user waits for it.
-            self.tasks.spawn_awaited_at_shutdown(async move {
+            self.tasks.spawn_task_delaying_shutdown(async move {
                 if let Err(error) =
                     volume_driver::unmount_volume(&plugin, &volume.name, &plugin_mount_id(&volume)).await
                 {

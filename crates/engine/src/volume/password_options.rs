@@ -88,7 +88,7 @@ impl OptionsEncryptionKey {
         let read = || -> std::io::Result<Vec<u8>> {
             match std::fs::read(&self.0) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    create_key_file(&self.0)?;
+                    generate_encryption_key_if_missing(&self.0)?;
                     std::fs::read(&self.0)
                 }
                 other => other,
@@ -105,7 +105,7 @@ impl OptionsEncryptionKey {
 }
 
 /// Creates the encryption key's file atomically. If another caller has created it meanwhile, that file is kept.
-fn create_key_file(path: &Path) -> std::io::Result<()> {
+fn generate_encryption_key_if_missing(path: &Path) -> std::io::Result<()> {
     let temporary = path.with_extension(format!("{}.tmp", rand::random::<u32>()));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     file.write_all(&rand::random::<[u8; KEY_BYTES]>())?;

@@ -1,6 +1,6 @@
 //! Fixtures of the build tests: an engine on a data root of its own, and contexts as tars.
 
-use skep_engine::build::{BuildInput, BuildOptions, PreloadedBuildClient, build_image};
+use skep_engine::build::{BuildInput, BuildOptions, StaticCredentialsBuildClient, build_image};
 use skep_engine::netd::NoopNetd;
 use skep_engine::progress::Progress;
 use skep_engine::{Engine, EngineConfig};
@@ -33,7 +33,7 @@ pub(crate) fn normal(output: &str) -> String {
 }
 
 /// Wraps a tar as the input of `build`.
-pub(crate) fn input(tar: Vec<u8>, given: PreloadedBuildClient) -> BuildInput {
+pub(crate) fn input(tar: Vec<u8>, given: StaticCredentialsBuildClient) -> BuildInput {
     BuildInput::from_tar(Box::new(std::io::Cursor::new(tar)), Arc::new(given))
 }
 
@@ -123,11 +123,16 @@ impl Lab {
     }
 
     pub(crate) async fn build_tar(&self, tar: Vec<u8>, options: BuildOptions) -> Built {
-        self.build_given(tar, options, PreloadedBuildClient::default()).await
+        self.build_given(tar, options, StaticCredentialsBuildClient::default()).await
     }
 
     /// Runs a build with secrets and SSH agents.
-    pub(crate) async fn build_given(&self, tar: Vec<u8>, options: BuildOptions, given: PreloadedBuildClient) -> Built {
+    pub(crate) async fn build_given(
+        &self,
+        tar: Vec<u8>,
+        options: BuildOptions,
+        given: StaticCredentialsBuildClient,
+    ) -> Built {
         let (progress, mut seen) = mpsc::channel(16);
         let collect = async {
             let mut output = String::new();

@@ -1,7 +1,9 @@
 //! Tests of `RUN --mount`, concurrent stages, cache sources and pruning, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, options};
-use skep_engine::build::{BuildEvent, BuildOptions, OutputStyle, PreloadedBuildClient, PruneOptions, build_image};
+use skep_engine::build::{
+    BuildEvent, BuildOptions, OutputStyle, PruneOptions, StaticCredentialsBuildClient, build_image,
+};
 use skep_engine::progress::Progress;
 use std::process::{Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,9 +34,9 @@ async fn a_cache_mount_is_kept_between_builds_and_daemons_and_is_in_no_image() {
 async fn a_secret_is_seen_by_its_step_and_is_in_no_layer_history_or_key() {
     let lab = Lab::with_shell().await;
     let dockerfile = "FROM shell\nRUN --mount=type=secret,id=token,uid=12,mode=0440 read t < /run/secrets/token; echo \"length ${#t}\"\nRUN --mount=type=secret,id=none test ! -e /run/secrets/none\n";
-    let given = |text: &str| PreloadedBuildClient {
+    let given = |text: &str| StaticCredentialsBuildClient {
         secrets: [("token".to_owned(), text.as_bytes().to_vec())].into(),
-        ..PreloadedBuildClient::default()
+        ..StaticCredentialsBuildClient::default()
     };
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
     let (id, output) = lab.build_given(tar.clone(), options("a"), given("s3cr3t-one\n")).await.unwrap();
@@ -94,8 +96,10 @@ async fn an_agent_is_reached_through_its_socket() {
     let agent = tokio::net::UnixListener::bind(&path).unwrap();
     let dockerfile = "FROM shell\nRUN --mount=type=ssh test -S \"$SSH_AUTH_SOCK\" && echo \"at $SSH_AUTH_SOCK\"\n";
     let tar = context(&[("Dockerfile", dockerfile.as_bytes().to_vec())]);
-    let given =
-        PreloadedBuildClient { agents: [("default".to_owned(), path)].into(), ..PreloadedBuildClient::default() };
+    let given = StaticCredentialsBuildClient {
+        agents: [("default".to_owned(), path)].into(),
+        ..StaticCredentialsBuildClient::default()
+    };
     let (id, output) = lab.build_given(tar.clone(), options("a"), given).await.unwrap();
     assert!(output.contains("at /run/buildkit/ssh_agent.0\n"), "{output}");
     assert!(!lab.exists(&id, "run"));
@@ -167,7 +171,7 @@ async fn events_name_the_steps_and_say_how_they_ended() {
         reported
     };
     let (built, reported) = tokio::join!(
-        build_image(&lab.engine, input(tar, PreloadedBuildClient::default()), options, progress),
+        build_image(&lab.engine, input(tar, StaticCredentialsBuildClient::default()), options, progress),
         reported
     );
     assert!(built.is_err());

@@ -1,7 +1,7 @@
 //! Tests of builds that run containers, using the host's shell.
 
 use crate::build_lab::{Lab, context, input, normal, options};
-use skep_engine::build::{BuildOptions, PreloadedBuildClient, build_image};
+use skep_engine::build::{BuildOptions, StaticCredentialsBuildClient, build_image};
 use skep_engine::progress::Progress;
 use skep_model::container::{ContainerConfig, ContainerSpec, HostConfig};
 use std::process::Command;
@@ -66,7 +66,8 @@ async fn a_client_that_leaves_ends_the_build() {
     let files = [("Dockerfile", b"FROM shell\nRUN echo started; while :; do :; done\n".to_vec())];
     let (progress, mut seen) = mpsc::channel(16);
     let options = BuildOptions { network_mode: "none".into(), ..BuildOptions::default() };
-    let building = build_image(&lab.engine, input(context(&files), PreloadedBuildClient::default()), options, progress);
+    let building =
+        build_image(&lab.engine, input(context(&files), StaticCredentialsBuildClient::default()), options, progress);
     let leaving = async {
         while let Some(progress) = seen.recv().await {
             if progress == Progress::Stream("started\n".into()) {

@@ -21,7 +21,8 @@ impl ControlApi {
     pub(super) async fn wait_for_pending_promotions(&self, leaving: &NodeId) {
         // Another manager may have just acknowledged a promotion.
         self.catch_up_for_read().await;
-        let promoted = self.wait_for_store_or_leader_loss(|store| require_no_pending_promotion(store, leaving).is_ok());
+        let promoted =
+            self.wait_until_condition_or_leaderless(|store| require_no_pending_promotion(store, leaving).is_ok());
         // After a timeout, the demotion is refused with the reason.
         let _ = tokio::time::timeout(PROMOTION_TIMEOUT, promoted).await;
         refresh_manager_status(&self.replicator).await;
@@ -30,7 +31,7 @@ impl ControlApi {
     /// Waits until the demoted node `id` has left Raft, so that the operator may switch it off. A manager that demotes
     /// itself notices its removal by losing the leader.
     pub(super) async fn wait_until_out_of_raft(&self, id: &NodeId) -> Result<()> {
-        let removed = self.wait_for_store_or_leader_loss(|store| {
+        let removed = self.wait_until_condition_or_leaderless(|store| {
             store.node(id.as_str()).is_none_or(|node| !is_voter(node) || node.spec.role == Role::Manager)
         });
         tokio::time::timeout(REMOVAL_TIMEOUT, removed).await.map_err(|_| {
@@ -42,7 +43,7 @@ impl ControlApi {
         })
     }
 
-    async fn wait_for_store_or_leader_loss(&self, condition: impl Fn(&Store) -> bool) {
+    async fn wait_until_condition_or_leaderless(&self, condition: impl Fn(&Store) -> bool) {
         let mut version = self.watch_store_version();
         while !condition(&self.store_snapshot()) {
             tokio::select! {

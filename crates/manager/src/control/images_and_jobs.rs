@@ -24,12 +24,12 @@ impl ControlApi {
 
     /// Resolves to node ids the node names in the `--follow-tag` setting of `spec`. Images built on these nodes are
     /// deployed automatically; see [`ServiceSpec::followed_nodes`]. `before` is the spec being replaced, if any.
-    pub fn resolve_followed_nodes(
+    pub fn resolve_follow_tag_node_ids(
         &self,
         spec: &ServiceSpec,
         before: Option<&ServiceSpec>,
     ) -> Result<BTreeMap<String, NodeId>> {
-        service_label_parsing::resolve_followed_nodes(&self.store_snapshot(), &spec.labels, before)
+        service_label_parsing::resolve_follow_tag_node_ids(&self.store_snapshot(), &spec.labels, before)
             .map_err(Error::invalid)
     }
 

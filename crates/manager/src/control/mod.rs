@@ -108,13 +108,13 @@ impl ControlApi {
     /// Finds a task by id, id prefix or replica name. A replica name such as `web.1` selects that replica's running
     /// task, or else its newest task that is meant to run.
     pub fn task(&self, name: &str) -> Result<Arc<Task>> {
-        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::rank_preferring_active).cloned()
+        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::sort_key_preferring_active_tasks).cloned()
     }
 
     /// Finds a task like [`ControlApi::task`]. For a replica name such as `web.1`, prefers a task that has been started
     /// over one that has not.
     pub fn find_task_preferring_started(&self, name: &str) -> Result<Arc<Task>> {
-        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::rank_preferring_started).cloned()
+        task_lookup::find_task(&self.store_snapshot(), name, task_lookup::sort_key_preferring_started_tasks).cloned()
     }
 
     /// Whether a task matches its service's current spec, including tasks that an update did not need to replace.

@@ -21,13 +21,13 @@ pub struct ObjectChangeReceiver(broadcast::Receiver<StoreChangeEvent>);
 
 impl ControlApi {
     /// Lists the objects whose changes [`ControlApi::subscribe_to_changes`] reports.
-    pub fn watchable_objects(&self) -> BTreeSet<(ObjectKind, String)> {
+    pub fn non_task_object_keys(&self) -> BTreeSet<(ObjectKind, String)> {
         self.replicator
             .store()
             .snapshot()
             .objects()
             .iter()
-            .filter_map(|object| kind_and_id_if_watchable(&object.key()))
+            .filter_map(|object| kind_and_id_unless_task(&object.key()))
             .collect()
     }
 
@@ -57,11 +57,11 @@ impl ObjectChangeReceiver {
                 self.0 = self.0.resubscribe();
                 return ChangedObjects::Anything;
             };
-            found.extend(keys.iter().filter_map(kind_and_id_if_watchable));
+            found.extend(keys.iter().filter_map(kind_and_id_unless_task));
         }
     }
 }
 
-fn kind_and_id_if_watchable(key: &ObjectKey) -> Option<(ObjectKind, String)> {
+fn kind_and_id_unless_task(key: &ObjectKey) -> Option<(ObjectKind, String)> {
     (key.kind != ObjectKind::Task).then(|| (key.kind, key.id.clone()))
 }

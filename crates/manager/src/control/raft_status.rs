@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 /// This manager's live knowledge of Raft: the current leader and, unless this manager is a follower that relies on the
 /// leader's records, which members are reachable.
-pub(super) struct LeaderAndReachableMembers {
+pub(super) struct LiveRaftStatus {
     leader: Option<NodeId>,
     reachable: Option<BTreeSet<u64>>,
 }
 
-impl LeaderAndReachableMembers {
+impl LiveRaftStatus {
     /// Returns the node with its manager status updated from this view.
     pub(super) fn update_manager_status(&self, node: &Arc<Node>) -> Arc<Node> {
         let Some(stored) = &node.manager_status else { return node.clone() };
@@ -89,8 +89,8 @@ impl ControlApi {
         (store.applied_index(), hex::encode(Sha256::digest(store.to_bytes())))
     }
 
-    pub(super) fn live_raft_status(&self) -> LeaderAndReachableMembers {
+    pub(super) fn live_raft_status(&self) -> LiveRaftStatus {
         let leader = self.replicator.leader().map(|leader| leader.node_id);
-        LeaderAndReachableMembers { leader, reachable: self.replicator.reachable_members() }
+        LiveRaftStatus { leader, reachable: self.replicator.reachable_members() }
     }
 }

@@ -42,7 +42,7 @@ impl ControlApi {
     /// for its service, without the other tasks.
     pub fn diagnose_task(&self, name: &str) -> Result<ServiceDiagnosis> {
         let store = self.store_snapshot();
-        let task = task_lookup::find_task(&store, name, task_lookup::rank_preferring_active)?;
+        let task = task_lookup::find_task(&store, name, task_lookup::sort_key_preferring_active_tasks)?;
         let owner: Option<&Arc<Service>> = store.service(task.service_id.as_str());
         let Some(service) = owner else {
             return Err(Error::not_found(format!("service {} not found", task.service_id)));

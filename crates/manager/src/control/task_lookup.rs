@@ -41,7 +41,7 @@ fn find_task_by_container(store: &Store, name: &str) -> Result<Arc<Task>> {
     if let Some(task) = store.task(name) {
         return Ok(Arc::clone(task));
     }
-    if let Some(task) = highest_ranked_task_in_slot(store, name, rank_preferring_started) {
+    if let Some(task) = highest_ranked_task_in_slot(store, name, sort_key_preferring_started_tasks) {
         return Ok(Arc::clone(task));
     }
     let begun = |task: &&Arc<Task>| task.id.as_str().starts_with(name) || task_container_id(task).starts_with(name);
@@ -80,13 +80,13 @@ fn task_has_name(store: &Store, task: &Task, name: &str) -> bool {
 pub(super) type SlotTaskSortKey = (bool, bool, u64);
 
 /// Ranks running tasks first, then those meant to run, then the newest.
-pub(super) fn rank_preferring_active(task: &Task) -> SlotTaskSortKey {
+pub(super) fn sort_key_preferring_active_tasks(task: &Task) -> SlotTaskSortKey {
     (task.status.state == TaskState::Running, task.is_active(), task.created_index)
 }
 
 /// Returns a sort key that ranks running tasks highest, followed by tasks that ran earlier. A task that has run
 /// outranks a newer one that has not started, because it has output and files to read.
-pub(super) fn rank_preferring_started(task: &Task) -> SlotTaskSortKey {
+pub(super) fn sort_key_preferring_started_tasks(task: &Task) -> SlotTaskSortKey {
     (task.status.state == TaskState::Running, task.status.container.is_some(), task.created_index)
 }
 
@@ -164,16 +164,16 @@ mod tests {
         }
         let found = |name, rank| find_task(&store, name, rank).map(|task| task.id.as_str());
         assert_eq!(
-            (found("web.1", rank_preferring_active), found("web.1", rank_preferring_started)),
+            (found("web.1", sort_key_preferring_active_tasks), found("web.1", sort_key_preferring_started_tasks)),
             (Ok("next"), Ok("second"))
         );
         assert_eq!(find_task_by_container(&store, "web.1").map(|task| task.id.0.clone()), Ok("second".into()));
         assert_eq!(
-            (found("web.2", rank_preferring_active), found("nex", rank_preferring_active)),
+            (found("web.2", sort_key_preferring_active_tasks), found("nex", sort_key_preferring_active_tasks)),
             (Ok("over"), Ok("next"))
         );
         assert_eq!(
-            found("web.3", rank_preferring_active).map_err(|error| error.message),
+            found("web.3", sort_key_preferring_active_tasks).map_err(|error| error.message),
             Err("task web.3 not found".into())
         );
     }

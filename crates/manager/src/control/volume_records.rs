@@ -28,12 +28,12 @@ impl ControlApi {
             .concat()
     }
 
-    pub fn backup_groups_of_service(&self, service: &Service) -> Vec<SlotVolumesToBackUp> {
-        volumes::backup_groups_of_service(&self.store_snapshot(), service)
+    pub fn backup_volumes_grouped_by_slot(&self, service: &Service) -> Vec<SlotVolumesToBackUp> {
+        volumes::backup_volumes_grouped_by_slot(&self.store_snapshot(), service)
     }
 
-    pub fn pending_staleness_updates(&self) -> Vec<MarkVolumeStaleRequest> {
-        volumes::pending_staleness_updates(&self.store_snapshot())
+    pub fn pending_volume_stale_flag_updates(&self) -> Vec<MarkVolumeStaleRequest> {
+        volumes::pending_volume_stale_flag_updates(&self.store_snapshot())
     }
 
     /// Starts a volume move, which the leader then executes.

@@ -124,7 +124,7 @@ impl AgentChangeNotifier {
     }
 
     /// Records that all changes up to `index` that affect the node have been sent.
-    pub(crate) fn record_changes_sent_up_to(&self, node: &NodeId, session: &AgentSession, index: u64) {
+    pub(crate) fn advance_last_sent_store_index(&self, node: &NodeId, session: &AgentSession, index: u64) {
         self.update_subscription(node, session, |entry| entry.looked_at = entry.looked_at.max(index));
     }
 
@@ -134,7 +134,7 @@ impl AgentChangeNotifier {
     }
 
     /// Whether all these nodes have applied the network state as of `index` or later.
-    pub(crate) fn all_nodes_applied_network<'a>(
+    pub(crate) fn is_network_state_applied_everywhere<'a>(
         &self,
         mut nodes: impl Iterator<Item = &'a NodeId>,
         index: u64,
@@ -145,7 +145,7 @@ impl AgentChangeNotifier {
     }
 
     /// Subscribes to a counter that changes whenever a node may have caught up with the network state, so that
-    /// `all_nodes_applied_network` is worth calling again.
+    /// `is_network_state_applied_everywhere` is worth calling again.
     pub(crate) fn watch_network_state_progress(&self) -> watch::Receiver<u64> {
         self.reports.subscribe()
     }
@@ -216,7 +216,7 @@ mod tests {
     }
 
     fn has(routes: &AgentChangeNotifier, node: &NodeId, index: u64) -> bool {
-        routes.all_nodes_applied_network(std::iter::once(node), index)
+        routes.is_network_state_applied_everywhere(std::iter::once(node), index)
     }
 
     fn concerning(node: &NodeId) -> AffectedNodes {
@@ -229,7 +229,7 @@ mod tests {
         let node = NodeId::from("n");
         assert!(!has(&routes, &node, 0), "nothing is known of it");
         routes.record_network_state_sent(&node, &session(1), 5);
-        routes.record_changes_sent_up_to(&node, &session(1), 5);
+        routes.advance_last_sent_store_index(&node, &session(1), 5);
         assert!(!has(&routes, &node, 5), "sent is not applied");
         routes.record_network_state_applied(&node, &session(1), 5);
         assert!(has(&routes, &node, 5) && !has(&routes, &node, 6));
@@ -239,14 +239,14 @@ mod tests {
         routes.notify_affected_nodes(9, &concerning(&node));
         assert!(!has(&routes, &node, 9) && has(&routes, &node, 5), "the later change was not looked at");
         routes.record_network_state_sent(&node, &session(1), 9);
-        routes.record_changes_sent_up_to(&node, &session(1), 9);
+        routes.advance_last_sent_store_index(&node, &session(1), 9);
         assert!(!has(&routes, &node, 8), "the later state is not there yet");
         routes.record_network_state_applied(&node, &session(1), 9);
         assert!(has(&routes, &node, 9));
         routes.register_session(&node, &session(2));
         assert!(!has(&routes, &node, 9), "what an earlier session said counts no more");
         routes.record_network_state_sent(&node, &session(1), 9);
-        routes.record_changes_sent_up_to(&node, &session(1), 9);
+        routes.advance_last_sent_store_index(&node, &session(1), 9);
         routes.record_network_state_applied(&node, &session(1), 9);
         assert!(!has(&routes, &node, 9), "nor what it says late");
     }

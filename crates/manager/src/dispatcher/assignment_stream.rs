@@ -75,7 +75,7 @@ async fn send_assignments(
             permit.send(Ok(message));
             complete = false;
         }
-        inner.routes.record_changes_sent_up_to(node, session, store.applied_index());
+        inner.routes.advance_last_sent_store_index(node, session, store.applied_index());
         drop(store);
         if is_late {
             continue;

@@ -274,7 +274,7 @@ impl inventories_server::Inventories for ImageAndVolumeService {
         let (node, _) = authenticated_caller(&request)?;
         let mut ids = decode(&request.into_inner().value)?;
         let store = self.replicator.store().snapshot();
-        self.known.send_modify(|known| ids = known.approve_image_prune(&store, &node, &ids, Instant::now()));
+        self.known.send_modify(|known| ids = known.decide_images_node_must_keep(&store, &node, &ids, Instant::now()));
         Ok(Response::new(Encoded { value: encode(&ids) }))
     }
 
@@ -284,8 +284,9 @@ impl inventories_server::Inventories for ImageAndVolumeService {
         let id: String = decode(&request.into_inner().value)?;
         let store = self.replicator.store().snapshot();
         let mut is_released = false;
-        self.known
-            .send_modify(|known| is_released = known.allow_prune_if_redundant(&store, &node, &id, Instant::now()));
+        self.known.send_modify(|known| {
+            is_released = known.try_release_duplicate_image_copy(&store, &node, &id, Instant::now())
+        });
         Ok(Response::new(Encoded { value: encode(&is_released) }))
     }
 

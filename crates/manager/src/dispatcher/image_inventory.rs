@@ -257,7 +257,7 @@ impl ImageInventory {
     /// Given the `ids` of the images that `node` wants to prune, returns those that it must keep: the images of its
     /// tasks, and the swarm's last copy of an image used by a service or its previous spec. The other images are
     /// treated as already pruned, so that two nodes cannot prune the last two copies at once.
-    pub(super) fn approve_image_prune(
+    pub(super) fn decide_images_node_must_keep(
         &mut self,
         store: &Store,
         node: &NodeId,
@@ -296,7 +296,13 @@ impl ImageInventory {
     /// Returns whether `node` may prune the image `id`, because another node that is up keeps it with all the same
     /// tags. If so, the image is treated as already pruned from `node`, so that two nodes cannot prune the last two
     /// copies at once.
-    pub(super) fn allow_prune_if_redundant(&mut self, store: &Store, node: &NodeId, id: &str, now: Instant) -> bool {
+    pub(super) fn try_release_duplicate_image_copy(
+        &mut self,
+        store: &Store,
+        node: &NodeId,
+        id: &str,
+        now: Instant,
+    ) -> bool {
         let copy_on = |node: &NodeId| self.images_by_node.get(node)?.iter().find(|held| held.id == id);
         let Some(own) = copy_on(node) else { return false };
         // A new service finds a tag only where it was built, loaded or set, and prefers managers.
@@ -464,9 +470,9 @@ mod tests {
         for node in ["n1", "n2"] {
             known.record_node_images(&store, &node.into(), vec![image(), unused.clone()], now);
         }
-        assert_eq!(known.approve_image_prune(&store, &"n1".into(), &ids, now), BTreeSet::new());
+        assert_eq!(known.decide_images_node_must_keep(&store, &"n1".into(), &ids, now), BTreeSet::new());
         known.record_node_images(&store, &"n1".into(), vec![image()], now);
-        assert_eq!(known.approve_image_prune(&store, &"n2".into(), &ids, now), ["id".to_owned()].into());
+        assert_eq!(known.decide_images_node_must_keep(&store, &"n2".into(), &ids, now), ["id".to_owned()].into());
     }
 
     #[test]
@@ -493,7 +499,7 @@ mod tests {
         assert_eq!(sent(&mut known, None).as_deref(), Some("managers"));
         known.record_node_images(&store, &"n3".into(), vec![built("managers", 0)], now);
         let ids = BTreeSet::from(["managers".to_owned()]);
-        assert_eq!(known.approve_image_prune(&store, &"n1".into(), &ids, now), ids);
+        assert_eq!(known.decide_images_node_must_keep(&store, &"n1".into(), &ids, now), ids);
     }
 
     #[test]
@@ -505,7 +511,10 @@ mod tests {
             for (node, held) in copies {
                 known.record_node_images(&store, &(*node).into(), vec![held.clone()], now);
             }
-            copies.iter().map(|(node, _)| known.allow_prune_if_redundant(&store, &(*node).into(), "id", now)).collect()
+            copies
+                .iter()
+                .map(|(node, _)| known.try_release_duplicate_image_copy(&store, &(*node).into(), "id", now))
+                .collect()
         };
         assert_eq!(released(&[("n2", image())]), [false]);
         assert_eq!(released(&[("n2", image()), ("n3", image())]), [true, false], "both ask at once");

@@ -179,7 +179,7 @@ impl DispatcherInner {
         let until = Instant::now() + NETWORK_WAIT_MAX;
         loop {
             reports.borrow_and_update();
-            if self.all_nodes_applied_network(&self.replicator.store().snapshot(), index) {
+            if self.is_network_state_applied_everywhere(&self.replicator.store().snapshot(), index) {
                 return true;
             }
             match tokio::time::timeout_at(until, reports.changed()).await {
@@ -190,9 +190,9 @@ impl DispatcherInner {
         }
     }
 
-    fn all_nodes_applied_network(&self, store: &skep_cluster::Store, index: u64) -> bool {
+    fn is_network_state_applied_everywhere(&self, store: &skep_cluster::Store, index: u64) -> bool {
         let alive = store.nodes().filter(|node| node.status.state != NodeState::Down);
-        self.routes.all_nodes_applied_network(alive.map(|node| &node.id), index)
+        self.routes.is_network_state_applied_everywhere(alive.map(|node| &node.id), index)
     }
 
     /// Fails unless this manager is the leader. The error carries the leader's address, if known.

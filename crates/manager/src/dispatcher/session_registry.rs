@@ -89,7 +89,7 @@ impl SessionRegistry {
         let session = AgentSession { id, number: table.opened, ..AgentSession::default() };
         let entry = SessionEntry { session: Some(session.clone()), is_closed: false, last_heard: now, deadline };
         table.nodes.insert(node.clone(), entry);
-        let is_earliest = table.is_earliest_deadline(deadline);
+        let is_earliest = table.is_before_next_expiry_check(deadline);
         drop(table);
         if is_earliest {
             self.changed.notify_one();
@@ -152,7 +152,7 @@ impl SessionRegistry {
                 .nodes
                 .insert(node.clone(), SessionEntry { session: None, is_closed: false, last_heard: now, deadline });
         }
-        let is_earliest = table.is_earliest_deadline(deadline);
+        let is_earliest = table.is_before_next_expiry_check(deadline);
         drop(table);
         if is_earliest {
             self.changed.notify_one();
@@ -228,7 +228,7 @@ impl SessionRegistry {
 
 impl SessionTable {
     /// Whether `deadline` is earlier than the heartbeat deadline that the expiry timer is waiting for.
-    fn is_earliest_deadline(&self, deadline: Instant) -> bool {
+    fn is_before_next_expiry_check(&self, deadline: Instant) -> bool {
         self.watched.is_none_or(|watched| deadline < watched)
     }
 }

@@ -357,7 +357,7 @@ impl Manager {
 
     /// Whether the manager stopped on purpose, because its replicated store differs from the leader's. It must then be
     /// restarted to rejoin Raft and receive the leader's copy. `failure` is the error from [`Self::wait_for_failure`].
-    pub fn is_planned_rejoin(failure: &Error) -> bool {
+    pub fn is_raft_rejoin_error(failure: &Error) -> bool {
         failure.message == raft::REJOIN_REASON
     }
 
@@ -446,7 +446,7 @@ async fn supervise_loops(
         }
     };
     if !stop.is_cancelled() {
-        if !Manager::is_planned_rejoin(&reason) {
+        if !Manager::is_raft_rejoin_error(&reason) {
             tracing::error!(error = %reason, "the manager has failed");
         }
         failed.send_replace(Some(reason));

@@ -37,14 +37,14 @@ impl ClusterEpoch {
 
     /// Sets the epoch and syncs it to disk.
     pub(crate) fn set(&self, value: u64) -> io::Result<()> {
-        let mut present = self.lock_value();
+        let mut present = self.lock_epoch();
         AtomicFile::new(&self.path).write(value.to_string().as_bytes())?;
         *present = value;
         Ok(())
     }
 
     pub(crate) fn get(&self) -> u64 {
-        *self.lock_value()
+        *self.lock_epoch()
     }
 
     /// Checks that a Raft message comes from the same incarnation of the cluster, by comparing its epoch `theirs` with
@@ -62,7 +62,7 @@ impl ClusterEpoch {
         }
     }
 
-    fn lock_value(&self) -> MutexGuard<'_, u64> {
+    fn lock_epoch(&self) -> MutexGuard<'_, u64> {
         self.value.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

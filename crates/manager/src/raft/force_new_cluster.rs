@@ -25,7 +25,7 @@ pub(super) async fn reset_to_single_member(dir: &Path, seal: RecordCipher, own: 
     // A new epoch, so that messages from the old swarm are rejected from now on.
     ClusterEpoch::open(dir)?.set(rand::random::<u64>().max(super::cluster_epoch::FIRST + 1))?;
     let mut log = unusable_state_recovery::open_or_replace_corrupt_log(dir, seal.clone())?;
-    let mut closed = log.watch_for_close();
+    let mut closed = log.subscribe_to_database_close();
     let (mut machine, _) = StateMachine::open(SnapshotFile::new(dir, seal))?;
     let (applied, _) = machine.applied_state().await?;
     let mut rest = Vec::new();

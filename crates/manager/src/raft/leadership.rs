@@ -41,7 +41,7 @@ pub(crate) enum LeadershipState {
 pub(crate) struct LastLeaderContact(Arc<Mutex<Option<Instant>>>);
 
 impl LastLeaderContact {
-    pub(crate) fn record_now(&self) {
+    pub(crate) fn record_contact_time(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
@@ -56,7 +56,7 @@ pub(crate) struct LeadershipStartTime(Arc<Mutex<Option<Instant>>>);
 
 impl LeadershipStartTime {
     /// Returns the time of the election, recording the current time if none is set.
-    fn get_or_set_now(&self) -> Instant {
+    fn get_or_init_election_time(&self) -> Instant {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Instant::now)
     }
 
@@ -190,7 +190,7 @@ impl RaftNode {
             self.won.clear();
             return RaftReportedLeader::Us { alone: true };
         }
-        let won_since = self.won.get_or_set_now().elapsed();
+        let won_since = self.won.get_or_init_election_time().elapsed();
         let acked = metrics.last_quorum_acked.map_or(Duration::MAX, |at| at.elapsed());
         let silence = acked.min(won_since);
         let silence_max = self.network.timeouts().scale_timeout(SILENCE_MAX);

@@ -151,8 +151,8 @@ impl LogStore {
     }
 
     /// Returns a receiver whose `changed` fails once the last handle is dropped and the files are closed.
-    pub(crate) fn watch_for_close(&self) -> watch::Receiver<()> {
-        self.inner.records.watch_for_close()
+    pub(crate) fn subscribe_to_database_close(&self) -> watch::Receiver<()> {
+        self.inner.records.subscribe_to_database_close()
     }
 }
 

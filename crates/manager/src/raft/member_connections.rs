@@ -55,7 +55,7 @@ impl MemberConnections {
     /// Returns a client for a call to `member` at `address`, and the extra time that the call may take for connecting.
     /// The caller must report the response with `record_response`, or the connection is considered unresponsive and
     /// replaced.
-    pub(super) fn client_for_call(
+    pub(super) fn client_and_connect_timeout(
         &self,
         (member, lane): (u64, TrafficClass),
         address: &str,

@@ -108,8 +108,8 @@ impl RaftNode {
     }
 
     /// Returns, for each member, the peers that are in contact with it but are cut off from this leader.
-    pub(crate) fn cut_off_peers_by_member(&self) -> BTreeMap<u64, Vec<u64>> {
-        self.network.cut_off_peers_by_member()
+    pub(crate) fn leaderless_peers_by_reporter(&self) -> BTreeMap<u64, Vec<u64>> {
+        self.network.leaderless_peers_by_reporter()
     }
 
     /// Lists the members that have acknowledged a heartbeat of this leader within the last `age`.

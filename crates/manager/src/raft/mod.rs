@@ -147,7 +147,7 @@ pub(crate) struct RaftNode {
     changing: Arc<Mutex<()>>,
     snapshot_file: SnapshotFile,
     log_closed: watch::Receiver<()>,
-    read_rounds: Arc<read_index::ReadIndexRounds>,
+    read_rounds: Arc<read_index::ReadIndexBatcher>,
     stop: CancellationToken,
 }
 
@@ -165,7 +165,7 @@ impl RaftNode {
         let mut log = unusable_state_recovery::open_or_replace_corrupt_log(dir, seal.clone()).map_err(failed)?;
         // Fail early on a wrong data key, which would otherwise look like corruption.
         log.read_vote().await.map_err(failed)?;
-        let log_closed = log.watch_for_close();
+        let log_closed = log.subscribe_to_database_close();
         let raft_id = member_id::load_or_init_raft_id(dir, new_raft_id).map_err(failed)?;
         let snapshot_file = SnapshotFile::new(dir, seal);
         let machine = StateMachine::open(snapshot_file.clone());
@@ -364,7 +364,7 @@ impl RaftNode {
     async fn forward_to_leader(&self, leader: &RaftMember, command: &Arc<Command>) -> Option<LogEntryApplyResult> {
         let client = raft_client(self.network.leader_channel(&leader.address).ok()?);
         #[cfg(skep_simulated)]
-        let command = &crate::InjectedBug::maybe_replace_command_id(command);
+        let command = &crate::InjectedBug::inject_new_command_id_bug(command);
         let target = self.raft_id_of_member(leader);
         let message = self.network.encode_message(target, command.as_ref());
         let response = chunked_transfer::forward_proposal(client, message).await;

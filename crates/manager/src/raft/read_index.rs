@@ -37,7 +37,7 @@ enum ReadIndex {
 
 /// Lets concurrent reads share one request for the read index.
 #[derive(Default)]
-pub(super) struct ReadIndexRounds {
+pub(super) struct ReadIndexBatcher {
     /// Number of read index requests started so far.
     started: AtomicU64,
     /// The sequence number and result of the last completed read index request. Locked while a request is in flight.
@@ -72,7 +72,7 @@ impl RaftNode {
             return Err(not_leader());
         }
         tokio::select! {
-            index = self.read_rounds.join_next_round(self.fetch_read_index()) => match index {
+            index = self.read_rounds.fetch_batched_read_index(self.fetch_read_index()) => match index {
                 ReadIndex::Confirmed(index) => Ok(Some(index)),
                 ReadIndex::NoQuorum | ReadIndex::Unsupported => Err(not_leader()),
             },
@@ -88,7 +88,7 @@ impl RaftNode {
     }
 
     async fn apply_up_to_read_index(&self) -> ReadFreshness {
-        let index = match self.read_rounds.join_next_round(self.fetch_read_index()).await {
+        let index = match self.read_rounds.fetch_batched_read_index(self.fetch_read_index()).await {
             ReadIndex::Confirmed(index) => index,
             ReadIndex::NoQuorum => return ReadFreshness::NoLeader,
             ReadIndex::Unsupported => return ReadFreshness::Unconfirmed,
@@ -155,11 +155,11 @@ impl RaftNode {
     }
 }
 
-impl ReadIndexRounds {
+impl ReadIndexBatcher {
     /// Returns a read index that was requested after this call began, either by a concurrent caller or by running
     /// `fetch`. A request that is already in flight is not shared, because its index may precede a write that the
     /// caller has seen.
-    async fn join_next_round(&self, fetch: impl Future<Output = ReadIndex>) -> ReadIndex {
+    async fn fetch_batched_read_index(&self, fetch: impl Future<Output = ReadIndex>) -> ReadIndex {
         let started_before = self.started.load(Ordering::SeqCst);
         let mut completed = self.completed.lock().await;
         if let Some((round, index)) = *completed
@@ -181,9 +181,9 @@ mod tests {
 
     #[tokio::test]
     async fn reads_that_arrive_during_a_round_share_the_next_one() {
-        let rounds = ReadIndexRounds::default();
+        let rounds = ReadIndexBatcher::default();
         let read = |index| {
-            rounds.join_next_round(async move {
+            rounds.fetch_batched_read_index(async move {
                 tokio::task::yield_now().await;
                 ReadIndex::Confirmed(index)
             })

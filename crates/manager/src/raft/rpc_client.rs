@@ -257,7 +257,7 @@ impl RaftTransport {
 
     /// Returns, for each member, the peers that are in contact with it but are cut off from the leader, according to
     /// its last response.
-    pub(crate) fn cut_off_peers_by_member(&self) -> BTreeMap<u64, Vec<u64>> {
+    pub(crate) fn leaderless_peers_by_reporter(&self) -> BTreeMap<u64, Vec<u64>> {
         let last_responses = self.last_responses.lock().unwrap_or_else(PoisonError::into_inner);
         last_responses.iter().map(|(id, response)| (*id, response.cut_off.clone())).collect()
     }
@@ -298,7 +298,7 @@ impl RaftTransport {
     }
 
     /// Records that `member` has lost contact with the leader, although this manager has not.
-    pub(crate) fn record_cut_off_from_leader(&self, member: u64) {
+    pub(crate) fn record_member_lost_leader_contact(&self, member: u64) {
         self.cut_off.lock().unwrap_or_else(PoisonError::into_inner).insert(member, Instant::now());
     }
 
@@ -354,10 +354,9 @@ impl MemberClient {
     {
         let present = self.network.lock_member_addresses().get(self.target);
         let address = present.as_ref().unwrap_or(&self.address);
-        let client = self
-            .network
-            .links
-            .client_for_call((self.target, lane), address, |address| self.network.lazy_client_for_address(address));
+        let client = self.network.links.client_and_connect_timeout((self.target, lane), address, |address| {
+            self.network.lazy_client_for_address(address)
+        });
         let (client, connects) = client.map_err(unreachable_error)?;
         if !self.network.can_send_to(self.target) {
             return Err(unreachable_error("cut off").into());

@@ -155,7 +155,7 @@ impl Raft for RaftService {
     async fn pre_vote(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
         let candidate: VoteRequest<TypeConfig> = self.validate_and_decode(request, false)?;
         if self.replicator.heard_leader_recently() {
-            self.replicator.network.record_cut_off_from_leader(candidate.vote.leader_id.node_id);
+            self.replicator.network.record_member_lost_leader_contact(candidate.vote.leader_id.node_id);
         }
         let response = self.replicator.handle_pre_vote(candidate).await;
         self.encode_response(response)
@@ -263,7 +263,7 @@ impl RaftService {
 
     /// Records contact with the leader. `heartbeat_of` is the leader's term if the message was a heartbeat.
     fn record_leader_contact(&self, heartbeat_of: Option<u64>) {
-        self.replicator.contact.record_now();
+        self.replicator.contact.record_contact_time();
         if let Some(term) = heartbeat_of {
             self.replicator.network.timeouts().record_heartbeat(term);
         }
@@ -273,7 +273,7 @@ impl RaftService {
     /// counts as having heard from the leader.
     fn record_chunk_received(&self, sender: u64) {
         if sender != ANY_MEMBER && self.replicator.raft.metrics().borrow_watched().current_leader == Some(sender) {
-            self.replicator.contact.record_now();
+            self.replicator.contact.record_contact_time();
         }
     }
 

@@ -93,7 +93,7 @@ async fn a_log_that_has_lost_something_knows_it() {
             log.purge(log_id(50, 50)).await.unwrap();
             log.blocking_append([entry(200, 151, 10)]).await.unwrap();
             assert!(log.is_intact().await.unwrap());
-            log.watch_for_close()
+            log.subscribe_to_database_close()
         };
         let _ = closed.changed().await;
         let file = std::fs::OpenOptions::new().write(true).open(dir.path().join("log/db")).unwrap();

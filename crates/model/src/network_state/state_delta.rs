@@ -52,7 +52,7 @@ pub struct ServiceOrPortListDelta<T, B> {
 }
 
 /// A service or published port whose connections are load-balanced across backends.
-pub trait ServiceOrIngressPort: Clone + PartialEq {
+pub trait BalancerFrontend: Clone + PartialEq {
     type Backend: Ord + Clone;
 
     /// Orders services or ports by the fields that identify them, so that two versions of the same item compare equal.
@@ -66,7 +66,7 @@ pub trait ServiceOrIngressPort: Clone + PartialEq {
     fn eq_ignoring_backends(&self, other: &Self) -> bool;
 }
 
-impl ServiceOrIngressPort for DesiredService {
+impl BalancerFrontend for DesiredService {
     type Backend = ServiceBackend;
 
     fn cmp_by_identity(&self, other: &Self) -> Ordering {
@@ -102,7 +102,7 @@ impl ServiceOrIngressPort for DesiredService {
     }
 }
 
-impl ServiceOrIngressPort for DesiredIngressPort {
+impl BalancerFrontend for DesiredIngressPort {
     type Backend = IngressBackend;
 
     fn cmp_by_identity(&self, other: &Self) -> Ordering {
@@ -137,7 +137,7 @@ impl ServiceOrIngressPort for DesiredIngressPort {
 }
 
 /// Finds the item with the same identity as `one` in a sorted list.
-pub fn find_same_service_or_port<'a, T: ServiceOrIngressPort>(list: &'a [T], one: &T) -> Option<&'a T> {
+pub fn find_frontend_by_identity<'a, T: BalancerFrontend>(list: &'a [T], one: &T) -> Option<&'a T> {
     list.binary_search_by(|member| member.cmp_by_identity(one)).ok().and_then(|at| list.get(at))
 }
 
@@ -190,7 +190,7 @@ impl<T: Ord + Clone> ListDelta<T> {
     }
 }
 
-impl<T: ServiceOrIngressPort> ServiceOrPortListDelta<T, T::Backend> {
+impl<T: BalancerFrontend> ServiceOrPortListDelta<T, T::Backend> {
     fn between(before: &[T], after: &[T]) -> Self {
         let mut change = Self::default();
         let mut before = before.iter().peekable();
@@ -213,7 +213,7 @@ impl<T: ServiceOrIngressPort> ServiceOrPortListDelta<T, T::Backend> {
     }
 
     /// Iterates over all removed, added and changed items.
-    pub fn changed_services_or_ports(&self) -> impl Iterator<Item = &T> {
+    pub fn changed_frontends(&self) -> impl Iterator<Item = &T> {
         self.gone.iter().chain(self.changed.iter().map(|(head, _)| head))
     }
 
@@ -245,7 +245,8 @@ impl ClusterNetDelta {
     pub fn between(before: &ClusterNetState, after: &ClusterNetState) -> Self {
         let ids: BTreeSet<&NetworkId> = before.remotes.keys().chain(after.remotes.keys()).collect();
         let remotes = ids.into_iter().filter_map(|id| {
-            let change = ListDelta::between(before.remote_endpoints_on(id), after.remote_endpoints_on(id));
+            let change =
+                ListDelta::between(before.remote_endpoints_on_network(id), after.remote_endpoints_on_network(id));
             (!change.is_empty()).then(|| (id.clone(), change))
         });
         Self {
@@ -266,14 +267,14 @@ impl ClusterNetState {
     pub fn sort(&mut self) {
         self.remotes.retain(|_, remotes| !remotes.is_empty());
         self.remotes.values_mut().for_each(|remotes| remotes.sort_unstable());
-        self.services.sort_unstable_by(ServiceOrIngressPort::cmp_by_identity);
+        self.services.sort_unstable_by(BalancerFrontend::cmp_by_identity);
         self.services.iter_mut().for_each(|service| service.backends.sort_unstable());
-        self.ingress.sort_unstable_by(ServiceOrIngressPort::cmp_by_identity);
+        self.ingress.sort_unstable_by(BalancerFrontend::cmp_by_identity);
         self.ingress.iter_mut().for_each(|port| port.backends.sort_unstable());
     }
 
     /// Lists a network's endpoints on other nodes.
-    pub fn remote_endpoints_on(&self, network: &NetworkId) -> &[RemoteEndpoint] {
+    pub fn remote_endpoints_on_network(&self, network: &NetworkId) -> &[RemoteEndpoint] {
         self.remotes.get(network).map(Vec::as_slice).unwrap_or_default()
     }
 
@@ -394,7 +395,7 @@ mod tests {
 
     fn check(before: &ClusterNetState, after: &ClusterNetState, expect_changed: usize) {
         let change = ClusterNetDelta::between(before, after);
-        assert_eq!(change.services.changed_services_or_ports().count(), expect_changed);
+        assert_eq!(change.services.changed_frontends().count(), expect_changed);
         let mut changed = before.clone();
         changed.apply_delta(&change).unwrap();
         assert_eq!(changed, *after);

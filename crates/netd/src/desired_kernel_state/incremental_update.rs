@@ -7,7 +7,7 @@ use crate::desired_state::DesiredState;
 use crate::load_balancer::LoadBalancer;
 use skep_model::id::{ContainerId, NetworkId};
 use skep_model::network_state::state_delta::{
-    ClusterNetDelta, ListDelta, ServiceOrIngressPort, ServiceOrPortListDelta, find_same_service_or_port,
+    BalancerFrontend, ClusterNetDelta, ListDelta, ServiceOrPortListDelta, find_frontend_by_identity,
 };
 use skep_model::network_state::{
     ClusterNetState, DesiredEndpoint, DesiredNetwork, IngressBackend, LocalNetState, NetworkKind, PeerEncryptionKeys,
@@ -21,7 +21,7 @@ pub fn can_apply_incrementally(desired: &DesiredState, change: &ClusterNetDelta,
     let ingress = &desired.cluster.ingress;
     let keeps_ports = change.ingress.gone.is_empty()
         && change.ingress.changed.iter().all(|(port, _)| {
-            find_same_service_or_port(ingress, port).is_some_and(|known| known.eq_ignoring_backends(port))
+            find_frontend_by_identity(ingress, port).is_some_and(|known| known.eq_ignoring_backends(port))
         });
     // Every IPVS service lists every node of the mesh.
     let balances_mesh = balancer.routing_mesh_ipvs_services(&[], &[], &[]).is_some();
@@ -37,13 +37,10 @@ fn is_routing_mesh_network(network: &DesiredNetwork) -> bool {
 /// Returns the part of the current desired state that `change` affects.
 pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta) -> DesiredState {
     let all = &desired.cluster;
-    let services = affected_services_or_ports(&change.services, &all.services);
-    let ingress = affected_services_or_ports(&change.ingress, &all.ingress);
-    let ids: BTreeSet<&NetworkId> = change
-        .remotes
-        .keys()
-        .chain(change.services.changed_services_or_ports().map(|service| &service.network))
-        .collect();
+    let services = frontends_affected_by_delta(&change.services, &all.services);
+    let ingress = frontends_affected_by_delta(&change.ingress, &all.ingress);
+    let ids: BTreeSet<&NetworkId> =
+        change.remotes.keys().chain(change.services.changed_frontends().map(|service| &service.network)).collect();
     let networks = all.networks.iter().filter(|network| is_routing_mesh_network(network) || ids.contains(&network.id));
     let mut remotes: BTreeMap<NetworkId, _> = change
         .remotes
@@ -51,8 +48,8 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
         .map(|(id, change)| {
             (
                 id.clone(),
-                changed_items_currently_present(change, |member| {
-                    all.remote_endpoints_on(id).binary_search(member).is_ok()
+                filter_added_and_removed_items(change, |member| {
+                    all.remote_endpoints_on_network(id).binary_search(member).is_ok()
                 }),
             )
         })
@@ -65,7 +62,7 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
         let nodes: BTreeSet<IpAddr> = behind_ports.iter().copied().filter_map(remote_backend_address).collect();
         let is_changed_node = |address: Option<&IpAddr>| address.is_some_and(|address| nodes.contains(address));
         let known = all
-            .remote_endpoints_on(&mesh.id)
+            .remote_endpoints_on_network(&mesh.id)
             .iter()
             .filter(|remote| is_changed_node(remote.addresses.first()))
             .cloned();
@@ -89,7 +86,7 @@ pub fn state_affected_by_delta(desired: &DesiredState, change: &ClusterNetDelta)
             remotes,
             load_balancer_addresses: all.load_balancer_addresses.clone(),
             load_balancer_addresses_ipv6: all.load_balancer_addresses_ipv6.clone(),
-            node_addresses: changed_items_currently_present(&change.node_addresses, |member| {
+            node_addresses: filter_added_and_removed_items(&change.node_addresses, |member| {
                 all.node_addresses.contains(member)
             })
             .into_iter()
@@ -111,14 +108,14 @@ fn affected_tunnel_peers(desired: &DesiredState, change: &ClusterNetDelta) -> BT
     tunnels.map(|(end, endpoints)| (*end, *endpoints)).collect()
 }
 
-fn affected_services_or_ports<T: ServiceOrIngressPort>(
+fn frontends_affected_by_delta<T: BalancerFrontend>(
     change: &ServiceOrPortListDelta<T, T::Backend>,
     all: &[T],
 ) -> Vec<T> {
-    change.changed_services_or_ports().filter_map(|head| find_same_service_or_port(all, head)).cloned().collect()
+    change.changed_frontends().filter_map(|head| find_frontend_by_identity(all, head)).cloned().collect()
 }
 
-fn changed_items_currently_present<T: Clone>(change: &ListDelta<T>, is_there: impl Fn(&T) -> bool) -> Vec<T> {
+fn filter_added_and_removed_items<T: Clone>(change: &ListDelta<T>, is_there: impl Fn(&T) -> bool) -> Vec<T> {
     change.gone.iter().chain(&change.new).filter(|member| is_there(member)).cloned().collect()
 }
 

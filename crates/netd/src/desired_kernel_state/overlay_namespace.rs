@@ -33,7 +33,7 @@ pub(super) fn add_overlay_namespace(
     }
     let id = NamespaceId::Overlay(network.id.clone());
     let listed = desired.cluster.services.iter().filter(|service| service.network == network.id);
-    let balanced: Vec<_> = listed.map(|service| desired.health.apply_to_service(service)).collect();
+    let balanced: Vec<_> = listed.map(|service| desired.health.adjust_service_backends_for_health(service)).collect();
     let services: Vec<&DesiredService> = balanced.iter().map(|balanced| &*balanced.service).collect();
     let own = desired.cluster.load_balancer_addresses.get(&network.id).copied();
     let mut netns = DesiredNamespace::default();

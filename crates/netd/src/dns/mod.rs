@@ -79,7 +79,7 @@ impl DnsResolvers {
     /// `NotFound` if the namespace is gone, otherwise the system call's error.
     pub fn start_in_namespace(&mut self, path: &Path, preferred: Option<u16>) -> io::Result<u16> {
         let namespace = NetworkNamespace::open(path)?.ok_or(io::ErrorKind::NotFound)?;
-        let (udp, tcp) = namespace.run_inside(|| {
+        let (udp, tcp) = namespace.run_inside_netns(|| {
             // A socket bound while loopback is down would respond from another address.
             crate::kernel::namespace_handle::bring_loopback_up()?;
             bind_preferred_or_free_port(preferred)

@@ -314,11 +314,11 @@ impl KernelNetworkHandle {
             KernelOp::SetSysctl { netns, key, value, optional } => {
                 let write = || {
                     if key == FORWARDING_IPV6 {
-                        sysctl::keep_accepting_ra()?;
+                        sysctl::keep_accepting_router_advertisements()?;
                     }
                     sysctl::write_sysctl(key, value)
                 };
-                match self.open_namespace_or_fail(netns)?.run_inside(write) {
+                match self.open_namespace_or_fail(netns)?.run_inside_netns(write) {
                     Err(error) if *optional && error.kind() == io::ErrorKind::NotFound => Ok(()),
                     other => other,
                 }

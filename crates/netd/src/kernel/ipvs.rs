@@ -38,7 +38,7 @@ pub fn is_ipvs_usable() -> io::Result<bool> {
 /// # Errors
 /// A system call failed.
 pub fn read_namespace_ipvs(netns: &NamespaceHandle, is_wanted: bool) -> io::Result<Option<ObservedIpvs>> {
-    netns.run_inside(|| {
+    netns.run_inside_netns(|| {
         if !is_wanted && !Path::new(LOADED).exists() {
             return Ok(None);
         }
@@ -53,7 +53,7 @@ pub fn read_namespace_ipvs(netns: &NamespaceHandle, is_wanted: bool) -> io::Resu
 /// # Errors
 /// The first change that the kernel rejected. The others were still tried.
 pub fn apply_ipvs_changes(netns: &NamespaceHandle, changes: &[IpvsChange]) -> io::Result<()> {
-    netns.run_inside(|| {
+    netns.run_inside_netns(|| {
         let mut socket = NetlinkSocket::open(NETLINK_GENERIC)?;
         let family =
             resolve_ipvs_genl_family(&mut socket)?.ok_or_else(|| io::Error::other("the kernel has no IPVS"))?;

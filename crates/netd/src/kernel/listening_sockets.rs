@@ -62,7 +62,7 @@ fn has_tcp_listener(process: &str, family: IpFamily, port: u16) -> io::Result<bo
     let path = format!("/proc/{process}/ns/net");
     let open = || NetlinkSocket::open(NETLINK_SOCK_DIAG);
     let mut socket = match NetworkNamespace::open(Path::new(&path))? {
-        Some(namespace) => namespace.run_inside(open)?,
+        Some(namespace) => namespace.run_inside_netns(open)?,
         None if netns::is_same_namespace(Path::new(&path), Path::new(netns::OWN)) => open()?,
         None => return Err(io::ErrorKind::NotFound.into()),
     };
@@ -97,7 +97,7 @@ mod tests {
         let namespace = format!("/proc/{}/ns/net", other.id());
         let seen = has_tcp_listener(other.id(), IpFamily::V4, port);
         let inside = NetworkNamespace::open(Path::new(&namespace)).unwrap().unwrap();
-        let _inner = inside.run_inside(|| TcpListener::bind(("0.0.0.0", port))).unwrap();
+        let _inner = inside.run_inside_netns(|| TcpListener::bind(("0.0.0.0", port))).unwrap();
         assert_eq!((seen.unwrap(), has_tcp_listener(other.id(), IpFamily::V4, port).unwrap()), (false, true));
         other.wait().unwrap();
         assert!(has_tcp_listener(other.id(), IpFamily::V4, port).is_err());

@@ -38,7 +38,7 @@ impl NamespaceHandle {
     /// The namespace cannot be entered.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
         let Some(namespace) = NetworkNamespace::open(path)? else { return Ok(None) };
-        let (route, netfilter) = namespace.run_inside(open_netlink_sockets)?;
+        let (route, netfilter) = namespace.run_inside_netns(open_netlink_sockets)?;
         Ok(Some(Self { namespace: Some(namespace), route, netfilter, flows: None, indices: BTreeMap::new() }))
     }
 
@@ -52,9 +52,9 @@ impl NamespaceHandle {
     ///
     /// # Errors
     /// `work` failed, or the namespace cannot be entered.
-    pub fn run_inside<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub fn run_inside_netns<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         match &self.namespace {
-            Some(namespace) => namespace.run_inside(work),
+            Some(namespace) => namespace.run_inside_netns(work),
             None => work(),
         }
     }
@@ -67,7 +67,7 @@ impl NamespaceHandle {
         if let Some(flows) = &self.flows {
             return Ok(flows.clone());
         }
-        let flows = Arc::new(Mutex::new(self.run_inside(|| NetlinkSocket::open(NETLINK_NETFILTER))?));
+        let flows = Arc::new(Mutex::new(self.run_inside_netns(|| NetlinkSocket::open(NETLINK_NETFILTER))?));
         self.flows = Some(flows.clone());
         Ok(flows)
     }

@@ -186,7 +186,7 @@ impl NetlinkSocket {
     /// The kernel rejects the request, or `Interrupted` if every attempt was interrupted.
     pub fn dump(&mut self, request: &NetlinkRequest) -> io::Result<Vec<NetlinkResponse>> {
         for _ in 0..DUMP_ATTEMPTS_MAX {
-            match self.dump_once(request) {
+            match self.try_uninterrupted_dump(request) {
                 Ok(Some(responses)) => return Ok(responses),
                 Ok(None) => {}
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -217,7 +217,7 @@ impl NetlinkSocket {
         }
     }
 
-    fn dump_once(&mut self, request: &NetlinkRequest) -> io::Result<Option<Vec<NetlinkResponse>>> {
+    fn try_uninterrupted_dump(&mut self, request: &NetlinkRequest) -> io::Result<Option<Vec<NetlinkResponse>>> {
         self.sequence = self.sequence.wrapping_add(1);
         let mut buffer = Vec::new();
         request.encode_into(self.sequence, DUMP, &mut buffer);

@@ -88,7 +88,7 @@ impl NetworkNamespace {
     ///
     /// # Errors
     /// The namespace cannot be entered, or `work` fails.
-    pub fn run_inside<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub fn run_inside_netns<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let _home = RestoreNamespaceGuard(File::open(OWN)?);
         setns(&self.file, CloneFlags::CLONE_NEWNET)?;
         work()

@@ -23,7 +23,7 @@ pub fn read_namespace_state(netns: &mut NamespaceHandle, want: &DesiredNamespace
     let all_routes = route::parse_route_dump(&netns.route.dump(&route::dump_routes_request())?, &names);
     let routes = all_routes.iter().filter_map(ObservedRoute::as_default_route).collect();
     let table_routes = all_routes.iter().filter_map(ObservedRoute::as_policy_route).collect();
-    let loopback_routes = all_routes.iter().filter_map(ObservedRoute::interface_if_loopback_route).collect();
+    let loopback_routes = all_routes.iter().filter_map(ObservedRoute::ipv6_loopback_route_interface).collect();
     let policy_rules = policy_routing::parse_rule_dump(&netns.route.dump(&policy_routing::dump_rules_request())?)
         .into_iter()
         .collect();
@@ -32,7 +32,7 @@ pub fn read_namespace_state(netns: &mut NamespaceHandle, want: &DesiredNamespace
         names.iter().filter(|(_, name)| is_tunnel(name)).map(|(index, name)| (*index, *name)).collect();
     let forwarding = read_forwarding_entries(netns, &tunnels)?;
     let keys: Vec<&String> = want.sysctls.keys().chain(want.optional_sysctls.keys()).collect();
-    let sysctls = if keys.is_empty() { BTreeMap::new() } else { netns.run_inside(|| Ok(read_sysctls(&keys)))? };
+    let sysctls = if keys.is_empty() { BTreeMap::new() } else { netns.run_inside_netns(|| Ok(read_sysctls(&keys)))? };
     let table = nft::read_skep_table(&mut netns.netfilter, TableFamily::Inet)?;
     Ok(ObservedNamespace {
         links,

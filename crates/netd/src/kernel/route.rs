@@ -85,7 +85,7 @@ impl ObservedRoute {
     }
 
     /// Returns the link's name if this is skep's route to `::1`.
-    pub fn interface_if_loopback_route(&self) -> Option<String> {
+    pub fn ipv6_loopback_route_interface(&self) -> Option<String> {
         let is_own = self.header.table == RT_TABLE_LOCAL && self.header.protocol == SKEP_PROTOCOL;
         (is_own && self.destination == Some(Ipv6Addr::LOCALHOST.into())).then(|| self.interface.clone())
     }
@@ -150,7 +150,7 @@ mod tests {
         let links = BTreeMap::from([(5, &name)]);
         let read_back = |request| {
             let route = parse_route_dump(&[simulate_dump_response(request)], &links).remove(0);
-            (route.as_default_route(), route.as_policy_route(), route.interface_if_loopback_route())
+            (route.as_default_route(), route.as_policy_route(), route.ipv6_loopback_route_interface())
         };
         for gateway in ["198.18.0.2", "fd00::2"] {
             let gateway = gateway.parse().unwrap();

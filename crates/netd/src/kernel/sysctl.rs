@@ -42,7 +42,7 @@ pub fn predict_sysctl_changes(key: &str, value: &str) -> Option<SysctlChanges> {
         let links = std::fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten();
         for link in links.map(|link| link.file_name().to_string_lossy().into_owned()) {
             let of_link = |key: &str| format!("net/{family}/conf/{link}/{key}");
-            if key == FORWARDING_IPV6 && would_stop_accepting_ra(&link) {
+            if key == FORWARDING_IPV6 && forwarding_would_disable_accept_ra(&link) {
                 note(of_link("accept_ra"), ACCEPT_RA_ALWAYS);
             }
             note(of_link("forwarding"), value);
@@ -78,7 +78,7 @@ const ACCEPT_RA: &str = "1";
 const ACCEPT_RA_ALWAYS: &str = "2";
 
 /// Returns whether a link accepts router advertisements now but would stop once forwarding is enabled.
-fn would_stop_accepting_ra(link: &str) -> bool {
+fn forwarding_would_disable_accept_ra(link: &str) -> bool {
     let is = |key: &str, value| read_sysctl(&format!("net/ipv6/conf/{link}/{key}")).as_deref() == Some(value);
     !is("forwarding", "1") && is("accept_ra", ACCEPT_RA)
 }
@@ -88,7 +88,7 @@ fn would_stop_accepting_ra(link: &str) -> bool {
 ///
 /// # Errors
 /// The setting of a link cannot be changed.
-pub fn keep_accepting_ra() -> std::io::Result<()> {
+pub fn keep_accepting_router_advertisements() -> std::io::Result<()> {
     let links = match std::fs::read_dir("/proc/sys/net/ipv6/conf") {
         Ok(links) => links,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -96,7 +96,7 @@ pub fn keep_accepting_ra() -> std::io::Result<()> {
     };
     for link in links {
         let link = link?.file_name().to_string_lossy().into_owned();
-        if would_stop_accepting_ra(&link) {
+        if forwarding_would_disable_accept_ra(&link) {
             write_sysctl(&format!("net/ipv6/conf/{link}/accept_ra"), ACCEPT_RA_ALWAYS)?;
         }
     }

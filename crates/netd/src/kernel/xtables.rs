@@ -32,7 +32,7 @@ pub struct InterfaceDirection<'a> {
 ///
 /// # Errors
 /// A system call failed.
-pub fn find_blocked_interfaces<'a>(
+pub fn interfaces_blocked_by_iptables_legacy<'a>(
     family: IpFamily,
     hook: u32,
     ways: Vec<InterfaceDirection<'a>>,
@@ -154,9 +154,9 @@ mod tests {
                 assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
             }
             [IpFamily::V4, IpFamily::V6].map(|family| {
-                assert_eq!(find_blocked_interfaces(family, HOOK_INPUT, Vec::new()).unwrap(), None);
+                assert_eq!(interfaces_blocked_by_iptables_legacy(family, HOOK_INPUT, Vec::new()).unwrap(), None);
                 let ways = [true, false].map(|is_input| InterfaceDirection { is_input, link: "docker0" }).to_vec();
-                let closed = find_blocked_interfaces(family, HOOK_FORWARD, ways).unwrap();
+                let closed = interfaces_blocked_by_iptables_legacy(family, HOOK_FORWARD, ways).unwrap();
                 closed.map(|ways| ways.iter().map(|way| if way.is_input { "-i" } else { "-o" }).collect::<Vec<_>>())
             })
         });

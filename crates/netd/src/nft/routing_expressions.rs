@@ -76,7 +76,7 @@ impl Rule {
 
     /// Matches packets that fail the reverse path check: no route to the source address uses the input interface. Only
     /// valid in prerouting.
-    pub fn lacks_reverse_path(self) -> Self {
+    pub fn fails_reverse_path_check(self) -> Self {
         self.load_fib_result(FIB_RESULT_LINK, FIB_SOURCE | FIB_INPUT_LINK | FIB_PRESENT).compare_register(true, &[0; 4])
     }
 

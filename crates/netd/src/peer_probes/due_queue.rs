@@ -4,18 +4,18 @@ use super::path_state::Ticks;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A priority queue, earliest first, that holds each item at most once.
-pub(super) struct DueQueue<T> {
+pub(super) struct DeadlineQueue<T> {
     by_time: BTreeSet<(Ticks, T)>,
     due_times: BTreeMap<T, Ticks>,
 }
 
-impl<T> Default for DueQueue<T> {
+impl<T> Default for DeadlineQueue<T> {
     fn default() -> Self {
         Self { by_time: BTreeSet::new(), due_times: BTreeMap::new() }
     }
 }
 
-impl<T: Ord + Clone> DueQueue<T> {
+impl<T: Ord + Clone> DeadlineQueue<T> {
     /// Makes `item` due at `due`, unless it is already due earlier.
     pub(super) fn schedule(&mut self, item: T, due: Ticks) {
         if self.due_times.get(&item).is_some_and(|earlier| *earlier <= due) {
@@ -32,7 +32,7 @@ impl<T: Ord + Clone> DueQueue<T> {
     }
 
     /// Removes and returns the item that has been due the longest.
-    pub(super) fn pop_due(&mut self, now: Ticks) -> Option<T> {
+    pub(super) fn pop_earliest_expired(&mut self, now: Ticks) -> Option<T> {
         self.by_time.first().filter(|(due, _)| *due <= now)?;
         let (_, item) = self.by_time.pop_first()?;
         self.due_times.remove(&item);

@@ -48,7 +48,7 @@ struct SharedProberState {
 impl ProberHandle {
     /// Makes the probing thread read the desired state again. `underlay` is the host link that carries the tunnels, if
     /// known; its MTU limits the size of the probes.
-    pub fn notify_of_change(&self, underlay: Option<UnderlayLink>) {
+    pub fn invalidate_probe_targets(&self, underlay: Option<UnderlayLink>) {
         let mut shared = self.lock();
         shared.targets_are_current = false;
         shared.underlay = underlay;
@@ -96,16 +96,16 @@ impl PeerProber {
 
     /// Probes the other nodes and sends the results to netd's `worker` thread, until that thread exits.
     pub fn run(mut self, worker: &Sender<WorkerEvent>) {
-        while self.refresh_and_probe(worker).is_ok() {
+        while self.run_probe_cycle(worker).is_ok() {
             if !self.scheduler.has_peers() && self.task_namespaces.is_empty() {
                 self.handle.wait_for_change();
             }
         }
     }
 
-    fn refresh_and_probe(&mut self, worker: &Sender<WorkerEvent>) -> Result<(), SendError<WorkerEvent>> {
+    fn run_probe_cycle(&mut self, worker: &Sender<WorkerEvent>) -> Result<(), SendError<WorkerEvent>> {
         self.refresh_targets();
-        self.sockets.open_missing();
+        self.sockets.open_missing_sockets();
         self.publish_health();
         let exited = self.take_exited_containers();
         if !exited.is_empty() {
@@ -113,11 +113,11 @@ impl PeerProber {
         }
         for _ in 0..TICKS_PER_REFRESH {
             let started = Instant::now();
-            for (network, source, frame) in self.sockets.receive_all() {
+            for (network, source, frame) in self.sockets.receive_pending_frames() {
                 self.scheduler.receive(&network, source, frame, &mut self.sockets);
             }
             self.scheduler.tick(&mut self.sockets);
-            if let Some(results) = self.scheduler.take_changed_results() {
+            if let Some(results) = self.scheduler.take_probe_results_if_changed() {
                 worker.blocking_send(WorkerEvent::ProbeResults(Box::new(results)))?;
             }
             if !self.scheduler.has_peers() {

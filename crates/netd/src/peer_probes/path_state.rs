@@ -32,7 +32,7 @@ pub(super) enum Reachability {
 
 /// The kind of request that a peer has answered: a small probe, an MTU-sized probe or an echo request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ResponseKind {
+pub(super) enum ProbeResponseKind {
     SmallProbe,
     FullSizeProbe,
     /// The peer's netd has responded to an echo request.
@@ -40,7 +40,7 @@ pub(super) enum ResponseKind {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct PathState {
+pub(super) struct TunnelProbeState {
     pub(super) reachability: Reachability,
     /// Whether the peer is known to answer probes, so that a missing response indicates a broken tunnel.
     pub(super) expects_responses: bool,
@@ -56,7 +56,7 @@ pub(super) struct PathState {
     missed_full_size_probes: u32,
 }
 
-impl PathState {
+impl TunnelProbeState {
     pub(super) fn new(reachability: Reachability, must_respond: bool) -> Self {
         let expects_responses = must_respond || reachability != Reachability::Reachable;
         Self { reachability, expects_responses, round_trip: 1, ..Self::default() }
@@ -71,23 +71,23 @@ impl PathState {
         self.full_size_sent = Some(now);
     }
 
-    pub(super) fn record_response(&mut self, kind: ResponseKind, sent: Ticks, now: Ticks) {
+    pub(super) fn record_response(&mut self, kind: ProbeResponseKind, sent: Ticks, now: Ticks) {
         self.reachability = Reachability::Reachable;
         self.expects_responses = true;
         self.waiting_since = None;
         self.missed_probes = 0;
         self.round_trip = (now - sent).clamp(1, ROUND_TRIP_MAX);
         match kind {
-            ResponseKind::FullSizeProbe => {
+            ProbeResponseKind::FullSizeProbe => {
                 self.full_size_sent = None;
                 self.missed_full_size_probes = 0;
             }
             // The full-size probe was sent first, so its response should have come by now.
-            ResponseKind::SmallProbe if self.full_size_sent == Some(sent) => {
+            ProbeResponseKind::SmallProbe if self.full_size_sent == Some(sent) => {
                 self.full_size_sent = None;
                 self.missed_full_size_probes = self.missed_full_size_probes.saturating_add(1);
             }
-            ResponseKind::SmallProbe | ResponseKind::Echo => {}
+            ProbeResponseKind::SmallProbe | ProbeResponseKind::Echo => {}
         }
     }
 
@@ -102,14 +102,14 @@ impl PathState {
     }
 
     /// Returns for how long a response has been overdue, or `None` if none is due yet.
-    pub(super) fn overdue_for(&self, now: Ticks) -> Option<Ticks> {
+    pub(super) fn time_since_response_was_due(&self, now: Ticks) -> Option<Ticks> {
         now.checked_sub(self.waiting_since? + self.round_trip)
     }
 
     /// Returns the tunnel's reachability, downgraded if probes have gone unanswered for too long. Only a response can
     /// upgrade it.
     pub(super) fn assess(&self, now: Ticks) -> Reachability {
-        let implied = match self.overdue_for(now).filter(|_| self.missed_probes >= MISSED_PROBES_MIN) {
+        let implied = match self.time_since_response_was_due(now).filter(|_| self.missed_probes >= MISSED_PROBES_MIN) {
             Some(LOST_AFTER..) => Reachability::Lost,
             Some(SILENT_AFTER..) => Reachability::Silent,
             _ => Reachability::Reachable,
@@ -118,7 +118,7 @@ impl PathState {
     }
 
     /// Whether full-size probes have been missed, but too few to rule out ordinary packet loss.
-    pub(super) fn suspects_mtu(&self) -> bool {
+    pub(super) fn is_mtu_problem_suspected(&self) -> bool {
         (1..MISSED_PROBES_MIN).contains(&self.missed_full_size_probes)
     }
 

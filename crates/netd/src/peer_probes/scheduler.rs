@@ -2,8 +2,8 @@
 //!
 //! Each kind of frame has a budget per tick. With more peers than a budget covers, intervals grow instead of the cost.
 
-use super::due_queue::DueQueue;
-use super::path_state::{PathState, Reachability, ResponseKind, TICKS_PER_SECOND, Ticks};
+use super::due_queue::DeadlineQueue;
+use super::path_state::{ProbeResponseKind, Reachability, TICKS_PER_SECOND, Ticks, TunnelProbeState};
 use super::targets::{PeersByMac, ProbeTarget};
 use crate::backend_health::{ProbeResults, TunnelPath};
 use crate::probe_frames::{PeerNotice, ReceivedFrame};
@@ -55,7 +55,7 @@ pub(super) trait FrameSender {
 struct ProbedPath {
     id: TunnelPath,
     target: ProbeTarget,
-    state: PathState,
+    state: TunnelProbeState,
 }
 
 #[derive(Default)]
@@ -75,12 +75,12 @@ pub(super) struct ProbeScheduler {
     token_offset: u32,
     peers: BTreeMap<IpAddr, ProbedPeer>,
     peers_by_mac: PeersByMac,
-    regular_probes: DueQueue<IpAddr>,
+    regular_probes: DeadlineQueue<IpAddr>,
     /// Peers with an outstanding response.
-    retries: DueQueue<IpAddr>,
-    full_checks: DueQueue<TunnelPath>,
+    retries: DeadlineQueue<IpAddr>,
+    full_checks: DeadlineQueue<TunnelPath>,
     /// The tunnels through which this node must send the list of its ended tasks, ordered by due time.
-    announcements: DueQueue<TunnelPath>,
+    announcements: DeadlineQueue<TunnelPath>,
     last_task_end: Ticks,
     /// This node's ended tasks, each with the time until which it is announced to other nodes.
     ended_local_tasks: BTreeMap<TaskId, Ticks>,
@@ -114,16 +114,16 @@ impl ProbeScheduler {
         self.peers_by_mac.clear();
         for (id, target) in targets {
             let mut state = match previous.remove(&id) {
-                Some((old, _)) if target.may_ignore_probes_unlike(&old) => {
-                    PathState::new(Reachability::Reachable, false)
+                Some((old, _)) if target.may_have_lost_probe_support(&old) => {
+                    TunnelProbeState::new(Reachability::Reachable, false)
                 }
                 // The node has just reconnected to the managers, so its earlier silence is outdated.
                 Some((old, _)) if target.must_respond && !old.must_respond && old.tasks.is_empty() => {
                     self.full_checks.schedule(id.clone(), self.now);
-                    PathState::new(Reachability::Reachable, true)
+                    TunnelProbeState::new(Reachability::Reachable, true)
                 }
                 Some((_, state)) => state,
-                None => PathState::new(self.saved_reachability(&id), target.must_respond),
+                None => TunnelProbeState::new(self.last_reported_reachability(&id), target.must_respond),
             };
             state.expects_responses |= target.must_respond;
             if !self.full_checks.contains(&id) {
@@ -139,7 +139,7 @@ impl ProbeScheduler {
         self.results_are_outdated = true;
     }
 
-    fn saved_reachability(&self, path: &TunnelPath) -> Reachability {
+    fn last_reported_reachability(&self, path: &TunnelPath) -> Reachability {
         if self.results.lost_paths.contains(path) {
             Reachability::Lost
         } else if self.results.silent_paths.contains(path) {
@@ -176,7 +176,7 @@ impl ProbeScheduler {
         match frame {
             ReceivedFrame::ProbeResponse(token) => {
                 let is_full_size = token.wrapping_sub(self.token_offset) % 2 == 1;
-                let kind = if is_full_size { ResponseKind::FullSizeProbe } else { ResponseKind::SmallProbe };
+                let kind = if is_full_size { ProbeResponseKind::FullSizeProbe } else { ProbeResponseKind::SmallProbe };
                 self.receive_response(peer, network, kind, token, sender);
             }
             ReceivedFrame::Notice(notice) => self.receive_notice(peer, network, notice, sender),
@@ -200,7 +200,7 @@ impl ProbeScheduler {
                 self.results_are_outdated |= self.ended_remote_tasks.insert(task);
             }
         }
-        let Some(path) = peer.path_on(network) else { return };
+        let Some(path) = peer.path_for_network_mut(network) else { return };
         path.state.record_notice(notice.mtu, self.now);
         // A lost path without backends would otherwise wait for its next full check.
         if path.state.reachability == Reachability::Lost {
@@ -210,7 +210,7 @@ impl ProbeScheduler {
             path.send_notice(reply, sender);
         }
         if let Some(token) = notice.echo_reply {
-            self.receive_response(address, network, ResponseKind::Echo, token, sender);
+            self.receive_response(address, network, ProbeResponseKind::Echo, token, sender);
         }
     }
 
@@ -218,7 +218,7 @@ impl ProbeScheduler {
         &mut self,
         address: IpAddr,
         network: &NetworkId,
-        kind: ResponseKind,
+        kind: ProbeResponseKind,
         token: u32,
         sender: &mut impl FrameSender,
     ) {
@@ -226,10 +226,10 @@ impl ProbeScheduler {
         let age = Ticks::from(current_token.wrapping_sub(token)).div_ceil(2);
         let Some(sent) = self.now.checked_sub(age).filter(|_| age <= RESPONSE_AGE_MAX) else { return };
         let Some(peer) = self.peers.get_mut(&address) else { return };
-        let Some(path) = peer.path_on(network) else { return };
+        let Some(path) = peer.path_for_network_mut(network) else { return };
         let was_reachable = path.state.reachability == Reachability::Reachable;
         path.state.record_response(kind, sent, self.now);
-        if path.state.suspects_mtu() {
+        if path.state.is_mtu_problem_suspected() {
             self.full_checks.schedule(path.id.clone(), self.now + TICKS_PER_SECOND / 2);
         }
         if was_reachable {
@@ -249,22 +249,22 @@ impl ProbeScheduler {
         self.ended_local_tasks.retain(|_, expiry| *expiry > self.now);
         // Full checks come first, so that a full-size probe precedes every small probe of the same tick.
         for _ in 0..FULL_CHECKS_PER_TICK {
-            let Some(path) = self.full_checks.pop_due(self.now) else { break };
-            self.send_full_check(path, sender);
+            let Some(path) = self.full_checks.pop_earliest_expired(self.now) else { break };
+            self.send_mtu_probe_and_status(path, sender);
         }
         let mut retries = 0;
         while retries < RETRIES_PER_TICK
-            && let Some(peer) = self.retries.pop_due(self.now)
+            && let Some(peer) = self.retries.pop_earliest_expired(self.now)
         {
-            retries += self.retry_overdue_paths(peer, sender);
+            retries += self.retry_unanswered_probes(peer, sender);
         }
         for _ in 0..FULL_RATE_PEERS / PROBE_INTERVAL {
-            let Some(peer) = self.regular_probes.pop_due(self.now) else { break };
-            self.send_regular_probe(peer, sender);
+            let Some(peer) = self.regular_probes.pop_earliest_expired(self.now) else { break };
+            self.send_periodic_probe(peer, sender);
         }
         let mut notices = 0;
         while notices < ANNOUNCEMENTS_PER_TICK
-            && let Some(path) = self.announcements.pop_due(self.now)
+            && let Some(path) = self.announcements.pop_earliest_expired(self.now)
         {
             notices += self.send_notices(&path, sender);
             if self.now < self.last_task_end + ANNOUNCEMENT_REPEATS_FOR {
@@ -274,11 +274,11 @@ impl ProbeScheduler {
         self.now += 1;
     }
 
-    fn send_full_check(&mut self, id: TunnelPath, sender: &mut impl FrameSender) {
+    fn send_mtu_probe_and_status(&mut self, id: TunnelPath, sender: &mut impl FrameSender) {
         let token = self.token();
         let Some(peer) = self.peers.get_mut(&id.peer) else { return };
         let interval = FULL_CHECK_INTERVAL * peer.slowdown();
-        let Some(path) = peer.path_on(&id.network) else { return };
+        let Some(path) = peer.path_for_network_mut(&id.network) else { return };
         let probe = OutgoingFrame::Probe { token: token.wrapping_add(1), packet_bytes: path.target.network.mtu };
         if sender.send(&id, &path.target, probe) {
             path.state.record_full_size_probe(self.now);
@@ -291,12 +291,13 @@ impl ProbeScheduler {
 
     /// For each tunnel to the node at `address` that has an overdue probe response, updates its reachability and probes
     /// it again. Returns the number of probes attempted.
-    fn retry_overdue_paths(&mut self, address: IpAddr, sender: &mut impl FrameSender) -> usize {
+    fn retry_unanswered_probes(&mut self, address: IpAddr, sender: &mut impl FrameSender) -> usize {
         let now = self.now;
         let token = self.token();
         let echo_request = PeerNotice { echo_request: Some(token), ..self.empty_notice() };
         let Some(peer) = self.peers.get_mut(&address) else { return 0 };
-        let is_overdue = |path: &ProbedPath| path.state.is_waiting() && path.state.overdue_for(now).is_some();
+        let is_overdue =
+            |path: &ProbedPath| path.state.is_waiting() && path.state.time_since_response_was_due(now).is_some();
         // When one path fails the whole node may be gone, so its other paths do not wait for their turn.
         let is_suspect =
             peer.paths.iter().any(|path| is_overdue(path) && path.state.reachability == Reachability::Reachable);
@@ -323,7 +324,7 @@ impl ProbeScheduler {
         probes
     }
 
-    fn send_regular_probe(&mut self, address: IpAddr, sender: &mut impl FrameSender) {
+    fn send_periodic_probe(&mut self, address: IpAddr, sender: &mut impl FrameSender) {
         let token = self.token();
         let echo_request = PeerNotice { echo_request: Some(token), ..self.empty_notice() };
         let Some(peer) = self.peers.get_mut(&address) else { return };
@@ -345,7 +346,9 @@ impl ProbeScheduler {
     fn send_notices(&mut self, id: &TunnelPath, sender: &mut impl FrameSender) -> usize {
         let token = self.token();
         let mut notice = self.empty_notice();
-        let Some(path) = self.peers.get_mut(&id.peer).and_then(|peer| peer.path_on(&id.network)) else { return 0 };
+        let Some(path) = self.peers.get_mut(&id.peer).and_then(|peer| peer.path_for_network_mut(&id.network)) else {
+            return 0;
+        };
         notice.echo_request = path.needs_echo_requests().then_some(token);
         // If not all tasks fit, those that the managers still list matter most.
         let mut tasks: Vec<_> = self.ended_local_tasks.iter().collect();
@@ -371,7 +374,7 @@ impl ProbeScheduler {
 }
 
 impl ProbedPeer {
-    fn path_on(&mut self, network: &NetworkId) -> Option<&mut ProbedPath> {
+    fn path_for_network_mut(&mut self, network: &NetworkId) -> Option<&mut ProbedPath> {
         self.paths.iter_mut().find(|path| path.id.network == *network)
     }
 

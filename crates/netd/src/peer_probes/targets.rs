@@ -42,7 +42,7 @@ impl ProbeTarget {
     /// Whether the tunnel's probe history must be discarded when this target replaces `previous`, because the node may
     /// no longer answer probes even though it is reachable. It may have been downgraded, or run an older version that
     /// answers only on some ports.
-    pub(super) fn may_ignore_probes_unlike(&self, previous: &Self) -> bool {
+    pub(super) fn may_have_lost_probe_support(&self, previous: &Self) -> bool {
         // The managers withdraw both the mark and the tasks of a node that is down. Its connections must still be reset.
         let was_declared_down = previous.must_respond && self.tasks.is_empty();
         let gets_first_task = previous.tasks.is_empty() && !self.tasks.is_empty();
@@ -82,7 +82,7 @@ fn targets_on_network(
     known: &PeersByMac,
 ) -> Option<Vec<(TunnelPath, ProbeTarget)>> {
     let own = cluster.load_balancer_addresses.get(&network.id)?.addr();
-    let own_ip = address_on_tunnel(network, own)?;
+    let own_ip = balancer_ipv4_inside_tunnel(network, own)?;
     let probed = Arc::new(ProbedNetwork {
         name: network.name.clone(),
         is_mesh: matches!(network.kind, NetworkKind::Mesh { .. }),
@@ -92,7 +92,7 @@ fn targets_on_network(
     });
     let backends = if probed.is_mesh { mesh_backends(cluster) } else { overlay_backends(cluster, network) };
     let mut endpoints_by_peer: BTreeMap<IpAddr, Vec<&RemoteEndpoint>> = BTreeMap::new();
-    for remote in cluster.remote_endpoints_on(&network.id) {
+    for remote in cluster.remote_endpoints_on_network(&network.id) {
         endpoints_by_peer.entry(remote.tunnel).or_default().push(remote);
     }
     let mut targets = Vec::new();
@@ -110,13 +110,18 @@ fn targets_on_network(
             continue;
         };
         let Some(address) = balancer.addresses.first() else { continue };
-        let Some(peer_ip) = address_on_tunnel(network, *address) else { continue };
+        let Some(peer_ip) = balancer_ipv4_inside_tunnel(network, *address) else { continue };
         let peer_port = backends.served_ports.get(address).copied().unwrap_or(DISCARD_PORT);
         let target = ProbeTarget {
             network: probed.clone(),
             addresses: FrameAddresses { own_mac: mac_from_ip(own), own_ip, peer_mac: balancer.mac, peer_ip, peer_port },
             must_respond: balancer.responds_to_probes,
-            tasks: endpoints.iter().flat_map(|endpoint| backends.tasks_at(endpoint)).copied().cloned().collect(),
+            tasks: endpoints
+                .iter()
+                .flat_map(|endpoint| backends.task_ids_for_endpoint(endpoint))
+                .copied()
+                .cloned()
+                .collect(),
         };
         targets.push((TunnelPath { peer, network: network.id.clone() }, target));
     }
@@ -134,7 +139,8 @@ fn find_load_balancer<'a>(
     if candidates.is_empty() {
         // Managers before 0.4 mark no endpoint, and none marks those of a node that is down. The mesh has only load
         // balancers, and on an overlay the load balancer is the endpoint that is not a backend.
-        candidates.extend(endpoints.iter().filter(|endpoint| is_mesh || backends.tasks_at(endpoint).is_empty()));
+        candidates
+            .extend(endpoints.iter().filter(|endpoint| is_mesh || backends.task_ids_for_endpoint(endpoint).is_empty()));
     }
     match candidates[..] {
         [only] => Some(only),
@@ -143,7 +149,7 @@ fn find_load_balancer<'a>(
 }
 
 impl<'a> BackendsByAddress<'a> {
-    fn tasks_at(&self, endpoint: &RemoteEndpoint) -> &[&'a TaskId] {
+    fn task_ids_for_endpoint(&self, endpoint: &RemoteEndpoint) -> &[&'a TaskId] {
         endpoint.addresses.first().and_then(|address| self.tasks.get(address)).map_or(&[], Vec::as_slice)
     }
 }
@@ -173,7 +179,7 @@ fn overlay_backends<'a>(cluster: &'a ClusterNetState, network: &DesiredNetwork) 
 
 /// Converts a load balancer's allocated `address` to the IPv4 address used in probes. That is the same address on an
 /// overlay, but the routing mesh tunnel has its own address range.
-fn address_on_tunnel(network: &DesiredNetwork, address: IpAddr) -> Option<Ipv4Addr> {
+fn balancer_ipv4_inside_tunnel(network: &DesiredNetwork, address: IpAddr) -> Option<Ipv4Addr> {
     let address = match network.kind {
         NetworkKind::Mesh { .. } => {
             node_number_to_mesh_address(IpFamily::V4, node_number_from_address(network, address)?)

@@ -38,7 +38,7 @@ impl TunnelSockets {
     }
 
     /// Opens the sockets that are missing, because their link is new or has been replaced.
-    pub(super) fn open_missing(&mut self) {
+    pub(super) fn open_missing_sockets(&mut self) {
         for (network, tunnel) in self.0.iter_mut().filter(|(_, tunnel)| tunnel.socket.is_none()) {
             match open_socket(tunnel.namespace.as_deref()) {
                 Ok(socket) => tunnel.socket = socket,
@@ -54,7 +54,7 @@ impl TunnelSockets {
     }
 
     /// Returns the frames that have arrived, each with its network and source MAC address.
-    pub(super) fn receive_all(&mut self) -> Vec<(NetworkId, [u8; 6], ReceivedFrame)> {
+    pub(super) fn receive_pending_frames(&mut self) -> Vec<(NetworkId, [u8; 6], ReceivedFrame)> {
         let mut frames = Vec::new();
         let mut buffer = [0; FRAME_BYTES_MAX];
         for (network, tunnel) in &mut self.0 {
@@ -101,5 +101,5 @@ impl FrameSender for TunnelSockets {
 fn open_socket(namespace: Option<&Path>) -> io::Result<Option<PacketSocket>> {
     let Some(path) = namespace else { return PacketSocket::open(MESH_TUNNEL, &RECEIVE_FILTER).map(Some) };
     let Some(namespace) = NetworkNamespace::open(path)? else { return Ok(None) };
-    namespace.run_inside(|| PacketSocket::open(OVERLAY_TUNNEL, &RECEIVE_FILTER)).map(Some)
+    namespace.run_inside_netns(|| PacketSocket::open(OVERLAY_TUNNEL, &RECEIVE_FILTER)).map(Some)
 }

@@ -58,7 +58,7 @@ fn block_forwarding_rules() -> Vec<Rule> {
 
 /// Returns the (input, output) interface pairs between which skep's rules recently blocked forwarding. `table` must
 /// have been read from the kernel.
-pub fn recently_blocked_iif_oif_pairs(table: &Table) -> Vec<(String, String)> {
+pub fn recently_blocked_interface_pairs(table: &Table) -> Vec<(String, String)> {
     let keys = table.sets.get(BLOCKED).into_iter().flat_map(|set| set.elements.keys());
     keys.filter_map(|key| key.split_at_checked(INTERFACE_NAME_LENGTH))
         .map(|(from, to)| (decode_string(from), decode_string(to)))

@@ -77,7 +77,7 @@ pub fn build_host_table<'a>(
     if let Some(mesh) = facts.mesh {
         ingress::add_mesh_tunnel_chains(mesh, facts.marked, &mut table);
         if facts.prepares_downgrade {
-            ingress::add_connmark_rules_for_downgrade(mesh, &mut table);
+            ingress::add_backward_compatible_connmark_rules(mesh, &mut table);
         }
     }
     encrypted_tunnels::add_encryption_rules(&facts.encrypted, &mut table);

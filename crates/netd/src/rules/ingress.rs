@@ -155,11 +155,11 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, marked: bool, table
     let apart = Rule::new().iif_is(MESH_TUNNEL).load_ethernet_source().lookup_in_map(ZONES).set_ct_original_zone();
     // Probes and their responses are invalid to conntrack, and the host's firewall would drop and log them. netd has
     // already read a response from the link.
-    let response = tcp_from_tunnel().destination_port_is(PROBE_SOURCE_PORT).with_verdict(&Verdict::Drop);
-    let raw = vec![response, tcp_from_tunnel().source_port_is(PROBE_SOURCE_PORT).notrack(), apart];
+    let response = match_tcp_from_mesh_tunnel().destination_port_is(PROBE_SOURCE_PORT).with_verdict(&Verdict::Drop);
+    let raw = vec![response, match_tcp_from_mesh_tunnel().source_port_is(PROBE_SOURCE_PORT).notrack(), apart];
     let chains = [
         ("mesh_zone", Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_RAW, raw)),
-        ("mesh_reset", Chain::new_base("filter", HOOK_INPUT, PRIORITY_RESET, reset_rules(marked))),
+        ("mesh_reset", Chain::new_base("filter", HOOK_INPUT, PRIORITY_RESET, tcp_reset_rules(marked))),
         (
             "mesh_in",
             Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_LAST, mark_reply(Rule::new().iif_is_not(MESH_TUNNEL))),
@@ -171,14 +171,14 @@ pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, marked: bool, table
     table.chains.extend(chains.map(|(name, chain)| (name.to_owned(), chain)));
 }
 
-fn tcp_from_tunnel() -> Rule {
+fn match_tcp_from_mesh_tunnel() -> Rule {
     Rule::new().iif_is(MESH_TUNNEL).protocol_is(PROTOCOL_TCP)
 }
 
 /// Returns the rules that send a RST in response to another node's probe, and to a segment for an ingress port whose NAT
 /// entry was deleted. `marked` says whether IPVS balances the ingress ports.
-fn reset_rules(marked: bool) -> Vec<Rule> {
-    let mut rules = vec![tcp_from_tunnel().source_port_is(PROBE_SOURCE_PORT).reject_tcp_reset()];
+fn tcp_reset_rules(marked: bool) -> Vec<Rule> {
+    let mut rules = vec![match_tcp_from_mesh_tunnel().source_port_is(PROBE_SOURCE_PORT).reject_tcp_reset()];
     rules.extend(marked.then(super::ipvs_fwmarks::accept_marked_packets_rule));
     let to_ingress_port = Rule::new().load_protocol(0).load_destination_port(1).in_set(INGRESS_PORTS);
     rules.push(to_ingress_port.is_tcp_without_syn().reject_tcp_reset());
@@ -186,7 +186,7 @@ fn reset_rules(marked: bool) -> Vec<Rule> {
 }
 
 /// Marks connections from the tunnel as versions before 0.4 expect, so that they survive a downgrade.
-pub(super) fn add_connmark_rules_for_downgrade(mesh: &RoutingMesh<'_>, table: &mut Table) {
+pub(super) fn add_backward_compatible_connmark_rules(mesh: &RoutingMesh<'_>, table: &mut Table) {
     const MACS: &str = "mesh_stations";
     let mut macs = Set::new(SetDataType::MAC, SetKind::Map(SetDataType::MARK));
     for peer in &mesh.peers {

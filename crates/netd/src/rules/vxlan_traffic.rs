@@ -50,7 +50,7 @@ impl VxlanEndpoint {
     pub(super) fn raw_prerouting_rules(&self) -> impl Iterator<Item = Rule> {
         // A container with raw sockets can write a peer's address into its packets.
         let forged = self.match_skep_vxlan_packets(Rule::new).map(|rule| {
-            count_and_drop(rule.load_iif_name(0).in_set(BRIDGES).destination_is_local().lacks_reverse_path())
+            count_and_drop(rule.load_iif_name(0).in_set(BRIDGES).destination_is_local().fails_reverse_path_check())
         });
         // Untrack only packets addressed to this host: others may tunnel through it and depend on its NAT.
         forged

@@ -4,14 +4,14 @@
 //! the connection, and gets a RST.
 
 use super::{ReconcileCause, ReconcileScope, ReconcileWorker};
-use crate::backend_health::{BackendHealth, ProbeResults, TunnelPath, tasks_at_endpoints};
+use crate::backend_health::{BackendHealth, ProbeResults, TunnelPath, backend_task_ids_for_endpoints};
 use crate::desired_state::DesiredState;
 use crate::kernel::conntrack::StaleFlowFilter;
 use crate::kernel_state::{FlowDestinations, ForwardingEntry, NamespaceId};
 use crate::kernel_state_diff::KernelOp;
 use crate::routing_mesh::{FAMILIES, node_number_from_address, node_number_to_mesh_address};
 use skep_model::id::{ContainerId, NetworkId, TaskId};
-use skep_model::network_state::state_delta::{ClusterNetDelta, ListDelta, ServiceOrIngressPort};
+use skep_model::network_state::state_delta::{BalancerFrontend, ClusterNetDelta, ListDelta};
 use skep_model::network_state::{DesiredEndpoint, NetworkKind};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -30,21 +30,22 @@ impl ReconcileWorker {
         self.set_backend_health(BackendHealth { probes: results, ..before });
 
         // The retransmitted SYN of a connection that is still being opened can go to another backend.
-        let silent = self.with_desired_state(|desired| addresses_behind_paths(desired, &silent));
+        let silent = self.with_desired_state(|desired| destinations_reached_via_tunnels(desired, &silent));
         self.delete_conntrack_flows(silent.iter(), |address, _| StaleFlowFilter::UnansweredTcpTo(address));
         let ended = self.with_desired_state(|desired| overlay_addresses_of_tasks(desired, &ended));
         self.reset_nat_connections(&ended);
-        let lost = self.with_desired_state(|desired| addresses_behind_paths(desired, &lost));
+        let lost = self.with_desired_state(|desired| destinations_reached_via_tunnels(desired, &lost));
         self.delete_conntrack_flows(lost.iter(), |address, _| StaleFlowFilter::AllTcpTo(address));
         self.suspend_ipvs_destinations(lost);
         self.save_backend_health();
     }
 
     /// Stops using the tasks of containers that have exited. Returns whether any of them was a backend.
-    pub(super) fn withdraw_exited_containers(&mut self, containers: &BTreeSet<ContainerId>) -> bool {
+    pub(super) fn remove_exited_containers_from_backends(&mut self, containers: &BTreeSet<ContainerId>) -> bool {
         let health = self.with_desired_state(|desired| {
             let endpoints = desired.local.endpoints.iter().filter(|endpoint| containers.contains(&endpoint.container));
-            let ended = &tasks_at_endpoints(&desired.cluster, endpoints) | &desired.health.ended_local_tasks;
+            let ended =
+                &backend_task_ids_for_endpoints(&desired.cluster, endpoints) | &desired.health.ended_local_tasks;
             (ended != desired.health.ended_local_tasks)
                 .then(|| BackendHealth { ended_local_tasks: ended, ..desired.health.clone() })
         });
@@ -60,12 +61,12 @@ impl ReconcileWorker {
     }
 
     fn set_backend_health(&mut self, health: BackendHealth) {
-        let affected = self.with_desired_state(|desired| delta_naming_affected_services(desired, &health));
+        let affected = self.with_desired_state(|desired| reconcile_scope_for_health_change(desired, &health));
         let edit = |worker: &mut Self| {
             worker.with_desired_state_mut(|desired| desired.health = health);
             Ok(())
         };
-        if let Err(error) = self.edit_and_reconcile(&affected, edit) {
+        if let Err(error) = self.edit_desired_state_and_reconcile(&affected, edit) {
             tracing::warn!(%error, "cannot update the load balancers' backends, trying again");
         }
     }
@@ -130,7 +131,7 @@ impl ReconcileWorker {
 
 /// Finds the services and published ports with a backend whose state in `health` differs from that in `desired`.
 /// Returns them as a delta without actual changes, which serves to limit reconciliation to them.
-fn delta_naming_affected_services(desired: &DesiredState, health: &BackendHealth) -> ClusterNetDelta {
+fn reconcile_scope_for_health_change(desired: &DesiredState, health: &BackendHealth) -> ClusterNetDelta {
     let differs = |network: Option<&NetworkId>, task: &TaskId| {
         let is_unreachable = |health: &BackendHealth| network.is_some_and(|id| health.is_unreachable(id, task));
         health.has_ended(task) != desired.health.has_ended(task)
@@ -152,11 +153,11 @@ fn delta_naming_affected_services(desired: &DesiredState, health: &BackendHealth
 }
 
 /// Returns the addresses that the load balancers reach through `paths`.
-fn addresses_behind_paths(desired: &DesiredState, paths: &BTreeSet<TunnelPath>) -> FlowDestinations {
+fn destinations_reached_via_tunnels(desired: &DesiredState, paths: &BTreeSet<TunnelPath>) -> FlowDestinations {
     let mut addresses = FlowDestinations::new();
     for path in paths {
         let Some(network) = desired.network(&path.network) else { continue };
-        let remotes = desired.cluster.remote_endpoints_on(&path.network).iter();
+        let remotes = desired.cluster.remote_endpoints_on_network(&path.network).iter();
         for address in remotes.filter(|remote| remote.tunnel == path.peer).flat_map(|remote| &remote.addresses) {
             if !matches!(network.kind, NetworkKind::Mesh { .. }) {
                 addresses.insert((NamespaceId::Overlay(network.id.clone()), *address, None));

@@ -38,14 +38,14 @@ impl ReconcileWorker {
         }
         // Encryption keys are never written to disk.
         let keys = change.frame.as_mut().map(|frame| std::mem::take(&mut frame.keys));
-        self.edit_and_reconcile(&change, |worker| {
+        self.edit_desired_state_and_reconcile(&change, |worker| {
             worker.try_edit_desired_state(|desired| desired.apply_cluster_delta(&change))?;
             if let Some(keys) = keys {
                 worker.with_desired_state_mut(|desired| desired.keys = Some(keys));
             }
             worker.update_ipv6_relays(|relays, desired| {
                 for (port, backends) in &change.ingress.changed {
-                    relays.start_missing(desired, port, &backends.new);
+                    relays.start_missing_relays(desired, port, &backends.new);
                 }
             });
             worker.append_delta_to_journal(&change)
@@ -54,7 +54,7 @@ impl ReconcileWorker {
 
     /// Calls `edit` to modify the desired state, then updates the kernel to match. `change` must list every service,
     /// port and endpoint that `edit` affects, because the others may not be reconciled.
-    pub(super) fn edit_and_reconcile(
+    pub(super) fn edit_desired_state_and_reconcile(
         &mut self,
         change: &ClusterNetDelta,
         edit: impl FnOnce(&mut Self) -> Result<()>,

@@ -50,7 +50,7 @@ impl ReconcileWorker {
             if let Err(undo) = self.disconnect_endpoints_where(|endpoint| ids.contains(&endpoint.id)) {
                 tracing::warn!(error = %undo.message, "cannot undo a failed attachment completely");
             }
-            self.ports.release_where(|holder| holder.endpoint().is_some_and(|id| ids.contains(id)));
+            self.ports.release_ports_of_matching_owners(|holder| holder.endpoint().is_some_and(|id| ids.contains(id)));
             return Err(error);
         }
         Ok(())
@@ -61,7 +61,8 @@ impl ReconcileWorker {
         let before = self.with_desired_state(|desired| desired.local.endpoints.clone());
         let is_sibling = |old: &&DesiredEndpoint| request.endpoints.iter().any(|new| new.container == old.container);
         let siblings: Vec<DesiredEndpoint> = before.iter().filter(is_sibling).cloned().collect();
-        self.ports.release_where(|holder| siblings.iter().any(|old| holder.endpoint() == Some(&old.id)));
+        self.ports
+            .release_ports_of_matching_owners(|holder| siblings.iter().any(|old| holder.endpoint() == Some(&old.id)));
         let ports: Vec<_> = request.endpoints.iter().flat_map(port_reservations::endpoint_host_ports).collect();
         let outcome = self
             .ports
@@ -178,9 +179,10 @@ impl ReconcileWorker {
         }
         self.update_anti_spoofing(removed.iter())?;
         self.delete_endpoint_udp_flows(&removed);
-        self.update_ipv6_relays(Ipv6Relays::stop_unused);
+        self.update_ipv6_relays(Ipv6Relays::stop_unused_relays);
         self.reset_connections_to_local_tasks(&removed);
-        self.ports.release_where(|holder| holder.endpoint().is_some_and(|id| removed_ids.contains(id)));
+        self.ports
+            .release_ports_of_matching_owners(|holder| holder.endpoint().is_some_and(|id| removed_ids.contains(id)));
         // The DNS redirect inside the container is left in place: it is harmless, disappears with the namespace, and
         // removing it costs a kernel grace period.
         let resolvers = self.with_desired_state(|desired| desired.local.resolvers.keys().cloned().collect());

@@ -21,9 +21,9 @@ impl ReconcileWorker {
         let started = Instant::now();
         self.reconcile_dns_resolvers();
         self.update_ipv6_relays(|relays, desired| {
-            relays.stop_unused(desired);
+            relays.stop_unused_relays(desired);
             for port in &desired.cluster.ingress {
-                relays.start_missing(desired, port, &port.backends);
+                relays.start_missing_relays(desired, port, &port.backends);
             }
         });
         self.detect_underlay();
@@ -41,7 +41,7 @@ impl ReconcileWorker {
             self.check_deadline = None;
             return Vec::new();
         }
-        let needs_route = self.refresh_no_default_route_endpoints();
+        let needs_route = self.recompute_endpoints_without_default_route();
         let scope = if was_held || needs_route { ReconcileScope::Everything } else { scope };
         let mut wanted = self.compute_desired_kernel_state();
         if self.save_or_restore_original_sysctls(&wanted) {
@@ -82,7 +82,7 @@ impl ReconcileWorker {
 
     /// Recomputes which endpoints get no default route because their container's networks are all internal. Returns
     /// whether any endpoint that had no default route must now get it.
-    fn refresh_no_default_route_endpoints(&mut self) -> bool {
+    fn recompute_endpoints_without_default_route(&mut self) -> bool {
         let now = self.with_desired_state(internal_network_isolation::endpoints_without_default_route);
         let before = std::mem::replace(&mut self.routeless, now);
         let is_affected = |id: &EndpointId| before.contains(id) && !self.routeless.contains(id);

@@ -96,7 +96,7 @@ fn links_blocked_by_iptables_legacy(
     hook: u32,
     ways: Vec<InterfaceDirection<'_>>,
 ) -> Option<Vec<InterfaceDirection<'_>>> {
-    xtables::find_blocked_interfaces(family, hook, ways).unwrap_or_else(|error| {
+    xtables::interfaces_blocked_by_iptables_legacy(family, hook, ways).unwrap_or_else(|error| {
         tracing::debug!(%error, "cannot read the legacy iptables rules");
         None
     })

@@ -5,7 +5,7 @@
 //! part is sent again.
 
 use super::ReconcileWorker;
-use crate::backend_health::tasks_at_endpoints;
+use crate::backend_health::backend_task_ids_for_endpoints;
 use crate::desired_state::DesiredState;
 use crate::kernel::netns::NetworkNamespace;
 use skep_model::network_state::DesiredEndpoint;
@@ -41,5 +41,5 @@ pub(super) fn drop_endpoints_without_netns(desired: &mut DesiredState) {
     let alive = desired.namespaces.iter().filter(|(path, inode)| inode_of(path) == Some(**inode));
     let alive: Vec<PathBuf> = alive.map(|(path, _)| path.clone()).collect();
     let removed = desired.remove_endpoints_where(|endpoint| !alive.contains(&endpoint.netns));
-    desired.health.ended_local_tasks.extend(tasks_at_endpoints(&desired.cluster, removed.iter()));
+    desired.health.ended_local_tasks.extend(backend_task_ids_for_endpoints(&desired.cluster, removed.iter()));
 }

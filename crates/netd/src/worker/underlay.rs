@@ -30,7 +30,7 @@ impl ReconcileWorker {
             Ok(mtu) => {
                 let underlay = mtu.map(|mtu| UnderlayLink { address, mtu });
                 if std::mem::replace(&mut self.underlay, underlay) != underlay {
-                    self.prober.notify_of_change(underlay);
+                    self.prober.invalidate_probe_targets(underlay);
                 }
             }
             // Keep the last known value.

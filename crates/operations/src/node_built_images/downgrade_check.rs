@@ -17,7 +17,7 @@ pub(super) async fn is_downgrade(
     found: &PinnedImageRef,
     tagged: &ImagesByNode,
 ) -> bool {
-    let Some(running) = running_image_if_different(service, image, found) else { return false };
+    let Some(running) = current_image_pin_if_different(service, image, found) else { return false };
     if found.named_at < running.named_at.max(service.followed_build_at) {
         return true;
     }
@@ -44,7 +44,7 @@ pub(super) async fn is_downgrade(
 
 /// Returns the exact image that `service` currently runs, provided that the service uses the tag `image` and its build
 /// differs from the newly `found` one.
-fn running_image_if_different<'a>(
+fn current_image_pin_if_different<'a>(
     service: &'a Service,
     image: &str,
     found: &PinnedImageRef,
@@ -89,9 +89,9 @@ mod tests {
     #[test]
     fn only_other_builds_of_the_same_tag_are_compared() {
         let service = service();
-        assert!(running_image_if_different(&service, "web:latest", &pin("other")).is_some());
-        assert!(running_image_if_different(&service, "web:latest", &pin("running")).is_none());
-        assert!(running_image_if_different(&service, "web:1", &pin("other")).is_none());
+        assert!(current_image_pin_if_different(&service, "web:latest", &pin("other")).is_some());
+        assert!(current_image_pin_if_different(&service, "web:latest", &pin("running")).is_none());
+        assert!(current_image_pin_if_different(&service, "web:1", &pin("other")).is_none());
     }
 
     #[test]

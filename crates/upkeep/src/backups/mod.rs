@@ -58,13 +58,13 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
     let mut last_plan: Option<VolumeBackupPlan> = None;
     while let Ok(service) = context.control.service(id.as_str()) {
         let (Ok(Some(plan)), Some(status)) = (backup_plan(&service.spec.labels), &service.backup) else { return };
-        if last_plan.replace(plan.clone()).is_some_and(|last| !last.is_equivalent_to(&plan)) {
+        if last_plan.replace(plan.clone()).is_some_and(|last| !last.eq_ignoring_schedule(&plan)) {
             memory = BackupJobState::default();
         }
         let at = now();
         match due_backup_trigger(&plan, status, at) {
             // A backup from the first second of a series would never be rotated, so wait for the next one.
-            Some(_) if any_volume_backups_began_at(context, &service, at) => {}
+            Some(_) if any_backup_series_starts_at(context, &service, at) => {}
             Some(trigger) => {
                 if trigger != BackupTrigger::Retry {
                     memory.backed_up.clear();
@@ -83,7 +83,7 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
     }
 }
 
-fn any_volume_backups_began_at(context: &JobContext, service: &Service, at: Timestamp) -> bool {
+fn any_backup_series_starts_at(context: &JobContext, service: &Service, at: Timestamp) -> bool {
     let units = list_slot_volumes(context, service);
     units.iter().flat_map(|unit| &unit.volumes).any(|volume| volume.backups_since.as_secs() == at.as_secs())
 }

@@ -58,7 +58,7 @@ pub(super) fn list_slot_volumes(context: &JobContext, service: &Service) -> Vec<
         node: unit.node,
         problem: unit.problem,
     };
-    context.control.backup_groups_of_service(service).into_iter().map(unit).collect()
+    context.control.backup_volumes_grouped_by_slot(service).into_iter().map(unit).collect()
 }
 
 /// Records that all volumes of a service slot were backed up at `at`.

@@ -34,7 +34,7 @@ pub(super) struct BucketLocation {
 
 /// Returns the ways to split an S3 URL into a bucket and a directory, most likely first. Virtual-hosted style comes
 /// first if `host_names_bucket` is set, and path style otherwise.
-pub(super) fn candidate_locations(url: &Url, host_names_bucket: bool) -> Result<Vec<BucketLocation>> {
+pub(super) fn possible_bucket_locations_for_url(url: &Url, host_names_bucket: bool) -> Result<Vec<BucketLocation>> {
     let origin = url.origin().ascii_serialization();
     let path = url.path().trim_matches('/');
     let in_host = BucketLocation::new(origin.clone(), url.host_str().unwrap_or_default(), path);
@@ -90,12 +90,13 @@ mod tests {
     #[test]
     fn a_directory_is_decoded_and_its_old_name_remembered() {
         for url in ["https://host:9000/bucket/my dir/ü/", "https://host:9000/bucket/my%20dir/%C3%BC"] {
-            let [in_path, in_host] = candidate_locations(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
+            let [in_path, in_host] =
+                possible_bucket_locations_for_url(&url.parse().unwrap(), false).unwrap().try_into().unwrap();
             assert_eq!(in_path.bucket_url, "https://host:9000/bucket");
             assert_eq!(in_path.backup_directories().collect::<Vec<_>>(), ["my dir/ü/", "my%20dir/%C3%BC/"]);
             assert_eq!((&*in_host.bucket_url, &*in_host.directory), ("https://host:9000", "bucket/my dir/ü/"));
         }
-        let plain = candidate_locations(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
+        let plain = possible_bucket_locations_for_url(&"https://b.s3.example/daily".parse().unwrap(), true).unwrap();
         assert_eq!(plain[0].backup_directories().collect::<Vec<_>>(), ["daily/"]);
     }
 

@@ -67,7 +67,7 @@ impl S3Bucket {
     ) -> Result<Self> {
         let url =
             Url::parse(&plan.to).map_err(|error| Error::invalid(format!("the bucket's URL is wrong: {error}")))?;
-        let candidates = location::candidate_locations(&url, plan.has_bucket_in_hostname())?;
+        let candidates = location::possible_bucket_locations_for_url(&url, plan.has_bucket_in_hostname())?;
         let (credential, region) = credentials::read_credentials(secret)?;
         let region = region.as_deref().or_else(|| location::region_of_host(url.host_str()?)).unwrap_or(DEFAULT_REGION);
         // With explicit credentials, the library never looks for others in the environment or in instance metadata.

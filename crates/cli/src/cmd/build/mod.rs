@@ -86,7 +86,7 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
     }
     let payload = RequestPayload::Stream { reader: context.reader, content_type: "application/x-tar" };
     let sent = client.send(Method::POST, &format!("/build{options}"), &headers, payload).await;
-    let response = context.packing.prefer_packing_error(sent)?;
+    let response = context.packing.replace_error_if_packing_failed(sent)?;
     let mut image_id = String::new();
     let mut images = Vec::new();
     let streamed = stream::for_each_json_line(response, |line| {
@@ -115,7 +115,7 @@ pub(crate) async fn build_image(client: &Client, flags: ImageBuildFlags) -> Comm
     if let (Err(_), Some(text)) = (&streamed, failed) {
         eprint!("{text}");
     }
-    context.packing.prefer_packing_error(streamed)?;
+    context.packing.replace_error_if_packing_failed(streamed)?;
     if let Some(output) = output {
         output
             .download(client, if images.is_empty() { slice::from_ref(&image_id) } else { &images }, &flags.tag)
@@ -254,7 +254,7 @@ fn parse_ssh_agents(client: &Client, given: &[String]) -> anyhow::Result<String>
 
 fn build_request_headers(flags: &ImageBuildFlags) -> anyhow::Result<Vec<(&'static str, String)>> {
     let mut headers = Vec::new();
-    let auths = crate::docker_config::DockerConfig::read_or_warn().all_credentials();
+    let auths = crate::docker_config::DockerConfig::read_or_default_with_warning().all_credentials();
     if !auths.is_empty() {
         headers.push(("X-Registry-Config", URL_SAFE.encode(Value::Object(auths).to_string())));
     }

@@ -76,7 +76,7 @@ impl AttachedContainers<'_> {
             let code = if is_shown {
                 logs::follow_container_logs(&client, &one, prefix, &options).await
             } else {
-                logs::wait_for_final_exit(&client, &one).await
+                logs::wait_for_exit_without_restart(&client, &one).await
             };
             (one, code)
         }));

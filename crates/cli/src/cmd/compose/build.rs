@@ -31,7 +31,7 @@ pub(super) async fn build_service_images(context: &ProjectContext<'_>, flags: &C
     if !matches!(flags.sbom.as_str(), "" | "false") {
         print_message("WARNING: --sbom is not supported: the image gets no list of its packages");
     }
-    let mut builds = BuildTracker::new(context, flags);
+    let mut builds = ServiceImageBuilder::new(context, flags);
     for service in &services {
         builds.build_with_dependencies(service).await?;
     }
@@ -44,13 +44,13 @@ pub(super) async fn build_service_images(context: &ProjectContext<'_>, flags: &C
 }
 
 /// Tracks the builds of one command, so that each image is built only once even if other images depend on it.
-pub(super) struct BuildTracker<'a> {
+pub(super) struct ServiceImageBuilder<'a> {
     context: &'a ProjectContext<'a>,
     flags: &'a ComposeBuildFlags,
     built: BTreeSet<&'a str>,
 }
 
-impl<'a> BuildTracker<'a> {
+impl<'a> ServiceImageBuilder<'a> {
     pub(super) fn new(context: &'a ProjectContext<'a>, flags: &'a ComposeBuildFlags) -> Self {
         Self { context, flags, built: BTreeSet::new() }
     }

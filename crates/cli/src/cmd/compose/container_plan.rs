@@ -154,7 +154,7 @@ pub(super) struct ServiceContainerPlan {
 
 /// The changes planned so far that can force dependent services to be replaced or restarted too.
 #[derive(Debug, Default)]
-struct PlannedDependencyChanges {
+struct ChangesAffectingDependents {
     /// The IDs of containers that will be removed, mapped to their services.
     gone: BTreeMap<String, String>,
     /// Services that get new containers.
@@ -175,7 +175,7 @@ impl DesiredService {
     fn recreate_reason(
         &self,
         one: &ProjectContainer,
-        fallout: &PlannedDependencyChanges,
+        fallout: &ChangesAffectingDependents,
     ) -> Option<RecreateOrRestartReason> {
         // A volume can only be recreated once its containers are removed.
         if let Some((name, _)) = one.volumes.iter().find(|(name, _)| self.renewed_volumes.contains(name)) {
@@ -217,7 +217,7 @@ impl DesiredService {
     fn restart_reason(
         &self,
         one: &ProjectContainer,
-        fallout: &PlannedDependencyChanges,
+        fallout: &ChangesAffectingDependents,
     ) -> Option<RecreateOrRestartReason> {
         let recreated =
             self.networks.iter().find(|(_, net)| matches!(net, NetworkPlan::Renewed | NetworkPlan::Renamed(_)));
@@ -243,7 +243,7 @@ pub(super) fn plan_project(
     desired_services: &[DesiredService],
     seen: &[ProjectContainer],
 ) -> Vec<ServiceContainerPlan> {
-    let mut fallout = PlannedDependencyChanges::default();
+    let mut fallout = ChangesAffectingDependents::default();
     let mut all = Vec::new();
     for desired in desired_services {
         let steps = plan_service_steps(desired, seen, &fallout);
@@ -270,7 +270,7 @@ pub(super) fn plan_project(
 fn plan_service_steps(
     desired: &DesiredService,
     seen: &[ProjectContainer],
-    fallout: &PlannedDependencyChanges,
+    fallout: &ChangesAffectingDependents,
 ) -> Vec<PlannedContainerStep> {
     let ours = seen.iter().filter(|one| one.service == desired.service && !one.one_off);
     let (temporary, mut present): (Vec<ProjectContainer>, Vec<ProjectContainer>) =

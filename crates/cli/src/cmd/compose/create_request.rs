@@ -21,7 +21,7 @@ pub(super) struct ProjectLabels {
 
 /// The kind of container to create: a numbered replica or a one-off.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum ReplicaOrOneOff<'a> {
+pub(super) enum ComposeContainerKind<'a> {
     Number(u64),
     /// A container created by `compose run`. Holds the random suffix of its name.
     OneOff(&'a str),
@@ -34,7 +34,7 @@ pub(super) enum ReplicaOrOneOff<'a> {
 pub(super) fn build_create_body(
     service: &LocalService,
     origin: &ProjectLabels,
-    purpose: ReplicaOrOneOff<'_>,
+    purpose: ComposeContainerKind<'_>,
     image_id: &str,
     seen: &[ProjectContainer],
 ) -> Result<Value> {
@@ -50,10 +50,10 @@ pub(super) fn build_create_body(
         (labels::VERSION, env!("CARGO_PKG_VERSION").to_owned()),
     ];
     match purpose {
-        ReplicaOrOneOff::Number(number) => {
+        ComposeContainerKind::Number(number) => {
             all.extend([(labels::NUMBER, number.to_string()), (labels::ONE_OFF, "False".into())]);
         }
-        ReplicaOrOneOff::OneOff(slug) => all.extend([
+        ComposeContainerKind::OneOff(slug) => all.extend([
             (labels::SLUG, slug.to_owned()),
             (labels::NUMBER, "1".into()),
             (labels::ONE_OFF, "True".into()),
@@ -184,7 +184,7 @@ pub(super) fn is_anonymous_volume(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cmd::compose::shared_namespaces::namespace_and_volume_owners;
+    use crate::cmd::compose::shared_namespaces::containers_providing_namespaces_or_volumes;
 
     #[test]
     fn shared_spaces_name_containers() {
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(named_volumes(&body), [named("shop_data", "/data"), named("v", "/v")]);
         let made =
             json!({"HostConfig": {"NetworkMode": "container:77", "IpcMode": "private", "VolumesFrom": ["88:ro"]}});
-        assert_eq!(namespace_and_volume_owners(&made), set(&["77", "88"]));
+        assert_eq!(containers_providing_namespaces_or_volumes(&made), set(&["77", "88"]));
     }
 
     #[test]

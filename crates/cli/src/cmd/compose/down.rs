@@ -1,7 +1,7 @@
 //! `compose down`: removes a project, dependents first.
 
 use super::progress::{print_message, report_status};
-use super::stack_conflict::StackWithProjectName;
+use super::stack_conflict::SameNamedStack;
 use super::{ProjectContext, labels, shutdown};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::flags::compose::DownFlags;
@@ -16,7 +16,7 @@ pub(super) async fn tear_down_project(context: &ProjectContext<'_>, flags: &Down
         return Err(anyhow!("invalid value for --rmi: \"{which}\": all or local").into());
     }
     let all = context.list_containers().await?;
-    let known = context.all_service_keys();
+    let known = context.service_keys_including_disabled();
     for name in &flags.services {
         if !known.contains(name) && !all.iter().any(|one| one.service == *name) {
             return Err(anyhow!("no such service: {name}").into());
@@ -62,11 +62,8 @@ async fn remove_networks_or_volumes(context: &ProjectContext<'_>, section: &str)
         let networks: Vec<Network> = context.client.get_decoded(&path).await?;
         networks.into_iter().map(|network| (network.id, network.name)).collect()
     };
-    let stack = if section == "volumes" {
-        StackWithProjectName::find(context.client, context.project_name()).await?
-    } else {
-        None
-    };
+    let stack =
+        if section == "volumes" { SameNamedStack::find(context.client, context.project_name()).await? } else { None };
     let mut count = 0;
     for (id, name) in ids_and_names {
         let kind = if section == "volumes" { "Volume" } else { "Network" };

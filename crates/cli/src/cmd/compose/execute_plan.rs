@@ -1,9 +1,9 @@
 //! Executes the planned steps that create, replace, rename and remove a compose project's containers.
 
 use super::container_plan::{PlannedContainerStep, TEMPORARY_ID_LENGTH};
-use super::create_request::{self, ProjectLabels, ReplicaOrOneOff};
+use super::create_request::{self, ComposeContainerKind, ProjectLabels};
 use super::images::LocalImage;
-use super::networks_volumes::RemovedContainers;
+use super::networks_volumes::RemovedContainerInspectData;
 use super::observed_containers::ProjectContainer;
 use super::progress::{print_message, report_status};
 use super::stop_and_remove::{remove_container, with_error_context};
@@ -39,7 +39,7 @@ pub(super) struct ContainerStepOptions<'a> {
     pub(super) renew_volumes: bool,
     pub(super) timeout: Option<i64>,
     /// The saved `inspect` output of old containers that had to be removed before their replacements are created.
-    pub(super) previous: &'a RemovedContainers,
+    pub(super) previous: &'a RemovedContainerInspectData,
 }
 
 /// Executes the planned changes to a service's containers. Renames run first, and all other steps then run
@@ -137,7 +137,7 @@ fn build_create_request(
     create_request::build_create_body(
         manner.service,
         &project_labels(context)?,
-        ReplicaOrOneOff::Number(number),
+        ComposeContainerKind::Number(number),
         image_id,
         seen,
     )

@@ -1,6 +1,6 @@
 //! Builds, pulls and pushes the images of services.
 
-use super::build::BuildTracker;
+use super::build::ServiceImageBuilder;
 use super::build_and_push::push_service_image;
 use super::progress::{self, print_message};
 use super::{ProjectContext, dependency_order};
@@ -54,7 +54,7 @@ pub(super) async fn ensure_images(
     // Several services may share an image, which is fetched once.
     let mut done: BTreeMap<&str, LocalImage> = BTreeMap::new();
     let flags = ComposeBuildFlags { quiet: making.quiet_build, ..ComposeBuildFlags::default() };
-    let mut builds = BuildTracker::new(context, &flags);
+    let mut builds = ServiceImageBuilder::new(context, &flags);
     for service in services {
         if let Some(image) = done.get(service.image.as_str()).filter(|_| service.build.is_none()) {
             images.insert(service.key.clone(), image.clone());

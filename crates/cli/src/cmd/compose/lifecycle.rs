@@ -61,7 +61,7 @@ pub(super) async fn kill_services(context: &ProjectContext<'_>, flags: &KillFlag
     let mut containers = context.selected_containers(&flags.services).await?;
     if flags.remove_orphans || context.loaded.settings.is_enabled("COMPOSE_REMOVE_ORPHANS") {
         let orphans = super::container_plan::find_orphan_containers(
-            &context.all_service_keys(),
+            &context.service_keys_including_disabled(),
             &context.list_containers().await?,
         );
         stop_and_remove(context, &orphans, Some(0), false).await?;

@@ -128,7 +128,7 @@ pub(super) async fn follow_container_logs(
 }
 
 /// Waits until a container has exited and is not restarting, and returns its exit code.
-pub(super) async fn wait_for_final_exit(client: &Client, one: &ProjectContainer) -> CommandResult<i64> {
+pub(super) async fn wait_for_exit_without_restart(client: &Client, one: &ProjectContainer) -> CommandResult<i64> {
     loop {
         let Some(state) = fetch_container_state(client, one).await? else { return Ok(0) };
         if !state.restarting && !state.running {

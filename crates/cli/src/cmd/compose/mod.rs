@@ -84,7 +84,7 @@ async fn run_compose_command(client: &Client, flags: ComposeFlags, settings: Com
         }
         _ => {}
     }
-    let (enabled, need) = named_services_and_load_scope(&flags.verb);
+    let (enabled, need) = subcommand_project_requirements(&flags.verb);
     let reading = LoadOptions { enabled: &enabled, ..LoadOptions::default() };
     let mut loaded = project_loader::load_project(&flags.files, &settings, &reading, need)?;
     stack_conflict::check_no_stack_conflict(client, &flags.verb, &loaded.name).await?;
@@ -210,7 +210,7 @@ fn supports_dry_run(verb: &ComposeCommand) -> bool {
 
 /// Returns the services named on a subcommand's command line, and whether the subcommand needs the compose files or
 /// only the project name. The loader needs the services because naming a service enables it regardless of its profiles.
-fn named_services_and_load_scope(verb: &ComposeCommand) -> (Vec<String>, ProjectLoadScope) {
+fn subcommand_project_requirements(verb: &ComposeCommand) -> (Vec<String>, ProjectLoadScope) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();
     match verb {
@@ -281,7 +281,7 @@ impl ProjectContext<'_> {
     /// excluded.
     async fn selected_containers(&self, named: &[String]) -> CommandResult<Vec<ProjectContainer>> {
         let seen = self.list_containers().await?;
-        let known = self.all_service_keys();
+        let known = self.service_keys_including_disabled();
         for name in named {
             if !known.contains(name) && !seen.iter().any(|one| one.service == *name) {
                 return Err(anyhow!("no such service: {name}").into());
@@ -296,7 +296,7 @@ impl ProjectContext<'_> {
     }
 
     /// Returns the keys of all services in the files, including those disabled by profiles.
-    fn all_service_keys(&self) -> Vec<String> {
+    fn service_keys_including_disabled(&self) -> Vec<String> {
         let Some(files) = &self.loaded.files else { return Vec::new() };
         let present = files.local.services.iter().map(|service| service.key.clone());
         present.chain(files.project.services_disabled_by_profile().map(str::to_owned)).collect()

@@ -42,7 +42,7 @@ struct PlannedNetworkOrVolume<'a, T> {
 impl NetworkAndVolumePlan<'_> {
     /// Returns whether the network `name` will be kept, created, recreated or renamed. Returns `None` if it is not in
     /// this plan, or is kept but has no known ID.
-    pub(super) fn plan_for_network(&self, name: &str) -> Option<NetworkPlan> {
+    pub(super) fn planned_change_for_network(&self, name: &str) -> Option<NetworkPlan> {
         let found = self.networks.iter().find(|one| one.spec.name == name)?;
         match found.fate {
             NetworkOrVolumeAction::Changed => Some(NetworkPlan::Renewed),
@@ -85,7 +85,7 @@ pub(super) async fn plan_networks_and_volumes<'a>(
 ) -> CommandResult<NetworkAndVolumePlan<'a>> {
     let services = context.services().iter().filter(|service| chosen.contains(&service.key));
     let mut objects = compare_networks_and_volumes(context, &services.collect::<Vec<_>>()).await?;
-    skip_in_use_or_declined_recreations(context, &mut objects, seen, chosen, yes).await?;
+    confirm_network_and_volume_recreation(context, &mut objects, seen, chosen, yes).await?;
     Ok(objects)
 }
 
@@ -174,7 +174,7 @@ fn warn_if_not_project_owned(kind: &str, name: &str, found_labels: Option<&BTree
 
 /// Changes the plan so that a network or volume is not recreated if containers outside the `chosen` services use it, or
 /// if the user declines to lose the volume's data.
-async fn skip_in_use_or_declined_recreations(
+async fn confirm_network_and_volume_recreation(
     context: &ProjectContext<'_>,
     objects: &mut NetworkAndVolumePlan<'_>,
     seen: &[ProjectContainer],
@@ -238,7 +238,7 @@ fn confirm_recreate_volume(name: &str) -> bool {
 }
 
 /// Inspect data, by ID, of containers that had to be removed before their replacements were created.
-pub(super) type RemovedContainers = BTreeMap<String, Value>;
+pub(super) type RemovedContainerInspectData = BTreeMap<String, Value>;
 
 /// Creates missing networks and volumes, and recreates those whose definition has changed.
 ///
@@ -253,7 +253,7 @@ pub(super) async fn create_networks_and_volumes(
     works: &[ServiceContainerPlan],
     seen: &[ProjectContainer],
     timeout: Option<i64>,
-) -> CommandResult<RemovedContainers> {
+) -> CommandResult<RemovedContainerInspectData> {
     let steps = || works.iter().flat_map(|work| &work.steps);
     let restarts = |one: &ProjectContainer| {
         steps().any(|step| matches!(step, PlannedContainerStep::Restart { id, .. } if *id == one.id))
@@ -267,7 +267,7 @@ pub(super) async fn create_networks_and_volumes(
     let down: Vec<ProjectContainer> =
         seen.iter().filter(|one| restarts(one) || connected(one) || mounts(one)).cloned().collect();
     shutdown::stop_containers(context, &down, timeout).await?;
-    let mut previous = RemovedContainers::new();
+    let mut previous = RemovedContainerInspectData::new();
     for one in down.iter().filter(|one| mounts(one)) {
         previous.insert(one.id.clone(), context.client.get(&format!("/containers/{}/json", one.id)).await?);
         super::stop_and_remove::remove_container(context.client, &one.id, &one.name, false).await?;
@@ -300,7 +300,7 @@ pub(super) async fn create_networks_and_volumes(
     }
     for network in objects.networks.iter().filter(|one| one.fate == NetworkOrVolumeAction::Made) {
         create_network(context, network).await?;
-        let Some(NetworkPlan::Renamed(old)) = objects.plan_for_network(&network.spec.name) else { continue };
+        let Some(NetworkPlan::Renamed(old)) = objects.planned_change_for_network(&network.spec.name) else { continue };
         for one in down.iter().filter(|one| restarts(one) && one.networks.contains_key(&old)) {
             disconnect_container(context, &old, one).await?;
             connect_container(context, &network.spec.name, one).await?;

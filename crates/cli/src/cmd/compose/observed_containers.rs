@@ -63,7 +63,7 @@ pub(super) async fn fetch_namespace_and_volume_owners(
     let known: BTreeSet<String> = seen.iter().map(|one| one.id.clone()).collect();
     for one in seen.iter_mut().filter(|one| services.contains(&one.service)) {
         let Some(whole) = inspect_container(client, &one.id).await? else { continue };
-        for reference in shared_namespaces::namespace_and_volume_owners(&whole) {
+        for reference in shared_namespaces::containers_providing_namespaces_or_volumes(&whole) {
             if !known.contains(&reference) {
                 // A container of another project, referenced by ID or name.
                 one.shares_missing_container |= inspect_container(client, &reference).await?.is_none();

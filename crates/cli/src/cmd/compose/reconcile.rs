@@ -105,7 +105,7 @@ pub(super) async fn reconcile_project(
 
 /// Whether a service shares namespaces or volumes with a container outside the project.
 fn references_non_project_container(service: &LocalService) -> bool {
-    !shared_namespaces::namespace_and_volume_owners(&service.body).is_empty()
+    !shared_namespaces::containers_providing_namespaces_or_volumes(&service.body).is_empty()
 }
 
 fn build_desired_service(
@@ -128,7 +128,7 @@ fn build_desired_service(
         service.depends_on.iter().filter(|dependency| dependency.restart).map(|dependency| dependency.service.clone()),
     );
     let connected = service.body["NetworkingConfig"]["EndpointsConfig"].as_object().into_iter().flatten();
-    let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.plan_for_network(name)?)));
+    let networks = connected.filter_map(|(name, _)| Some((name.clone(), objects.planned_change_for_network(name)?)));
     DesiredService {
         project: context.project_name().to_owned(),
         service: service.key.clone(),
@@ -202,7 +202,7 @@ async fn remove_or_report_orphans(
     seen: &[ProjectContainer],
     options: &ReconcileOptions,
 ) -> CommandResult {
-    let orphans = container_plan::find_orphan_containers(&context.all_service_keys(), seen);
+    let orphans = container_plan::find_orphan_containers(&context.service_keys_including_disabled(), seen);
     if orphans.is_empty() {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! `compose run` and `compose exec`: run a command in a new or an existing container of a service.
 
-use super::create_request::{self, ReplicaOrOneOff};
+use super::create_request::{self, ComposeContainerKind};
 use super::dependency_order::{self, check_services_supported};
 use super::reconcile::{ReconcileOptions, reconcile_project};
 use super::{ProjectContext, execute_plan, images, labels, networks_volumes, progress, start_order};
@@ -86,7 +86,7 @@ pub(super) async fn run_one_off_container(context: &ProjectContext<'_>, flags: R
     let mut body = create_request::build_create_body(
         service,
         &execute_plan::project_labels(context)?,
-        ReplicaOrOneOff::OneOff(&slug),
+        ComposeContainerKind::OneOff(&slug),
         image_id,
         &seen,
     )?;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 pub(super) const NAMESPACE_FIELDS: [&str; 3] = ["NetworkMode", "PidMode", "IpcMode"];
 
 /// Returns the IDs or names of the containers whose namespaces or volumes `container` was created to use.
-pub(super) fn namespace_and_volume_owners(container: &Value) -> BTreeSet<String> {
+pub(super) fn containers_providing_namespaces_or_volumes(container: &Value) -> BTreeSet<String> {
     let host = &container["HostConfig"];
     let spaces = NAMESPACE_FIELDS
         .iter()

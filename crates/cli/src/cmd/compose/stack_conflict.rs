@@ -11,14 +11,14 @@ use skep_compose::NAMESPACE_LABEL;
 use skep_model::task::SERVICE_ID_LABEL;
 
 /// A deployed stack with the project's name, as seen from this node.
-pub(super) enum StackWithProjectName {
+pub(super) enum SameNamedStack {
     /// The stack's services, as seen by a manager.
     Services(Vec<Service>),
     /// This node is a worker, so it knows of the stack only from the task containers that it runs.
     Tasks,
 }
 
-impl StackWithProjectName {
+impl SameNamedStack {
     /// Looks for a deployed swarm stack named `name`.
     pub(super) async fn find(client: &Client, name: &str) -> CommandResult<Option<Self>> {
         let of_stack = format!("label={NAMESPACE_LABEL}={name}");
@@ -72,7 +72,7 @@ pub(super) async fn check_no_stack_conflict(client: &Client, verb: &ComposeComma
     if !starts_containers {
         return Ok(());
     }
-    if StackWithProjectName::find(client, name).await?.is_none() {
+    if SameNamedStack::find(client, name).await?.is_none() {
         return crate::cmd::volume::swarm_volumes::warn_of_volumes_on_other_nodes(client, name).await;
     }
     Err(anyhow!(
@@ -93,13 +93,13 @@ mod tests {
     #[test]
     fn a_manager_knows_the_stacks_volumes_and_a_worker_assumes_all() {
         let mounts = json!([{"Source": "shop_db"}, {"Source": "shop_slot{{.Task.Slot}}"}]);
-        let stack = StackWithProjectName::Services(vec![decode_test_json(
+        let stack = SameNamedStack::Services(vec![decode_test_json(
             json!({"Spec": {"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}}),
         )]);
         assert_eq!(
             ["shop_db", "shop_slot2", "shop_db2"].map(|volume| stack.may_use_volume(volume)),
             [true, true, false]
         );
-        assert!(StackWithProjectName::Tasks.may_use_volume("shop_db2"));
+        assert!(SameNamedStack::Tasks.may_use_volume("shop_db2"));
     }
 }

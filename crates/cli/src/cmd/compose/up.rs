@@ -91,16 +91,16 @@ async fn wait_for_services(
 ) -> CommandResult {
     let until = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let containers = list_service_containers(context, chosen).await?;
-    let all = containers
-        .iter()
-        .map(|one| wait_conditions::wait_for_container(context.client, one, choose_awaited_state(context, one), until));
+    let all = containers.iter().map(|one| {
+        wait_conditions::wait_for_container(context.client, one, choose_container_wait_condition(context, one), until)
+    });
     try_join_all(all).await.map(drop)
 }
 
 /// Returns the state that `up --wait` waits for in a container. Normally the container must be running, and healthy if
 /// it has a health check. If another service depends on it with `service_completed_successfully`, it must exit
 /// successfully instead.
-fn choose_awaited_state(
+fn choose_container_wait_condition(
     context: &ProjectContext<'_>,
     one: &ProjectContainer,
 ) -> wait_conditions::AwaitedContainerState {

@@ -69,7 +69,7 @@ pub(super) async fn wait_for_container(
     progress::report_status("Container", &one.name, "Waiting");
     loop {
         let state = client.inspect_container(&one.id).await?.state;
-        match evaluate_awaited_state(&state, &one.name, goal) {
+        match evaluate_container_wait_condition(&state, &one.name, goal) {
             WaitStatus::Reached => break,
             WaitStatus::Failed(reason) => {
                 progress::report_status("Container", &one.name, "Error");
@@ -89,7 +89,7 @@ pub(super) async fn wait_for_container(
     Ok(())
 }
 
-fn evaluate_awaited_state(state: &ContainerState, name: &str, goal: AwaitedContainerState) -> WaitStatus {
+fn evaluate_container_wait_condition(state: &ContainerState, name: &str, goal: AwaitedContainerState) -> WaitStatus {
     let code = state.exit_code;
     let ended = matches!(state.status.as_str(), "exited" | "dead") && !state.restarting;
     let health = state.health.as_ref().map_or("", |health| &health.status);
@@ -121,7 +121,7 @@ mod tests {
     use serde_json::{Value, json};
 
     fn check(state: Value, goal: AwaitedContainerState, expect: &str) {
-        let found = match evaluate_awaited_state(&decode_test_json(state), "c", goal) {
+        let found = match evaluate_container_wait_condition(&decode_test_json(state), "c", goal) {
             WaitStatus::Reached => "reached".into(),
             WaitStatus::Wait => "wait".into(),
             WaitStatus::Failed(reason) => reason,

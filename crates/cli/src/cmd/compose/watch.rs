@@ -203,7 +203,7 @@ async fn sync_files(context: &ProjectContext<'_>, one: &ProjectContainer, work: 
     let (reader, packing) = TarSource { also: packs.collect(), ..first }.start_packing();
     let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let path = format!("/containers/{}/archive?path=%2F", encode_path_segment(&one.id));
-    packing.prefer_packing_error(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
+    packing.replace_error_if_packing_failed(context.client.send(Method::PUT, &path, &[], payload).await).map(drop)
 }
 
 async fn rebuild_service(context: &ProjectContext<'_>, flags: &WatchOptions, service: &str) -> CommandResult {

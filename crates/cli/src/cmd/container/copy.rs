@@ -89,7 +89,7 @@ async fn copy_to_container(
         packing = progress;
     }
     let payload = RequestPayload::Stream { reader: body, content_type: "application/x-tar" };
-    packing.prefer_packing_error(
+    packing.replace_error_if_packing_failed(
         send_archive_request(client, Method::PUT, container, &directory, flags.archive, payload).await,
     )?;
     print_copy_summary(flags, packing.bytes_packed(), &format!("{container}:{target}"));

@@ -105,7 +105,7 @@ async fn execute_step(
                 .map(|name| build_query_string(&[("names", &format_cell(name))]).replacen('?', "", 1))
                 .collect();
             let images = get_streaming_response(docker, &format!("/images/get?{}", names.join("&"))).await?;
-            pipe_to_daemon(images, client, Method::POST, "/images/load?quiet=1").await
+            stream_tar_between_daemons(images, client, Method::POST, "/images/load?quiet=1").await
         }
         "network" => import_network(client, body).await,
         "data of volume" => {
@@ -185,12 +185,17 @@ async fn copy_volume_data(docker: &Client, client: &Client, name: &str) -> Comma
         side.post(&format!("/containers/create?name={HELPER_NAME}"), container.clone()).await?;
     }
     let data = get_streaming_response(docker, &format!("/containers/{HELPER_NAME}/archive?path=/volume")).await?;
-    pipe_to_daemon(data, client, Method::PUT, &format!("/containers/{HELPER_NAME}/archive?path=/")).await?;
+    stream_tar_between_daemons(data, client, Method::PUT, &format!("/containers/{HELPER_NAME}/archive?path=/")).await?;
     remove_helper_containers([docker, client]).await
 }
 
 /// Streams one daemon's response body into a request to the other, without storing it.
-async fn pipe_to_daemon(from: Response<Incoming>, to: &Client, method: Method, path: &str) -> CommandResult {
+async fn stream_tar_between_daemons(
+    from: Response<Incoming>,
+    to: &Client,
+    method: Method,
+    path: &str,
+) -> CommandResult {
     let (writer, reader) = tokio::io::duplex(PIPE_BYTES);
     let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let (sent, response) = tokio::join!(copy_body_to_writer(from, writer), to.send(method, path, &[], payload));

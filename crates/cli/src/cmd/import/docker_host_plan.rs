@@ -34,10 +34,10 @@ pub(super) struct HostInventory {
 /// Plans which objects of the Docker host (`there`) to create in this daemon (`here`), dependencies first.
 pub(super) fn plan_host_import(there: &HostInventory, here: &HostInventory) -> ImportPlan {
     let mut plan = ImportPlan::default();
-    plan_images(&mut plan, there, here);
-    plan_networks(&mut plan, there, here);
-    plan_volumes(&mut plan, there, here);
-    plan_containers(&mut plan, there, here);
+    plan_image_imports(&mut plan, there, here);
+    plan_network_imports(&mut plan, there, here);
+    plan_volume_imports(&mut plan, there, here);
+    plan_container_imports(&mut plan, there, here);
     plan
 }
 
@@ -51,7 +51,7 @@ fn standalone_containers(listing: &HostInventory) -> impl Iterator<Item = &Value
     listing.containers.iter().filter(|container| container["Config"]["Labels"][TASK_LABEL].is_null())
 }
 
-fn plan_images(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
+fn plan_image_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
     let ids: BTreeSet<String> = here.images.iter().map(|image| image.id.clone()).collect();
     let present: BTreeMap<String, String> =
         here.images.iter().flat_map(|image| image_tags(image).into_iter().map(|tag| (tag, image.id.clone()))).collect();
@@ -75,16 +75,19 @@ fn plan_images(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventor
     }
 }
 
-fn plan_networks(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
+fn plan_network_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
     let present: BTreeMap<String, &Network> =
         here.networks.iter().map(|network| (network.name.clone(), network)).collect();
     let is_own = |network: &&Network| network.scope == "local" && !PREDEFINED.iter().any(|name| network.name == *name);
     for network in there.networks.iter().filter(is_own) {
         let name = network.name.clone();
         match present.get(&name) {
-            Some(old) => {
-                plan.record_identical_or_different("network", &name, &network_spec(old), &network_spec(network))
-            }
+            Some(old) => plan.record_comparison_with_existing_object(
+                "network",
+                &name,
+                &network_spec(old),
+                &network_spec(network),
+            ),
             None => {
                 let mut body = network_spec(network);
                 body["Name"] = name.clone().into();
@@ -103,7 +106,7 @@ fn network_spec(network: &Network) -> Value {
     })
 }
 
-fn plan_volumes(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
+fn plan_volume_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
     let present: BTreeMap<String, &Volume> = here.volumes.iter().map(|volume| (volume.name.clone(), volume)).collect();
     let mounts = standalone_containers(there).flat_map(|container| array_items(&container["Mounts"]));
     let used: BTreeSet<String> = mounts.map(|mount| format_cell(&mount["Name"])).collect();
@@ -128,7 +131,7 @@ fn plan_volumes(plan: &mut ImportPlan, there: &HostInventory, here: &HostInvento
                 let size = |volume: &Volume| size::format_decimal(bytes(volume) as f64);
                 plan.differing.push(format!("volume {name}: {} here, {} there", size(old), size(volume)));
             } else {
-                plan.record_identical_or_different("volume", &name, &volume_spec(old), &volume_spec(volume));
+                plan.record_comparison_with_existing_object("volume", &name, &volume_spec(old), &volume_spec(volume));
             }
         } else if driver == "local" {
             let note =
@@ -149,7 +152,7 @@ fn volume_spec(volume: &Volume) -> Value {
     })
 }
 
-fn plan_containers(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
+fn plan_container_imports(plan: &mut ImportPlan, there: &HostInventory, here: &HostInventory) {
     let name = |container: &Value| format_cell(&container["Name"]).trim_start_matches('/').to_owned();
     let present: BTreeMap<String, &Value> =
         here.containers.iter().map(|container| (name(container), container)).collect();
@@ -162,7 +165,7 @@ fn plan_containers(plan: &mut ImportPlan, there: &HostInventory, here: &HostInve
         let body = container_create_body(container, &names);
         let name = name(container);
         if let Some(old) = present.get(&name) {
-            plan.record_identical_or_different(
+            plan.record_comparison_with_existing_object(
                 "container",
                 &name,
                 &extract_user_specified_fields(&container_create_body(old, &BTreeMap::new())),
@@ -209,7 +212,7 @@ fn container_create_body(container: &Value, names: &BTreeMap<String, String>) ->
     host["ContainerIDFile"] = Value::Null;
     host["Runtime"] = Value::Null;
     host["CgroupParent"] = Value::Null;
-    host["Mounts"] = mounts_to_recreate(container, &host).into();
+    host["Mounts"] = mounts_including_anonymous_volumes(container, &host).into();
     let endpoint = |(name, interface): (&String, &Value)| {
         let aliases: Vec<String> =
             array_items(&interface["Aliases"]).map(format_cell).filter(|alias| alias != short).collect();
@@ -227,7 +230,7 @@ fn container_create_body(container: &Value, names: &BTreeMap<String, String>) ->
 
 /// Returns the container's explicit mounts plus the anonymous volumes that its image defines. The anonymous volumes are
 /// mounted by their generated names, so that the imported container keeps their data.
-fn mounts_to_recreate(container: &Value, host: &Value) -> Vec<Value> {
+fn mounts_including_anonymous_volumes(container: &Value, host: &Value) -> Vec<Value> {
     let mut mounts: Vec<Value> = array_items(&host["Mounts"]).cloned().collect();
     let asked: BTreeSet<String> = mounts
         .iter()

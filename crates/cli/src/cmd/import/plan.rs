@@ -38,7 +38,13 @@ impl ImportPlan {
 
     /// Compares skep's version of an object (`here`) with Docker's (`there`), and records in the plan whether they are
     /// identical. Both must be in the same JSON format.
-    pub(super) fn record_identical_or_different(&mut self, kind: &str, name: &str, here: &Value, there: &Value) {
+    pub(super) fn record_comparison_with_existing_object(
+        &mut self,
+        kind: &str,
+        name: &str,
+        here: &Value,
+        there: &Value,
+    ) {
         let lines = diff_fields(here, there);
         if lines.is_empty() {
             self.same.push(format!("{kind} {name}"));
@@ -88,13 +94,13 @@ mod tests {
     #[test]
     fn what_differs_is_named_without_its_values() {
         let mut plan = ImportPlan::default();
-        plan.record_identical_or_different(
+        plan.record_comparison_with_existing_object(
             "service",
             "web",
             &json!({"A": {"Env": ["K=secret"]}}),
             &json!({"A": {"Env": ["K=other"]}}),
         );
-        plan.record_identical_or_different("config", "c", &json!({"A": 1}), &json!({"A": 1}));
+        plan.record_comparison_with_existing_object("config", "c", &json!({"A": 1}), &json!({"A": 1}));
         assert_eq!(plan.differing, ["service web: A.Env"]);
         assert_eq!(plan.same, ["config c"]);
         plan.add_create_step("network", "back", "", json!({}));

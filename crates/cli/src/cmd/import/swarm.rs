@@ -22,13 +22,14 @@ use std::collections::BTreeMap;
 pub(crate) async fn import_docker_swarm(client: &Client, flags: &ImportFlags) -> CommandResult {
     let docker = connect_to_docker(&flags.socket).await?;
     let node =
-        check_managers_of_different_swarms(&docker, &client.fetch_system_info().await?.swarm, &flags.socket).await?;
+        require_daemons_manage_different_swarms(&docker, &client.fetch_system_info().await?.swarm, &flags.socket)
+            .await?;
     let there = fetch_inventory(&docker).await?;
     let plan = plan_swarm_import(&there, &fetch_inventory(client).await?);
     if !confirm_plan(&plan, flags.yes, flags.dry_run)? {
         return Ok(());
     }
-    let contents = read_planned_secrets(&docker, &node, &flags.reader_image, &there, &plan).await?;
+    let contents = read_secrets_to_import(&docker, &node, &flags.reader_image, &there, &plan).await?;
     let mut failed = 0;
     for step in &plan.steps {
         let made = execute_step(client, step, &contents, flags.with_registry_auth).await;
@@ -40,7 +41,11 @@ pub(crate) async fn import_docker_swarm(client: &Client, flags: &ImportFlags) ->
 }
 
 /// Returns the node ID of the Docker daemon, after checking that both daemons are managers of different swarms.
-async fn check_managers_of_different_swarms(docker: &Client, own: &SwarmInfo, socket: &str) -> CommandResult<String> {
+async fn require_daemons_manage_different_swarms(
+    docker: &Client,
+    own: &SwarmInfo,
+    socket: &str,
+) -> CommandResult<String> {
     if !own.control_available {
         return Err(anyhow!("this daemon is not a swarm manager: run 'skep swarm init' first").into());
     }
@@ -65,7 +70,7 @@ async fn fetch_inventory(client: &Client) -> CommandResult<SwarmInventory> {
 }
 
 /// Reads from Docker's swarm the content of each secret that the import will create.
-async fn read_planned_secrets(
+async fn read_secrets_to_import(
     docker: &Client,
     node: &str,
     image: &str,
@@ -127,7 +132,7 @@ async fn resolve_secret_and_config_ids(client: &Client, spec: &mut Value) -> Com
 async fn apply_node_labels(client: &Client, body: &Value) -> CommandResult {
     retry_on_conflict(|| async {
         let path = format!("/nodes/{}", encode_path_segment(&format_cell(&body["ID"])));
-        let node = client.get_decoded_keeping_json::<Node>(&path).await?;
+        let node = client.get_decoded_with_raw_json::<Node>(&path).await?;
         let mut spec = node.spec_json().clone();
         for (key, value) in body["Labels"].as_object().into_iter().flatten() {
             spec["Labels"][key] = value.clone();

@@ -28,11 +28,11 @@ pub(super) struct SwarmInventory {
 /// Plans which objects of Docker's swarm (`there`) to create in this swarm (`here`), dependencies first.
 pub(super) fn plan_swarm_import(there: &SwarmInventory, here: &SwarmInventory) -> ImportPlan {
     let mut plan = ImportPlan::default();
-    plan_networks(&mut plan, there, here);
-    plan_configs(&mut plan, there, here);
-    plan_secrets(&mut plan, there, here);
-    plan_node_labels(&mut plan, there, here);
-    plan_services(&mut plan, there, here);
+    plan_network_imports(&mut plan, there, here);
+    plan_config_imports(&mut plan, there, here);
+    plan_secret_imports(&mut plan, there, here);
+    plan_node_label_imports(&mut plan, there, here);
+    plan_service_imports(&mut plan, there, here);
     plan
 }
 
@@ -44,7 +44,7 @@ fn index_by_name(objects: &Value) -> BTreeMap<String, &Value> {
     array_items(objects).map(|object| (spec_name(object), object)).collect()
 }
 
-fn plan_networks(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
+fn plan_network_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present: BTreeMap<String, &Network> =
         here.networks.iter().map(|network| (network.name.clone(), network)).collect();
     let taken: Vec<IpNet> = here.networks.iter().flat_map(network_subnets).collect();
@@ -56,7 +56,7 @@ fn plan_networks(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInve
             continue;
         }
         if let Some(old) = present.get(&name) {
-            plan.record_identical_or_different("network", &name, &network_spec(old), &network_spec(network));
+            plan.record_comparison_with_existing_object("network", &name, &network_spec(old), &network_spec(network));
             continue;
         }
         let mut body = network_spec(network);
@@ -89,12 +89,12 @@ fn network_spec(network: &Network) -> Value {
     })
 }
 
-fn plan_configs(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
+fn plan_config_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present = index_by_name(&here.configs);
     for config in array_items(&there.configs) {
         let name = spec_name(config);
         match present.get(&name) {
-            Some(old) => plan.record_identical_or_different(
+            Some(old) => plan.record_comparison_with_existing_object(
                 "config",
                 &name,
                 &without_empty_fields(&old["Spec"]),
@@ -107,13 +107,13 @@ fn plan_configs(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInven
 
 /// Plans which secrets to import. Their data cannot be compared, because neither API returns it. It is read later,
 /// through a temporary task that mounts the secrets.
-fn plan_secrets(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
+fn plan_secret_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present = index_by_name(&here.secrets);
     for secret in array_items(&there.secrets) {
         let name = spec_name(secret);
         let spec = &secret["Spec"];
         if let Some(old) = present.get(&name) {
-            plan.record_identical_or_different(
+            plan.record_comparison_with_existing_object(
                 "secret",
                 &name,
                 &without_empty_fields(&old["Spec"]),
@@ -134,7 +134,7 @@ fn plan_secrets(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInven
 
 /// Plans which node labels to copy from Docker's swarm, so that placement constraints keep working. Labels are copied
 /// to the node with the same hostname.
-fn plan_node_labels(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
+fn plan_node_label_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     for node in there.nodes.iter().filter(|node| !node.spec.labels.is_empty()) {
         let labels = &node.spec.labels;
         let name = &node.description.hostname;
@@ -147,18 +147,18 @@ fn plan_node_labels(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmI
         let missing: BTreeMap<_, _> = labels.iter().filter(|(key, _)| !present.contains_key(*key)).collect();
         let kept: BTreeMap<_, _> = present.iter().filter(|(key, _)| labels.contains_key(*key)).collect();
         if missing.is_empty() {
-            plan.record_identical_or_different("labels of node", name, &json!(kept), &json!(labels));
+            plan.record_comparison_with_existing_object("labels of node", name, &json!(kept), &json!(labels));
         } else {
             plan.add_create_step("labels of node", name, shown.join(", "), json!({"ID": own.id, "Labels": missing}));
         }
     }
 }
 
-fn plan_services(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
+fn plan_service_imports(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInventory) {
     let present = index_by_name(&here.services);
     for service in array_items(&there.services) {
         let name = spec_name(service);
-        let spec = make_spec_portable(&service["Spec"], &there.networks);
+        let spec = without_swarm_specific_fields(&service["Spec"], &there.networks);
         if !spec["TaskTemplate"]["PluginSpec"].is_null() {
             plan.left.push(format!("service {name}: it installs a plugin: skep plugin install"));
             continue;
@@ -169,8 +169,8 @@ fn plan_services(plan: &mut ImportPlan, there: &SwarmInventory, here: &SwarmInve
         }
         match present.get(&name) {
             Some(old) => {
-                let old = normalize_spec(&make_spec_portable(&old["Spec"], &here.networks));
-                plan.record_identical_or_different("service", &name, &old, &normalize_spec(&spec));
+                let old = normalize_spec(&without_swarm_specific_fields(&old["Spec"], &here.networks));
+                plan.record_comparison_with_existing_object("service", &name, &old, &normalize_spec(&spec));
             }
             None => {
                 plan.left.extend(migration_notes(&name, &spec));
@@ -189,7 +189,7 @@ fn describe_task_count(spec: &Value) -> String {
 }
 
 /// Makes a service spec portable between swarms: replaces object IDs with names and removes `ForceUpdate`.
-fn make_spec_portable(spec: &Value, networks: &[Network]) -> Value {
+fn without_swarm_specific_fields(spec: &Value, networks: &[Network]) -> Value {
     let mut spec = spec.clone();
     let task = &mut spec["TaskTemplate"];
     if let Some(task) = task.as_object_mut() {

@@ -47,7 +47,7 @@ pub(crate) async fn dispatch(client: &Client, verb: NetworkCommand) -> CommandRe
 async fn verify_network_state(client: &Client, flags: &NetworkVerifyFlags) -> CommandResult {
     let options = build_query_string(&[("all", if flags.all_nodes { "1" } else { "" })]);
     let verification =
-        client.get_decoded_keeping_json::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;
+        client.get_decoded_with_raw_json::<NetworkVerifyResponse>(&format!("/skep/networks/verify{options}")).await?;
     let lines = format_network_verify_report(&verification);
     if flags.format == "json" {
         println!("{}", verification.json());

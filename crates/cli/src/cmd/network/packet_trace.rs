@@ -11,7 +11,7 @@ pub(crate) async fn trace_service_packets(client: &Client, flags: &PacketTraceFl
     let all = if flags.all_nodes { "1" } else { "" };
     let options = build_query_string(&[("service", flags.service.as_str()), ("all", all)]);
     let trace =
-        client.get_decoded_keeping_json::<NetworkTraceResponse>(&format!("/skep/networks/trace{options}")).await?;
+        client.get_decoded_with_raw_json::<NetworkTraceResponse>(&format!("/skep/networks/trace{options}")).await?;
     if flags.format == "json" {
         println!("{}", trace.json());
     } else {

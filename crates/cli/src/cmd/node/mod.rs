@@ -148,7 +148,7 @@ async fn list_tasks(client: &Client, flags: NodePsFlags) -> CommandResult {
 async fn update_spec(client: &Client, name: &str, edit: impl Fn(&mut Value) -> Result<()>) -> CommandResult {
     let edit = &edit;
     retry_on_conflict(|| async move {
-        let node = client.get_decoded_keeping_json::<Node>(&format!("/nodes/{}", encode_path_segment(name))).await?;
+        let node = client.get_decoded_with_raw_json::<Node>(&format!("/nodes/{}", encode_path_segment(name))).await?;
         let mut spec = node.spec_json().clone();
         edit(&mut spec)?;
         let version = build_query_string(&[("version", &node.meta.version.index.to_string())]);

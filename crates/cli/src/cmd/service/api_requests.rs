@@ -29,7 +29,7 @@ pub(super) async fn fetch_service(client: &Client, name: &str) -> CommandResult<
 /// Fetches a service's ID, version and spec.
 pub(super) async fn fetch_spec(client: &Client, name: &str) -> CommandResult<(String, String, Value)> {
     let service =
-        client.get_decoded_keeping_json::<Service>(&format!("/services/{}", encode_path_segment(name))).await?;
+        client.get_decoded_with_raw_json::<Service>(&format!("/services/{}", encode_path_segment(name))).await?;
     Ok((service.id.clone(), service.meta.version.index.to_string(), service.spec_json().clone()))
 }
 

@@ -3,7 +3,7 @@
 use super::api_requests::fetch_service;
 use super::progress::wait_until_converged;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
-use crate::flags::service::{JobRunsFlags, RollbackOrRunJobFlags};
+use crate::flags::service::{JobRunsFlags, ServiceNameAndWaitFlags};
 use crate::format::PrintableList;
 use crate::output::write_stdout_or_stderr;
 use crate::{Client, CommandError, CommandResult, humanize, raw_format, stream};
@@ -30,7 +30,7 @@ fn job_runs(service: &Service) -> &[JobRun] {
 }
 
 /// Runs a job now, and exits with its exit code.
-pub(super) async fn run_job(client: &Client, flags: &RollbackOrRunJobFlags) -> CommandResult {
+pub(super) async fn run_job(client: &Client, flags: &ServiceNameAndWaitFlags) -> CommandResult {
     let name = &flags.service;
     let before = fetch_service(client, &flags.service).await?;
     client.post(&format!("/services/{}/run", encode_path_segment(name)), Value::Null).await?;

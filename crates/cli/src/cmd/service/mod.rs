@@ -17,7 +17,7 @@ use super::inspect::{SERVICE, inspect_objects_of_kind};
 use super::{run_for_each_name, task_table};
 use crate::client::{RequestPayload, build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
-use crate::flags::service::{RollbackOrRunJobFlags, ServiceCommand, ServiceCreateFlags};
+use crate::flags::service::{ServiceCommand, ServiceCreateFlags, ServiceNameAndWaitFlags};
 use crate::flags::service_settings::WaitForTasksFlags;
 use crate::flags::service_update::ServiceUpdateFlags;
 use crate::format::PrintableList;
@@ -178,7 +178,7 @@ async fn update(client: &Client, flags: &ServiceUpdateFlags) -> CommandResult {
     wait_for_convergence(client, &id, &flags.convergence).await
 }
 
-async fn rollback(client: &Client, flags: &RollbackOrRunJobFlags) -> CommandResult {
+async fn rollback(client: &Client, flags: &ServiceNameAndWaitFlags) -> CommandResult {
     let (id, version, spec) = fetch_spec(client, &flags.service).await?;
     let path =
         format!("/services/{id}/update{}", build_query_string(&[("version", &version), ("rollback", "previous")]));
@@ -252,7 +252,7 @@ fn format_ingress_ports(list: &[PortConfig]) -> String {
     impl PortRange {
         /// Whether a port mapping can be appended to this range. It must have the same protocol and the next published
         /// port. The target ports must either be consecutive too, or all be the same port.
-        fn can_append_port(&self, protocol: &str, published: u64, target: u64) -> bool {
+        fn is_next_port_in_range(&self, protocol: &str, published: u64, target: u64) -> bool {
             let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
             let stays = self.target == (target, target);
             self.protocol == protocol && published == self.published.1 + 1 && (moves_along || stays)
@@ -265,7 +265,7 @@ fn format_ingress_ports(list: &[PortConfig]) -> String {
     let mut runs: Vec<PortRange> = Vec::new();
     for (protocol, published, target) in ports {
         match runs.last_mut() {
-            Some(run) if run.can_append_port(&protocol, published, target) => {
+            Some(run) if run.is_next_port_in_range(&protocol, published, target) => {
                 run.published.1 = published;
                 run.target.1 = target;
             }

@@ -176,7 +176,7 @@ pub(crate) fn compute_progress<'a>(service: &Service, tasks: impl Iterator<Item 
         if task.status.state == "complete" {
             completed.insert(slot.clone());
         }
-        if is_desired_state_active(task) || has_exited_and_may_not_restart(service, task) {
+        if is_desired_state_active(task) || is_task_exit_possibly_final(service, task) {
             let known = slots.entry(slot).or_insert(task);
             if weight(task) > weight(known) {
                 *known = task;
@@ -244,7 +244,7 @@ fn is_desired_state_active(task: &Task) -> bool {
 
 /// Whether a task's exit may be final: it completed successfully, or it failed under a restart policy that limits
 /// restarts. The caller must still check that no newer task has replaced it.
-fn has_exited_and_may_not_restart(service: &Service, task: &Task) -> bool {
+fn is_task_exit_possibly_final(service: &Service, task: &Task) -> bool {
     let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(has_restart_limit);
     match task.status.state.as_str() {
         "complete" => task.desired_state != "remove",

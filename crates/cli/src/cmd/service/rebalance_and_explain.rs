@@ -43,9 +43,9 @@ fn format_task_moves(response: &RebalanceResponse) -> Vec<String> {
 
 pub(crate) async fn explain_service_state(client: &Client, flags: &ExplainServiceFlags) -> CommandResult {
     let name = encode_path_segment(&flags.name);
-    let why = match client.get_decoded_keeping_json::<WhyResponse>(&format!("/services/{name}/why")).await {
+    let why = match client.get_decoded_with_raw_json::<WhyResponse>(&format!("/services/{name}/why")).await {
         Err(CommandError::Api(error)) if error.status == 404 => {
-            match client.get_decoded_keeping_json::<WhyResponse>(&format!("/tasks/{name}/why")).await {
+            match client.get_decoded_with_raw_json::<WhyResponse>(&format!("/tasks/{name}/why")).await {
                 Err(CommandError::Api(error)) if error.status == 404 => {
                     return Err(anyhow!("no such service or task: {}", flags.name).into());
                 }

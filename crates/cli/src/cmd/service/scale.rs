@@ -51,7 +51,7 @@ pub(crate) async fn stop_services(client: &Client, flags: &ServiceNamesFlags) ->
 
 pub(crate) async fn start_services(client: &Client, flags: &ServiceNamesFlags) -> CommandResult {
     update_services(client, &flags.services, &flags.convergence, |name, spec| {
-        restore_replica_count(name, spec)?;
+        scale_spec_to_saved_replicas(name, spec)?;
         Ok(name.to_owned())
     })
     .await
@@ -124,7 +124,7 @@ fn scale_spec_to_zero(name: &str, spec: &mut Value) -> Result<()> {
 }
 
 /// Restores the replica count stored by `stop`, unless the service has been scaled up since.
-fn restore_replica_count(name: &str, spec: &mut Value) -> Result<()> {
+fn scale_spec_to_saved_replicas(name: &str, spec: &mut Value) -> Result<()> {
     let count = replica_count(name, spec)?;
     let remembered = spec["Labels"].as_object_mut().and_then(|labels| labels.remove(STOPPED_REPLICAS));
     if count > 0 {
@@ -174,9 +174,9 @@ mod tests {
         assert_eq!(spec, expect);
         scale_spec_to_zero("web", &mut spec).unwrap();
         assert_eq!(spec, expect, "stopping twice forgets nothing");
-        restore_replica_count("web", &mut spec).unwrap();
+        scale_spec_to_saved_replicas("web", &mut spec).unwrap();
         assert_eq!(spec, before);
-        restore_replica_count("web", &mut spec).unwrap();
+        scale_spec_to_saved_replicas("web", &mut spec).unwrap();
         assert_eq!(spec, before, "what runs is left alone");
     }
 
@@ -186,6 +186,6 @@ mod tests {
         let mut global = json!({"Mode": {"Global": {}}});
         assert!(error(scale_spec_to_zero("agent", &mut global)).contains("--constraint-add"));
         let mut empty = json!({"Labels": null, "Mode": {"Replicated": {"Replicas": 0}}});
-        assert!(error(restore_replica_count("web", &mut empty)).contains("skep service scale web=N"));
+        assert!(error(scale_spec_to_saved_replicas("web", &mut empty)).contains("skep service scale web=N"));
     }
 }

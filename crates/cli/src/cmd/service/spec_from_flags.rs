@@ -222,7 +222,7 @@ fn apply_log_flags(task: &mut Value, flags: &CommonServiceFlags) {
         None if task["LogDriver"].is_null() => task["LogDriver"] = json!({"Name": "json-file", "Options": {}}),
         None => {}
     }
-    remove_and_add_map_entries(&mut task["LogDriver"]["Options"], &flags.log_opt, &[]);
+    edit_json_map(&mut task["LogDriver"]["Options"], &flags.log_opt, &[]);
 }
 
 fn set_rollout_config_fields(spec: &mut Value, name: &str, fields: &[(&str, Option<Value>)]) {
@@ -332,7 +332,7 @@ pub(crate) async fn resolve_secret_or_config(client: &Client, given: &str, kind:
 }
 
 /// Removes the `remove` keys from a JSON map, then inserts the `KEY=value` pairs in `add`.
-pub(super) fn remove_and_add_map_entries(map: &mut Value, add: &[String], remove: &[String]) {
+pub(super) fn edit_json_map(map: &mut Value, add: &[String], remove: &[String]) {
     if add.is_empty() && remove.is_empty() {
         return;
     }

@@ -1,9 +1,8 @@
 //! `service update`: applies the add and remove flags to an existing spec. Its only I/O is looking up objects by name.
 
 use super::spec_from_flags::{
-    apply_shared_create_update_flags, extra_host_to_hosts_line, parse_generic_resources, parse_network,
-    parse_placement_preferences, parse_published_ports, remove_and_add_map_entries, resolve_secret_or_config,
-    split_shell_words,
+    apply_shared_create_update_flags, edit_json_map, extra_host_to_hosts_line, parse_generic_resources, parse_network,
+    parse_placement_preferences, parse_published_ports, resolve_secret_or_config, split_shell_words,
 };
 use crate::client::encode_path_segment;
 use crate::flags::service_update::ServiceUpdateFlags;
@@ -28,7 +27,7 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
         }
         spec["Mode"]["ReplicatedJob"]["MaxConcurrent"] = limit.into();
     }
-    remove_and_add_map_entries(&mut spec["Labels"], &flags.label_add, &flags.label_rm);
+    edit_json_map(&mut spec["Labels"], &flags.label_add, &flags.label_rm);
     super::skep_label_flags::update_https_routes(spec, &flags.publish_add, &flags.publish_rm)?;
     if flags.force {
         increment_force_update(spec);
@@ -42,15 +41,15 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
     }
     update_container_spec(&mut task["ContainerSpec"], flags)?;
     flags.constraint_add.iter().try_for_each(|text| parse::validate_placement_constraint(text))?;
-    remove_and_add_strings(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
+    edit_json_string_list(&mut task["Placement"]["Constraints"], &flags.constraint_add, &flags.constraint_rm);
     let preference = |entry: &Value| format!("spread={}", format_cell(&entry["Spread"]["SpreadDescriptor"]));
-    remove_and_add_items_by_key(
+    edit_json_list_by_key(
         &mut task["Placement"]["Preferences"],
         parse_placement_preferences(&flags.placement_pref_add)?,
         &flags.placement_pref_rm,
         preference,
     );
-    remove_and_add_items_by_key(
+    edit_json_list_by_key(
         &mut task["Resources"]["Reservations"]["GenericResources"],
         parse_generic_resources(&flags.generic_resource_add)?,
         &flags.generic_resource_rm,
@@ -64,7 +63,7 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
         for given in add {
             added.push(resolve_secret_or_config(client, given, kind).await?);
         }
-        remove_and_add_items_by_key(&mut task["ContainerSpec"][list], added, remove, |entry| format_cell(&entry[name]));
+        edit_json_list_by_key(&mut task["ContainerSpec"][list], added, remove, |entry| format_cell(&entry[name]));
     }
     update_networks(client, &mut task["Networks"], flags).await?;
     update_published_ports(&mut spec["EndpointSpec"]["Ports"], flags)?;
@@ -76,32 +75,32 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
 fn update_published_ports(list: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
     let target = |port: &Value| format!("{}/{}", port["TargetPort"], format_cell(&port["Protocol"]));
     let removed: Vec<String> = parse_published_ports(&flags.publish_rm)?.iter().map(target).collect();
-    remove_and_add_items_by_key(list, Vec::new(), &removed, target);
+    edit_json_list_by_key(list, Vec::new(), &removed, target);
     let whole =
         |port: &Value| format!("{}:{}:{}", port["PublishedPort"], target(port), format_cell(&port["PublishMode"]));
-    remove_and_add_items_by_key(list, parse_published_ports(&flags.publish_add)?, &[], whole);
+    edit_json_list_by_key(list, parse_published_ports(&flags.publish_add)?, &[], whole);
     Ok(())
 }
 
 /// Applies the add and remove flags for the container spec's lists and maps.
 fn update_container_spec(spec: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
-    remove_and_add_map_entries(&mut spec["Labels"], &flags.container_label_add, &flags.container_label_rm);
-    remove_and_add_map_entries(&mut spec["Sysctls"], &flags.sysctl_add, &flags.sysctl_rm);
+    edit_json_map(&mut spec["Labels"], &flags.container_label_add, &flags.container_label_rm);
+    edit_json_map(&mut spec["Sysctls"], &flags.sysctl_add, &flags.sysctl_rm);
     let environment = parse::collect_env_vars(&flags.env_add, &[])?.into_iter().map(Value::from).collect();
     let variable = |entry: &Value| format_cell(entry).split('=').next().unwrap_or_default().to_owned();
-    remove_and_add_items_by_key(&mut spec["Env"], environment, &flags.env_rm, variable);
+    edit_json_list_by_key(&mut spec["Env"], environment, &flags.env_rm, variable);
     let mounts = flags.mount_add.iter().map(|m| parse::parse_mount_flag(m)).collect::<anyhow::Result<_>>()?;
-    remove_and_add_items_by_key(&mut spec["Mounts"], mounts, &flags.mount_rm, |mount| format_cell(&mount["Target"]));
+    edit_json_list_by_key(&mut spec["Mounts"], mounts, &flags.mount_rm, |mount| format_cell(&mount["Target"]));
     let ulimits = flags.ulimit_add.iter().map(|u| parse::parse_ulimit(u)).collect::<anyhow::Result<_>>()?;
-    remove_and_add_items_by_key(&mut spec["Ulimits"], ulimits, &flags.ulimit_rm, |limit| format_cell(&limit["Name"]));
-    remove_and_add_strings(&mut spec["Groups"], &flags.group_add, &flags.group_rm);
+    edit_json_list_by_key(&mut spec["Ulimits"], ulimits, &flags.ulimit_rm, |limit| format_cell(&limit["Name"]));
+    edit_json_string_list(&mut spec["Groups"], &flags.group_add, &flags.group_rm);
     for (field, add, remove) in [
         ("Nameservers", &flags.dns_add, &flags.dns_rm),
         ("Options", &flags.dns_option_add, &flags.dns_option_rm),
         ("Search", &flags.dns_search_add, &flags.dns_search_rm),
     ] {
         if !(add.is_empty() && remove.is_empty()) {
-            remove_and_add_strings(&mut spec["DNSConfig"][field], add, remove);
+            edit_json_string_list(&mut spec["DNSConfig"][field], add, remove);
         }
     }
     update_capabilities(spec, flags);
@@ -121,7 +120,7 @@ fn update_capabilities(spec: &mut Value, flags: &ServiceUpdateFlags) {
     drop.retain(|dropped| !add.contains(dropped));
     for (field, add, remove) in [("CapabilityAdd", &add, &drop), ("CapabilityDrop", &drop, &add)] {
         let add = add.iter().cloned().map(Value::from).collect();
-        remove_and_add_items_by_key(&mut spec[field], add, remove, |entry| name(&format_cell(entry)));
+        edit_json_list_by_key(&mut spec[field], add, remove, |entry| name(&format_cell(entry)));
     }
 }
 
@@ -134,7 +133,7 @@ fn update_extra_hosts(list: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::R
     let removed: Vec<String> = list.as_array().into_iter().flatten().map(format_cell).filter(is_removed).collect();
     let added =
         flags.host_add.iter().map(|given| extra_host_to_hosts_line(given)).collect::<anyhow::Result<Vec<_>>>()?;
-    remove_and_add_strings(list, &added, &removed);
+    edit_json_string_list(list, &added, &removed);
     Ok(())
 }
 
@@ -156,13 +155,13 @@ pub(crate) fn set_replicas(spec: &mut Value, count: u64) -> Option<()> {
 }
 
 /// Adds and removes entries in a JSON list of strings.
-fn remove_and_add_strings(list: &mut Value, add: &[String], remove: &[String]) {
-    remove_and_add_items_by_key(list, add.iter().cloned().map(Value::from).collect(), remove, format_cell);
+fn edit_json_string_list(list: &mut Value, add: &[String], remove: &[String]) {
+    edit_json_list_by_key(list, add.iter().cloned().map(Value::from).collect(), remove, format_cell);
 }
 
 /// Edits a JSON list whose entries are identified by the function `key`. Deletes the entries whose key is in `remove`,
 /// then appends the entries in `add`, which replace any with the same key.
-fn remove_and_add_items_by_key(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl Fn(&Value) -> String) {
+fn edit_json_list_by_key(list: &mut Value, add: Vec<Value>, remove: &[String], key: impl Fn(&Value) -> String) {
     if add.is_empty() && remove.is_empty() {
         return;
     }
@@ -183,7 +182,7 @@ async fn update_networks(client: &Client, list: &mut Value, flags: &ServiceUpdat
         removed.push(name.clone());
     }
     let added = flags.network_add.iter().map(|n| parse_network(n)).collect::<anyhow::Result<_>>()?;
-    remove_and_add_items_by_key(list, added, &removed, |entry| format_cell(&entry["Target"]));
+    edit_json_list_by_key(list, added, &removed, |entry| format_cell(&entry["Target"]));
     Ok(())
 }
 
@@ -198,7 +197,7 @@ mod tests {
     fn lists_replace_by_key() {
         let mut list = json!(["A=1", "B=2"]);
         let key = |entry: &Value| format_cell(entry).split('=').next().unwrap_or_default().to_owned();
-        remove_and_add_items_by_key(&mut list, vec!["A=3".into()], &["B".to_owned()], key);
+        edit_json_list_by_key(&mut list, vec!["A=3".into()], &["B".to_owned()], key);
         assert_eq!(list, json!(["A=3"]));
     }
 
@@ -266,8 +265,8 @@ mod tests {
     #[test]
     fn maps_add_and_remove() {
         let mut map = Value::Null;
-        remove_and_add_map_entries(&mut map, &["a=b".to_owned()], &[]);
-        remove_and_add_map_entries(&mut map, &["c=d".to_owned()], &["a".to_owned()]);
+        edit_json_map(&mut map, &["a=b".to_owned()], &[]);
+        edit_json_map(&mut map, &["c=d".to_owned()], &["a".to_owned()]);
         assert_eq!(map, json!({"c": "d"}));
     }
 }

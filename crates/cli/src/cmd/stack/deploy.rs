@@ -45,7 +45,7 @@ pub(super) async fn deploy(client: &Client, flags: &DeployFlags) -> CommandResul
     if flags.prune {
         prune_services(client, name, &stack).await?;
     } else {
-        volume_conflicts::check_rename_volume_conflict(client, name, &stack).await?;
+        volume_conflicts::reject_renamed_service_sharing_volume(client, name, &stack).await?;
     }
     check_external_networks(client, &stack).await?;
     create_networks(client, name, &stack).await?;
@@ -100,7 +100,7 @@ async fn create_networks(client: &Client, name: &str, stack: &Stack) -> CommandR
 async fn deploy_secrets_or_configs(client: &Client, kind: &str, wanted: &[SecretOrConfigSpec]) -> CommandResult {
     for object in wanted {
         let path = format!("/{kind}s/{}", encode_path_segment(&object.name));
-        match client.get_decoded_keeping_json::<SecretOrConfig>(&path).await {
+        match client.get_decoded_with_raw_json::<SecretOrConfig>(&path).await {
             Ok(present) if present.spec.name == object.name => {
                 let same = spec_comparison::without_empty_fields(present.spec_json())
                     == spec_comparison::without_empty_fields(&object.body);

@@ -87,7 +87,7 @@ async fn diff_secret_or_config(
     let name = &wanted.name;
     let title = |what: &str| format!("{}{} {name} {what}", kind[..1].to_uppercase(), &kind[1..]);
     let present = match client
-        .get_decoded_keeping_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name)))
+        .get_decoded_with_raw_json::<SecretOrConfig>(&format!("/{kind}s/{}", encode_path_segment(name)))
         .await
     {
         Ok(present) if present.spec.name == *name => present,

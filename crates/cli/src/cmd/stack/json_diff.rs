@@ -36,7 +36,7 @@ fn diff_values(path: &str, old: &Value, new: &Value, lines: &mut Vec<DiffLine>) 
             let come = multiset_difference(new, old);
             // If only the order differs, show both lists: order matters for commands and name servers.
             let (gone, come) = if gone.is_empty() && come.is_empty() {
-                (wrap_list_as_one_value(old), wrap_list_as_one_value(new))
+                (list_as_single_diff_item(old), list_as_single_diff_item(new))
             } else {
                 (gone, come)
             };
@@ -55,7 +55,7 @@ fn array_items(value: &Value) -> &[Value] {
 }
 
 /// Wraps a list in a single JSON value, so that it is compared as a whole instead of item by item.
-fn wrap_list_as_one_value(items: &[Value]) -> Vec<Value> {
+fn list_as_single_diff_item(items: &[Value]) -> Vec<Value> {
     vec![items.to_vec().into()]
 }
 

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CERT_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(crate) async fn show_or_rotate_ca(client: &Client, flags: &CaFlags) -> CommandResult {
-    let swarm = client.get_decoded_keeping_json::<ClusterInfo>("/swarm").await?;
+    let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
     validate_ca_flags(flags)?;
     if !flags.rotate {
         return print_root_certificate(&swarm);

@@ -111,7 +111,7 @@ async fn join(client: &Client, flags: &JoinFlags) -> CommandResult {
 
 async fn show_or_rotate_join_token(client: &Client, flags: &JoinTokenFlags) -> CommandResult {
     if flags.rotate {
-        let swarm = client.get_decoded_keeping_json::<ClusterInfo>("/swarm").await?;
+        let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
         let version = swarm.meta.version.index.to_string();
         let rotate = if flags.role == "manager" { "rotateManagerToken" } else { "rotateWorkerToken" };
         client
@@ -154,7 +154,7 @@ async fn leave(client: &Client, flags: &LeaveFlags) -> CommandResult {
 }
 
 async fn update(client: &Client, flags: &SwarmUpdateFlags) -> CommandResult {
-    let swarm = client.get_decoded_keeping_json::<ClusterInfo>("/swarm").await?;
+    let swarm = client.get_decoded_with_raw_json::<ClusterInfo>("/swarm").await?;
     let mut spec = swarm.spec_json().clone();
     apply_settings(&mut spec, &flags.settings)?;
     if let Some(autolock) = flags.autolock {

@@ -25,7 +25,7 @@ pub(crate) async fn dispatch(client: &Client, verb: VolumeCommand) -> CommandRes
         VolumeCommand::Backup(flags) => backup::backup(client, &flags).await,
         VolumeCommand::Restore(flags) => backup::restore(client, &flags).await,
         VolumeCommand::Move(flags) => swarm_volumes::move_volume(client, &flags).await,
-        VolumeCommand::Use(flags) => swarm_volumes::use_volume_copy(client, &flags).await,
+        VolumeCommand::Use(flags) => swarm_volumes::run_volume_use_command(client, &flags).await,
         VolumeCommand::Abandon(flags) => swarm_volumes::abandon_volumes(client, &flags).await,
         VolumeCommand::Prune(flags) => {
             let warning = data_loss_warnings::build_prune_warning(client, &flags).await?;

@@ -188,7 +188,7 @@ pub(crate) async fn warn_of_volumes_on_other_nodes(client: &Client, project: &st
     Ok(())
 }
 
-pub(super) async fn use_volume_copy(client: &Client, flags: &VolumeUseFlags) -> CommandResult {
+pub(super) async fn run_volume_use_command(client: &Client, flags: &VolumeUseFlags) -> CommandResult {
     set_current_volume_copy(client, &flags.volume, &flags.node, flags.from.as_deref()).await?;
     println!("{}", flags.volume);
     Ok(())

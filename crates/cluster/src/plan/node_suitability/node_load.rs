@@ -1,6 +1,6 @@
 //! The tasks, resources and host ports in use on each node.
 
-use crate::plan::recent_failures::{can_store_inherited_failures, recent_failures};
+use crate::plan::recent_failures::{managers_support_task_failure_history, recent_failures};
 use crate::store::Store;
 use skep_model::Timestamp;
 use skep_model::network::Protocol;
@@ -74,7 +74,7 @@ impl NodeLoads {
     ) -> (Vec<u32>, Vec<u32>) {
         let mut counts = vec![0; self.0.len()];
         let mut failures = vec![0; self.0.len()];
-        let reads_history = !can_store_inherited_failures(store);
+        let reads_history = !managers_support_task_failure_history(store);
         for task in store.tasks_of_service(service) {
             if task.status.state >= TaskState::Assigned
                 && let Some(at) = self.index_of_node(task.node_id.as_str())

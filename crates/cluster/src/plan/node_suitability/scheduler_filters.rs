@@ -54,7 +54,7 @@ impl SchedulerFilters {
 
     /// Returns the first filter that rejects the node, which already runs `of_service` tasks of the service.
     pub(crate) fn find_failed_filter(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
-        self.failed_filter_given_readiness(load, of_service, node_accepts_new_tasks(&load.node))
+        self.first_filter_rejecting_node(load, of_service, node_accepts_new_tasks(&load.node))
     }
 
     /// Returns the first scheduler filter that rejects the node that has the task's volumes. Unlike
@@ -63,10 +63,10 @@ impl SchedulerFilters {
     pub(crate) fn failed_filter_ignoring_drain(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
-        self.failed_filter_given_readiness(load, of_service, is_up && node.spec.availability != Availability::Pause)
+        self.first_filter_rejecting_node(load, of_service, is_up && node.spec.availability != Availability::Pause)
     }
 
-    fn failed_filter_given_readiness(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<FailedFilter> {
+    fn first_filter_rejecting_node(&self, load: &NodeLoad, of_service: u32, is_ready: bool) -> Option<FailedFilter> {
         let node: &Node = &load.node;
         let rules: [(bool, FailedFilter); 9] = [
             (is_ready, FailedFilter::Ready),

@@ -5,7 +5,7 @@ use crate::plan::draft_plan::DraftPlan;
 use crate::plan::node_suitability::{self, NodeLoads, SchedulerFilters, node_display_name};
 use crate::plan::placement_constraint;
 use crate::plan::task_slots::is_task_stopping;
-use crate::plan::volume_affinity::{self, RelocationOutcome, VolumePlacement};
+use crate::plan::volume_affinity::{self, VolumeMoveRequestOutcome, VolumePlacement};
 use crate::store::Store;
 use crate::volumes::{self, find_volume_move, task_volumes_on_node};
 use skep_model::node::{Availability, Node, NodeState};
@@ -139,8 +139,8 @@ fn move_volumes_off_excluded_node(
     let volume = volumes.first().cloned().unwrap_or_default();
     let outcome =
         match volume_affinity::ensure_volume_move_started(draft, node, volumes, Some((service, task.slot)), None) {
-            RelocationOutcome::Moving(to) => format!("and moves to {to}"),
-            RelocationOutcome::Blocked(reason) => format!("and cannot move: {reason}"),
+            VolumeMoveRequestOutcome::Moving(to) => format!("and moves to {to}"),
+            VolumeMoveRequestOutcome::Blocked(reason) => format!("and cannot move: {reason}"),
         };
     format!("volume {volume} is on node {}, which the constraints exclude, {outcome}", node_display_name(node))
 }
@@ -167,8 +167,8 @@ fn move_volumes_to_one_node(
     // If the constraints exclude both nodes, the volumes move to a third.
     let only = placement_constraint::node_satisfies_placement(&task.spec.placement, to).then_some(to);
     match volume_affinity::ensure_volume_move_started(draft, from, volumes, Some((service, task.slot)), only) {
-        RelocationOutcome::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),
-        RelocationOutcome::Blocked(reason) => {
+        VolumeMoveRequestOutcome::Moving(to) => format!("volume {volume} is on node {here}, and moves to {to}"),
+        VolumeMoveRequestOutcome::Blocked(reason) => {
             format!("volume {volume} is on node {here}, and cannot join the other volumes on node {there}: {reason}")
         }
     }

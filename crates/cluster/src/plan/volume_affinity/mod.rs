@@ -15,7 +15,7 @@ pub use reuse_warnings::volume_reuse_warnings;
 pub use volume_moves::drain_blocked_reason;
 pub(crate) use volume_moves::manual_move_rejection_reason;
 pub(super) use volume_moves::{
-    RelocationOutcome, ensure_volume_move_started, move_volumes_for_constraints, reconcile_volume_moves,
+    VolumeMoveRequestOutcome, ensure_volume_move_started, move_volumes_for_constraints, reconcile_volume_moves,
 };
 pub use volume_records::create_missing_volume_records;
 pub(super) use volume_records::{

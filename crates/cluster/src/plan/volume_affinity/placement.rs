@@ -251,7 +251,7 @@ fn find_reusable_volume<'a>(
     let candidates: Vec<&Arc<Volume>> = store.volumes_by_name(name).filter(is_candidate).collect();
     let rank = |record: &&Arc<Volume>| {
         // A constraint must not draw a renamed database to the copy of a replica that was scaled away.
-        let is_leftover = is_single && candidates.iter().any(|other| is_used_later_by_same_service(other, record));
+        let is_leftover = is_single && candidates.iter().any(|other| supersedes_volume_of_same_service(other, record));
         let has_same_slot = record.users.values().any(|slots| slots.contains(&task.slot));
         let is_excluded = store.node(record.node.as_str()).is_some() && !is_allowed(record);
         (!is_leftover, !is_excluded, !is_single && has_same_slot, last_use_sort_key(record), has_same_slot)
@@ -260,7 +260,7 @@ fn find_reusable_volume<'a>(
 }
 
 /// Whether one service has used both volumes, and `later` stayed in use after `earlier`.
-fn is_used_later_by_same_service(later: &Volume, earlier: &Volume) -> bool {
+fn supersedes_volume_of_same_service(later: &Volume, earlier: &Volume) -> bool {
     last_use_sort_key(later) > last_use_sort_key(earlier)
         && later.users.keys().any(|service| earlier.users.contains_key(service))
 }

@@ -8,7 +8,7 @@ use crate::plan::placement_constraint;
 use crate::store::Store;
 use crate::volumes::{
     find_volume_move, has_incoming_volume_move, has_volume_affinity, node_has_current_copy, slots_mounting_volume,
-    task_volumes_on_node, volumes_pinning_task_to_node, volumes_used_together,
+    task_volumes_on_node, volumes_pinning_task_to_node, volumes_that_must_move_together,
 };
 use skep_model::Timestamp;
 use skep_model::feature_level::FeatureLevel;
@@ -33,7 +33,7 @@ const REFUSALS_NAMED_MAX: usize = 3;
 
 /// The outcome of asking for volumes to be moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum RelocationOutcome {
+pub(crate) enum VolumeMoveRequestOutcome {
     /// The volumes are being moved to the node with this name.
     Moving(String),
     /// The volumes cannot move now, for the given reason.
@@ -46,7 +46,7 @@ pub(crate) fn move_volumes_for_constraints(
     draft: &mut DraftPlan<'_>,
     service: &Service,
     task: &Task,
-) -> Option<RelocationOutcome> {
+) -> Option<VolumeMoveRequestOutcome> {
     let node = draft.store.node(task.node_id.as_str()).cloned()?;
     if placement_constraint::node_satisfies_placement(&service.spec.task.placement, &node) {
         return None;
@@ -66,19 +66,19 @@ pub(crate) fn ensure_volume_move_started(
     volumes: BTreeSet<String>,
     slot: Option<(&Service, u64)>,
     only: Option<&Node>,
-) -> RelocationOutcome {
+) -> VolumeMoveRequestOutcome {
     let Some(from) = draft.store.node(from.id.as_str()).cloned() else {
-        return RelocationOutcome::Blocked("its node is gone".into());
+        return VolumeMoveRequestOutcome::Blocked("its node is gone".into());
     };
-    let volumes = volumes_used_together(&draft.store, &from, volumes);
+    let volumes = volumes_that_must_move_together(&draft.store, &from, volumes);
     if let Some(moving) = find_volume_move(&from, &volumes).filter(|moving| moving.phase != VolumeMovePhase::Failed) {
-        return RelocationOutcome::Moving(move_target_hostname(&draft.store, moving));
+        return VolumeMoveRequestOutcome::Moving(move_target_hostname(&draft.store, moving));
     }
     let to = match choose_target_node(&draft.store, &from, &volumes, (slot, only), draft.now) {
         Ok(to) => to,
         Err(MoveBlockedReason { reason, retry_at }) => {
             retry_at.into_iter().for_each(|at| draft.schedule_replan(at));
-            return RelocationOutcome::Blocked(reason);
+            return VolumeMoveRequestOutcome::Blocked(reason);
         }
     };
     draft.add_action_to_report(|| format!("volumes {volumes:?} move from node {} to node {}", from.id, to.id));
@@ -98,7 +98,7 @@ pub(crate) fn ensure_volume_move_started(
         // A manager before level 0.4 looks only at the first move of a volume.
         node.moves.insert(0, moving);
     });
-    RelocationOutcome::Moving(node_display_name(&to).to_owned())
+    VolumeMoveRequestOutcome::Moving(node_display_name(&to).to_owned())
 }
 
 fn move_target_hostname(store: &Store, moving: &VolumeMove) -> String {
@@ -330,7 +330,7 @@ fn incoming_volume_bytes(store: &Store, to: &Node) -> u64 {
 /// Explains why a volume that a service needs cannot leave its drained node.
 pub fn drain_blocked_reason(store: &Store, record: &Volume) -> Option<String> {
     let node = store.node(record.node.as_str()).filter(|node| must_volume_leave_node(store, node, record))?;
-    let volumes = volumes_used_together(store, node, BTreeSet::from([record.name.clone()]));
+    let volumes = volumes_that_must_move_together(store, node, BTreeSet::from([record.name.clone()]));
     if find_volume_move(node, &volumes).is_some_and(|moving| moving.phase != VolumeMovePhase::Failed) {
         return None;
     }
@@ -364,13 +364,15 @@ fn move_volumes_off_node(draft: &mut DraftPlan<'_>, node: &Node) {
         .filter(|record| must_volume_leave_node(&draft.store, node, record));
     let mut records: Vec<Arc<Volume>> = records.cloned().collect();
     while let Some(record) = records.pop() {
-        let volumes = volumes_used_together(&draft.store, node, BTreeSet::from([record.name.clone()]));
+        let volumes = volumes_that_must_move_together(&draft.store, node, BTreeSet::from([record.name.clone()]));
         let (same_unit, others): (Vec<_>, Vec<_>) =
             records.into_iter().partition(|other| volumes.contains(&other.name));
         records = others;
         let outcome = match ensure_volume_move_started(draft, node, volumes, None, None) {
-            RelocationOutcome::Moving(to) => format!("moves from drained node {} to {to}", node_display_name(node)),
-            RelocationOutcome::Blocked(reason) => {
+            VolumeMoveRequestOutcome::Moving(to) => {
+                format!("moves from drained node {} to {to}", node_display_name(node))
+            }
+            VolumeMoveRequestOutcome::Blocked(reason) => {
                 format!("and its tasks stay on drained node {}: {reason}", node_display_name(node))
             }
         };

@@ -153,7 +153,7 @@ fn convert_service(project: &Project, key: &str, files: &dyn FileReader) -> Loca
         platform: node.get_string_or_empty("platform"),
         scale: replica_count(node).unwrap_or(1),
         container_name: node.get("container_name").and_then(Node::as_text),
-        depends_on: project.dependencies_skipping_invalid(key),
+        depends_on: project.valid_service_dependencies(key),
         attach: true,
         definition: serialize_for_config_hash(node),
         written_definition: per_container_settings_json(node).to_string(),

@@ -88,7 +88,7 @@ impl Project {
             }
         }
         let mut dependencies = map.get("depends_on").and_then(|given| given.node.as_map().cloned()).unwrap_or_default();
-        for dependency in self.dependencies_skipping_invalid(key) {
+        for dependency in self.valid_service_dependencies(key) {
             let condition = match dependency.condition {
                 DependsOnCondition::Started => "service_started",
                 DependsOnCondition::Healthy => "service_healthy",

@@ -32,7 +32,7 @@ impl StageBuilder<'_> {
         let found =
             self.find_cache_from_candidates(state)?.into_iter().find(|candidate| candidate.created_by == created_by);
         let Some(candidate) = found else { return Ok(false) };
-        self.commit_cache_from_candidate(state, key, candidate).await?;
+        self.commit_step_from_cache_image(state, key, candidate).await?;
         Ok(true)
     }
 
@@ -49,7 +49,7 @@ impl StageBuilder<'_> {
     }
 
     /// Stores a matching step of a `--cache-from` image as a local image, and makes that the stage's current image.
-    pub(super) async fn commit_cache_from_candidate(
+    pub(super) async fn commit_step_from_cache_image(
         &mut self,
         state: &mut StageImageAndConfig,
         key: &str,

@@ -17,7 +17,7 @@ use skep_model::dockerignore;
 use std::path::PathBuf;
 
 /// The resolved source of a `--from` option.
-pub(super) struct ResolvedFromFlag {
+pub(super) struct CopyFromSource {
     pub(super) origin: CopySourceFilesystem,
     /// The source image's ID, for the cache key. Empty for a build context.
     pub(super) image: String,
@@ -41,7 +41,7 @@ impl StageBuilder<'_> {
             Some(text) => Some(Chmod::parse(&self.expand_variables(state, text)?).map_err(BuildError::Instruction)?),
             None => None,
         };
-        let source = self.resolve_from_flag(transfer.from.as_deref()).await?;
+        let source = self.resolve_copy_from_source(transfer.from.as_deref()).await?;
         let comment = CopyHistoryEntry::new(transfer, chown.as_deref(), chmod.as_ref(), &destination);
         // The same paths in the same image give the same files, so they need no hashing.
         let fast = (!source.image.is_empty()).then(|| {
@@ -108,7 +108,7 @@ impl StageBuilder<'_> {
                 match known {
                     CopyCacheHit::Image(image) => self.continue_from_cached_image(state, image).await?,
                     CopyCacheHit::Candidate(candidate) => {
-                        self.commit_cache_from_candidate(state, &key, candidate).await?
+                        self.commit_step_from_cache_image(state, &key, candidate).await?
                     }
                 }
                 if let Some(key) = fast {
@@ -210,24 +210,24 @@ impl StageBuilder<'_> {
     }
 
     /// Resolves the `--from` of a `COPY` or a mount to a context, a stage or an image.
-    pub(super) async fn resolve_from_flag(&mut self, from: Option<&str>) -> BuildResult<ResolvedFromFlag> {
+    pub(super) async fn resolve_copy_from_source(&mut self, from: Option<&str>) -> BuildResult<CopyFromSource> {
         let build = self.build;
         let Some(from) = from else {
-            return Ok(ResolvedFromFlag {
+            return Ok(CopyFromSource {
                 origin: CopySourceFilesystem::Context(build.files.context.clone()),
                 image: String::new(),
             });
         };
         match build.find_named_context(from) {
             Some(ResolvedNamedContext::Files(tree)) => {
-                return Ok(ResolvedFromFlag {
+                return Ok(CopyFromSource {
                     origin: CopySourceFilesystem::Context(tree.clone()),
                     image: String::new(),
                 });
             }
             Some(ResolvedNamedContext::Image(name)) => {
                 let image = self.find_or_pull_image(name, &build.options.platform, false).await?.id;
-                return Ok(ResolvedFromFlag {
+                return Ok(CopyFromSource {
                     origin: CopySourceFilesystem::Image(self.image_layer_dirs(Some(&image))?),
                     image,
                 });
@@ -244,7 +244,7 @@ impl StageBuilder<'_> {
         };
         let layers = self.image_layer_dirs(image.as_deref())?;
         // A stage that is still `scratch` has no ID, but its content is always the same.
-        Ok(ResolvedFromFlag {
+        Ok(CopyFromSource {
             origin: CopySourceFilesystem::Image(layers),
             image: image.unwrap_or_else(|| "scratch".to_owned()),
         })

@@ -17,7 +17,7 @@ pub(super) fn format_run_history_entry(
 ) -> String {
     let recorded: Vec<String> = visible
         .iter()
-        .filter(|(name, _)| args.appears_in_history(name))
+        .filter(|(name, _)| args.is_recorded_in_image_history(name))
         .map(|(name, value)| format!("{name}={value}"))
         .collect();
     let command = command.join(" ");

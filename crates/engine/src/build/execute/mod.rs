@@ -321,7 +321,7 @@ fn format_step_header(number: usize, count: usize, step: &BuildStep) -> String {
 }
 
 /// Whether the instruction needs the image's file system rather than only its config.
-fn needs_filesystem(instruction: &Instruction) -> bool {
+fn instruction_needs_rootfs(instruction: &Instruction) -> bool {
     matches!(instruction, Instruction::Run(_) | Instruction::Transfer(_) | Instruction::Workdir(_))
 }
 

@@ -3,7 +3,7 @@
 use super::stage::StageBuilder;
 use super::{BuildInProgress, ProgressPrinter};
 use crate::build::error::BuildResult;
-use crate::image::{RegistryAuth, normalize_platform_empty_if_host};
+use crate::image::{RegistryAuth, non_host_platform_or_empty};
 use skep_model::ErrorKind;
 use skep_model::image::{ImageInfo, ImageReference};
 use tokio::sync::mpsc;
@@ -34,7 +34,7 @@ impl StageBuilder<'_> {
         let auth = self.build.registry_auth(&reference).await?;
         let name = reference.to_familiar_string();
         // Do not move the tag to an image for a foreign platform.
-        let is_named = normalize_platform_empty_if_host(platform)?.is_empty();
+        let is_named = non_host_platform_or_empty(platform)?.is_empty();
         let platform = (!platform.is_empty()).then_some(platform);
         let pulled = self.output.run_pull_and_report_progress(|progress| async {
             tokio::select! {

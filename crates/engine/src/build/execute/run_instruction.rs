@@ -193,7 +193,7 @@ impl StageBuilder<'_> {
         self.output.print(format!(" ---> Running in {}\n", short_id(id.as_str()))).await?;
         self.run_container_until_exit(id, command).await?;
         let builds = &self.build.builds;
-        let info = builds.step_containers().container_index().find_info(id.as_str())?;
+        let info = builds.step_containers().container_index().find_container_info(id.as_str())?;
         let upper = PathBuf::from(&info.upper_dir);
         let layers = builds.images().layer_dirs(image)?;
         let mounts: Vec<String> = info.mounts.iter().map(|mount| mount.destination.clone()).chain(targets).collect();

@@ -159,7 +159,7 @@ impl StageBuilder<'_> {
         if !matches!(mount.kind, RunMountKind::Bind | RunMountKind::Cache) || (is_cache && mount.from.is_none()) {
             return Ok((None, String::new()));
         }
-        let source = self.resolve_from_flag(mount.from.as_deref()).await?;
+        let source = self.resolve_copy_from_source(mount.from.as_deref()).await?;
         match source.origin {
             CopySourceFilesystem::Image(layers) => {
                 Ok((Some(MountSource::Layers(layers)), format!("{} {}", source.image, mount.source)))
@@ -322,9 +322,11 @@ async fn prepare_bind_mount(step_mounts: &mut StepMounts, resolved: ResolvedMoun
     let read_only = mount.read_only;
     let find = move || match source {
         Some(MountSource::Layers(layers)) => layer_path_lookup::find_in_layers(&layers, &mount.source),
-        Some(MountSource::Path(path)) if path.is_dir() => Ok(layer_path_lookup::PathInLayers::Directories(vec![path])),
-        Some(MountSource::Path(path)) => Ok(layer_path_lookup::PathInLayers::File(path)),
-        None => Ok(layer_path_lookup::PathInLayers::Directories(Vec::new())),
+        Some(MountSource::Path(path)) if path.is_dir() => {
+            Ok(layer_path_lookup::MergedLayerEntry::Directories(vec![path]))
+        }
+        Some(MountSource::Path(path)) => Ok(layer_path_lookup::MergedLayerEntry::File(path)),
+        None => Ok(layer_path_lookup::MergedLayerEntry::Directories(Vec::new())),
     };
     let part = tokio::task::spawn_blocking(find)
         .await
@@ -333,14 +335,16 @@ async fn prepare_bind_mount(step_mounts: &mut StepMounts, resolved: ResolvedMoun
         |path: &Path| std::fs::create_dir(path).map_err(BuildError::wrap_io_error("create a directory for a mount"));
     made(&own)?;
     match part {
-        layer_path_lookup::PathInLayers::File(path) if read_only => step_mounts.add_bind_mount(&path, &target, true),
-        layer_path_lookup::PathInLayers::File(path) => {
+        layer_path_lookup::MergedLayerEntry::File(path) if read_only => {
+            step_mounts.add_bind_mount(&path, &target, true)
+        }
+        layer_path_lookup::MergedLayerEntry::File(path) => {
             // Writes must be discarded, so mount a copy.
             let copy = own.join("file");
             std::fs::copy(&path, &copy).map_err(BuildError::wrap_io_error(format!("copy {}", path.display())))?;
             step_mounts.add_bind_mount(&copy, &target, false);
         }
-        layer_path_lookup::PathInLayers::Directories(lower) => match lower.as_slice() {
+        layer_path_lookup::MergedLayerEntry::Directories(lower) => match lower.as_slice() {
             [] => {
                 let empty = own.join("empty");
                 made(&empty)?;

@@ -4,9 +4,9 @@
 mod extract;
 mod open_filesystem;
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
-use crate::container::{ContainerFilesystems, ContainerIndex};
+use crate::container::{ContainerIndex, ContainerRootfsProvider};
 use crate::dedicated_thread;
 use crate::events::EventBus;
 use crate::image::archive_stream::{ArchiveStream, stream_archive_from_thread};
@@ -59,7 +59,7 @@ pub struct FileChange {
 /// Reads and writes containers' files for `docker cp`, `export` and `diff`.
 pub(crate) struct ContainerFileOperations {
     registry: Arc<ContainerIndex>,
-    overlays: Arc<ContainerFilesystems>,
+    overlays: Arc<ContainerRootfsProvider>,
     volumes: Arc<VolumeManager>,
     config: Arc<EngineConfig>,
     events: Arc<EventBus>,
@@ -67,9 +67,9 @@ pub(crate) struct ContainerFileOperations {
 
 impl ContainerFileOperations {
     pub(crate) fn new(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         registry: Arc<ContainerIndex>,
-        overlays: Arc<ContainerFilesystems>,
+        overlays: Arc<ContainerRootfsProvider>,
         volumes: Arc<VolumeManager>,
     ) -> Self {
         Self { registry, overlays, volumes, config: shared.config.clone(), events: shared.events.clone() }
@@ -79,7 +79,7 @@ impl ContainerFileOperations {
         let container = self.registry.find(name)?;
         let info = container.info();
         let view = self.open_filesystem(&container, false).await?;
-        let asked = CpRequestPath::parse(path);
+        let asked = ParsedContainerCopyPath::parse(path);
         let stat = asked.open(&view.tree).and_then(|found| asked.stat(&found));
         stat.map_err(|error| no_such_path_error(&info, path, &error))
     }
@@ -88,7 +88,7 @@ impl ContainerFileOperations {
         let container = self.registry.find(name)?;
         let info = container.info();
         let view = self.open_filesystem(&container, false).await?;
-        let asked = CpRequestPath::parse(path);
+        let asked = ParsedContainerCopyPath::parse(path);
         let found = asked.open(&view.tree).map_err(|error| no_such_path_error(&info, path, &error))?;
         let stat = asked.stat(&found)?;
         self.events.emit_container_event(&info, "archive-path", &[("path", path)]);
@@ -150,7 +150,7 @@ impl ContainerFileOperations {
     }
 
     pub(crate) async fn export_rootfs(&self, name: &str) -> Result<ArchiveStream> {
-        let info = self.registry.find_info(name)?;
+        let info = self.registry.find_container_info(name)?;
         let tree = self.overlays.open_rootfs(&info)?;
         let root = tree.open_in_root("/", OFlags::RDONLY | OFlags::DIRECTORY)?;
         self.events.emit_container_event(&info, "export", &[]);
@@ -164,7 +164,7 @@ impl ContainerFileOperations {
     }
 
     pub(crate) async fn diff_against_image(&self, name: &str) -> Result<Vec<FileChange>> {
-        let info = self.registry.find_info(name)?;
+        let info = self.registry.find_container_info(name)?;
         let overlay = self.overlays.overlay_dirs(&info)?;
         let work = move || -> Result<Vec<FileChange>> {
             let image = RootfsHandle::mount_layers(&overlay.lower)?;
@@ -192,7 +192,7 @@ fn no_such_path_error(info: &ContainerInfo, path: &str, error: &std::io::Error) 
 
 /// A container path that a `cp` client requested, parsed so that a trailing `/` or `/.` keeps its meaning.
 #[derive(Debug, PartialEq, Eq)]
-struct CpRequestPath {
+struct ParsedContainerCopyPath {
     /// The normalized absolute path.
     place: String,
     /// The name of the top-level entry in the tar archive of this path. The `cp` client strips this name when it
@@ -203,7 +203,7 @@ struct CpRequestPath {
     needs_directory: bool,
 }
 
-impl CpRequestPath {
+impl ParsedContainerCopyPath {
     fn parse(path: &str) -> Self {
         let trimmed = path.trim_end_matches('/');
         let place = normalize_absolute_path(path);
@@ -287,8 +287,8 @@ mod tests {
     #[test]
     fn the_end_of_a_path_says_what_is_meant() {
         let check = |path: &str, place: &str, name: &str, needs_directory: bool| {
-            let expect = CpRequestPath { place: place.into(), name: name.into(), needs_directory };
-            assert_eq!(CpRequestPath::parse(path), expect, "{path}");
+            let expect = ParsedContainerCopyPath { place: place.into(), name: name.into(), needs_directory };
+            assert_eq!(ParsedContainerCopyPath::parse(path), expect, "{path}");
         };
         check("/d", "/d", "d", false);
         check("d/", "/d", "d", true);

@@ -2,7 +2,7 @@
 
 mod health;
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::attach::{relay_stdio, request_terminal_resize};
 use crate::container::attach_channels::{PendingStdioClient, create_attach_channels};
 use crate::container::index::{Container, ContainerStateSnapshot};
@@ -90,7 +90,11 @@ pub(crate) struct ExecRunner {
 }
 
 impl ExecRunner {
-    pub(crate) fn new(shared: &CommonDependencies, registry: Arc<ContainerIndex>, launcher: Arc<ShimLauncher>) -> Self {
+    pub(crate) fn new(
+        shared: &SharedEngineContext,
+        registry: Arc<ContainerIndex>,
+        launcher: Arc<ShimLauncher>,
+    ) -> Self {
         Self {
             table: ExecTable::default(),
             registry,
@@ -176,7 +180,7 @@ impl ExecRunner {
     ) -> Result<(), ExitRecord> {
         let run_dir = self.paths.exec_run_dir(&info.id, &exec.id);
         // Clients ask for the exit code as soon as the output ends, so delay the end until it is recorded.
-        let hold = client.as_ref().map(|(pending, _)| pending.keep_output_open());
+        let hold = client.as_ref().map(|(pending, _)| pending.clone_output_sender());
         let outcome = self.start_exec_process(info, exec, client, console_size, &run_dir).await;
         let started = match outcome {
             Ok(StartOutcome::Started(started)) => started,

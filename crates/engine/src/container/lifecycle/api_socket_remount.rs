@@ -22,7 +22,8 @@ impl ContainerLifecycle {
     /// names the socket by a different path.
     pub(crate) async fn remount_api_sockets(&self, sockets: &[PathBuf]) {
         let has_binds = |info: &ContainerInfo| info.mounts.iter().any(|point| point.kind == MountKind::Bind);
-        let running = self.registry.list_infos().into_iter().filter(|info| info.state.pid != 0 && has_binds(info));
+        let running =
+            self.registry.list_container_infos().into_iter().filter(|info| info.state.pid != 0 && has_binds(info));
         join_all(running.map(|info| async move {
             let run_dir = self.paths.container_run_dir(&info.id);
             let sockets = sockets.to_vec();

@@ -123,7 +123,7 @@ impl ContainerLifecycle {
 
     /// Fails the volume backups that rely on this container being paused. Called when the container is about to resume,
     /// because its writes would make those backups inconsistent.
-    pub(super) fn fail_backups_relying_on_pause(&self, id: &ContainerId) {
+    pub(super) fn abort_backups_before_unpause(&self, id: &ContainerId) {
         if let Some(count) = lock_ignoring_poison(&self.backup_pauses).remove(id) {
             count.interrupted.cancel();
             self.remove_backup_pause_marker(id.as_str());

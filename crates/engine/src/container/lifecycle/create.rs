@@ -82,7 +82,7 @@ impl ContainerLifecycle {
             if plugin.is_empty() { apparmor::choose_profile(&host, &self.kernel)? } else { String::new() };
         let mount_requests = mounts::collect_mount_requests(&config, &host)?;
         let endpoints = requested_endpoints(&self.networks, &host.network_mode, networks, &config.mac_address)?;
-        check_linked_containers_exist(&|name| self.registry.find_info(name), &endpoints)?;
+        check_linked_containers_exist(&|name| self.registry.find_container_info(name), &endpoints)?;
         self.validate_volumes_from(&host)?;
         let reservation = self.reserve_name(&name, &id)?;
         // Do this last, so that a rejected request creates no directories on the host.
@@ -173,11 +173,11 @@ impl ContainerLifecycle {
         }
         if let Some(other) = host.network_mode.strip_prefix("container:") {
             // Store the ID, because names can change.
-            host.network_mode = format!("container:{}", self.registry.find_info(other)?.id);
+            host.network_mode = format!("container:{}", self.registry.find_container_info(other)?.id);
         }
         for mode in [&mut host.pid_mode, &mut host.ipc_mode] {
             if let Some(other) = mode.strip_prefix("container:") {
-                *mode = format!("container:{}", self.registry.find_info(other)?.id);
+                *mode = format!("container:{}", self.registry.find_container_info(other)?.id);
             }
         }
         if host.cgroupns_mode.is_empty() {
@@ -206,7 +206,7 @@ impl ContainerLifecycle {
                 return conflict("network");
             }
             // Both containers share one `/etc/hosts`.
-            let other = self.registry.find_info(other)?;
+            let other = self.registry.find_container_info(other)?;
             config.hostname.clone_from(&other.config.hostname);
             config.domainname.clone_from(&other.config.domainname);
         } else if host.uts_mode == "host" && !config.hostname.is_empty() {
@@ -279,7 +279,7 @@ impl ContainerLifecycle {
         let mut out: Vec<MountPoint> = Vec::new();
         for other in &info.host.volumes_from {
             let (name, mode) = other.split_once(':').unwrap_or((other, ""));
-            for point in &self.registry.find_info(name)?.mounts {
+            for point in &self.registry.find_container_info(name)?.mounts {
                 let taken = info.mounts.iter().chain(&out).any(|own| own.destination == point.destination);
                 if !taken {
                     out.push(MountPoint { rw: point.rw && mode != "ro", ..point.clone() });

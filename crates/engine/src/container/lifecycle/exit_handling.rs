@@ -50,7 +50,9 @@ impl ContainerLifecycle {
             };
             // Exit handling must not be cancelled halfway, so daemon shutdown waits for it.
             let tasks = this.tasks.clone();
-            tasks.spawn_awaited_at_shutdown(async move { this.handle_process_exit(container, started, record).await });
+            tasks.spawn_task_delaying_shutdown(
+                async move { this.handle_process_exit(container, started, record).await },
+            );
         });
     }
 
@@ -147,7 +149,7 @@ impl ContainerLifecycle {
         if let Err(error) = state_file::save_container_record(&self.paths.container_dir(&info.id), &after, false) {
             tracing::error!(id = %info.id, %error, "cannot record an exit");
         }
-        container.update_info_on_exit(edit);
+        container.update_info_and_count_exit(edit);
     }
 
     fn are_restarts_allowed(&self) -> bool {
@@ -162,7 +164,7 @@ impl ContainerLifecycle {
                 () = cancelled.cancelled() => {}
                 () = tokio::time::sleep(backoff) => {
                     let tasks = this.tasks.clone();
-                    tasks.spawn_awaited_at_shutdown(async move { this.restart_now(container).await });
+                    tasks.spawn_task_delaying_shutdown(async move { this.restart_now(container).await });
                 }
             }
         });

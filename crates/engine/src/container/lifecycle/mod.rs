@@ -17,7 +17,7 @@ mod start;
 mod stop;
 mod unreadable_state_files;
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::{ContainerIndex, ExecRunner, LogShipper, ShimLauncher};
 use crate::events::EventBus;
@@ -59,7 +59,7 @@ pub(crate) struct ContainerLifecycle {
 
 impl ContainerLifecycle {
     pub(crate) fn new(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         registry: Arc<ContainerIndex>,
         images: ImageStore,
         networks: Arc<NetworkManager>,

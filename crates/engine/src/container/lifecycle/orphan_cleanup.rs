@@ -14,7 +14,7 @@ use std::sync::Arc;
 impl ContainerLifecycle {
     /// Removes the directories and cgroups that no container record refers to.
     pub(crate) async fn remove_orphaned_data(self: &Arc<Self>) {
-        let all = self.registry.list_infos();
+        let all = self.registry.list_container_infos();
         let known: BTreeSet<&str> = all.iter().map(|info| info.id.as_str()).collect();
         // A container with an unreadable record may be running, so treat it as alive.
         let alive = || all.iter().filter(|info| info.state.status.is_running() || info.unreadable.is_some());

@@ -16,7 +16,7 @@ const FORCE_TRIES: usize = 5;
 
 impl ContainerLifecycle {
     pub(crate) async fn remove(self: &Arc<Self>, name: &str, options: RemoveOptions) -> Result<()> {
-        let container = self.registry.find_including_unreadable(name)?;
+        let container = self.registry.find_container_including_unreadable(name)?;
         let info = container.info();
         if info.unreadable.is_some() {
             return self.remove_unreadable_container(&container, options).await;
@@ -38,7 +38,7 @@ impl ContainerLifecycle {
             if container.info().state.status.is_running() {
                 self.stop_without_event(&container, Some(0), Some(libc::SIGKILL)).await?;
             }
-            let removed = self.remove_stopped(&container, options.volumes, options.force).await;
+            let removed = self.remove_stopped_container(&container, options.volumes, options.force).await;
             tries += 1;
             // A concurrent start, by policy or by a user, may have completed in the meantime.
             let runs_now = removed.is_err() && container.info().state.status.is_running();
@@ -51,12 +51,17 @@ impl ContainerLifecycle {
     /// Removes an exited `--rm` container and its anonymous volumes. It is not an error if a user has removed the
     /// container first.
     pub(super) async fn auto_remove_after_exit(self: &Arc<Self>, container: &Arc<Container>) {
-        if let Err(error) = self.remove_stopped(container, true, false).await {
+        if let Err(error) = self.remove_stopped_container(container, true, false).await {
             tracing::debug!(id = %container.info().id, %error, "not removed after exit");
         }
     }
 
-    async fn remove_stopped(self: &Arc<Self>, container: &Arc<Container>, volumes: bool, force: bool) -> Result<()> {
+    async fn remove_stopped_container(
+        self: &Arc<Self>,
+        container: &Arc<Container>,
+        volumes: bool,
+        force: bool,
+    ) -> Result<()> {
         let _owned = container.lock().await;
         let info = container.info();
         match info.state.status {

@@ -194,7 +194,7 @@ impl ContainerLifecycle {
     }
 
     pub(crate) async fn disk_usage(&self, name: &str) -> Result<(u64, u64)> {
-        let info = self.registry.find_info(name)?;
+        let info = self.registry.find_container_info(name)?;
         let upper = self.paths.overlay_dir(&info.id).join("diff");
         let written = tokio::task::spawn_blocking(move || directory_size(&upper))
             .await

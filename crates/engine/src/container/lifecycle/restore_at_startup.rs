@@ -141,7 +141,8 @@ impl ContainerLifecycle {
             if info.host.auto_remove {
                 let this = self.clone();
                 removals.push(
-                    self.tasks.spawn_awaited_at_shutdown(async move { this.auto_remove_after_exit(&container).await }),
+                    self.tasks
+                        .spawn_task_delaying_shutdown(async move { this.auto_remove_after_exit(&container).await }),
                 );
             } else if should_start_with_daemon(&info) && !self.is_host_shutting_down() {
                 starts.push(info);
@@ -167,7 +168,7 @@ impl ContainerLifecycle {
                 join_all(awaited.iter().map(CancellationToken::cancelled)).await;
                 this.networks.wait_for_swarm_networks(&info).await;
                 let tasks = this.tasks.clone();
-                tasks.spawn_awaited_at_shutdown(async move {
+                tasks.spawn_task_delaying_shutdown(async move {
                     this.start_by_restart_policy(&info.id).await;
                     drop(done);
                 });

@@ -31,7 +31,7 @@ impl ContainerLifecycle {
         let container = self.registry.find(name)?;
         self.reject_if_host_shutting_down()?;
         // Check early, so that a rejected start does not wait for a backup.
-        check_not_running(wait_for_settled_status(&container).await)?;
+        check_not_running(status_after_current_operation(&container).await)?;
         let volumes = self.lock_volumes_for_start(&container.info()).await;
         let mut owned = container.lock().await;
         self.reject_if_host_shutting_down()?;
@@ -116,7 +116,7 @@ impl ContainerLifecycle {
 
     fn record_start_failure(&self, container: &Container, failure: ExitRecord) -> Error {
         drop(container.take_pending_stdio_clients());
-        let info = container.update_info_on_exit(|info| {
+        let info = container.update_info_and_count_exit(|info| {
             // As in Docker, a container that never ran stays `created`; one that did becomes `exited`.
             if info.state.started_at.is_set() {
                 info.state.status = ContainerStatus::Exited;
@@ -144,7 +144,8 @@ impl ContainerLifecycle {
             let run_dir = self.paths.container_run_dir(&info.id);
             plugin::run_dir::prepare_plugin_run_dir(&self.paths, info).map_err(start_error_to_exit_record)?;
             self.volumes.mount_container_volumes(info).await.map_err(start_error_to_exit_record)?;
-            let planned = self.networks.prepare_container_network(info, &|name| self.registry.find_info(name));
+            let planned =
+                self.networks.prepare_container_network(info, &|name| self.registry.find_container_info(name));
             let plan = match planned {
                 Ok(plan) => plan,
                 Err(error) => {
@@ -195,7 +196,7 @@ impl ContainerLifecycle {
 }
 
 /// Returns a container's status after any operation in progress has finished.
-async fn wait_for_settled_status(container: &Container) -> ContainerStatus {
+async fn status_after_current_operation(container: &Container) -> ContainerStatus {
     let _owned = container.lock().await;
     container.info().state.status
 }

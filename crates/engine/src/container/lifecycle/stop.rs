@@ -271,7 +271,7 @@ impl ContainerLifecycle {
         if info.state.status != ContainerStatus::Paused {
             return Ok(());
         }
-        self.fail_backups_relying_on_pause(&info.id);
+        self.abort_backups_before_unpause(&info.id);
         self.thaw_with_lock_held(container).await
     }
 

@@ -139,7 +139,7 @@ impl ContainerLifecycle {
             return;
         }
         self.networks.disconnect_and_free_addresses(&container.info()).await;
-        container.update_info_on_exit(|info| {
+        container.update_info_and_count_exit(|info| {
             info.endpoints.values_mut().for_each(clear_endpoint_runtime_fields);
             info.ports.clear();
             info.sandbox_key.clear();

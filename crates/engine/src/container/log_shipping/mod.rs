@@ -5,7 +5,7 @@ mod connection;
 mod destination;
 mod encode;
 
-use crate::common_dependencies::CommonDependencies;
+use crate::common_dependencies::SharedEngineContext;
 use crate::container::index::Container;
 use crate::container::{ContainerIndex, ContainerLogReader, LogLine, LogOptions};
 use crate::paths::EnginePaths;
@@ -66,7 +66,7 @@ pub(crate) struct LogShipper {
 
 impl LogShipper {
     pub(crate) fn new(
-        shared: &CommonDependencies,
+        shared: &SharedEngineContext,
         registry: Arc<ContainerIndex>,
         logs: Arc<ContainerLogReader>,
     ) -> Self {

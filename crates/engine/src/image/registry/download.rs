@@ -46,7 +46,7 @@ pub(crate) async fn download_blob(
     progress: ProgressSender,
 ) -> RegistryResult<GcProtectionGuard> {
     let id = layer.digest.short_hex().to_owned();
-    let work_lock = store.lock_for_digest(&layer.digest);
+    let work_lock = store.per_digest_mutex(&layer.digest);
     // If another pull is fetching the same blob, wait for it and reuse the result.
     let turn = work_lock.lock().await;
     let pin = store.protect_from_gc(&layer.digest);

@@ -238,7 +238,7 @@ impl ImagePull<'_> {
 
     async fn unpack_layer(&self, layer: &Descriptor, below: Option<&Digest>, diff_id: &Digest) -> RegistryResult<()> {
         let chain_id = Digest::chain_id(below, diff_id);
-        let work_lock = self.store.lock_for_digest(&chain_id);
+        let work_lock = self.store.per_digest_mutex(&chain_id);
         let turn = work_lock.lock().await;
         // Another pull may have unpacked the layer meanwhile.
         if self.store.index().layer(&chain_id).is_none() {

@@ -209,7 +209,7 @@ impl ImagePush<'_> {
     async fn push_layer(&self, layer: &Arc<LayerRecord>) -> RegistryResult<(PushedLayer, GcProtectionGuard)> {
         let id = layer.diff_id.short_hex();
         // Two pushes must not compress the same layer twice.
-        let work_lock = self.store.lock_for_digest(&layer.chain_id);
+        let work_lock = self.store.per_digest_mutex(&layer.chain_id);
         let turn = work_lock.lock().await;
         let store = Arc::clone(self.store);
         let chain_id = layer.chain_id.clone();

@@ -224,14 +224,14 @@ impl VolumeRecordStore {
 
     /// Removes a volume's record and data. The caller must ensure that it is unused.
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
-        let dying = self.unregister_for_removal(name)?;
+        let dying = self.unregister_and_rename_volume_dir(name)?;
         // Delete on a dedicated thread: there may be millions of files, and lookups must not wait.
         dedicated_thread::spawn_and_wait("volume", move || remove_dir_tree(&dying)).await
     }
 
     /// Unregisters a volume and renames its directory to mark it as being removed. Returns the new path for the caller
     /// to delete. If that deletion does not finish, the next startup completes it.
-    fn unregister_for_removal(&self, name: &str) -> Result<PathBuf> {
+    fn unregister_and_rename_volume_dir(&self, name: &str) -> Result<PathBuf> {
         let mut table = lock_ignoring_poison(&self.table);
         if !table.contains_key(name) {
             return Err(Error::not_found(format!("get {name}: no such volume")));

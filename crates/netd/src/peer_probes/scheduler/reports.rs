@@ -12,7 +12,7 @@ const PROBLEMS_MAX: usize = 256;
 
 impl ProbeScheduler {
     /// Returns the results for the load balancers if they have changed since the last call.
-    pub(crate) fn take_changed_results(&mut self) -> Option<ProbeResults> {
+    pub(crate) fn take_probe_results_if_changed(&mut self) -> Option<ProbeResults> {
         if !std::mem::take(&mut self.results_are_outdated) {
             return None;
         }

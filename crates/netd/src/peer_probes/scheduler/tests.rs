@@ -106,7 +106,7 @@ impl Simulation {
             self.scheduler.tick(&mut self.peers);
             self.peers.now += 1;
         }
-        self.scheduler.take_changed_results();
+        self.scheduler.take_probe_results_if_changed();
         &self.scheduler.results
     }
 

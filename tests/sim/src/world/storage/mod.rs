@@ -95,7 +95,7 @@ impl Storage {
                 }
             }
         }
-        for mark in volumes::pending_staleness_updates(&store) {
+        for mark in volumes::pending_volume_stale_flag_updates(&store) {
             let node = number_of(world, mark.node.as_str());
             let copy = self.disks[node].get_mut(&mark.volume).filter(|copy| copy.created == mark.created);
             if let Some(copy) = copy.filter(|_| is_reachable(world, leader, node)) {

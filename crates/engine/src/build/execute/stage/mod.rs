@@ -4,7 +4,7 @@ mod batched_image_writes;
 
 use super::config_instructions::{self, ImageConfigEditor};
 use super::{
-    BuildInProgress, StageImageAndConfig, StepToCommit, format_step_header, history_entry, needs_filesystem,
+    BuildInProgress, StageImageAndConfig, StepToCommit, format_step_header, history_entry, instruction_needs_rootfs,
     random_container_id, wrap_expansion_error,
 };
 use crate::build::build_args::BuildArgs;
@@ -13,7 +13,7 @@ use crate::build::error::{BuildError, BuildResult};
 use crate::build::output::StageProgressReporter;
 use crate::build::parse::{self, BuildStep, Instruction};
 use crate::build::{stage_dependencies, step_cache, variable_expansion};
-use crate::image::normalize_platform_empty_if_host;
+use crate::image::non_host_platform_or_empty;
 
 /// The `PATH` for images that do not set one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -96,7 +96,7 @@ impl<'b> StageBuilder<'b> {
         self.run_onbuild_triggers(&mut state).await?;
         let labels = self.labels.take();
         for step in stage.steps.iter().chain(&labels) {
-            if needs_filesystem(&step.instruction) {
+            if instruction_needs_rootfs(&step.instruction) {
                 self.flush_unsaved_images(&mut state).await?;
             }
             let text = self.next_step_header(step);
@@ -120,7 +120,7 @@ impl<'b> StageBuilder<'b> {
     async fn report_step_started(&mut self, text: &str) -> BuildResult<()> {
         let build = self.build;
         let stage = &build.stages[self.index];
-        let steps = 1 + stage.steps.iter().filter(|step| needs_filesystem(&step.instruction)).count();
+        let steps = 1 + stage.steps.iter().filter(|step| instruction_needs_rootfs(&step.instruction)).count();
         self.shown = (self.shown + 1).min(steps);
         let label = match (&stage.name, build.stages.len()) {
             (_, 1) => String::new(),
@@ -156,14 +156,14 @@ impl<'b> StageBuilder<'b> {
         let mut state = match parent {
             Some(state) => StageImageAndConfig { has_own_cmd: false, ..state },
             None if name == SCRATCH => StageImageAndConfig {
-                platform: normalize_platform_empty_if_host(&platform)?,
+                platform: non_host_platform_or_empty(&platform)?,
                 ..StageImageAndConfig::default()
             },
             None => match build.find_named_context(name) {
                 Some(ResolvedNamedContext::Files(tree)) => {
                     let layer = build.builds.images().commit_upper_dir(None, tree.path()).await?;
                     let mut state = StageImageAndConfig {
-                        platform: normalize_platform_empty_if_host(&platform)?,
+                        platform: non_host_platform_or_empty(&platform)?,
                         ..StageImageAndConfig::default()
                     };
                     let created_by = format!("FROM {name}");
@@ -197,7 +197,7 @@ impl<'b> StageBuilder<'b> {
         self.output.print(format!("# Executing {} build trigger{plural}\n", triggers.len())).await?;
         for trigger in &triggers {
             let step = parse::parse_onbuild_trigger(trigger)?;
-            if needs_filesystem(&step.instruction) {
+            if instruction_needs_rootfs(&step.instruction) {
                 self.flush_unsaved_images(state).await?;
             }
             self.execute_step(&step, state).await?;
@@ -206,7 +206,7 @@ impl<'b> StageBuilder<'b> {
     }
 
     async fn execute_step(&mut self, step: &BuildStep, state: &mut StageImageAndConfig) -> BuildResult<()> {
-        if !needs_filesystem(&step.instruction) {
+        if !instruction_needs_rootfs(&step.instruction) {
             let comment = self.apply_config_instruction(state, &step.instruction)?;
             return self.record_config_only_step(state, &comment).await;
         }
