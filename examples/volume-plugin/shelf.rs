@@ -1,6 +1,6 @@
 //! An example volume plugin that speaks Docker's plugin protocol: HTTP on a Unix socket.
 //!
-//! `shelf [SOCKET [FOLDER]]`: volumes are directories in `FOLDER/kept`, and are mounted in `FOLDER/shelves` while in
+//! `shelf [SOCKET [DIRECTORY]]`: volumes are directories in `DIRECTORY/kept`, and are mounted in `DIRECTORY/shelves` while in
 //! use. As a managed plugin it needs neither argument. The volume option `greeting=TEXT` is written to the volume's
 //! file GREETING.
 //!
@@ -38,8 +38,8 @@ fn main() -> io::Result<()> {
     unsafe { signal(SIGTERM, stop) };
     let mut arguments = env::args().skip(1);
     let socket = arguments.next().unwrap_or_else(|| "/run/docker/plugins/shelf.sock".into());
-    let folder = PathBuf::from(arguments.next().unwrap_or_else(|| "/".into()));
-    let mut shelf = Shelf { kept: folder.join("kept"), shown: folder.join("shelves"), users: BTreeMap::new() };
+    let directory = PathBuf::from(arguments.next().unwrap_or_else(|| "/".into()));
+    let mut shelf = Shelf { kept: directory.join("kept"), shown: directory.join("shelves"), users: BTreeMap::new() };
     fs::create_dir_all(&shelf.kept)?;
     fs::create_dir_all(&shelf.shown)?;
     if let Some(parent) = Path::new(&socket).parent() {

@@ -264,11 +264,11 @@ impl Connection {
             })
         };
         self.body_left = header("content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
-        let wish = header("connection").unwrap_or_default().to_ascii_lowercase();
+        let connection_header = header("connection").unwrap_or_default().to_ascii_lowercase();
         // A body of unknown length cannot be told from the next request.
         self.closes = self.closes_next
-            || wish.contains("close")
-            || (version == "HTTP/1.0" && !wish.contains("keep-alive"))
+            || connection_header.contains("close")
+            || (version == "HTTP/1.0" && !connection_header.contains("keep-alive"))
             || header("transfer-encoding").is_some();
         let body = match target.split('?').next().unwrap_or_default() {
             "/bench" => "1".to_owned(),

@@ -49,7 +49,7 @@ export SKEP_TEST_BALANCER=ipvs
 \"$3\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
 \"$4\" --include-ignored --skip netd_process ${6:+\"$6\"} || code=1
 modprobe -a veth vxlan br_netfilter
-export SKEP_TEST_PATIENCE=8
+export SKEP_TEST_TIMEOUT_FACTOR=8
 # Docker's ingress namespace inherits this from the first namespace, in which its daemon does not run here.
 echo 1 >/proc/sys/net/ipv4/ip_forward
 \"$1\" --ignored ${6:+\"$6\"} || code=1
@@ -238,7 +238,7 @@ pub(crate) fn debian_13(filter: Option<&str>) -> Result<()> {
         .args(filter)
         .envs(fixtures)
         .env("SKEP_TEST_GUEST", image)
-        .env("SKEP_TEST_PATIENCE", EMULATOR_TIMEOUT_FACTOR);
+        .env("SKEP_TEST_TIMEOUT_FACTOR", EMULATOR_TIMEOUT_FACTOR);
     crate::sh::run(&mut command)
 }
 

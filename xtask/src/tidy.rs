@@ -181,7 +181,7 @@ fn documented(ours: &[&Package]) -> Result<Vec<String>> {
 }
 
 fn sources(package: &Package) -> Result<Vec<String>> {
-    let directory = package.manifest_path.parent().context("a manifest has a folder")?;
+    let directory = package.manifest_path.parent().context("a manifest has a directory")?;
     let pure = PURE.contains(&package.name.as_str());
     let mut problems = Vec::new();
     for path in rust_files(&directory.join("src"))? {
@@ -198,7 +198,7 @@ fn sources(package: &Package) -> Result<Vec<String>> {
 
 /// Lists dependencies that no source file uses, which would slow down every build.
 fn unused_dependencies(package: &Package) -> Result<Vec<String>> {
-    let directory = package.manifest_path.parent().context("a manifest has a folder")?;
+    let directory = package.manifest_path.parent().context("a manifest has a directory")?;
     if !directory.starts_with(root().join("crates")) {
         return Ok(Vec::new());
     }

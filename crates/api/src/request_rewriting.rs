@@ -24,7 +24,7 @@ const TYPED_CHUNK_BYTES_MAX: usize = 1024;
 /// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
 const READ_BYTES: usize = 64 << 10;
-/// The text that stands in the URL for a query string that was taken out because it is too long for hyper.
+/// The placeholder in the URL for a query string that was removed because it is too long for hyper.
 const QUERY_PLACEHOLDER: &str = "taken-out";
 
 /// Request extension that holds a query string too long for hyper, which was replaced by a placeholder in the URL.

@@ -123,7 +123,7 @@ impl BuildKitServer {
         Ok(BuildInput { context, dockerfile: Some(text), named, client })
     }
 
-    /// Resolves a named context: `docker-image://NAME`, `local:FOLDER` or a URL.
+    /// Resolves a named context: `docker-image://NAME`, `local:DIRECTORY` or a URL.
     async fn resolve_named_context(
         &self,
         request: &BuildKitRequest,

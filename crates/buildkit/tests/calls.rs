@@ -32,7 +32,7 @@ const DOCKERFILE: &str = "FROM scratch AS first\nCOPY . /all/\nFROM scratch\nCOP
 /// A mock client directory.
 struct Directory {
     files: Vec<(&'static str, u32, Vec<u8>)>,
-    /// The requests received: folder, include and exclude patterns.
+    /// The requests received: directory, include and exclude patterns.
     asked: Arc<Mutex<Vec<String>>>,
 }
 

@@ -106,7 +106,7 @@ function between(before, now) {
   for (const node of now) {
     const then = before.find(other => other.ID === node.ID);
     if (!then || then.Error || node.Error) continue;
-    // A sum that has fallen belongs to a process that was started anew.
+    // A sum that has fallen belongs to a process that was restarted.
     const rate = (/** @type {number} */ sum, earlier = sum) => Math.max(0, sum - earlier) / (node.Seconds - then.Seconds);
     sample.nodes.set(node.ID, {...node, CPU: (node.BusyTicks - then.BusyTicks) / (node.Ticks - then.Ticks) || 0});
     const used = new Map(then.Containers.map((/** @type {Item} */ one) => [one.ID, one.CPUNanoseconds]));

@@ -48,7 +48,7 @@ pub(crate) fn collect_system_info(config: &Config) -> Result<SystemInfo> {
         insecure_registries: config.insecure_registries.clone(),
         registry_mirrors: config.registry_mirrors.clone(),
         debug: config.debug,
-        cdi_directories: skep_engine::container::cdi_directories(&config.defaults.device_folders),
+        cdi_directories: skep_engine::container::cdi_directories(&config.defaults.cdi_spec_directories),
         maps_users: config.users.is_some(),
         shutting_down: false,
     })

@@ -58,7 +58,7 @@ pub struct EngineDefaults {
     /// The addresses that `host-gateway` resolves to. If empty, the default bridge's address is used.
     pub host_gateways: Vec<IpAddr>,
     /// Directories with CDI device specifications. If empty, the standard ones are used.
-    pub device_folders: Vec<PathBuf>,
+    pub cdi_spec_directories: Vec<PathBuf>,
     /// Address pools for the subnets of new networks. If empty, Docker's defaults are used.
     pub address_pools: Vec<AddressPool>,
     /// Default options of networks with the driver `bridge`, except the default bridge.

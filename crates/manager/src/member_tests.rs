@@ -50,7 +50,7 @@ async fn a_manager_at_anothers_address_does_not_vote_for_it() {
 }
 
 /// Rejoins a failed manager as a new member, as the daemon does.
-async fn begin_anew(dir: &tempfile::TempDir, failed: Manager, through: &Manager) -> Manager {
+async fn rejoin(dir: &tempfile::TempDir, failed: Manager, through: &Manager) -> Manager {
     let identity = failed.identity().clone();
     let config = config(dir.path());
     failed.shutdown().await;
@@ -80,7 +80,7 @@ async fn a_store_that_differs_is_found_and_mended() {
 
     let reason = tokio::time::timeout(DEADLINE, second.wait_for_failure()).await.expect("it is not noticed");
     assert!(Manager::is_raft_rejoin_error(&reason), "{reason}");
-    let second = begin_anew(&dirs[1], second, &first).await;
+    let second = rejoin(&dirs[1], second, &first).await;
     eventually("all stores are the same", || {
         let digests = [&first, &second, &third].map(|manager| manager.control_api().store_digest());
         digests[0] == digests[1] && digests[1] == digests[2]

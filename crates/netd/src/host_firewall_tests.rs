@@ -84,7 +84,7 @@ fn our_packets_are_accepted_where_the_rest_is_refused() {
 }
 
 #[test]
-fn users_rules_are_called_unless_somebody_does_already() {
+fn users_rules_are_called_unless_another_chain_calls_them() {
     let block = Rule::new().iif_is("eth0").with_verdict(&Verdict::Drop);
     let users = [(USER_RULES, std::slice::from_ref(&block))];
     check(&forward(false, &[], &users), &[(0, "SKEP-USER")]);

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_one_rotation_behind_understands_the_others() {
+    fn a_node_that_is_one_rotation_behind_understands_the_others() {
         for (behind, ahead) in [(&[1][..], &[1, 2][..]), (&[1, 2], &[1, 2, 3]), (&[1, 2, 3], &[2, 3, 4])] {
             let one = of(1, 2, behind);
             let other = of(2, 1, ahead);

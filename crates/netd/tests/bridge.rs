@@ -155,7 +155,7 @@ async fn a_taken_port_is_a_conflict_and_undoes_the_whole_request() {
     bad.interface = "eth1".into();
     bad.sysctls.insert("net.ipv4.no_such_key".into(), "1".into());
     assert!(lab.client.connect_container(connect_request(vec![endpoint(1, 3, &second.path()), bad])).await.is_err());
-    assert_eq!(second.run("ip -o link | grep -v lo: || true"), "", "no leg may be left");
+    assert_eq!(second.run("ip -o link | grep -v lo: || true"), "", "no endpoint may be left");
     assert!(lab.host.enter(|| TcpListener::bind("0.0.0.0:8082")).is_ok(), "the port is free again");
     assert!(lab.host.enter(|| TcpListener::bind("0.0.0.0:8080")).is_err(), "a published port is held");
     lab.assert_converged().await;

@@ -97,23 +97,23 @@ mod tests {
 
     #[test]
     fn a_leftover_of_a_crash_is_replaced_and_not_followed() {
-        let folder = tempfile::tempdir().unwrap();
-        let key = folder.path().join("key");
-        let other = folder.path().join("other");
+        let directory = tempfile::tempdir().unwrap();
+        let key = directory.path().join("key");
+        let other = directory.path().join("other");
         fs::write(&other, "kept").unwrap();
-        std::os::unix::fs::symlink(&other, folder.path().join(".key.tmp")).unwrap();
+        std::os::unix::fs::symlink(&other, directory.path().join(".key.tmp")).unwrap();
         AtomicFile::new(&key).write(b"new").unwrap();
         assert_eq!([&key, &other].map(|path| fs::read_to_string(path).unwrap()), ["new", "kept"]);
         assert_eq!(fs::metadata(&key).unwrap().mode() & 0o777, 0o600);
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 2);
     }
 
     #[test]
     fn a_failed_write_leaves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let taken = folder.path().join("taken");
+        let directory = tempfile::tempdir().unwrap();
+        let taken = directory.path().join("taken");
         fs::create_dir(&taken).unwrap();
         assert!(AtomicFile::new(&taken).write(b"new").is_err());
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
     }
 }

@@ -119,8 +119,8 @@ fn a_server_may_ask_who_its_clients_are() {
 
 #[test]
 fn files_that_do_not_fit_are_named() {
-    let folder = tempfile::tempdir().unwrap();
-    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| folder.path().join(name));
+    let directory = tempfile::tempdir().unwrap();
+    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| directory.path().join(name));
     let made = self_signed(|_| {});
     let other = self_signed(|_| {});
     let refused = |expect: &str| {

@@ -1,4 +1,4 @@
-//! Stand-in for the crate of this name, through `[patch]` in the workspace.
+//! Replaces the crate of this name, through `[patch]` in the workspace.
 //!
 //! openraft counts batch sizes and latencies in it. The original computes tables for all
 //! its precisions at first use and keeps them: 26 MiB that nobody reads, more than the

@@ -1,4 +1,4 @@
-//! Stand-in for the crate of this name, through `[patch]` in the workspace.
+//! Replaces the crate of this name, through `[patch]` in the workspace.
 //!
 //! libcontainer makes checkpoints by it, which skep has none of. The original brings a compiler
 //! and a runtime for protocol buffers along. This one says that there is no CRIU; what would come

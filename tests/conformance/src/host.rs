@@ -333,7 +333,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         if std::env::var_os("SKEP_TEST_SHOW_LOG").is_some() {
-            #[expect(clippy::print_stderr, reason = "asked for by whoever debugs a test")]
+            #[expect(clippy::print_stderr, reason = "requested with an environment variable, to debug a test")]
             {
                 eprintln!("{}", self.log());
             }

@@ -57,7 +57,7 @@ impl Cli {
     fn timed(&self, args: &[&str]) -> Command {
         let command = self.command(args);
         let mut timed = Command::new("timeout");
-        let seconds = (VERB_SECONDS_MAX * crate::wait::patience()).to_string();
+        let seconds = (VERB_SECONDS_MAX * crate::wait::timeout_factor()).to_string();
         timed.args(["--foreground", &seconds]).arg(command.get_program()).args(command.get_args());
         for (key, value) in command.get_envs() {
             timed.env(key, value.unwrap_or_default());

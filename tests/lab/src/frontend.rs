@@ -107,7 +107,7 @@ impl fmt::Display for Frontend {
 /// Returns the timeout for a request inside a wait loop, where a failure only causes another attempt.
 #[must_use]
 pub fn attempt_timeout() -> Duration {
-    ATTEMPT_TIMEOUT * wait::patience()
+    ATTEMPT_TIMEOUT * wait::timeout_factor()
 }
 
 /// A running task whose network namespace a test uses to act as a client on an overlay.

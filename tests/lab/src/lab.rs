@@ -315,7 +315,7 @@ impl Drop for Lab {
             return;
         }
         if std::env::var_os("SKEP_TEST_SHOW_LOG").is_some() {
-            #[expect(clippy::print_stderr, reason = "asked for by whoever debugs a test")]
+            #[expect(clippy::print_stderr, reason = "requested with an environment variable, to debug a test")]
             {
                 eprintln!("{}", self.logs());
             }

@@ -145,7 +145,7 @@ impl Node {
         command.args(["-euc", &format!("{}\nexec unshare --cgroup sh -euc \"$LAB_START\"", join.join("\n"))]);
         command.env("LAB_START", self.start_script());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        // A terminal's interrupt is meant for whoever runs the lab, not for its machines.
+        // A terminal's interrupt is meant for the lab's process, not for its machines.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let mut first = inside::spawn_first(&self.namespace(), command)?;
         let mut line = String::new();
@@ -430,7 +430,7 @@ impl Node {
         self.inside_ok(&[&["tc", "qdisc", "replace", "dev", "eth0", "root"], &shape[..]].concat()).map(drop)
     }
 
-    /// Runs a program on the machine, as somebody logged in there.
+    /// Runs a program on the machine, like a user who is logged in there.
     ///
     /// # Errors
     /// When the machine is off or the program cannot be started.

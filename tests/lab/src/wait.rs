@@ -22,13 +22,13 @@ pub fn until<T>(what: &str, fact: impl FnMut() -> Result<T>) -> Result<T> {
     within(DEADLINE, what, fact)
 }
 
-/// Returns the timeout multiplier from `SKEP_TEST_PATIENCE`, for emulated machines that are many times slower.
-pub fn patience() -> u32 {
-    static PATIENCE: LazyLock<u32> = LazyLock::new(|| {
-        let wanted = std::env::var("SKEP_TEST_PATIENCE").ok();
+/// Returns the timeout multiplier from `SKEP_TEST_TIMEOUT_FACTOR`, for emulated machines that are many times slower.
+pub fn timeout_factor() -> u32 {
+    static FACTOR: LazyLock<u32> = LazyLock::new(|| {
+        let wanted = std::env::var("SKEP_TEST_TIMEOUT_FACTOR").ok();
         wanted.and_then(|number| number.parse().ok()).unwrap_or(1)
     });
-    *PATIENCE
+    *FACTOR
 }
 
 /// Reads the steal time since boot, per processor. Deadlines count only time in which the machine runs.
@@ -49,7 +49,7 @@ fn stolen_of(text: &str) -> Option<Duration> {
 /// The last error of `fact`, after `deadline`.
 pub fn within<T>(deadline: Duration, what: &str, mut fact: impl FnMut() -> Result<T>) -> Result<T> {
     let begin = Instant::now();
-    let deadline = deadline * patience();
+    let deadline = deadline * timeout_factor();
     let before = stolen();
     loop {
         let look = Instant::now();
@@ -60,7 +60,7 @@ pub fn within<T>(deadline: Duration, what: &str, mut fact: impl FnMut() -> Resul
             Ok(value) if !late => return Ok(value),
             Ok(_) => return Err(anyhow!("{what}: not within {deadline:?}, only after {:?}", begin.elapsed())),
             Err(reason) if late => return Err(anyhow!("{what}: not within {deadline:?}: {reason:#}")),
-            Err(_) if patience() > 1 => std::thread::sleep(look.elapsed().clamp(POLL, REST_MAX)),
+            Err(_) if timeout_factor() > 1 => std::thread::sleep(look.elapsed().clamp(POLL, REST_MAX)),
             Err(_) => std::thread::sleep(pause(elapsed, deadline)),
         }
     }

@@ -262,8 +262,9 @@ impl SmallAgent {
     fn create(&mut self, id: &str) {
         let Some(local) = self.tasks.get(id) else { return };
         let task = Arc::clone(&local.task);
-        let legs = task.attachments.iter();
-        let addresses = legs.flat_map(|leg| leg.addresses.iter().map(|net| (leg.network.0.clone(), net.addr())));
+        let attachments = task.attachments.iter();
+        let addresses = attachments
+            .flat_map(|attachment| attachment.addresses.iter().map(|net| (attachment.network.0.clone(), net.addr())));
         let addresses = addresses.collect();
         let container = Container { task, running: false, addresses, stop_at_ms: None };
         self.containers.entry(id.to_owned()).or_insert(container);

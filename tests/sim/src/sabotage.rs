@@ -283,8 +283,8 @@ fn beside_others(mut writes: Vec<Write>, more: Vec<Write>) -> Vec<Write> {
 }
 
 fn stopped_early(store: &Store) -> Vec<Write> {
-    let heirs = store.tasks().filter(|task| task.is_active());
-    let relieved = heirs.filter_map(|heir| store.task(heir.beside.as_ref()?.as_str()));
+    let replacements = store.tasks().filter(|task| task.is_active());
+    let relieved = replacements.filter_map(|replacement| store.task(replacement.beside.as_ref()?.as_str()));
     let stop = |old: &Arc<Task>| {
         let mut old = (**old).clone();
         old.desired_state = TaskState::Shutdown;
@@ -310,9 +310,9 @@ fn fill_twice(writes: Vec<Write>, ids: &mut dyn IdSource) -> Vec<Write> {
 fn share_address(writes: Vec<Write>) -> Vec<Write> {
     let mut first = BTreeMap::new();
     each_task(writes, |task, expected| {
-        for leg in task.attachments.iter_mut().filter(|_| expected == 0) {
-            let addresses = first.entry(leg.network.clone()).or_insert_with(|| leg.addresses.clone());
-            leg.addresses = addresses.clone();
+        for attachment in task.attachments.iter_mut().filter(|_| expected == 0) {
+            let addresses = first.entry(attachment.network.clone()).or_insert_with(|| attachment.addresses.clone());
+            attachment.addresses = addresses.clone();
         }
     })
 }

@@ -43,7 +43,7 @@ const QUIET_ROUNDS: u64 = 100;
 const HEARTBEAT_MS: u64 = 5_000;
 const REPORT_MS: u64 = 1_000;
 /// A node gives up on a manager that does not respond within this time.
-const PATIENCE_MS: u64 = 4_000;
+const RESPONSE_TIMEOUT_MS: u64 = 4_000;
 /// The task history limits, which consecutive seeds use in turn.
 const HISTORY_LIMITS: [i64; 3] = [0, 1, 5];
 /// 2027-01-15, in nanoseconds.
@@ -407,7 +407,7 @@ impl World {
         own.agent.step(now_ms, now, &conditions);
         let failures = if self.healed { 0 } else { 100 };
         own.kernel.reconcile(own.agent.network(), failures, &mut self.dice);
-        if now_ms - own.answered_at_ms > PATIENCE_MS + HEARTBEAT_MS {
+        if now_ms - own.answered_at_ms > RESPONSE_TIMEOUT_MS + HEARTBEAT_MS {
             own.target = (own.target + 1) % managers;
             own.in_session = false;
             own.answered_at_ms = now_ms;

@@ -80,7 +80,7 @@ impl Oracle {
     }
 
     /// Returns a writer's next request, which from now on may have taken effect.
-    pub(crate) fn wish(&mut self, writer: usize) -> WriteRequest {
+    pub(crate) fn next_request(&mut self, writer: usize) -> WriteRequest {
         let state = &mut self.writers[writer];
         if state.dice.chance(300) {
             let replicas = state.dice.between(1, REPLICAS_MAX);
@@ -104,7 +104,7 @@ impl Oracle {
     pub(crate) fn answered(
         &mut self,
         writer: usize,
-        wish: &WriteRequest,
+        request: &WriteRequest,
         response: &Result<u64, Error>,
     ) -> Option<String> {
         let state = &mut self.writers[writer];
@@ -112,7 +112,7 @@ impl Oracle {
             Ok(_) => self.acknowledged += 1,
             Err(_) => self.refused += 1,
         }
-        match (wish, response) {
+        match (request, response) {
             (WriteRequest::CreateConfig { name }, Ok(_)) => drop(state.configs.insert(name.clone(), Config::Is)),
             (WriteRequest::CreateConfig { name }, Err(error)) if error.kind == ErrorKind::Conflict => {
                 return Some(format!("{name} was made twice: {}", error.message));

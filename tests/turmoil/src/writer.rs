@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Every write must succeed or fail within this time, whatever the faults.
-const ANSWER_WITHIN: Duration = Duration::from_secs(25);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The writers of a manager.
 pub(crate) fn of_manager(manager: usize) -> impl Iterator<Item = usize> {
@@ -25,15 +25,15 @@ pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: ControlApi) 
         if !shared.writing.get() {
             continue;
         }
-        let wish = shared.oracle.borrow_mut().wish(writer);
-        let Ok(response) = tokio::time::timeout(ANSWER_WITHIN, write(&control, &wish)).await else {
-            return shared.broken(format!("writer{writer} {wish}: no answer in {ANSWER_WITHIN:?}"));
+        let request = shared.oracle.borrow_mut().next_request(writer);
+        let Ok(response) = tokio::time::timeout(RESPONSE_TIMEOUT, write(&control, &request)).await else {
+            return shared.broken(format!("writer{writer} {request}: no answer in {RESPONSE_TIMEOUT:?}"));
         };
         match &response {
-            Ok(count) => shared.note(format_args!("writer{writer} {wish}: done {count}")),
-            Err(error) => shared.note(format_args!("writer{writer} {wish}: {}", error.message)),
+            Ok(count) => shared.note(format_args!("writer{writer} {request}: done {count}")),
+            Err(error) => shared.note(format_args!("writer{writer} {request}: {}", error.message)),
         }
-        let broken = shared.oracle.borrow_mut().answered(writer, &wish, &response);
+        let broken = shared.oracle.borrow_mut().answered(writer, &request, &response);
         if let Some(rule) = broken {
             shared.broken(rule);
         }
@@ -41,8 +41,8 @@ pub(crate) async fn run(shared: Rc<Shared>, writer: usize, control: ControlApi) 
 }
 
 /// Performs a write and returns the service's counter, or 0 if there is no service.
-async fn write(control: &ControlApi, wish: &WriteRequest) -> Result<u64> {
-    match wish {
+async fn write(control: &ControlApi, request: &WriteRequest) -> Result<u64> {
+    match request {
         WriteRequest::CreateConfig { name } => {
             let data = format!("the content of {name}").repeat(1 + name.len() % 5);
             let spec = ConfigSpec { name: name.clone(), data: data.into_bytes(), ..ConfigSpec::default() };

@@ -14,9 +14,9 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario::new("ps50", "`ps` with 50 containers", ps_of_50),
     Scenario::new("list50", "the same, asked on the API's socket", list_of_50),
     Scenario::new("rm50", "`rm -f` of 50 running", rm_of_50),
-    Scenario::new("build", "9-step build, `--no-cache`", build_anew),
+    Scenario::new("build", "9-step build, `--no-cache`", build_uncached),
     Scenario::new("cached", "9-step build, all cached", build_cached),
-    Scenario::new("kit", "the same by BuildKit, `--no-cache`", buildkit_anew),
+    Scenario::new("kit", "the same by BuildKit, `--no-cache`", buildkit_uncached),
     Scenario::new("kitcached", "the same by BuildKit, all cached", buildkit_cached),
     Scenario::new("copy", "build with `COPY` of 100 MiB", build_copy),
     Scenario::new("load", "`load` of a 149 MB image, base present", load),
@@ -96,7 +96,7 @@ fn nine_steps<'a>(
     Measured::median((0..count).map(|_| timed(bed, &args)).collect::<Result<_>>()?, "ms")
 }
 
-fn build_anew(bed: &mut TestBed<'_>) -> Result<Measured> {
+fn build_uncached(bed: &mut TestBed<'_>) -> Result<Measured> {
     nine_steps(bed, &["--no-cache"], 10, TestBed::timed)
 }
 
@@ -104,7 +104,7 @@ fn build_cached(bed: &mut TestBed<'_>) -> Result<Measured> {
     nine_steps(bed, &[], 20, TestBed::timed)
 }
 
-fn buildkit_anew(bed: &mut TestBed<'_>) -> Result<Measured> {
+fn buildkit_uncached(bed: &mut TestBed<'_>) -> Result<Measured> {
     nine_steps(bed, &["--no-cache"], 10, TestBed::timed_by_buildkit)
 }
 

@@ -227,12 +227,13 @@ fn iperf([server, client]: [&Node; 2], [to, from]: [&[&str]; 2], address: &str) 
 /// Forwards a port to the task manually, with DNAT only.
 fn forward_by_hand(lab: &Lab, tasks: &Tasks) -> Result<()> {
     let node = lab.node(2);
-    let legs = node.inside_ok(&["nsenter", "-t", &tasks.serving, "-n", "ip", "-4", "-o", "address"])?;
-    let mut addresses = legs.lines().filter_map(|line| line.split_whitespace().nth(3)?.split('/').next());
-    let gateway_leg = addresses.find(|address| address.starts_with("172.")).context("no leg to the outside")?;
+    let endpoints = node.inside_ok(&["nsenter", "-t", &tasks.serving, "-n", "ip", "-4", "-o", "address"])?;
+    let mut addresses = endpoints.lines().filter_map(|line| line.split_whitespace().nth(3)?.split('/').next());
+    let gateway_address =
+        addresses.find(|address| address.starts_with("172.")).context("no endpoint to the outside")?;
     let rules = format!(
         "table ip byhand {{ chain prerouting {{ type nat hook prerouting priority -100; \
-         tcp dport 8081 dnat to {gateway_leg}:80; }}; }}"
+         tcp dport 8081 dnat to {gateway_address}:80; }}; }}"
     );
     node.inside_ok(&["nft", &rules]).map(drop)
 }

@@ -78,7 +78,7 @@ fn make_initramfs(modules: &Path, initramfs: &Path) -> Result<()> {
         order.push_str(&format!("{}\n", name.to_string_lossy()));
     }
     fs::write(at("modules/order"), order)?;
-    let partial = tempfile::NamedTempFile::new_in(initramfs.parent().context("the image has a folder")?)?;
+    let partial = tempfile::NamedTempFile::new_in(initramfs.parent().context("the image has a directory")?)?;
     let pack = "busybox find . | busybox cpio -o -H newc 2>/dev/null | gzip -1";
     run(cmd("sh", ["-c", pack]).current_dir(directory.path()).stdout(partial.reopen()?))?;
     partial.persist(initramfs)?;

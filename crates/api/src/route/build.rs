@@ -82,7 +82,7 @@ pub(crate) async fn build_image(
 fn parse_named_context(value: &str) -> NamedBuildContext {
     match (value.strip_prefix("docker-image://"), value.strip_prefix("folder:")) {
         (Some(image), _) => NamedBuildContext::Image(image.to_owned()),
-        (_, Some(path)) => NamedBuildContext::Folder(path.to_owned()),
+        (_, Some(path)) => NamedBuildContext::Directory(path.to_owned()),
         _ => NamedBuildContext::Files(BuildContextSource::Address(value.to_owned())),
     }
 }

@@ -138,7 +138,7 @@ pub(crate) async fn dispatch(parsed: SkepCli) -> CommandResult {
             man_and_completion::print_completion(flags.shell)?;
             Ok(())
         }
-        TopLevelCommand::Man(flags) => man_and_completion::write_man_pages(&flags.folder),
+        TopLevelCommand::Man(flags) => man_and_completion::write_man_pages(&flags.directory),
     }
 }
 

@@ -139,7 +139,7 @@ fn format_privilege(privilege: &Value) -> String {
 }
 
 async fn create(client: &Client, flags: &PluginCreateFlags) -> CommandResult {
-    let source = std::fs::canonicalize(&flags.folder).with_context(|| flags.folder.clone())?;
+    let source = std::fs::canonicalize(&flags.directory).with_context(|| flags.directory.clone())?;
     let (reader, packing) = TarSource { source, ..TarSource::default() }.start_packing();
     let payload = RequestPayload::Stream { reader: Box::new(reader), content_type: "application/x-tar" };
     let options = build_query_string(&[("name", &flags.name)]);

@@ -35,7 +35,7 @@ pub(crate) struct PluginCreateFlags {
     #[arg(value_name = "PLUGIN")]
     pub(crate) name: String,
     /// Directory with config.json and rootfs/
-    pub(crate) folder: String,
+    pub(crate) directory: String,
 }
 
 #[derive(Args, Debug)]

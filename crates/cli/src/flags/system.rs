@@ -107,7 +107,7 @@ pub(crate) struct ImportDockerFlags {
 #[derive(Args, Debug)]
 pub(crate) struct ManPagesFlags {
     /// Directory for skep.1 and the pages of the subcommands
-    pub(crate) folder: String,
+    pub(crate) directory: String,
 }
 
 #[derive(Args, Debug)]

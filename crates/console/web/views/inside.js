@@ -69,7 +69,7 @@ async function firstFile(tar) {
 
 /** @param {HTMLElement} pane @param {string} id */
 export async function files(pane, id) {
-  const [source, folder] = [h('input', {value: '/etc/hosts'}), h('input', {value: '/tmp'})];
+  const [source, directory] = [h('input', {value: '/etc/hosts'}), h('input', {value: '/tmp'})];
   const chosen = h('input', {type: 'file', multiple: true});
   const download = action('Download', 'from the container', async () => {
     notify(`Reading ${source.value}…`);
@@ -85,15 +85,15 @@ export async function files(pane, id) {
     if (!all.length) throw new Error('Choose a file first.');
     for (const body of all) {
       notify(`Sending ${body.name}…`);
-      await request(path`/upload/${id}?path=${folder.value}&name=${body.name}`, {method: 'PUT', body});
+      await request(path`/upload/${id}?path=${directory.value}&name=${body.name}`, {method: 'PUT', body});
     }
-    return `${all.map(file => file.name).join(', ')} is now in ${folder.value}.`;
+    return `${all.map(file => file.name).join(', ')} is now in ${directory.value}.`;
   });
   pane.append(
     h('h2', {}, 'Out'),
     h('div', {class: 'bar'}, h('label', {}, 'File or directory', source), download),
     h('h2', {}, 'In'),
-    h('div', {class: 'bar'}, h('label', {}, 'Files', chosen), h('label', {}, 'To folder', folder), upload),
+    h('div', {class: 'bar'}, h('label', {}, 'Files', chosen), h('label', {}, 'To directory', directory), upload),
     h('p', {class: 'soft'}, 'A directory is downloaded as a tar archive. A file of the same name is replaced.'),
   );
 }

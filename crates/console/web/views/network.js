@@ -36,8 +36,8 @@ export async function network(root, signal, [id]) {
 /** @param {Item[]} all @param {Item[]} services */
 function networks(all, services) {
   const uses = (/** @type {Item} */ one) => [
-    ...(one.Spec.TaskTemplate.Networks ?? []).map((/** @type {Item} */ leg) => leg.Target),
-    ...(one.Endpoint?.VirtualIPs ?? []).map((/** @type {Item} */ leg) => leg.NetworkID),
+    ...(one.Spec.TaskTemplate.Networks ?? []).map((/** @type {Item} */ attachment) => attachment.Target),
+    ...(one.Endpoint?.VirtualIPs ?? []).map((/** @type {Item} */ attachment) => attachment.NetworkID),
   ];
   const rows = all.sort((a, b) => byText(a.Name, b.Name)).map(one => ({
     key: one.Id,

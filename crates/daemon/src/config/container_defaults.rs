@@ -81,7 +81,7 @@ pub(super) fn read_defaults(values: &OptionValues, warnings: &mut Vec<String>) -
         // The daemon sets this later, because it may have to reserve an ID range.
         users: None,
         host_gateways: list("host-gateway-ip").iter().map(|text| parse_host_gateway(text)).collect::<Result<_>>()?,
-        device_folders: list("cdi-spec-dir").iter().filter(|text| !text.is_empty()).map(PathBuf::from).collect(),
+        cdi_spec_directories: list("cdi-spec-dir").iter().filter(|text| !text.is_empty()).map(PathBuf::from).collect(),
         address_pools: list("default-address-pool")
             .iter()
             .map(|text| parse_address_pool(text))

@@ -28,7 +28,7 @@ pub enum BuildContextSource {
 pub enum NamedBuildContext {
     Image(String),
     /// The path of a subdirectory of the main build context, which is moved out of there and used as the named context.
-    Folder(String),
+    Directory(String),
     Files(BuildContextSource),
 }
 
@@ -95,7 +95,7 @@ pub(crate) async fn receive_named_contexts(
     for (number, (name, wanted)) in contexts.into_iter().enumerate() {
         let found = match wanted {
             NamedBuildContext::Image(image) => ResolvedNamedContext::Image(image),
-            NamedBuildContext::Folder(path) => ResolvedNamedContext::Files(move_dir_out_of_context(
+            NamedBuildContext::Directory(path) => ResolvedNamedContext::Files(move_dir_out_of_context(
                 context,
                 &path,
                 &directory.join(format!("named-{number}")),

@@ -140,7 +140,7 @@ impl ShimLauncher {
             shared_memory: shared_memory.as_deref(),
             cgroup_path: &self.paths.cgroup_path(info),
             hostname,
-            device_folders: &self.config.defaults.device_folders,
+            cdi_spec_directories: &self.config.defaults.cdi_spec_directories,
         })?;
         shim_client::write_json_atomically(&run_dir.join(PLAN), plan)?;
         shim_client::write_json_atomically(&run_dir.join("config.json"), &spec)

@@ -509,15 +509,15 @@ pub(crate) fn fuzz_json_documents(bytes: &[u8]) {
 #[cfg(fuzzing)]
 #[expect(clippy::expect_used, reason = "a fuzzer ends at what it does not expect")]
 pub(crate) fn fuzz_layer_tar(bytes: &[u8]) {
-    let place = tempfile::tempdir_in("/dev/shm").expect("a folder of memory");
+    let place = tempfile::tempdir_in("/dev/shm").expect("a directory of memory");
     let root = place.path().join("root");
-    std::fs::create_dir(&root).expect("an empty folder");
+    std::fs::create_dir(&root).expect("an empty directory");
     if let Ok((compression, stream)) = decompress::detect_compression(bytes)
         && let Ok(content) = decompress::decompressing_reader(compression, stream)
     {
         // Limit the input, because highly compressible data would fill memory.
         let _ = unpack::unpack_layer(std::io::Read::take(content, 1 << 20), &root);
     }
-    let beside = std::fs::read_dir(place.path()).expect("the folder is there").count();
-    assert_eq!(beside, 1, "a layer left its folder");
+    let beside = std::fs::read_dir(place.path()).expect("the directory is there").count();
+    assert_eq!(beside, 1, "a layer left its directory");
 }

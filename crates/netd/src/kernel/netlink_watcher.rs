@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_matter_when_they_are_fixed_or_somebody_changes_them() {
+    fn neighbours_matter_when_they_are_fixed_or_another_program_changes_them() {
         const NEIGHBOUR_HEADER: usize = 12;
         const FAILED: u8 = 0x20;
         const PERMANENT: u8 = 0x80;

@@ -29,7 +29,7 @@ const RETRIES_PER_TICK: usize = 100;
 const FULL_CHECK_INTERVAL: Ticks = 10 * TICKS_PER_SECOND;
 const FULL_CHECKS_PER_TICK: usize = 10;
 const ANNOUNCEMENTS_PER_TICK: usize = 50;
-/// How long after a local task ends this node keeps resending that news to its peers at short intervals, in case of
+/// How long after a local task ends this node keeps repeating the announcement to its peers at short intervals, in case of
 /// packet loss.
 const ANNOUNCEMENT_REPEATS_FOR: Ticks = TICKS_PER_SECOND;
 /// How long this node keeps telling its peers about an ended task after the managers have removed it from the backends.

@@ -97,7 +97,7 @@ fn targets_on_network(
     }
     let mut targets = Vec::new();
     for (peer, endpoints) in endpoints_by_peer {
-        // A node that has left and joined again still sees its former self among the nodes.
+        // A node that has left and joined again still sees its previous record among the nodes.
         if Some(peer) == cluster.data_path_address {
             continue;
         }

@@ -26,7 +26,7 @@ pub(crate) fn directory(host: &Host, name: &str, files: &[(&str, &str)]) -> Resu
     let directory = host.scratch().join(name);
     for (path, content) in files {
         let path = directory.join(path);
-        fs::create_dir_all(path.parent().context("below the folder")?)?;
+        fs::create_dir_all(path.parent().context("below the directory")?)?;
         fs::write(path, content)?;
     }
     Ok(directory)

@@ -103,15 +103,15 @@ fn cp_keeps_mounts_and_what_is_read_only(host: &mut Host) -> Result<()> {
         }
         let output = put_tree(host, "hro/x", "x", "cc:/")?;
         ensure!(!output.status.success());
-        ensure!(fs::read_dir(directory.join("h"))?.count() == 1, "the host's folder was written to");
+        ensure!(fs::read_dir(directory.join("h"))?.count() == 1, "the host's directory was written to");
         let files = if running { &["/etc/single", "/etc/hosts"][..] } else { &["/etc/single"] };
         for file in files {
             let said = host.refused(&["cp", &new, &format!("cc:{file}")])?;
             ensure!(said.contains(&format!("unlinkat {file}: device or resource busy")), "{said}");
         }
         // Replacing a directory with a file would remove the mounts below it.
-        let output = put_tree(host, "etc", "no folder", "cc:/")?;
-        ensure!(!output.status.success(), "the folder of a mounted file was replaced");
+        let output = put_tree(host, "etc", "no directory", "cc:/")?;
+        ensure!(!output.status.success(), "the directory of a mounted file was replaced");
     }
     host.ok(&["exec", "cc", "sh", "-c", "echo -n changed >/etc/single"])?;
     ensure!(fs::read_to_string(directory.join("s"))? == "changed", "the file is not mounted any more");

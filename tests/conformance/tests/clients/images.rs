@@ -99,7 +99,7 @@ pub(crate) fn start_registry(host: &Host, port: u16, more: &str) -> Result<KillO
     Ok(registry)
 }
 
-/// Packs an image in a folder of `mktemp -d`, whose mode 0700 must not become that of `/`.
+/// Packs an image in a directory of `mktemp -d`, whose mode 0700 must not become that of `/`.
 fn private_root_directory(host: &mut Host) -> Result<()> {
     let script = r#"cd "$1"; mkdir tree; tar -xf "$2" -C tree; chmod 700 tree; tar -cf private.tar -C tree ."#;
     let busybox = skep_conformance::client::environment("SKEP_TEST_BUSYBOX_TAR");

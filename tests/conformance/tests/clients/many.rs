@@ -26,7 +26,7 @@ const CYCLES_EACH: usize = 25;
 const STARTED: usize = 10;
 /// Number of concurrent clients.
 const CLIENTS: usize = 4;
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Allowed growth in file descriptors, for pooled connections.
 const DESCRIPTORS_MORE_MAX: usize = 16;
 /// Growth allowed for memory that allocators keep. Thousands of cycles may not need more than hundreds.
@@ -66,7 +66,7 @@ fn clients_that_stop_reading(host: &mut Host) -> Result<()> {
     for path in ["containers/talks/logs?stdout=1", "containers/talks/logs?stdout=1&follow=1", "images/busybox/get"] {
         for number in 1..=STOPPED_CLIENTS {
             let mut client = UnixStream::connect(host.socket())?;
-            client.set_read_timeout(Some(PATIENCE))?;
+            client.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
             write!(client, "GET /{path} HTTP/1.1\r\nHost: docker\r\n\r\n")?;
             let mut first = [0; 512];
             client.read_exact(&mut first).with_context(|| format!("{path}: client {number} gets nothing"))?;
@@ -159,7 +159,7 @@ fn remove(cli: &Cli, id: &str) -> Result<()> {
 }
 
 fn call(cli: &Cli, method: &str, path: &str, body: Option<&Value>, expect: u16) -> Result<String> {
-    let (status, text) = cli.request(method, path, body, PATIENCE)?;
+    let (status, text) = cli.request(method, path, body, RESPONSE_TIMEOUT)?;
     ensure!(status == expect, "{method} {path}: {status} {text}");
     Ok(text)
 }

@@ -35,8 +35,8 @@ fn rare_network_options(host: &mut Host) -> Result<()> {
     ensure!(host.refused(&["run", "--rm", "--network", "like", "busybox"])?.contains("not for containers"));
     host.ok(&["network", "create", "--subnet", "10.89.0.0/24", "two"])?;
     let named = "name=one,driver-opt=com.docker.network.endpoint.ifname=lan0";
-    let legs = ["--network", named, "--network", "name=two,gw-priority=1", "busybox", "ip", "route"];
-    let routes = host.ok(&[&["run", "--rm"], &legs[..]].concat())?;
+    let endpoints = ["--network", named, "--network", "name=two,gw-priority=1", "busybox", "ip", "route"];
+    let routes = host.ok(&[&["run", "--rm"], &endpoints[..]].concat())?;
     ensure!(routes.contains("default via 10.89.0.1") && routes.contains("10.88.0.0/24 dev lan0"), "{routes}");
     host.ok(&["network", "rm", "one", "like", "two"]).map(drop)
 }

@@ -1,8 +1,8 @@
 //! Projects of the kind that people publish, brought up, changed in ten ways each and brought up again: the same
-//! containers are made anew as by docker compose. The projects are in `projects/`, each with its changes below it:
+//! containers are recreated as by docker compose. The projects are in `projects/`, each with its changes below it:
 //!
 //! ```text
-//! #: text => its replacement :: what is made anew; again: what is only started again; more: new; fewer: gone
+//! #: text => its replacement :: what is recreated; again: what is only started again; more: new; fewer: gone
 //! ```
 //!
 //! Changes add up. What docker compose 5.5 does otherwise stands behind `# docker compose:`.

@@ -48,7 +48,7 @@ fn names(host: &mut Host) -> Result<()> {
     Ok(())
 }
 
-/// Checks the rights of a user other than root, and those that a mount inherits from the image's folder.
+/// Checks the rights of a user other than root, and those that a mount inherits from the image's directory.
 fn rights(host: &mut Host) -> Result<()> {
     host.import_busybox()?;
     let said = |args: &[&str]| host.ok(&[&["run", "--rm"], args].concat());

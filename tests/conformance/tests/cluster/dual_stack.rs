@@ -80,10 +80,10 @@ fn names_and_virtual_address(node: &Node, vip: &str) -> Result<()> {
         ensure!(hosts.len() == 3, "{hosts:?}");
         Ok(())
     })?;
-    let leg = node.ok(&["inspect", "--format", "{{json (index .NetworkSettings.Networks \"back\")}}", &found])?;
-    let leg: Value = serde_json::from_str(&leg)?;
-    let address = leg["GlobalIPv6Address"].as_str().unwrap_or_default();
-    ensure!(address.starts_with("fd77::") && leg["GlobalIPv6PrefixLen"] == 64, "{leg}");
+    let endpoint = node.ok(&["inspect", "--format", "{{json (index .NetworkSettings.Networks \"back\")}}", &found])?;
+    let endpoint: Value = serde_json::from_str(&endpoint)?;
+    let address = endpoint["GlobalIPv6Address"].as_str().unwrap_or_default();
+    ensure!(address.starts_with("fd77::") && endpoint["GlobalIPv6PrefixLen"] == 64, "{endpoint}");
     let shown = node.ok(&["exec", &found, "ip", "-6", "address", "show", "eth0"])?;
     let own = shown.lines().find(|line| line.contains(&format!("{address}/64")));
     ensure!(own.is_some_and(|line| !line.contains("tentative")), "{shown}");

@@ -54,7 +54,7 @@ fn a_firewall_that_refuses_the_rest_lets_containers_through(lab: &mut Lab) -> Re
     // Simulate a firewall reload.
     for node in lab.nodes() {
         node.inside_ok(&["sh", "-c", FIREWALL])?;
-        passes(lab, node).with_context(|| format!("{}, loaded anew", node.name()))?;
+        passes(lab, node).with_context(|| format!("{}, reloaded", node.name()))?;
         let warnings = node.ok(&["info", "--format", "{{json .Warnings}}"])?;
         ensure!(!warnings.contains("FORWARD"), "{warnings}");
     }

@@ -43,7 +43,7 @@ impl Load {
             let mut kept = None;
             let mut next = Instant::now();
             move |target| {
-                next = (next + KEPT_PAUSE * wait::patience()).max(Instant::now());
+                next = (next + KEPT_PAUSE * wait::timeout_factor()).max(Instant::now());
                 let mut stream = match kept.take() {
                     Some(stream) => stream,
                     None => connect(target)?,
@@ -121,7 +121,7 @@ impl Load {
 }
 
 fn connect(target: SocketAddr) -> Result<TcpStream> {
-    let timeout = TIMEOUT * wait::patience();
+    let timeout = TIMEOUT * wait::timeout_factor();
     let stream = TcpStream::connect_timeout(&target, timeout).context("connect")?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;

@@ -103,7 +103,7 @@ fn prometheus(lab: &Lab) -> Result<()> {
     let example = home.scratch().join("monitoring").display().to_string();
     let faster = "sed -i 's/interval: [0-9]*s/interval: 1s/g' prometheus.yml";
     shell(home, &format!("cp -r {ROOT}/examples/monitoring {example}; cd {example}; {faster}"))?;
-    // The machine's own Prometheus stands in for the image. Debian has no Grafana.
+    // The machine's own Prometheus replaces the image. Debian has no Grafana.
     let own_files = json!({"services": {
         "prometheus": {
             "image": "busybox", "entrypoint": ["/usr/bin/prometheus"], "ports": ["9090:9090"],

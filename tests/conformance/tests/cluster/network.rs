@@ -98,8 +98,11 @@ fn every_node_answers_for_every_task(lab: &mut Lab) -> Result<()> {
 
 /// Checks `network inspect` on a machine, and entering the network's namespace.
 fn inspected(node: &Node) -> Result<()> {
-    let leg = node.ok(&["network", "inspect", "--format", "{{json (index .Containers \"lb-back\")}}", "back"])?;
-    ensure!(leg.contains("\"Name\":\"back-endpoint\"") && leg.contains("\"IPv4Address\":\"10.0.1."), "{leg}");
+    let endpoint = node.ok(&["network", "inspect", "--format", "{{json (index .Containers \"lb-back\")}}", "back"])?;
+    ensure!(
+        endpoint.contains("\"Name\":\"back-endpoint\"") && endpoint.contains("\"IPv4Address\":\"10.0.1."),
+        "{endpoint}"
+    );
     let peers = node.ok(&["network", "inspect", "--format", "{{len .Peers}}", "back"])?;
     ensure!(peers == "2", "{peers} peers");
     let names = node.inside_ok(&["ls", "/run/skep/netd/netns"])?;
@@ -118,8 +121,8 @@ fn four_tasks_on_workers(lab: &Lab) -> Result<&Node> {
     let manager = lab.node(1);
     let workers = ["-p", "8080:80", "--replicas", "4", "--constraint", "node.role==worker"];
     // Open connections get the time that they need.
-    let patient = ["--stop-grace-period", "60s", "whoami"];
-    create(manager, "web", &[workers.as_slice(), &patient].concat())?;
+    let slow_stop = ["--stop-grace-period", "60s", "whoami"];
+    create(manager, "web", &[workers.as_slice(), &slow_stop].concat())?;
     settled(manager, "web", 4)?;
     Ok(manager)
 }

@@ -137,8 +137,8 @@ fn sends_garbage(node: &Node) -> Result<()> {
 
 /// Checks that a task promptly resolves names and reaches its service on every attempt.
 fn check_responds(node: &Node, service: &str) -> Result<()> {
-    let requests = REQUESTS.div_ceil(wait::patience());
-    let unnoticed = UNNOTICED * wait::patience();
+    let requests = REQUESTS.div_ceil(wait::timeout_factor());
+    let unnoticed = UNNOTICED * wait::timeout_factor();
     let line = format!(
         "for i in $(seq {requests}); do timeout {unnoticed} busybox nslookup -type=a web.back 127.0.0.11 > /dev/null \
          || echo no name; curl -sSf --max-time {unnoticed} -o /dev/null \
@@ -159,9 +159,9 @@ fn floods(lab: &Lab, store: &Store) -> Result<()> {
     let begin = Instant::now();
     let before = counters(node)?;
     let path = format!("--net={}", task_path(node, "hostile")?);
-    let limit = (FLOOD_MAX * wait::patience()).to_string();
+    let limit = (FLOOD_MAX * wait::timeout_factor()).to_string();
     // Send in bursts on an emulated CPU, which a continuous flood would saturate.
-    let is_emulated = wait::patience() > 1;
+    let is_emulated = wait::timeout_factor() > 1;
     let (burst, pause, least) = if is_emulated { ("count=20", "sleep 0.1;", 50) } else { ("", "", FLOOD) };
     for target in ["127.0.0.11/53", &format!("{vip}/80"), &format!("{neighbour}/9")] {
         // A refusal ends one `dd`, not the flood.
@@ -209,7 +209,7 @@ fn reaches(lab: &Lab, store: &Store, from: usize, to: &[usize]) -> Result<()> {
     let mut line = String::from("true");
     for number in to {
         let target = address_on(store, "web", lab.node(*number).name())?;
-        line += &format!(" && curl -sSf --max-time {} -o /dev/null http://{target}/", wait::patience());
+        line += &format!(" && curl -sSf --max-time {} -o /dev/null http://{target}/", wait::timeout_factor());
     }
     in_task(lab.node(from), "client", &line).map(drop).with_context(|| format!("{from} to {to:?}"))
 }
@@ -248,7 +248,7 @@ fn on_workers(lab: &Lab) -> Result<()> {
     for node in lab.nodes() {
         for _ in 0..5 {
             let url = format!("http://{}:8080/", node.address());
-            let limit = (UNNOTICED * wait::patience()).to_string();
+            let limit = (UNNOTICED * wait::timeout_factor()).to_string();
             lab.outside_ok(&["curl", "-sSf", "--max-time", &limit, "-o", "/dev/null", &url])
                 .context("without managers")?;
         }

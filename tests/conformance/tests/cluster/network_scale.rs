@@ -35,7 +35,7 @@ fn twenty_services_of_ten_tasks(lab: &mut Lab) -> Result<()> {
     formed(lab, managers())?;
     on_all(lab, |node| node.build_whoami().map(drop))?;
     let manager = lab.node(1);
-    let (services, replicas) = if wait::patience() == 1 { SIZE } else { SIZE_EMULATED };
+    let (services, replicas) = if wait::timeout_factor() == 1 { SIZE } else { SIZE_EMULATED };
     let begin = Instant::now();
     let networks: Vec<String> = (1..=NETWORKS).map(|number| format!("net{number}")).collect();
     for (network, families) in networks.iter().zip([["--ipv6"].as_slice(), &[], &[], &[]]) {
@@ -106,8 +106,8 @@ fn line(page: &str, prefix: &str) -> Result<String> {
 }
 
 fn page(target: SocketAddr) -> Result<String> {
-    let mut stream = TcpStream::connect_timeout(&target, TIMEOUT * wait::patience())?;
-    stream.set_read_timeout(Some(TIMEOUT * wait::patience()))?;
+    let mut stream = TcpStream::connect_timeout(&target, TIMEOUT * wait::timeout_factor())?;
+    stream.set_read_timeout(Some(TIMEOUT * wait::timeout_factor()))?;
     stream.write_all(b"GET / HTTP/1.0\r\nHost: web\r\n\r\n")?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

@@ -89,15 +89,16 @@ impl Store {
             if over.contains(&state.as_str()) {
                 continue;
             }
-            let legs = list(&task["NetworksAttachments"]).iter();
-            let legs = legs.map(|leg| (text(&leg["Network"]["ID"]), addresses(list(&leg["Addresses"]))));
+            let attachments = list(&task["NetworksAttachments"]).iter();
+            let attachments = attachments
+                .map(|attachment| (text(&attachment["Network"]["ID"]), addresses(list(&attachment["Addresses"]))));
             store.tasks.push(Task {
                 id: text(&task["ID"]),
                 service: text(&task["ServiceID"]),
                 host: hosts.get(&text(&task["NodeID"])).cloned().unwrap_or_default(),
                 state,
                 desired: text(&task["DesiredState"]),
-                addresses: legs.filter(|(network, _)| store.networks.contains_key(network)).collect(),
+                addresses: attachments.filter(|(network, _)| store.networks.contains_key(network)).collect(),
             });
         }
         Ok(store)

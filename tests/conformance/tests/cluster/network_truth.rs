@@ -84,10 +84,10 @@ fn balancer_addresses(lab: &Lab, store: &Store) -> Result<Own> {
         for id in store.networks_of(node.name()) {
             let name = &store.networks[id].name;
             let shown = node.get(&format!("/networks/{id}"))?;
-            let leg = &shown["Containers"][format!("lb-{name}")];
-            let legs = addresses([&leg["IPv4Address"], &leg["IPv6Address"]]);
-            ensure!(!legs.is_empty(), "{} has no balancer on {name}: {shown}", node.name());
-            own.insert((id.clone(), node.name().to_owned()), legs);
+            let endpoint = &shown["Containers"][format!("lb-{name}")];
+            let endpoints = addresses([&endpoint["IPv4Address"], &endpoint["IPv6Address"]]);
+            ensure!(!endpoints.is_empty(), "{} has no balancer on {name}: {shown}", node.name());
+            own.insert((id.clone(), node.name().to_owned()), endpoints);
         }
     }
     Ok(own)
@@ -149,17 +149,17 @@ fn overlay_agrees(lab: &Lab, store: &Store, own: &Own, node: &Node, id: &str) ->
     );
     let shown = in_overlay(node, id, &line)?;
     let parts: Vec<&str> = shown.split(SEPARATOR).collect();
-    let [on_bridge, stations, neighbours, legs, balancer] = parts[..] else { bail!("{shown}") };
+    let [on_bridge, mac_entries, neighbours, endpoints, balancer] = parts[..] else { bail!("{shown}") };
     let on_bridge =
         on_bridge.lines().filter_map(|line| line.split_whitespace().nth(3)?.split('/').next()?.parse().ok());
     let vips = store.services.iter().filter_map(|service| service.vips.get(id));
     let own_addresses = &own[&(id.to_owned(), node.name().to_owned())];
     let expect = vips.chain([&store.networks[id].gateways, own_addresses]).flatten().copied();
     same::<IpAddr>("addresses of the balancer", &on_bridge.collect(), &expect.collect())?;
-    tunnel_agrees(&elsewhere(lab, store, own, node, id)?, stations, neighbours)?;
+    tunnel_agrees(&elsewhere(lab, store, own, node, id)?, mac_entries, neighbours)?;
     let here = store.tasks.iter().filter(|task| task.host == node.name() && task.addresses.contains_key(id)).count();
-    let legs = legs.lines().filter(|line| line.contains("veth")).count();
-    ensure!(legs == here, "{legs} legs for {here} tasks");
+    let endpoints = endpoints.lines().filter(|line| line.contains("veth")).count();
+    ensure!(endpoints == here, "{endpoints} endpoints for {here} tasks");
     let mut expect = BTreeSet::new();
     for service in &store.services {
         for vip in service.vips.get(id).into_iter().flatten() {
@@ -178,16 +178,17 @@ fn elsewhere<'a>(
     node: &Node,
     id: &str,
 ) -> Result<Vec<(&'a Addresses, String)>> {
-    let balancers = own.iter().filter(|((network, _), _)| network == id).map(|((_, host), legs)| (host, legs));
+    let balancers =
+        own.iter().filter(|((network, _), _)| network == id).map(|((_, host), endpoints)| (host, endpoints));
     let tasks = store.tasks.iter().filter_map(|task| Some((&task.host, task.addresses.get(id)?)));
     let others = balancers.chain(tasks).filter(|(host, _)| *host != node.name());
     others.map(|(host, addresses)| Ok((addresses, lab.by_name(host)?.address()))).collect()
 }
 
-fn tunnel_agrees(elsewhere: &[(&Addresses, String)], stations: &str, neighbours: &str) -> Result<()> {
-    let behind = stations.lines().filter_map(station_and_node).collect();
+fn tunnel_agrees(elsewhere: &[(&Addresses, String)], mac_entries: &str, neighbours: &str) -> Result<()> {
+    let behind = mac_entries.lines().filter_map(station_and_node).collect();
     let expect = elsewhere.iter().map(|(addresses, node)| format!("{} at {node}", mac_of_all(addresses)));
-    same::<String>("stations behind the tunnel", &behind, &expect.collect())?;
+    same::<String>("mac_entries behind the tunnel", &behind, &expect.collect())?;
     let known = neighbours.lines().filter(|line| line.contains("lladdr")).map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
         format!("{} {}", words.first().unwrap_or(&""), words.get(2).unwrap_or(&""))
@@ -306,7 +307,7 @@ impl<'a> Asked<'a> {
              for i in $(seq {}); do curl -sSf --max-time {} 'http://{host}/' 2>&1 || echo FAILED; done; \
              echo '{SEPARATOR}'; ",
             self.requests,
-            3 * wait::patience()
+            3 * wait::timeout_factor()
         )
     }
 

@@ -30,7 +30,7 @@ pub(crate) fn on_servers(lab: &Lab, work: impl FnOnce(&[Machine]) -> Result<()>)
     })
 }
 
-/// Stands in for the public registry, with the images that the README names.
+/// Simulates the public registry, with the images that the README names.
 fn serve_images(node: &Node) -> Result<KillOnDrop> {
     let config = node.scratch().join("registry.yml");
     let storage = json!({"filesystem": {"rootdirectory": "/var/lib/registry"}});

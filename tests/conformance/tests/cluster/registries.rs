@@ -16,7 +16,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[Scenario {
 /// User `u` with the bcrypt of `secret`.
 const LOGIN: &str = "u:$2b$05$FgrQGzKAMbuBzZXr5Jj1q.1Ne/roQbFLSeB3R8g3HTQYEmozsVW/q";
 
-/// Debian's registry over TLS, behind a password. Gives the folder with its certificate.
+/// Debian's registry over TLS, behind a password. Gives the directory with its certificate.
 fn serve(node: &Node) -> Result<KillOnDrop> {
     let directory = node.scratch().join("registry");
     fs::create_dir_all(&directory)?;

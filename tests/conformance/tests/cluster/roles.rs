@@ -142,9 +142,9 @@ fn steps_that_break_quorum_are_refused(lab: &mut Lab) -> Result<()> {
     nodes_become(first, &remaining)?;
     // After `--force-new-cluster`, the manager uses the given address.
     let elsewhere = format!("{}:2400", first.address());
-    let anew =
+    let force_new_cluster =
         ["swarm", "init", "--force-new-cluster", "--listen-addr", "0.0.0.0:2400", "--advertise-addr", &elsewhere];
-    first.ok(&anew)?;
+    first.ok(&force_new_cluster)?;
     let token = first.ok(&["swarm", "join-token", "--quiet", "worker"])?;
     lab.node(2).ok(&["swarm", "join", "--token", &token, &elsewhere])?;
     nodes_become(first, &["h1 Ready Active Leader", "h2 Ready Active"])

@@ -1,4 +1,4 @@
-//! A node whose host shuts down. A script stands in for `systemctl`; the real systemd is tested in the emulator.
+//! A node whose host shuts down. A script replaces `systemctl`; the real systemd is tested in the emulator.
 
 use crate::Scenario;
 use crate::load::Load;

@@ -86,7 +86,7 @@ fn storm(lab: &mut Lab) -> Result<()> {
     let mut storm =
         Storm { lab, dice: Dice(seed), replicas: [3; SERVICES.len()], guest: false, version: 0, events: Vec::new() };
     storm.quiet().context("before the storm")?;
-    let usual = if wait::patience() == 1 { ROUNDS } else { ROUNDS_EMULATED };
+    let usual = if wait::timeout_factor() == 1 { ROUNDS } else { ROUNDS_EMULATED };
     for round in 1..=rounds(usual) {
         let outcome = (0..EVENTS).try_for_each(|_| storm.event()).and_then(|()| storm.quiet());
         outcome.with_context(|| format!("SKEP_TEST_SEED={seed}, round {round}, after {}", storm.events.join("; ")))?;

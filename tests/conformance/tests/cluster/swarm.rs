@@ -121,7 +121,7 @@ pub(crate) fn all_ready(lab: &Lab, managers: usize) -> Result<()> {
 /// Returns the number of managers for scenarios that do not test managers. An emulated machine gets one, because it is
 /// too slow for several to keep a leader.
 pub(crate) fn managers() -> usize {
-    if wait::patience() == 1 { 3 } else { 1 }
+    if wait::timeout_factor() == 1 { 3 } else { 1 }
 }
 
 /// Forms a swarm of all machines with `managers` managers, and imports busybox on each.

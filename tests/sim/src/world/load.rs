@@ -103,7 +103,7 @@ impl Load {
         let nodes: Vec<_> = store.nodes().filter(|node| node.status.state != NodeState::Down).collect();
         let networks: Vec<_> = store.networks().filter(|network| network.spec.attachable).collect();
         let (Some(node), count) = (dice.pick(&nodes), dice.below(4)) else { return };
-        let mut wish = |number: usize| {
+        let mut request = |number: usize| {
             let network = dice.pick(&networks).map(|network| network.id.0.clone())?;
             let name = format!("{}-{number}", node.id);
             Some((
@@ -111,8 +111,8 @@ impl Load {
                 AttachmentRequest { network, names: vec![name], ..AttachmentRequest::default() },
             ))
         };
-        let wishes = (0..count).filter_map(&mut wish).collect();
-        let writes = edit::replace_node_attachments(&store, &node.id, &wishes).map(|(_, writes)| writes);
+        let requests = (0..count).filter_map(&mut request).collect();
+        let writes = edit::replace_node_attachments(&store, &node.id, &requests).map(|(_, writes)| writes);
         self.submit(world, leader, &format!("wants {count} containers attached on {}", node.id), writes);
     }
 

@@ -22,7 +22,7 @@ pub struct BuildSpec {
     pub inline: Option<String>,
     /// Build arguments as `KEY=value`. A bare key takes its value from the environment.
     pub arguments: Vec<String>,
-    /// Named contexts for `FROM` and `--from`: `NAME=FOLDER`, `NAME=docker-image://IMAGE` or `NAME=ADDRESS`.
+    /// Named contexts for `FROM` and `--from`: `NAME=DIRECTORY`, `NAME=docker-image://IMAGE` or `NAME=ADDRESS`.
     pub named_contexts: Vec<String>,
     /// Named contexts that refer to another service's image, as (context name, service key).
     pub from_services: Vec<(String, String)>,

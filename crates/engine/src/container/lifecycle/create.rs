@@ -223,7 +223,7 @@ impl ContainerLifecycle {
         let (_, device_rules) = devices::oci_devices_and_cgroup_rules(host)?;
         validate_userns_options(&self.config.defaults, host)?;
         sysctls::validate_sysctls(host)?;
-        crate::container::cdi::collect_container_edits(host, &self.config.defaults.device_folders)?;
+        crate::container::cdi::collect_container_edits(host, &self.config.defaults.cdi_spec_directories)?;
         let security = parse_security_options(&host.security_opt)?;
         let mut warnings = security.warnings;
         if let Some(profile) = security.apparmor_profile.filter(|profile| profile != apparmor::UNCONFINED) {

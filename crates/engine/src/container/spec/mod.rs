@@ -83,7 +83,7 @@ pub(crate) struct OciSpecInput<'a> {
     pub(crate) cgroup_path: &'a str,
     pub(crate) hostname: &'a str,
     /// Directories with CDI specifications.
-    pub(crate) device_folders: &'a [PathBuf],
+    pub(crate) cdi_spec_directories: &'a [PathBuf],
 }
 
 /// Returns the OCI spec, and warnings about settings that this host cannot apply.
@@ -137,7 +137,7 @@ pub(crate) fn build_oci_spec(input: &OciSpecInput<'_>) -> Result<(Value, Vec<Str
         "mounts": oci_mounts(input, security.writable_cgroups),
         "linux": linux,
     });
-    cdi::collect_container_edits(host, input.device_folders)?.apply_to_oci_spec(&mut spec)?;
+    cdi::collect_container_edits(host, input.cdi_spec_directories)?.apply_to_oci_spec(&mut spec)?;
     if input.namespaces.uts == NamespaceSource::Own {
         spec["hostname"] = input.hostname.into();
         if !input.info.config.domainname.is_empty() {
@@ -402,7 +402,7 @@ mod tests {
             shared_memory: None,
             cgroup_path: "/skep/x",
             hostname: "abc",
-            device_folders: &[],
+            cdi_spec_directories: &[],
         };
         build_oci_spec(&input).unwrap().0
     }

@@ -115,7 +115,7 @@ impl<'h> Desk<'h> {
 
     fn write(&self, path: &str, text: &str) -> Result<()> {
         let path = self.directory.join(path);
-        fs::create_dir_all(path.parent().context("a file has a folder")?)?;
+        fs::create_dir_all(path.parent().context("a file has a directory")?)?;
         Ok(fs::write(path, text)?)
     }
 

@@ -125,14 +125,17 @@ fn named<'a>(listing: &'a str, name: &str) -> Result<Vec<&'a str>> {
 
 /// Checks both interfaces of a task as the course shows them, and returns its overlay address.
 fn task_links(shown: &str) -> Result<String> {
-    let leg = link(shown, "eth0")?;
+    let endpoint = link(shown, "eth0")?;
     let way_out = link(shown, "eth1")?;
-    let [address] = inets(leg)[..] else { anyhow::bail!("{leg}") };
-    let address = address.strip_suffix("/24").with_context(|| leg.to_owned())?;
-    ensure!(address.starts_with("10.0.1.") && leg.contains("mtu 1450") && leg.contains("brd 10.0.1.255"), "{leg}");
-    ensure!(leg.contains(&format!("link/ether {}", mac_of(address))), "{leg}");
-    let [gateway_leg] = inets(way_out)[..] else { anyhow::bail!("{way_out}") };
-    ensure!(gateway_leg.starts_with("172.18.0.") && gateway_leg.ends_with("/16"), "{way_out}");
+    let [address] = inets(endpoint)[..] else { anyhow::bail!("{endpoint}") };
+    let address = address.strip_suffix("/24").with_context(|| endpoint.to_owned())?;
+    ensure!(
+        address.starts_with("10.0.1.") && endpoint.contains("mtu 1450") && endpoint.contains("brd 10.0.1.255"),
+        "{endpoint}"
+    );
+    ensure!(endpoint.contains(&format!("link/ether {}", mac_of(address))), "{endpoint}");
+    let [gateway_address] = inets(way_out)[..] else { anyhow::bail!("{way_out}") };
+    ensure!(gateway_address.starts_with("172.18.0.") && gateway_address.ends_with("/16"), "{way_out}");
     ensure!(way_out.contains("mtu 1500") && way_out.contains("link/ether 02:42:ac:12:00:"), "{way_out}");
     Ok(address.to_owned())
 }
@@ -148,8 +151,8 @@ fn ingress(course: &Course) -> Result<()> {
         wait::until(&format!("both tasks behind {}", node.name()), || {
             let page = course.on(MANAGER, &format!("curl -sS --max-time 5 {}:8080", node.address()))?;
             ensure!(page.contains("IP: 127.0.0.1\n"), "{page}");
-            for leg in ["IP: 10.0.1.", "IP: 172.18.0."] {
-                ensure!(page.contains(leg), "no {leg} in {page}");
+            for endpoint in ["IP: 10.0.1.", "IP: 172.18.0."] {
+                ensure!(page.contains(endpoint), "no {endpoint} in {page}");
             }
             ensure!(page.contains(&format!("Host: {}:8080", node.address())), "{page}");
             seen.insert(page.lines().find(|line| line.starts_with("Hostname: ")).context("no whoami")?.to_owned());
@@ -238,8 +241,8 @@ fn virtual_address(course: &Course) -> Result<()> {
     for _ in 0..6 {
         let page = course.on(&host, &format!("{inside} curl web"))?;
         let name = page.lines().find(|line| line.starts_with("Hostname: ")).context("no whoami")?.to_owned();
-        let legs = page.contains("IP: 10.0.1.") && page.contains("IP: 172.18.0.") && page.contains("Host: web");
-        ensure!(legs, "{page}");
+        let endpoints = page.contains("IP: 10.0.1.") && page.contains("IP: 172.18.0.") && page.contains("Host: web");
+        ensure!(endpoints, "{page}");
         *seen.entry(name).or_insert(0) += 1;
     }
     ensure!(seen.len() == 2 && seen.values().all(|count| *count == 3), "{seen:?}");
@@ -256,15 +259,17 @@ fn balancer(course: &Course, host: &str, vip: &str) -> Result<()> {
     let shown = course.on(host, "docker network inspect mynet")?;
     let shown: serde_json::Value = serde_json::from_str(&shown)?;
     let containers = shown[0]["Containers"].as_object().context("no containers")?;
-    let client = containers.values().find(|leg| leg["Name"].as_str().is_some_and(|name| name.starts_with("client.1.")));
+    let client = containers
+        .values()
+        .find(|endpoint| endpoint["Name"].as_str().is_some_and(|name| name.starts_with("client.1.")));
     let client = client.with_context(|| format!("{containers:?}"))?;
-    let leg = &shown[0]["Containers"]["lb-mynet"];
-    ensure!(leg["Name"] == "mynet-endpoint", "{leg}");
-    for leg in [client, leg] {
-        let address = leg["IPv4Address"].as_str().and_then(|net| net.strip_suffix("/24")).context("no address")?;
-        ensure!(leg["MacAddress"] == mac_of(address).as_str() && leg["IPv6Address"] == "", "{leg}");
+    let endpoint = &shown[0]["Containers"]["lb-mynet"];
+    ensure!(endpoint["Name"] == "mynet-endpoint", "{endpoint}");
+    for endpoint in [client, endpoint] {
+        let address = endpoint["IPv4Address"].as_str().and_then(|net| net.strip_suffix("/24")).context("no address")?;
+        ensure!(endpoint["MacAddress"] == mac_of(address).as_str() && endpoint["IPv6Address"] == "", "{endpoint}");
     }
-    let own = leg["IPv4Address"].as_str().context("no address")?;
+    let own = endpoint["IPv4Address"].as_str().context("no address")?;
     let id = course.on(host, "docker network inspect --format '{{.Id}}' mynet")?;
     let names = course.on(host, &format!("ls {NAMESPACES}"))?;
     let balancer = format!("lb_{}", &id[..9]);

@@ -53,7 +53,7 @@ fn loss_resets_connections(lab: &Lab) -> Result<()> {
     active.each(Connection::send)?;
     // TCP retransmits these requests, so their reset shows that the nodes have given the peer up.
     active
-        .each(|connection| ensure_reset(&connection.receive(wait::DEADLINE * wait::patience())))
+        .each(|connection| ensure_reset(&connection.receive(wait::DEADLINE * wait::timeout_factor())))
         .context("a request that was sent just after the loss")?;
     idle.each(|connection| ensure_reset(&connection.request(request_timeout()))).context("an idle connection")?;
     unaffected.ensure_answered().context("a connection to a node that is alive")

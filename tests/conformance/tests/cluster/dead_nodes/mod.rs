@@ -59,7 +59,7 @@ fn form_with_web(lab: &Lab) -> Result<()> {
 
 /// Returns the timeout of a request that must not fail.
 fn request_timeout() -> Duration {
-    Duration::from_secs(15) * wait::patience()
+    Duration::from_secs(15) * wait::timeout_factor()
 }
 
 /// Repeats `check` for [`OBSERVATION`]. It must succeed every time.

@@ -9,7 +9,7 @@ use skep_model::node::NodeState;
 use skep_model::task::{Task, TaskState};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Held;
 
@@ -31,7 +31,7 @@ impl Check for Held {
             let released = before.is_none_or(|before| before.desired_state < TaskState::Running);
             if released
                 && old_runs(snapshot, task)
-                && before.is_none_or(|b| b.meta.created_at.saturating_add(PATIENCE) > now)
+                && before.is_none_or(|b| b.meta.created_at.saturating_add(WAIT_MAX) > now)
             {
                 return Err(format!("task {} is let go while the one it replaces runs", task.id));
             }

@@ -38,9 +38,9 @@ fn too_early(snapshot: &Store, task: &Task) -> bool {
         || service.pending_delete
         || task.spec_version != service.spec_version
         || before.status.state != TaskState::Running;
-    let heir = |other: &&Arc<Task>| other.beside.as_ref() == Some(&task.id) && other.is_active();
-    let heirs: Vec<&Arc<Task>> = snapshot.tasks_of_service(service.id.as_str()).filter(heir).collect();
+    let replacement = |other: &&Arc<Task>| other.beside.as_ref() == Some(&task.id) && other.is_active();
+    let replacements: Vec<&Arc<Task>> = snapshot.tasks_of_service(service.id.as_str()).filter(replacement).collect();
     let drained = node.is_some_and(|node| node.spec.availability == Availability::Drain);
-    let runs = heirs.iter().any(|heir| heir.status.state == TaskState::Running);
-    !other_reason && !heirs.is_empty() && !runs && (drained || node.is_some())
+    let runs = replacements.iter().any(|replacement| replacement.status.state == TaskState::Running);
+    !other_reason && !replacements.is_empty() && !runs && (drained || node.is_some())
 }
