@@ -88,6 +88,7 @@ fn every_rule_is_listed_in_a_form_that_loads_again() {
             foreign_ports: &BTreeSet::new(),
             foreign_tunnels: &BTreeMap::new(),
             prepares_downgrade: true,
+            has_custom_half_closed_timeout: false,
         };
         let rules = compute_host_rules(&everything(), &circumstances);
         let host = Namespace::new();

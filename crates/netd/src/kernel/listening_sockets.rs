@@ -82,24 +82,25 @@ mod tests {
 
     #[test]
     fn only_a_listener_of_that_family_and_namespace_counts() {
-        let own = std::process::id();
+        let own = std::process::id().to_string();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        assert!(has_tcp_listener(own, IpFamily::V4, port).unwrap());
-        assert!(!has_tcp_listener(own, IpFamily::V6, port).unwrap());
-        assert!(!has_tcp_listener(own, IpFamily::V4, client.local_addr().unwrap().port()).unwrap());
+        assert!(has_tcp_listener(&own, IpFamily::V4, port).unwrap());
+        assert!(!has_tcp_listener(&own, IpFamily::V6, port).unwrap());
+        assert!(!has_tcp_listener(&own, IpFamily::V4, client.local_addr().unwrap().port()).unwrap());
 
         let mut other = Command::new("unshare");
         other.args(["--net", "sh", "-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut other = other.spawn().unwrap();
         BufReader::new(other.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
-        let namespace = format!("/proc/{}/ns/net", other.id());
-        let seen = has_tcp_listener(other.id(), IpFamily::V4, port);
+        let pid = other.id().to_string();
+        let namespace = format!("/proc/{pid}/ns/net");
+        let seen = has_tcp_listener(&pid, IpFamily::V4, port);
         let inside = NetworkNamespace::open(Path::new(&namespace)).unwrap().unwrap();
         let _inner = inside.run_inside_netns(|| TcpListener::bind(("0.0.0.0", port))).unwrap();
-        assert_eq!((seen.unwrap(), has_tcp_listener(other.id(), IpFamily::V4, port).unwrap()), (false, true));
+        assert_eq!((seen.unwrap(), has_tcp_listener(&pid, IpFamily::V4, port).unwrap()), (false, true));
         other.wait().unwrap();
-        assert!(has_tcp_listener(other.id(), IpFamily::V4, port).is_err());
+        assert!(has_tcp_listener(&pid, IpFamily::V4, port).is_err());
     }
 }
