@@ -30,9 +30,9 @@ impl JitteredBackoff {
         self.ceiling.next_delay().mul_f64(random.random_range(0.5..=1.0))
     }
 
-    /// Returns the retry delay for an agent on a manager node. Unlike with [`Self::next_delay`], the first retries
-    /// after a success are fast, because a new leader waits for the managers' image reports before it creates a
-    /// service. There are too few managers for these retries to overload the leader.
+    /// Returns the reconnection delay for an agent on a manager node. Unlike with [`Self::next_delay`], the first
+    /// retries after a lost session are fast, because a new leader does not create services until the managers' agents
+    /// have reported which images they have. There are too few managers for these retries to overload the leader.
     pub(crate) fn next_delay_with_quick_retries(&mut self, random: &mut impl Rng) -> Duration {
         if self.quick_retries_left == 0 {
             return self.next_delay(random);

@@ -23,8 +23,8 @@ pub const TASK_LABEL: &str = "com.docker.swarm.task";
 pub const TASK_ID_LABEL: &str = "com.docker.swarm.task.id";
 
 /// Whether the task must be connected to `docker_gwbridge`. That bridge carries the outbound traffic of tasks on
-/// overlays, and incoming traffic for published ports and HTTPS routes. If all of the task's networks are internal,
-/// netd lets only replies out through the bridge.
+/// overlays, and incoming traffic for published ports and HTTPS routes. A task whose networks are all internal is
+/// connected too, but the firewall lets only its replies out through the bridge.
 pub(crate) fn needs_gateway_bridge(task: &Task) -> bool {
     if node_local_network_name(task).is_some() {
         return false;
@@ -141,8 +141,8 @@ fn generic_resource_env_vars(task: &Task) -> impl Iterator<Item = String> + '_ {
     })
 }
 
-/// Returns the entrypoint and command. A service's command replaces the image's entrypoint; arguments alone replace
-/// only the image's command.
+/// Returns the container's entrypoint and command for a task spec. If the spec has a `command`, it replaces the image's
+/// `ENTRYPOINT`. If the spec has only `args`, they replace the image's `CMD`.
 fn entrypoint_and_command(container_spec: &TaskContainerSpec) -> (Option<Vec<String>>, Option<Vec<String>>) {
     let given = |words: &Vec<String>| (!words.is_empty()).then(|| words.clone());
     (given(&container_spec.command), given(&container_spec.args))

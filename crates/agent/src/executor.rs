@@ -36,14 +36,14 @@ use tokio::io::DuplexStream;
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The condition that `watch` waits for.
+/// The condition that [`Executor::watch`] waits for on a task's container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerWaitCondition {
     Healthy,
     Exit,
 }
 
-/// The event that ended a `watch`.
+/// What happened to a task's container that made [`Executor::watch`] return.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ContainerWaitOutcome {
     Healthy,
@@ -51,8 +51,8 @@ pub enum ContainerWaitOutcome {
     Exited { container: TaskContainerStatus, cause: String },
 }
 
-/// Performs the actions chosen by the task state machine on a task's container. Every call is idempotent, may be
-/// repeated after a daemon restart, and returns `Unavailable` for transient errors.
+/// Performs the actions chosen by the task state machine on a task's container. Every method must be idempotent,
+/// because a call can be repeated after a daemon restart. Transient errors are returned as `Unavailable`.
 #[async_trait]
 pub trait Executor: Send + Sync + 'static {
     /// Pulls the image and creates the container. Cancelling aborts a pull.
@@ -70,7 +70,7 @@ pub trait Executor: Send + Sync + 'static {
     /// Removes the container with its anonymous volumes, running or not.
     async fn remove(&self, task: &TaskId) -> Result<()>;
 
-    /// Tasks that have a container on this node.
+    /// Returns the ids of the tasks that have a container on this node.
     async fn tasks_with_containers(&self) -> Result<BTreeSet<TaskId>>;
 
     /// Applies this node's swarm network state, and returns once the kernel matches it.
@@ -143,9 +143,9 @@ impl EngineExecutor {
         Self { engine, netd, node, created: Mutex::default(), dns_entries, images, proxy, description: None }
     }
 
-    /// Configures the executor for a node that is in a swarm. The executor then shares images with other nodes,
-    /// listening on `address` while it sends an image. It also gives tasks the host access, such as devices, that the
-    /// node's `description` allows.
+    /// Configures the executor for a node that is in a swarm. The executor then shares images with other nodes, which
+    /// connect to `address` to receive one. `description` says which host privileges, such as devices, tasks on this
+    /// node are allowed to have.
     #[must_use]
     pub fn with_swarm_membership(
         mut self,
@@ -464,14 +464,16 @@ fn endpoint_to_attachment_request(info: &ContainerInfo, endpoint: &EndpointInfo)
     AttachmentRequest { network: endpoint.network_id.0.clone(), addresses: addresses.collect(), names }
 }
 
-/// Lists the ports on which a task's process is to listen: the published ones, and those of its HTTPS routes.
+/// Lists the ports on which a task's process is expected to listen: the container ports behind its published ports and
+/// HTTPS routes.
 fn expected_listening_ports(task: &Task) -> Vec<PortConfig> {
     let routes = HttpsRoute::from_labels(&task.service_labels).unwrap_or_default().into_iter();
     let routed = routes.map(|route| PortConfig { target_port: route.port, ..PortConfig::default() });
     task.endpoint.ports.iter().cloned().chain(routed).collect()
 }
 
-/// Waits until the container's health may have changed. Never returns for a container without a health check.
+/// Waits for a health status event of the container `id`. Also returns if events were missed, since one of them could
+/// have been such an event.
 async fn wait_for_health_change(
     events: &mut tokio::sync::broadcast::Receiver<skep_engine::events::Event>,
     id: &ContainerId,

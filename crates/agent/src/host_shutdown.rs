@@ -10,7 +10,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 /// manager responds when the whole swarm goes down at once.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A handle to the shutdown of this node's tasks. Cheap to clone.
+/// Handle for draining and stopping this node's tasks when the host shuts down. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct HostShutdown {
     requested: CancellationToken,
@@ -18,8 +18,8 @@ pub struct HostShutdown {
     stopping: TaskTracker,
 }
 
-/// One token for each phase of a host shutdown: draining and stopping. A task loop drops a token to signal that it has
-/// finished that phase.
+/// One token for each phase of a host shutdown: draining and stopping. Each swarm task's control loop holds both
+/// tokens, and drops one to signal that it has finished that phase.
 pub(crate) struct ShutdownPhaseTokens {
     pub(crate) draining: TaskTrackerToken,
     pub(crate) stopping: TaskTrackerToken,

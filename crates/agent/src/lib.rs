@@ -87,8 +87,8 @@ pub struct AgentConfig {
     pub certificates: CertStore,
     /// Initial manager addresses (`host:port`), used along with those last recorded. The first is tried first.
     pub managers: Vec<String>,
-    /// Address on which a worker listens while it is disconnected from the managers, so that a manager can announce its
-    /// new address.
+    /// Address on which a worker node listens while it is disconnected from the managers, so that a manager whose
+    /// address has changed can announce the new one.
     pub listen_addr: Option<SocketAddr>,
     /// The node's description, sent to the managers whenever it changes.
     pub description: watch::Receiver<NodeDescription>,

@@ -20,7 +20,7 @@ impl ManagerAddresses {
         self.0.keys().cloned().collect()
     }
 
-    /// Adds an address, and says whether it is new.
+    /// Adds a manager address, and returns whether it was unknown before.
     pub(crate) fn add(&mut self, address: &str) -> bool {
         self.0.insert(address.to_owned(), None).is_none()
     }

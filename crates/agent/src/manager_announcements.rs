@@ -12,13 +12,14 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// How long the worker must be without a session before it listens for announcements. An ordinary leader change takes
-/// less time, so it does not open the port.
+/// How long a worker node must be without a session before it opens a port on which managers can announce their new
+/// addresses. An ordinary leader change takes less time, so the port stays closed during one.
 const LISTEN_AFTER: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent connections; more wait in the kernel's backlog.
 const CALLERS_MAX: usize = 16;
 
-/// Listens on `address` and forwards announced manager addresses to `heard`, until the agent stops.
+/// While this worker node has no session with a manager, listens on `address` for managers that announce a new address,
+/// and sends those addresses to the channel `heard`. Runs until the agent stops.
 pub(crate) async fn listen_while_disconnected(
     identity: Identity,
     address: SocketAddr,

@@ -37,8 +37,8 @@ pub struct NetworkAttachments {
     attached: Arc<watch::Sender<GrantedAttachments>>,
 }
 
-/// Keeps a container's addresses on a swarm network reserved, once that network is set up on this node. Dropping the
-/// guard releases the addresses, unless a container uses them by then.
+/// Keeps the addresses that the managers allocated on a swarm network reserved while a standalone container is being
+/// created. Dropping the guard releases the addresses, unless a container uses them by then.
 pub struct NetworkAttachmentGuard {
     pub id: AttachmentId,
     pub network: NetworkId,

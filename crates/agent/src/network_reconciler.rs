@@ -16,10 +16,11 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
-/// How long a task waits for its networks before it fails with a transient error and retries.
+/// How long a task waits for its overlay networks to be set up on this node. After that, the attempt fails with a
+/// transient error and is retried.
 const NETWORKS_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Time without a session after which this node assumes that it may have missed new DNS names. It is longer than an
-/// ordinary leader change takes.
+/// How long this node can be without a manager session before it assumes that it has missed new DNS names of services
+/// and containers. An ordinary leader change takes less time.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The network state that was last applied to the kernel.
@@ -29,7 +30,8 @@ struct AppliedNetworkState {
     networks: BTreeSet<String>,
 }
 
-/// Handle to the network reconciler, whose loop is `run`.
+/// Handle to the network reconciler, which applies the network state from the managers to this node. The work is done
+/// by [`Self::run`].
 #[derive(Debug)]
 pub(crate) struct NetworkReconciler {
     wanted: watch::Sender<Option<Arc<ClusterNetState>>>,
@@ -37,7 +39,7 @@ pub(crate) struct NetworkReconciler {
     /// The generation (sequence number) of the newest assignments that this node has received.
     assigned: watch::Sender<u64>,
     /// The highest generation (sequence number) of the network state that any stopping task is waiting for. Once all
-    /// nodes have applied it, they no longer send connections to those tasks.
+    /// nodes have applied that generation, their load balancers send no new connections to the stopping tasks.
     awaited: watch::Sender<u64>,
     /// The generation (sequence number) of the network state that all nodes have applied, according to a manager.
     everywhere: watch::Sender<u64>,
@@ -85,7 +87,7 @@ impl NetworkReconciler {
         }
     }
 
-    /// Records that all nodes have applied the network state of `generation`.
+    /// Records that all nodes have applied the network state with the sequence number `generation`.
     pub(crate) fn mark_generation_applied_by_all(&self, generation: u64) {
         self.everywhere.send_if_modified(|known| {
             let newer = generation > *known;
@@ -134,7 +136,7 @@ impl NetworkReconciler {
     }
 
     /// Tells this node's DNS servers whenever the node has been disconnected from the managers for longer than `max`,
-    /// since they may then lack new names. Returns when the session loop stops.
+    /// because the servers might then not know the names of new services. Returns when the session loop stops.
     pub(crate) async fn report_manager_outages_to_dns(
         &self,
         executor: &dyn Executor,

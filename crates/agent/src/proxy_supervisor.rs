@@ -28,11 +28,10 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::timeout;
 
 const START_MAX: Duration = Duration::from_secs(30);
-/// Timeout for sending a table to the proxy, after which the proxy is considered hung.
+/// Timeout for sending a routing table to the HTTPS proxy, after which the proxy is considered hung.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the first routing table from a manager before checking whether an HTTPS proxy of an older
-/// version routes to terminated tasks. The check repeats at this interval, because that proxy cannot be replaced until
-/// a table arrives.
+/// Interval at which, until a manager sends the first routing table, the agent checks whether an HTTPS proxy left
+/// running by an older skep version routes to terminated tasks. Such a proxy cannot be replaced until a table arrives.
 const FIRST_TABLE_MAX: Duration = Duration::from_secs(5);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -170,9 +169,11 @@ impl ProxySupervisor {
         }
     }
 
-    /// Polls an HTTPS proxy left running by skep 0.3, and returns once it is found to route requests to a terminated
-    /// task. The caller must then stop the proxy, because another container may get the task's address, and that
-    /// version can be corrected only with a full routing table from a manager. Never returns for a newer proxy.
+    /// Polls an HTTPS proxy left running by skep 0.3, and returns once that proxy routes requests to a terminated task.
+    /// Never returns for a newer proxy.
+    ///
+    /// The caller must then stop the proxy, because another container could get the task's IP address. Removing just
+    /// that route is not possible: a 0.3 proxy accepts only a full routing table, which must come from a manager.
     async fn wait_until_legacy_routes_stale(&self) {
         loop {
             tokio::time::sleep(FIRST_TABLE_MAX).await;
@@ -223,8 +224,8 @@ impl ProxySupervisor {
         }
     }
 
-    /// Returns `table` with the address and process of each local container filled in. A container that is not running
-    /// gets no address.
+    /// Returns `table` with the IP address and process id of each container on this node filled in. A container that is
+    /// not running gets no address.
     fn with_container_addresses(&self, table: &ProxyRoutingTable) -> ProxyRoutingTable {
         let mut table = table.clone();
         for task in table.sites.iter_mut().flat_map(|site| &mut site.tasks) {

@@ -26,11 +26,13 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The API that this node serves to managers inside a tunnel.
 #[async_trait]
 pub trait TunnelApiServer: Send + Sync + 'static {
-    /// Serves one connection until the peer closes it. Only task containers are accessible.
+    /// Serves API requests on one tunnel until the manager closes it. The requests can access only the containers of
+    /// swarm tasks.
     async fn serve(&self, connection: DuplexStream);
 }
 
-/// Opens and serves tunnels. A tunnel outlives the session that requested it.
+/// Opens the tunnels that managers request in order to call this node's API, and serves them. A tunnel stays open after
+/// the session in which it was requested has ended.
 pub(crate) struct TunnelOpener {
     dial: Arc<dyn ManagerDialer>,
     api: Arc<dyn TunnelApiServer>,

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Timeout for each chunk. A broken connection is detected sooner by the transport.
+/// Timeout for receiving each chunk of a secret or config. A broken connection is detected sooner by the transport.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum accepted size of a secret or config.
 const CONTENT_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -52,8 +52,8 @@ impl SecretOrConfig {
 #[derive(Debug, Default)]
 struct SecretConfigCache {
     named: SecretAndConfigVersions,
-    /// The fetched secrets and configs. A fetched version may be newer than the one that the node's assignments name.
-    /// It is accepted, because assignments that name it are then already on their way.
+    /// The fetched secrets and configs. A fetched version can be newer than the version in the node's assignments. The
+    /// newer one is used anyway, because the manager is then about to send updated assignments.
     objects: BTreeMap<SecretOrConfigKey, SecretOrConfig>,
     /// Secrets and configs that the managers no longer had when this node asked for them. They need no retry, because
     /// the next assignments will not reference them.

@@ -74,8 +74,8 @@ impl TaskDependencies {
     }
 }
 
-/// Collects the values available to templates: the container's expanded environment, and the unexpanded secrets and
-/// configs by target name.
+/// Collects the values that a templated secret or config can look up: the container's environment variables, with their
+/// own templates rendered, and the raw contents of its secrets and configs, by file name in the container.
 fn collect_template_values(
     task: &Task,
     node: &NodeTemplateFields,

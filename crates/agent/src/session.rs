@@ -266,8 +266,8 @@ impl SessionLoop {
     }
 }
 
-/// Waits until the value behind `last_sent` changes. The manager got that value at the start of the session, so its
-/// copy is then outdated. Never returns if `last_sent` is `None` or its sender is gone.
+/// Waits until the value in the watch channel `last_sent` changes, which means that the copy sent to the manager at the
+/// start of the session is outdated. Never returns if `last_sent` is `None` or its sender is gone.
 async fn wait_for_watch_change<T>(last_sent: Option<&mut watch::Receiver<T>>) {
     let changed = match last_sent {
         Some(last_sent) => last_sent.changed().await.is_ok(),
@@ -378,8 +378,8 @@ async fn serve_tunnel_requests(
     }
 }
 
-/// Reports to the manager each generation of the network state that is applied to the kernel. Starts with the current
-/// generation, because a new leader has not seen earlier reports.
+/// Whenever this node has applied a new network state to the kernel, reports that state's generation (sequence number)
+/// to the manager. The current generation is reported first, because a new leader has not seen earlier reports.
 async fn report_applied_network_state(
     mut client: DispatcherClient<Channel>,
     session_id: &str,
@@ -396,8 +396,8 @@ async fn report_applied_network_state(
     }
 }
 
-/// Asks the manager whether all other nodes have applied a given generation of the network state. Stopping tasks wait
-/// for this confirmation, because only then do they get no new connections.
+/// Asks the manager whether all other nodes have applied a given generation (sequence number) of the network state. A
+/// stopping task waits for this confirmation, because until then other nodes can still send it new connections.
 async fn confirm_peers_applied_network_state(
     mut client: DispatcherClient<Channel>,
     session_id: &str,

@@ -64,7 +64,7 @@ impl StatusQueue {
         self.lock().statuses.remove(id);
     }
 
-    /// Waits until there is something to report, then briefly for more, and returns the batch.
+    /// Waits until a task status is queued, waits briefly for further ones, and returns them as a batch.
     pub(crate) async fn next_batch(&self) -> StatusBatch {
         loop {
             let filled = self.filled.notified();

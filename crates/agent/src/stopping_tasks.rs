@@ -20,8 +20,8 @@ pub(crate) struct StoppingTask {
 pub(crate) struct StoppingTasks(Mutex<Vec<StoppingTask>>);
 
 impl StoppingTasks {
-    /// Locks the list of stopping tasks. The task supervisor holds the lock while it spawns the loops of new tasks, so
-    /// that none of them sees an outdated list.
+    /// Locks the list of stopping tasks. The task supervisor holds the lock while it starts handling newly assigned
+    /// tasks, so that no new task sees an outdated list.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Vec<StoppingTask>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -23,7 +23,8 @@ pub struct SwarmView {
 }
 
 impl SwarmView {
-    /// Returns the leader's warning that this node's version is too old or too new. Only set while the node is ready.
+    /// Returns the leader's warning that this node's skep version is too old or too new. Returns `None` if there is no
+    /// warning or the node's state is not READY.
     pub fn version_skew_warning(&self) -> Option<String> {
         let status = &self.node.as_ref()?.status;
         (status.state == NodeState::Ready && !status.message.is_empty()).then(|| status.message.clone())

@@ -12,8 +12,9 @@ use std::path::Path;
 /// Size of sled's cache. Task records are few and small, and sled would otherwise use a gigabyte.
 const CACHE_BYTES: u64 = 1024 * 1024;
 const SEGMENT_BYTES: usize = 512 * 1024;
-/// Number of changes after which the sled database is flushed. A flush must write less than one segment of sled's file,
-/// or sled can deadlock. Task records are scattered, so a single change may already write a quarter of a segment.
+/// Number of changes after which the sled database is flushed. sled can deadlock if one flush writes a whole segment
+/// (the unit in which it allocates its file) or more. A single change can already write a quarter of a segment, so
+/// every change is flushed.
 const CHANGES_A_FLUSH: usize = 1;
 const TASKS: usize = 0;
 const META: usize = 1;

@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for asking the registry whether a tag has moved. After that the local image is used.
+/// Timeout for asking the registry whether a tag now points to a different image. After the timeout, the local image is
+/// used.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(3);
 const PULL_PROGRESS_QUEUE: usize = 64;
 
@@ -44,8 +45,8 @@ impl TaskImageFetcher {
         images.resolve(&pin.id).ok().map(|image| image.id).or_else(equal)
     }
 
-    /// Makes the task's own image available locally, like [`TaskImageFetcher::ensure_image`]. If the task is pinned to
-    /// an exact image build, another image of the same name is never used instead.
+    /// Makes the image in the task's spec available locally, like [`TaskImageFetcher::ensure_image`]. If the task is
+    /// pinned to an exact image build, another image of the same name is never used instead.
     pub(crate) async fn ensure_task_image(&self, task: &Task, cancel: &CancellationToken) -> Result<Option<Error>> {
         let container = &task.spec.container;
         let (Some(pin), Some(sharing)) = (&container.image_pin, &self.sharing) else {
@@ -95,8 +96,8 @@ impl TaskImageFetcher {
 
     /// Verifies that the tag `image` means the same image on this node as on a manager.
     ///
-    /// The local image may have been built on a worker and fetched for another service. The user trusted that build
-    /// only for the other service, so this task must not run it unchecked.
+    /// This node's copy could have been built on a worker node and fetched for a different service, for which the user
+    /// chose to trust that worker's builds. That trust does not extend to `task`.
     async fn verify_same_image_as_on_managers(&self, task: &Task, image: &str) -> Result<()> {
         let local = self.engine.images().resolve(image).ok().filter(|_| !image.contains('@'));
         let is_unproven = local.is_some_and(|local| {

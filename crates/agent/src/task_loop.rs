@@ -30,8 +30,8 @@ pub(crate) struct TaskLoopSharedResources {
     pub(crate) network: Arc<NetworkReconciler>,
     pub(crate) dependencies: RwLock<TaskDependencies>,
     pub(crate) contents: SecretConfigFetcher,
-    /// Whether assignments have been received since startup. Until then no task is prepared or started, since it may
-    /// have been moved elsewhere.
+    /// Whether assignments have been received from a manager since startup. Until then no task is prepared or started,
+    /// since the managers might have replaced it on another node in the meantime.
     pub(crate) has_assignments: watch::Sender<bool>,
     /// Rate-limits the logging of task database errors. All tasks share one limiter, because with a full disk every
     /// state change of every task would log an error.
@@ -81,7 +81,8 @@ impl TaskLoop {
         Self { shared, task, wanted, status, failures: 0, removed: false }
     }
 
-    /// Runs until the task is unassigned and removed, or until the task supervisor is dropped.
+    /// Manages the task's container until the task is no longer assigned to this node and has been removed, or until
+    /// the task supervisor is dropped.
     pub(crate) fn run(self) -> impl Future<Output = ()> {
         // Registered before the loop is first polled, so that a shutdown cannot miss it.
         let phases = self.shared.host_shutdown.register_task_loop();

@@ -16,8 +16,8 @@ use std::time::Duration;
 /// period.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
 
-/// Time after which a task counts as running even if it does not listen on its published ports. Some tasks never
-/// listen, because they only forward packets or the port is wrong.
+/// Time after which a started task is reported as running even if it does not listen on its published ports. Some tasks
+/// never listen, because they only forward packets or the service names the wrong port.
 const LISTEN_WITHIN: Duration = Duration::from_secs(10);
 /// Back-off for polling whether a task listens on its ports. Polling is needed because the kernel sends no notification
 /// for new listeners. It starts fast because most listeners appear within milliseconds.
@@ -50,7 +50,7 @@ pub(crate) async fn wait_briefly_until_ready(process: u32, ports: &[PortConfig],
     tokio::time::timeout(QUICK_READY_WAIT, wait_until_ready(process, ports, started_at)).await.is_ok()
 }
 
-/// Returns how long the load balancers may take to drain a stopping task.
+/// Returns the maximum time that a stopping task waits for the load balancers to stop sending it new connections.
 pub(crate) fn drain_timeout(task: &Task) -> Duration {
     task.spec.container.stop_grace_period.unwrap_or_default().max(DRAIN_MAX)
 }

@@ -17,7 +17,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration
 /// Docker's error text for an unhealthy container.
 const UNHEALTHY: &str = "dockerexec: unhealthy container";
 
-/// The executor's next operation, or a wait.
+/// The next step for a task: either an operation on its container, or a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TaskAction {
     /// Run the state machine again at once, because this step only changed the status.
@@ -94,7 +94,7 @@ pub(crate) struct TransitionInput<'a> {
     pub(crate) outcome: Option<ActionOutcome>,
     /// Number of transient failures of the current action so far.
     pub(crate) failures: u32,
-    /// The container was removed already.
+    /// Whether the task's container has already been removed.
     pub(crate) removed: bool,
     pub(crate) now: Timestamp,
 }
@@ -232,7 +232,8 @@ fn next_action(situation: &TransitionInput<'_>, status: &TaskStatus) -> TaskActi
     }
 }
 
-/// Advances by one state, for states that can be left without any side effect.
+/// Returns `status` advanced to the next state if that step needs no work on the container, as from ACCEPTED to
+/// PREPARING. Otherwise returns `status` unchanged.
 fn advance_one_state(situation: &TransitionInput<'_>, status: &TaskStatus) -> TaskStatus {
     match status.state {
         TaskState::New | TaskState::Pending | TaskState::Assigned => {
@@ -252,7 +253,7 @@ fn advance_one_state(situation: &TransitionInput<'_>, status: &TaskStatus) -> Ta
     }
 }
 
-/// Advances `status` to `state`. Returns it unchanged if that would not be forward, or if it is terminal.
+/// Advances `status` to `state`. Returns `status` unchanged if it is terminal, or is already at or past `state`.
 fn advance_to_state(status: &TaskStatus, state: TaskState, message: &str, now: Timestamp) -> TaskStatus {
     if state <= status.state || status.state.is_terminal() {
         return status.clone();
@@ -260,7 +261,8 @@ fn advance_to_state(status: &TaskStatus, state: TaskState, message: &str, now: T
     TaskStatus { state, message: message.to_owned(), err: String::new(), timestamp: now, ..status.clone() }
 }
 
-/// Terminates the task with an error: `REJECTED` before `STARTING`, `FAILED` from then on.
+/// Returns the terminal status of a task that failed with `err`: `REJECTED` if the task had not reached `STARTING` yet,
+/// and otherwise `FAILED`.
 fn failed_status(status: &TaskStatus, err: &str, now: Timestamp) -> TaskStatus {
     if status.state.is_terminal() {
         return status.clone();

@@ -42,7 +42,7 @@ pub struct NodeTemplateFields {
 #[derive(Clone, Default)]
 pub(crate) struct TemplateValues {
     pub(crate) env: BTreeMap<String, String>,
-    /// Secrets by target file name.
+    /// The contents of the task's secrets, by their file name in the container.
     pub(crate) secrets: BTreeMap<String, Vec<u8>>,
     pub(crate) configs: BTreeMap<String, Vec<u8>>,
 }
@@ -51,11 +51,12 @@ pub(crate) struct TemplateValues {
 /// status and must not reveal secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TemplateSource {
-    /// The task's spec, which has no access to secrets.
+    /// The template is part of the task's spec. Such a template cannot read secrets.
     Spec,
-    /// A config: its text is public, but the values that it computes may come from secrets.
+    /// The template is the content of a config. Its text is public, but the values that it computes can come from
+    /// secrets.
     Config,
-    /// A secret: neither its text nor its values are public.
+    /// The template is the content of a secret. Neither its text nor the values that it computes are public.
     Secret,
 }
 

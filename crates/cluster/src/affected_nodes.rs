@@ -15,7 +15,8 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The nodes whose assignments or session messages may have changed. May include too many nodes, but never too few.
+/// The nodes whose assignments or session messages a store change might have altered. The set can include unaffected
+/// nodes, but never omits an affected one.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct AffectedNodes {
     /// Whether the assignments of all nodes may have changed.
@@ -42,10 +43,10 @@ enum PreviousObjectState {
     Service(Option<Arc<Service>>),
     Task(Option<Arc<Task>>),
     Network(Option<Arc<ClusterNetwork>>),
-    /// A secret or config, and whether it existed.
+    /// The changed object is a secret or config. The flag says whether it existed before the command.
     File(bool),
     Cluster,
-    /// A volume. Its previous state is not needed.
+    /// The changed object is a volume record. Its previous state is not needed.
     Volume,
 }
 
@@ -67,7 +68,8 @@ impl PreviousObjectStates {
         Self(keys.map(|key| (key.clone(), known(&key))).collect())
     }
 
-    /// Compares with the store after the command was applied, and returns the affected nodes.
+    /// Compares these previous states with `after`, the store after the command was applied, and returns the affected
+    /// nodes.
     pub fn find_affected_nodes(&self, after: &Store) -> AffectedNodes {
         let mut audience = AffectedNodes::default();
         for (key, known) in &self.0 {
@@ -140,7 +142,8 @@ impl AffectedNodes {
         }
     }
 
-    /// Adds the nodes that can see this task through its networks, ports or routes.
+    /// Marks as affected the nodes that can send traffic to `task` through its networks, published ports or HTTPS
+    /// routes.
     fn add_nodes_routing_to_task(&mut self, after: &Store, task: &Task) {
         self.networks.extend(task.attachments.iter().map(|attachment| attachment.network.clone()));
         let service = after.service(task.service_id.as_str());

@@ -33,9 +33,9 @@ enum CronOrInterval {
 }
 
 impl CronSchedule {
-    /// Parses five fields, six with seconds first, a descriptor such as `@daily`, or `@every 90m`. A prefix
-    /// `CRON_TZ=ZONE` overrides `zone`; the default is UTC. A new pattern from a user must also pass
-    /// [`CronSchedule::validate_new_pattern`].
+    /// Parses a cron pattern: five fields, six fields with seconds first, a descriptor such as `@daily`, or an interval
+    /// such as `@every 90m`. The time zone comes from a `CRON_TZ=ZONE` prefix, else from `zone`, and is UTC by default.
+    /// A new pattern from a user must also pass [`CronSchedule::validate_new_pattern`].
     ///
     /// # Errors
     /// The pattern or zone is invalid. The message is for the user.

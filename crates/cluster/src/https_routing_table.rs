@@ -16,10 +16,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A task created within this time after a node went down counts as the first replacement of a task on that node.
+/// A task created within this time after a node went down is taken to be the immediate replacement of a task on that
+/// node, rather than the result of a later restart or update.
 const FIRST_REPLACEMENT_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether a service has HTTPS routes. Labels stored by an older manager were never validated and are ignored.
+/// Whether a service has HTTPS routes. Route labels do not count if they were stored by a manager of an older skep
+/// version, which did not validate them.
 pub(crate) fn has_https_routes(service: &Service) -> bool {
     service.level >= FeatureLevel::INVENTORIES
         && !service.pending_delete
@@ -81,9 +83,9 @@ pub(crate) fn build_proxy_table(
     table
 }
 
-/// Returns the service's tasks on down nodes that HTTPS requests can go to as a last resort. They may still work,
-/// because a node also counts as down if only its daemon has stopped. Returns none once the service has moved to
-/// another node, since their data may then be outdated.
+/// Returns the service's tasks on down nodes, to which the HTTPS proxy can send requests as a last resort. These tasks
+/// might still work, because a node also counts as down when just its daemon has stopped. Returns no tasks once the
+/// service runs on another node, since their data could then be outdated.
 fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) -> Vec<&'a Arc<Task>> {
     let placed = || store.tasks_of_service(service.id.as_str()).filter(|task| is_placed(task));
     let is_down =
@@ -103,9 +105,9 @@ fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) ->
         .collect()
 }
 
-/// Whether `task`, whose node is down, has had no successor other than the one created when the node went down. A later
-/// successor means that the replica has since run elsewhere or was updated. This compares creation times, because the
-/// task history may be disabled.
+/// For a `task` whose node is down, returns whether its replica still has the replacement task that was created when
+/// the node went down. If there is a later task instead, the replica has since run elsewhere or was updated. Creation
+/// times are compared, because the task history can be disabled.
 fn awaits_first_replacement(store: &Store, task: &Task) -> bool {
     let Some(node) = store.node(task.node_id.as_str()) else { return false };
     let created_by = node.status.since.saturating_add(FIRST_REPLACEMENT_WITHIN);
@@ -130,7 +132,8 @@ fn is_placed(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 
-/// Whether the task was healthy at its node's last report, and has not been scaled away.
+/// Whether the task was healthy at its node's last report, and its replica has not been removed by scaling the service
+/// down.
 pub(crate) fn may_task_still_serve_requests(task: &Task) -> bool {
     task.status.state == TaskState::Running && !task.status.draining && task.desired_state <= TaskState::Shutdown
 }

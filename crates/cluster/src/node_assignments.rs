@@ -189,10 +189,10 @@ fn data_path_address(node: &Node) -> Option<IpAddr> {
     node.data_path_address.parse().ok()
 }
 
-/// Lists, for each of `networks`, the load balancer and task endpoints on nodes other than `own`.
+/// Lists, for each of `networks`, the load balancer and task endpoints on all nodes except the node `own`.
 ///
-/// `serving` are the nodes that run a task behind an ingress port. On the ingress network, such a node needs the
-/// endpoints of all nodes, while any other node needs only those of the `serving` nodes.
+/// `serving` holds the nodes that run a task of a service with an ingress port. If `own` is not one of them, its list
+/// for the ingress network has only the load balancers of those nodes.
 fn remote_endpoints(
     store: &Store,
     own: &Node,
@@ -218,8 +218,9 @@ fn remote_endpoints(
     remotes
 }
 
-/// Whether `address` is a load balancer from which other nodes can expect responses to their probes. A node that is down
-/// is excluded, because its host may have joined again as a new node with the same tunnel address.
+/// Whether other nodes can test their tunnel to `node` by probing `address`, which must be the node's load balancer
+/// address on `network`. False for a node that is down, because its host could have rejoined as a new node with the
+/// same tunnel address.
 fn responds_to_probes(node: &Node, network: &ClusterNetwork, address: IpAddr) -> bool {
     node.attachments.get(&network.id).is_some_and(|balancer| balancer.addr() == address)
         && node.status.state != NodeState::Down
@@ -297,8 +298,9 @@ fn nodes_with_ingress_tasks(store: &Store) -> BTreeSet<&NodeId> {
     tasks.filter(|task| may_task_hold_addresses(task)).map(|task| &task.node_id).collect()
 }
 
-/// Returns the networks whose endpoints affect a node: those of its containers, and the ingress network if it serves a
-/// published port. The dispatcher recomputes the node's assignments when one of them changes.
+/// Returns the networks whose endpoints affect a node: those of its containers, plus the ingress network if the node
+/// runs a task of a service with an ingress port. The dispatcher recomputes the node's assignments when one of these
+/// networks changes.
 pub fn networks_affecting_node(store: &Store, node: &NodeId) -> BTreeSet<NetworkId> {
     let Some(node) = store.node(node.as_str()) else { return BTreeSet::new() };
     let mut ids: BTreeSet<NetworkId> = networks_used_by_node(store, node).into_iter().cloned().collect();
@@ -316,7 +318,8 @@ pub(crate) fn has_ingress_port(service: &Service) -> bool {
     ports.any(|port| port.publish_mode == PublishMode::Ingress && port.published_port != 0)
 }
 
-/// Whether the task's container may exist and hold its addresses: from assignment until termination.
+/// Whether the task can have a container that uses its IP addresses. This is true from the task's assignment to a node
+/// until it terminates.
 pub(crate) fn may_task_hold_addresses(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }

@@ -50,8 +50,8 @@ impl SecretOrConfigKind {
         }
     }
 
-    /// If `id` belongs to an old version of a secret or config that is kept for rollback, returns the id of that secret
-    /// or config.
+    /// If `id` identifies an old version of a secret or config, kept for rollbacks, returns the id of the current
+    /// version.
     fn id_of_current_version(self, store: &Store, id: &str) -> Option<String> {
         match self {
             Self::Secret => store.secret(id)?.former_of.as_ref().map(ToString::to_string),
@@ -156,9 +156,9 @@ pub(crate) fn is_needed_for_rollback(store: &Store, file: SecretOrConfigKind, id
 /// Returns the spec that a rollback of a service update should restore. Normally that is `before`, the spec being
 /// replaced.
 ///
-/// If the service is still rolling out new secret or config content, the spec from before that rollout is returned
-/// instead. The reason is that `stack deploy` changes first the content and then the service, and a rollback should
-/// undo both.
+/// If the service is still rolling out changed secret or config content, returns the spec from before that change
+/// instead. `stack deploy` first updates secrets and configs and then the service, and one rollback should undo both
+/// steps.
 pub(crate) fn spec_for_rollback(store: &Store, service: &Service, before: ServiceSpec) -> ServiceSpec {
     let is_through = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Completed);
     match service.previous_spec.as_deref() {
@@ -185,9 +185,8 @@ fn differs_only_in_secrets_or_configs(store: &Store, previous: &ServiceSpec, pre
     FILES.into_iter().any(has_previous_version) && with_originals(previous) == with_originals(present)
 }
 
-/// Whether a task already runs with the old secret and config contents that a rollback to the container spec `wanted`
-/// would restore. This is so if the task started before the contents were updated. The rollback then need not replace
-/// the task.
+/// Whether a task still has the old secret and config contents that a rollback to the container spec `wanted` would
+/// restore, because it started before they were updated. The rollback need not replace such a task.
 pub(crate) fn task_has_rollback_secrets_and_configs(store: &Store, wanted: &TaskContainerSpec, task: &Task) -> bool {
     let mut own = task.spec.container.clone();
     for file in FILES {

@@ -222,9 +222,9 @@ pub fn parse_tag_poll_interval(labels: &Labels) -> Result<Option<Duration>, Stri
     parse_label(labels, FOLLOW_TAG, "a time such as 5m", span)
 }
 
-/// Resolves to node ids the node names in a service's `--follow-tag` setting. Images built on these nodes are deployed
-/// automatically; see [`ServiceSpec::followed_nodes`]. A name that the previous spec, `before`, already resolved keeps
-/// its node id.
+/// Converts the node names in a service's `--follow-tag` setting to node ids. Images built on these nodes are deployed
+/// automatically; see [`ServiceSpec::followed_nodes`]. A name that is also in the previous spec, `before`, keeps the id
+/// that it has there.
 ///
 /// # Errors
 /// A new name is not the id or host name of exactly one node.
@@ -251,10 +251,11 @@ pub fn resolve_follow_tag_node_ids(
 /// A service's volume policy, from its `skep.volumes` label.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ServiceVolumePolicy {
-    /// Whether tasks may run on any node, instead of being scheduled on the node that has their volumes and waiting for
-    /// it.
+    /// Whether tasks are allowed to run on any node. If not, a task runs only on the node that has its volumes, and
+    /// waits while that node is unavailable.
     pub(crate) runs_anywhere: bool,
-    /// Whether a new task may write to a volume while the old one still does; `None` if the label does not say.
+    /// Whether, during an update, a new task is allowed to write to a volume while the task that it replaces still
+    /// does; `None` if the label does not say.
     pub(crate) is_shared: Option<bool>,
 }
 

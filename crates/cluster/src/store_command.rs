@@ -42,7 +42,8 @@ pub struct Command {
 impl Stored for Write {}
 
 impl Write {
-    /// Creates a write that expects the object's own version; version 0 creates the object.
+    /// Creates a write that stores `object`, provided that the stored object still has the version number found in
+    /// `object`. Version 0 means that the object must not exist yet.
     pub fn put(object: Object) -> Self {
         let expected = object.version();
         Self::Put { object, expected }

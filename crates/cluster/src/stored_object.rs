@@ -7,9 +7,10 @@ use skep_model::cluster::ObjectMeta;
 use skep_model::stored::{Stored, UnknownFields};
 use std::sync::Arc;
 
-/// Invokes the given macro with the list of all stored object kinds, each written as `Variant(Type) name table`. The
-/// table's name must be the kind's name plus `s`, because an older manager derives the name of a kind it does not know
-/// from the table's name in a snapshot.
+/// Invokes the given macro with the list of all stored object kinds, each written as `Variant(Type) name table`.
+///
+/// `table` must be `name` plus `s`, as in `task` and `tasks`. When a manager of an older version finds an unknown table
+/// in a snapshot, it relies on this rule to derive the kind's name.
 macro_rules! with_kinds {
     ($make:ident) => {
         $make! {
@@ -87,8 +88,8 @@ macro_rules! objects {
                 }
             }
 
-            /// Returns the name of a field whose enum variant only a newer version knows; see
-            /// [`Stored::unknown_variant`].
+            /// If a field of this object holds an enum variant that only a newer skep version knows, returns the
+            /// field's name; see [`Stored::unknown_variant`].
             pub fn unknown_variant(&self) -> Option<&'static str> {
                 match self {
                     $(Self::$kind(object) => object.unknown_variant(),)*

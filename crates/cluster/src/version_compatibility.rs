@@ -16,8 +16,8 @@ use std::sync::Arc;
 /// Maximum number of nodes listed in one message.
 const NODES_NAMED_MAX: usize = 10;
 
-/// Finds the most recently introduced setting that a service uses and that older versions of skep cannot read or would
-/// ignore. Returns it with the feature level (`major.minor` version) that it needs.
+/// Among a service's settings that older skep versions cannot read or would ignore, finds the one that needs the newest
+/// version. Returns the setting's name and that `major.minor` version (its feature level).
 fn setting_requiring_highest_feature_level(service: &Service) -> Option<(String, FeatureLevel)> {
     let schedule = service.schedule.as_ref().map(|schedule| schedule.pattern.as_str());
     let mut patterns = schedule
@@ -50,11 +50,12 @@ fn feature_level_in_use(store: &Store) -> FeatureLevel {
     store.cluster().map_or(FeatureLevel::FIRST, |cluster| cluster.level_in_use)
 }
 
-/// Records in the service the feature level (`major.minor` version) that its spec needs. If the swarm has not used that
-/// level before, returns the write that records its use.
+/// Records in the service the oldest `major.minor` version of skep (the feature level) that supports its spec. If
+/// nothing in the swarm has needed that version before, returns a write that records the requirement for the whole
+/// swarm.
 ///
 /// # Errors
-/// Some nodes do not have that level.
+/// Some nodes run an older version.
 pub(crate) fn set_required_feature_level(store: &Store, service: &mut Service) -> Result<Option<Write>, String> {
     let Some((name, since)) = setting_requiring_highest_feature_level(service) else { return Ok(None) };
     // The level never decreases, since the previous spec and old tasks still use the feature.

@@ -11,7 +11,7 @@ use skep_model::volume_mounts::SlotVolumeMounts;
 use skep_model::{Error, Result, Timestamp};
 use std::sync::Arc;
 
-/// Domains of S3-compatible providers, each with the number of labels that precede it in an endpoint's host name.
+/// Domains of S3-compatible providers, each with the number of DNS labels that precede it in an endpoint's host name.
 const ENDPOINT_DOMAINS: [(&str, usize); 8] = [
     ("digitaloceanspaces.com", 1),
     ("eu.r2.cloudflarestorage.com", 1),

@@ -12,15 +12,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-/// Timeout for connecting, the handshake and the message: ten intercontinental round trips.
+/// Timeout for announcing a manager's address to a worker node, including connecting and the TLS handshake. It allows
+/// for ten intercontinental round trips.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum message size, more than the longest IPv6 address with zone and port.
 const NOTICE_BYTES_MAX: u64 = 128;
 
-/// Notifies the worker at `worker` that this manager is at `address`.
+/// Tells the worker node that listens at `worker` that this manager's address is now `address`.
 ///
 /// # Errors
-/// No worker of this swarm listens there.
+/// No worker node of this swarm listens there.
 pub async fn announce_manager_address(identity: &Identity, worker: SocketAddr, address: SocketAddr) -> io::Result<()> {
     let sent = async {
         let name = ServerName::try_from(Role::Worker.certificate_org_unit()).map_err(io::Error::other)?;

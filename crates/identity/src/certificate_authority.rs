@@ -26,7 +26,8 @@ const USER_ROOT_VALIDITY_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How far certificates are backdated, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(3600);
 
-/// The subject of a node certificate. Decided by the signer, never taken from a request.
+/// The subject of a node certificate. The signing manager chooses it, and never takes it from the certificate signing
+/// request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeCertificateSubject {
     pub node_id: NodeId,
@@ -45,7 +46,7 @@ impl NodeCertificateSubject {
     }
 }
 
-/// The root certificate with its key. Only managers hold one.
+/// The swarm's root CA certificate with its private key. Only managers have the key.
 pub struct CertificateAuthority {
     cert_pem: String,
     key_pem: Zeroizing<String>,

@@ -45,7 +45,7 @@ impl fmt::Debug for CertificateRequest {
     }
 }
 
-/// Parses a request and checks that it is signed by the key it names.
+/// Parses a certificate signing request, and checks its signature against the public key that it contains.
 pub(crate) fn parse_csr(pem: &str) -> Result<CertificateSigningRequestParams> {
     if pem.len() > REQUEST_BYTES_MAX {
         return Err(IdentityError::Request(format!("longer than {REQUEST_BYTES_MAX} bytes")));

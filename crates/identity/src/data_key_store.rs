@@ -18,12 +18,12 @@ use zeroize::Zeroizing;
 
 const NONCE_BYTES: usize = 24;
 const KEY_MODE: u32 = 0o600;
-/// Magic bytes that start the data key file while autolock is on, when the key in it is encrypted with the unlock key.
-/// The digit is the file format version. The next 8 bytes are a big-endian count of the changes to the swarm's unlock
-/// key.
+/// Magic bytes at the start of the data key file while autolock is on. The data key, which encrypts a manager's files,
+/// is then itself encrypted with the swarm's unlock key. The digit is the file format version. The next 8 bytes are a
+/// big-endian count of the changes to the unlock key.
 ///
 /// After autolock is turned off, the file starts with `PLAIN` instead. If autolock was never on, the file holds only
-/// the key.
+/// the data key.
 const WRAPPED: &[u8; 8] = b"SKEPLCK1";
 const PLAIN: &[u8; 8] = b"SKEPPLN1";
 const SEALED_BEGIN: &str = "-----BEGIN SKEP SEALED PRIVATE KEY-----";
@@ -123,11 +123,11 @@ impl DataKeyStore {
         Ok(key)
     }
 
-    /// Encrypts the stored data key with the unlock key `wanted`, or stores it in plain form if that is `None`. Returns
+    /// Encrypts the stored data key with the unlock key `wanted`, or stores it unencrypted if that is `None`. Returns
     /// whether the file changed.
     ///
-    /// `version` counts the changes of the swarm's unlock key. The call does nothing unless it is newer than the
-    /// file's, because a manager that was offline replays old changes first.
+    /// `version` counts the changes of the swarm's unlock key. If it is not higher than the count in the file, the call
+    /// does nothing, because a manager that was offline replays old changes from the Raft log.
     ///
     /// # Errors
     /// There is no data key, the current unlock key has not been supplied, or the file cannot be written.

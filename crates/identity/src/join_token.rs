@@ -111,7 +111,7 @@ fn is_base36(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase())
 }
 
-/// `bytes` as one big-endian number in base 36, zero padded.
+/// Encodes `bytes` as one big-endian number in base 36, padded with zeros to `width` digits.
 fn encode_base36(bytes: &[u8], width: usize) -> String {
     const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
     let mut number = bytes.to_vec();

@@ -14,7 +14,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-/// Handle to this node's identity; cheap to clone, all clones follow a renewal.
+/// Handle to this node's TLS certificate, private key and trusted root CAs. It is cheap to clone, and all clones see a
+/// renewed certificate.
 #[derive(Clone)]
 pub struct Identity {
     shared: Arc<IdentityInner>,
@@ -124,7 +125,8 @@ impl Identity {
         self.current_credentials().root_pem
     }
 
-    /// Returns the present certificate's issuer; `None` if it is neither in the chain nor a root.
+    /// Returns the issuer of this node's certificate, or `None` if the issuer is neither in the certificate chain nor
+    /// among the trusted root CAs.
     pub fn issuer(&self) -> Option<CertificateIssuer> {
         self.current_credentials().issuer
     }

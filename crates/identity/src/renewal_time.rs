@@ -4,8 +4,9 @@ use crate::certificate_fields::ValidityPeriod;
 use skep_model::Timestamp;
 use std::time::Duration;
 
-/// Returns the renewal time: between 50 % and 80 % of the certificate's lifetime, so that nodes do not all renew at
-/// once and survive an outage of several days. `random` is any random number.
+/// Returns when to renew a certificate: after 50 % to 80 % of its lifetime, as selected by the random number `random`.
+/// The spread keeps nodes from all renewing at once, and the early renewal lets them survive a manager outage of
+/// several days.
 pub fn choose_renewal_time(validity: ValidityPeriod, random: u64) -> Timestamp {
     let life_ns = validity.not_after.duration_since(validity.not_before).as_nanos();
     // 50 % plus a random share of 30 %, in integer arithmetic.

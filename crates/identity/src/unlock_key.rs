@@ -13,7 +13,7 @@ const PREFIX: &str = "SWMKEY-1-";
 /// Length of all symmetric keys in this crate.
 pub(crate) const KEY_BYTES: usize = 32;
 
-/// A key that unlocks managers.
+/// The swarm's unlock key. While autolock is on, a restarted manager needs it to decrypt its files.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UnlockKey(Zeroizing<[u8; KEY_BYTES]>);
 

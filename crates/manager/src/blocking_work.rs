@@ -2,8 +2,8 @@
 
 use tokio::task::JoinError;
 
-/// Runs `work` on a blocking thread. In the simulation it runs on the single runtime thread, so that the seed
-/// determines the order of events.
+/// Runs `work` on a blocking thread. In deterministic simulation tests it runs on the single runtime thread instead, so
+/// that the test's random seed determines the order of events.
 ///
 /// # Errors
 /// `work` panicked.

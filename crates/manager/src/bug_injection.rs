@@ -15,15 +15,15 @@ static PLANTED: AtomicU8 = AtomicU8::new(u8::MAX);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum InjectedBug {
-    /// The log acknowledges entries before they are durable.
+    /// Injected bug: the Raft log acknowledges entries before they are durable.
     AnswerEarly,
-    /// A vote is not persisted.
+    /// Injected bug: a Raft vote is not persisted.
     ForgetVote,
-    /// A forwarded write gets a new id on each retry.
+    /// Injected bug: a command forwarded to the leader gets a new id on each retry, so that it can be applied twice.
     ForgetIds,
-    /// A manager occasionally skips a committed entry.
+    /// Injected bug: a manager occasionally skips a committed Raft entry.
     SkipEntry,
-    /// The content of a snapshot from another manager is ignored.
+    /// Injected bug: the content of a Raft snapshot from another manager is ignored.
     IgnoreSnapshot,
 }
 

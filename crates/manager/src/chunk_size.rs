@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-/// Minimum chunk size: half a second at 256 kbit/s.
+/// Minimum size of a chunk of a streamed transfer. Sending this much takes half a second at 256 kbit/s.
 const BYTES_MIN: usize = 16 * 1024;
 const BYTES_MAX: usize = 1024 * 1024;
 /// The chunk size doubles if a chunk took less than this, excluding the round-trip time.

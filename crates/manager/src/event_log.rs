@@ -96,7 +96,7 @@ enum ReachabilityChange {
     Back,
 }
 
-/// Tracks the managers that this one cannot reach.
+/// Logs when other managers become unreachable from this manager, and when they are reachable again.
 #[derive(Default)]
 struct ReachabilityLogger {
     silent_since: BTreeMap<u64, Instant>,
@@ -167,8 +167,8 @@ struct NodeAndRollingUpdateLogger {
 }
 
 impl NodeAndRollingUpdateLogger {
-    /// Logs the events in each store change, until a node changes. It returns then because the node may have become a
-    /// manager, which the caller needs to know.
+    /// Logs the events in each store change, and returns as soon as a node object changes, so that the caller can check
+    /// whether the set of managers has changed.
     ///
     /// # Errors
     /// The store is gone.

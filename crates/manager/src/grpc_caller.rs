@@ -3,7 +3,7 @@
 use skep_identity::PeerIdentity;
 use std::net::SocketAddr;
 
-/// The other end of a connection, put into every request on it by the listener.
+/// The peer that makes a gRPC call. The listener attaches this value to every request on the peer's connection.
 #[derive(Debug, Clone)]
 pub(crate) struct GrpcCaller {
     /// The peer's identity, or `None` if it presented no certificate.

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// Maximum time to collect store changes before planning. Up to this limit, the leader collects changes for as long as
-/// its last plan took, so that a slow plan is not repeated for every single change.
+/// Maximum time for which the leader collects further store changes before it runs the planners. Below this limit, it
+/// waits as long as the last planning run took, so that slow runs are not repeated for every single change.
 const GATHER_MAX: Duration = Duration::from_millis(5);
 /// If the last planning run took less than this, the leader plans again at once instead of first collecting more store
 /// changes.
@@ -27,7 +27,7 @@ const GATHER_MIN: Duration = Duration::from_millis(1);
 /// Minimum interval between timer-triggered plans.
 const WAKE_MIN: Duration = Duration::from_millis(10);
 
-/// Everything the loop reacts to.
+/// An event that wakes the loop in which the leader runs the planners.
 enum LeaderLoopEvent {
     Leadership(bool),
     Changed(StoreChangeEvent),

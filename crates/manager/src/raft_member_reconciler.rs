@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the leader checks which Raft members are reachable.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between leadership transfers to a better-connected manager. Keeps leadership from circling when no
-/// manager reaches all others.
+/// Minimum interval between leadership transfers to a manager that can reach more of the others. Without it, leadership
+/// would be passed around constantly when no manager can reach all others.
 const LEADER_TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Rate limiters for logging the repeated failures of each step of the membership reconciler.
@@ -112,8 +112,8 @@ async fn remove_demoted_members(replicator: &RaftNode, troubles: &FailureLogLimi
     }
 }
 
-/// Returns the voter that is in contact with the most members that this leader cannot reach, or `None` if no voter
-/// reaches any of them.
+/// Looks for a better leader: the voter that can reach the largest number of those members that the current leader
+/// cannot reach. Returns `None` if no voter reaches any of them.
 fn find_better_connected_leader(
     members: &RaftMembers,
     reachable: &BTreeSet<u64>,

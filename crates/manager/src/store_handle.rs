@@ -6,7 +6,8 @@ use skep_cluster::store_command::{Command, ObjectKey};
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{broadcast, watch};
 
-/// How many changes a slow subscriber may lag behind. Beyond that it must assume that anything changed.
+/// Maximum number of store change events that are buffered for a slow subscriber. A subscriber that falls further
+/// behind misses events, and must assume that any object could have changed.
 const CHANGES_KEPT_MAX: usize = 256;
 
 /// The changes made by applying an entry.
@@ -28,8 +29,8 @@ struct StoreHandleInner {
     current: RwLock<Arc<Store>>,
     version: watch::Sender<u64>,
     changes: broadcast::Sender<StoreChangeEvent>,
-    /// A snapshot of the store for comparing it with the other managers' stores. All managers take it at the same empty
-    /// command in the Raft log. `None` once the comparison has consumed it.
+    /// A snapshot of the store, for checking that all managers have identical stores. Every manager takes it at the
+    /// same Raft log index, which an empty command marks. `None` once the check has consumed it.
     checkpoint: watch::Sender<Option<Arc<Store>>>,
 }
 
@@ -57,8 +58,8 @@ impl StoreHandle {
         self.inner.changes.subscribe()
     }
 
-    /// Subscribes to checkpoints. A checkpoint is a snapshot of the store that every manager takes at the same empty
-    /// command, so that their stores can be compared.
+    /// Subscribes to the snapshots that are used to check that all managers have identical stores. Every manager takes
+    /// such a snapshot at the same Raft log index, which an empty command marks.
     pub(crate) fn watch_divergence_check_snapshots(&self) -> watch::Receiver<Option<Arc<Store>>> {
         self.inner.checkpoint.subscribe()
     }

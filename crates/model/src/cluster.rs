@@ -25,7 +25,7 @@ pub struct ClusterSpec {
     /// The swarm's name, which is always `default`.
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// Dead tasks kept per slot; negative keeps all.
+    /// Number of tasks that are kept in the task history of each replica. A negative value keeps all.
     pub task_history_retention_limit: i64,
     pub heartbeat_period: Duration,
     pub node_cert_expiry: Duration,
@@ -171,7 +171,7 @@ impl std::fmt::Debug for SecretBytes {
     }
 }
 
-/// A seed from which the keys of encrypted overlay networks are derived.
+/// A random secret from which the encryption keys of overlay networks are derived.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct OverlayKey {
     pub made_at: Timestamp,
@@ -200,8 +200,8 @@ pub struct Cluster {
     /// The nodes that were removed from the swarm and must be refused. Each stays listed until all its certificates
     /// have expired.
     pub removed_nodes: BTreeMap<NodeId, Timestamp>,
-    /// The `major.minor` version of the newest skep feature that this swarm has ever used. Managers must be at least
-    /// this new, or they could not read the Raft log.
+    /// The oldest `major.minor` version of skep that supports every feature this swarm has ever used. A manager with an
+    /// older version could not read the Raft log.
     #[stored(sparse)]
     pub level_in_use: FeatureLevel,
     pub unknown: UnknownFields,

@@ -231,13 +231,15 @@ pub struct ContainerSpec {
     pub networks: BTreeMap<String, EndpointConfig>,
     /// The managed plugin that runs in this container. Empty for user containers.
     pub plugin: String,
-    /// Treats the image's volumes as plain directories, so their files count as ordinary container changes.
+    /// If set, no anonymous volumes are created for the image's `VOLUME` paths. Files written there go to the
+    /// container's writable layer like any others.
     #[serde(skip)]
     pub without_image_volumes: bool,
     /// Id of the image to use, regardless of which local image has the name in `config`.
     #[serde(skip)]
     pub image_id: Option<String>,
-    /// In-memory files placed before start (secrets on tmpfs, configs). Never written to disk.
+    /// Files whose content is injected from memory before the container starts, such as secrets and configs. The
+    /// content is never written to disk.
     #[serde(skip)]
     pub files: Vec<InjectedFile>,
 }
@@ -360,7 +362,7 @@ pub struct ContainerInfo {
     pub mounts: Vec<MountPoint>,
     /// Endpoints by network name.
     pub endpoints: BTreeMap<String, EndpointInfo>,
-    /// Published ports that are really bound while running.
+    /// The host addresses and ports to which each published container port is actually bound while the container runs.
     pub ports: BTreeMap<PortAndProtocol, Vec<PortBinding>>,
     pub log_path: String,
     pub hostname_path: String,
@@ -370,8 +372,8 @@ pub struct ContainerInfo {
     pub restart_count: u32,
     /// The last stop was asked for by a user, so `unless-stopped` does not restart it.
     pub manually_stopped: bool,
-    /// The AppArmor profile for hosts that have AppArmor. Empty for plugins and for containers that a version before
-    /// 0.4 created, which stay unconfined.
+    /// Name of the AppArmor profile that confines the container if the host has AppArmor. Empty for plugins and for
+    /// containers created by skep before 0.4, which stay unconfined.
     #[stored(sparse)]
     pub apparmor_profile: String,
     pub exec_ids: Vec<String>,

@@ -5,7 +5,8 @@ use crate::stored::Stored;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A feature level: major and minor version. Versions with the same level use the same storage and wire formats.
+/// A feature level, which is the major and minor part of a skep version. Versions with the same level use the same
+/// storage and wire formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FeatureLevel(pub u16, pub u16);
 
@@ -17,8 +18,8 @@ impl FeatureLevel {
     /// The first skep version in which nodes report their images and volumes, and managers read the `skep.*` service
     /// labels.
     pub const INVENTORIES: Self = Self(0, 3);
-    /// The first skep version in which nodes tell volumes of the same name apart, and verify before starting a task
-    /// that they have the right one.
+    /// The first skep version in which nodes report each volume's creation time, which distinguishes volumes of the
+    /// same name, and verify before starting a task that they have the expected volume.
     pub const VOLUME_COPIES: Self = Self(0, 4);
     /// The first skep version whose nodes always answer other nodes' reachability probes on the routing mesh.
     pub const PEER_PROBES: Self = Self(0, 4);

@@ -65,7 +65,8 @@ impl GlobPattern {
         Some(Self { tokens, literal })
     }
 
-    /// A cheap pre-check. `false` means that neither the path nor any of its ancestors can match.
+    /// A cheap check to run before full matching. `false` means that the pattern matches neither `path` nor any of its
+    /// parent directories; `true` is inconclusive.
     #[must_use]
     pub fn may_match_path_or_ancestor(&self, path: &str) -> bool {
         path.contains(&self.literal)
@@ -89,7 +90,8 @@ impl GlobPattern {
 }
 
 impl GlobToken {
-    /// Marks in `next` each position where this token can end if it starts at `at`.
+    /// Sets `next[i]` for each position `i` in `path` at which a match of this glob token can end, if the match starts
+    /// at position `at`.
     fn mark_token_match_ends(&self, path: &[char], at: usize, next: &mut [bool]) {
         let here = path.get(at).copied();
         match self {

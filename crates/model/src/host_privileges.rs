@@ -18,7 +18,8 @@ pub struct HostPrivileges {
     pub privileged: bool,
     /// Devices, identified in `path_on_host` by path or CDI name.
     pub devices: Vec<DeviceMapping>,
-    /// Number of GPUs reserved exclusively for each task; -1 shares all GPUs of the node.
+    /// Number of GPUs reserved exclusively for each task. With -1, each task gets all GPUs of its node, shared with
+    /// other tasks.
     pub gpus: i64,
     /// Size of /dev/shm in bytes; 0 means the node's default.
     pub shm_size: u64,

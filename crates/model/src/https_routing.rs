@@ -147,7 +147,8 @@ pub struct RouteWithBackends {
     pub by_source: bool,
     /// Maximum request body size; 0 means unlimited.
     pub body_bytes_max: u64,
-    /// How long a request may make no progress before the response begins.
+    /// How long the proxy waits for a task to begin its response, counted from the last progress in sending it the
+    /// request.
     pub timeout: Duration,
     pub tasks: Vec<RouteBackend>,
 }
@@ -170,7 +171,7 @@ pub struct RouteBackend {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProxyStatus {
-    /// Tasks on this node that receive new requests or still have requests in flight.
+    /// The tasks on this node to which the proxy still routes new requests, or for which it has requests in flight.
     pub in_use: BTreeSet<TaskId>,
     /// Counts of the requests that clients sent to this node, by service. The proxy does not send a new status report
     /// just because these counts changed.

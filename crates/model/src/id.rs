@@ -56,7 +56,7 @@ id_types! {
     NodeId,
     /// Id of a service.
     ServiceId,
-    /// Id of a task: one attempt to run a service's slot.
+    /// Id of a task, which is one attempt to run a replica of a service.
     TaskId,
     /// Id of a network: hexadecimal for local networks, base 36 for swarm networks.
     NetworkId,

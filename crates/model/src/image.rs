@@ -15,9 +15,9 @@ pub struct HistoryEntry {
     pub empty_layer: bool,
     /// Bytes of the layer, 0 for an empty one.
     pub size: u64,
-    /// The tags of the image whose newest history entry is this one, if there is such an image.
+    /// If this history entry is the last step of a local image, that image's tags; otherwise empty.
     pub tags: Vec<String>,
-    /// The id of the image whose newest history entry is this one, or `<missing>` if there is none.
+    /// If this history entry is the last step of a local image, that image's id; otherwise `<missing>`.
     pub id: String,
 }
 

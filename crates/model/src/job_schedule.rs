@@ -5,8 +5,9 @@ use crate::stored::{Stored, UnknownFields};
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Marks a job that the client created as an ordinary service with zero replicas and swarm-cronjob labels. The marker
-/// is stored in `ServiceSpec::left_out`, and makes the API still show the job as an ordinary service.
+/// Marker for a scheduled job that the client submitted the way the swarm-cronjob tool expects: as an ordinary service
+/// with zero replicas and `swarm.cronjob.*` labels. The marker is stored in `ServiceSpec::left_out`, and makes the API
+/// keep showing the job as an ordinary service.
 pub const SENT_AS_SERVICE: &str = "Mode.ReplicatedJob";
 
 /// A job's schedule, derived from its labels, and its recent runs.
@@ -47,7 +48,7 @@ pub enum RunOverlapPolicy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct ScheduledRun {
-    /// The job iteration of this run; 0 if the run did not start.
+    /// The run's sequence number, which its tasks record as their job iteration; 0 if the run did not start.
     pub number: u64,
     pub due: Timestamp,
     pub started_at: Timestamp,
@@ -68,11 +69,11 @@ pub enum ScheduledRunResult {
     Complete,
     #[default]
     Failed,
-    /// Stopped to make way for the next run.
+    /// The run was stopped because the next run became due.
     Replaced,
-    /// Not started because the previous run was still in progress.
+    /// The run was not started, because the previous run was still in progress.
     Skipped,
-    /// Not started, because the swarm had no leader.
+    /// The run was not started, because the swarm had no leader when it was due.
     Missed,
 }
 

@@ -106,7 +106,7 @@ pub struct IpamConfig {
     pub unknown: UnknownFields,
 }
 
-/// The user's settings for a network, local or of the swarm.
+/// The user's settings for a network, which is either local to one host or swarm-wide.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct NetworkSpec {
     pub name: String,
@@ -157,7 +157,7 @@ pub struct NetworkInfo {
     pub containers: BTreeMap<ContainerId, NetworkContainer>,
     /// This node's load balancer endpoint on a swarm network.
     pub balancer: Option<NetworkContainer>,
-    /// Nodes that take part in a network of the swarm, by their data-path address.
+    /// For a swarm network, the data path addresses of the nodes that have endpoints on it.
     pub peers: Vec<IpAddr>,
     pub unknown: UnknownFields,
 }

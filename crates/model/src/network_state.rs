@@ -41,8 +41,8 @@ pub enum NetworkKind {
     },
     /// A macvlan or ipvlan network: containers attach directly to the network of a host interface, without a bridge.
     Direct { parent: String, mode: MacvlanOrIpvlanMode },
-    /// The routing mesh tunnel in the host's namespace. It forwards connections to published ports from the receiving
-    /// node to a node that runs a task.
+    /// The ingress network of the routing mesh, implemented as a VXLAN tunnel in the host's network namespace. It
+    /// carries connections to published ports from the node that receives them to a node that runs a task.
     Mesh {
         vni: u32,
         /// UDP port of the tunnel.
@@ -123,7 +123,8 @@ pub struct DesiredPortForward {
     pub host_port: u16,
     pub container_port: u16,
     pub protocol: Protocol,
-    /// Whether netd relays connections in user space, subject to the host's own firewall rules, instead of using DNAT.
+    /// Whether netd, skep's network daemon, accepts the connections itself and proxies them to the container instead of
+    /// using DNAT. The host's own firewall rules then apply to them.
     #[serde(default)]
     pub relayed: bool,
 }
@@ -153,7 +154,7 @@ pub struct DesiredEndpoint {
     pub sysctls: BTreeMap<String, String>,
 }
 
-/// New DNS names of endpoints.
+/// The DNS names to set for each endpoint, replacing its current ones.
 pub type DnsNamesByEndpoint = BTreeMap<EndpointId, Vec<String>>;
 
 /// Settings of a namespace's embedded DNS resolver (127.0.0.11), which exists if any attached network has `dns` set.
@@ -162,14 +163,15 @@ pub type DnsNamesByEndpoint = BTreeMap<EndpointId, Vec<String>>;
 pub struct ResolverConfig {
     /// Upstream servers for external names. Empty means the host's servers.
     pub upstream: Vec<IpAddr>,
-    /// Whether the network namespace belongs to a container's user namespace. The kernel forbids nftables rules that
-    /// rewrite packet contents there, so DNS traffic must be redirected with DNAT instead.
+    /// Whether the network namespace is owned by a container's user namespace rather than the host's. The kernel
+    /// forbids nftables rules that rewrite packet contents in such a namespace, so DNS traffic must be redirected with
+    /// DNAT instead.
     pub is_foreign: bool,
     /// Maps each `--link` alias to the linked container's name.
     pub links: BTreeMap<String, String>,
 }
 
-/// One running task behind a service's name.
+/// A running task of a service, as a backend for the service's DNS name and virtual IP.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ServiceBackend {
     pub task: TaskId,
@@ -216,16 +218,17 @@ pub enum IngressBackend {
     Local {
         task: TaskId,
         container: ContainerId,
-        /// Whether the task is stopping. It then keeps its open connections but normally gets no new ones. As an
-        /// exception, if this node has no other backend, the task still gets connections forwarded by other nodes,
-        /// which may not know of the stop yet.
+        /// Whether the task is stopping. A stopping task keeps its open connections but normally gets no new ones. If
+        /// it is this node's only backend for the port, it does still get the connections that other nodes forward
+        /// here, since they might not know of the stop yet.
         #[serde(default)]
         draining: bool,
-        /// The task's target port, if it differs from the service's because the task predates an update.
+        /// The container port to forward to, if it differs from the service's current target port because the task
+        /// predates a service update.
         #[serde(default)]
         target_port: Option<u16>,
     },
-    /// A task on another node, reached through that node's ingress address.
+    /// A task on another node, reached through that node's address on the ingress network.
     Remote {
         task: TaskId,
         node_address: IpAddr,
@@ -288,14 +291,14 @@ pub struct ClusterNetState {
     pub load_balancer_addresses: BTreeMap<NetworkId, IpNet>,
     /// This node's IPv6 load balancer address on each overlay that has IPv6.
     pub load_balancer_addresses_ipv6: BTreeMap<NetworkId, IpNet>,
-    /// Addresses of the other nodes in the routing mesh. Connections from these addresses must be masqueraded, because
-    /// they may be load-balanced back to the node that opened them.
+    /// Host addresses of the other nodes in the routing mesh. A connection from such an address to a published port
+    /// must be masqueraded, because the load balancer could forward it to a task on the very node that opened it.
     pub node_addresses: BTreeSet<IpAddr>,
     pub services: Vec<DesiredService>,
     #[serde(deserialize_with = "deserialize_known_items")]
     pub ingress: Vec<DesiredIngressPort>,
-    /// Pairwise keys, oldest first, for each node that shares an encrypted network with this one, by the node's tunnel
-    /// address.
+    /// Encryption keys for the traffic with each node that shares an encrypted network with this one. The map is keyed
+    /// by that node's tunnel address, and each list is ordered oldest first.
     pub keys: PeerEncryptionKeys,
 }
 
@@ -311,8 +314,8 @@ pub struct LocalNetState {
     pub leaves_forwarding: bool,
     /// Whether netd leaves the host's own firewall tables unchanged, except where the swarm needs rules in them.
     pub leaves_filters: bool,
-    /// Whether the host may route between all its interfaces. Otherwise, if it was skep that enabled IP forwarding,
-    /// skep blocks routing between the host's own interfaces.
+    /// Whether the host is allowed to route packets between all its interfaces. If this is not set and it was skep that
+    /// enabled IP forwarding, skep blocks forwarding between interfaces that are not its own.
     pub forwards_all: bool,
 }
 
@@ -329,7 +332,8 @@ pub struct NetdStatus {
     /// Objects that could not be reconciled, each with the reason.
     pub failing: Vec<String>,
     pub counters: NetdCounters,
-    /// Conflicts with the host's setup, found by the last verification.
+    /// Conflicts between skep's networking and the host's own network setup, as found when netd last verified the
+    /// kernel's state.
     pub host_findings: Vec<HostNetworkConflict>,
     pub peers: peer_health::PeerHealth,
 }
@@ -341,7 +345,7 @@ pub struct HostNetworkConflict {
     pub subject: String,
     pub severity: ConflictSeverity,
     pub found: String,
-    /// The consequence for the user.
+    /// What the conflict means for the user, such as which traffic does not work.
     pub cost: String,
     pub remedy: String,
 }
@@ -370,7 +374,7 @@ pub struct NetdCounters {
     /// Frames with a spoofed sender, per overlay, since the overlay's namespace was created. Overlays with none are
     /// omitted.
     pub forged_frames: BTreeMap<NetworkId, u64>,
-    /// Overlay tunnel packets from hosts that are not nodes of the overlay.
+    /// Number of VXLAN packets that were dropped because their sender is not a node of the overlay.
     pub foreign_tunnel_packets: u64,
 }
 

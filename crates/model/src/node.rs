@@ -135,7 +135,8 @@ pub struct ManagerStatus {
     pub address: String,
     pub leader: bool,
     pub reachable: bool,
-    /// Whether the manager is a non-voting Raft learner that still has to be reached or to catch up.
+    /// Whether the manager is a Raft learner, which has no vote until the leader has reached it and it has caught up
+    /// with the log.
     pub learner: bool,
     pub unknown: UnknownFields,
 }
@@ -226,7 +227,7 @@ pub struct Node {
     /// Approximate free space on the node's volume file system, if reported.
     #[stored(sparse)]
     pub volume_space_bytes: Option<u64>,
-    /// Volume moves from this node to other nodes.
+    /// The transfers of volumes from this node to other nodes, both those in progress and recently failed ones.
     #[stored(sparse)]
     pub moves: Vec<VolumeMove>,
     /// What the node last reported about its tunnels to other nodes.

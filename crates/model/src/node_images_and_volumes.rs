@@ -34,7 +34,8 @@ pub type ChainIdPrefix = u64;
 #[serde(default)]
 pub struct ImageOnNode {
     pub id: String,
-    /// Digest of the image's layers and settings; see [`PinnedImageRef::content`].
+    /// Digest of the image's layers and settings, which is the same for identical builds on different nodes; see
+    /// [`PinnedImageRef::content`].
     pub content: String,
     /// The image's references, as `name:tag` or `name@digest` in Docker's short form.
     pub names: Vec<String>,
@@ -52,8 +53,8 @@ pub struct ImageOnNode {
 /// The image inventory of each node.
 pub type ImagesByNode = BTreeMap<NodeId, Vec<ImageOnNode>>;
 
-/// Identifies the exact image that a service's tasks must run. It is used when the service's tag is in no registry, and
-/// was instead resolved to an image on one of the nodes.
+/// Identifies the exact image that a service's tasks must run, when the service's image tag exists in no registry but
+/// only on one of the nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct PinnedImageRef {
     pub id: String,
@@ -110,8 +111,9 @@ pub fn has_registry_host(image: &str) -> bool {
     reference.registry != hostless.registry || first.contains('.')
 }
 
-/// Finds the image that was most recently given the tag `image` on any node. Nodes for which the closure `rank` returns
-/// the highest value take precedence. Ignores images that a node merely received from another node.
+/// Finds the image that was most recently given the tag `image` on any node. The closure `rank` gives each node a
+/// priority: an image on a node with a higher rank wins over a more recent one. Ignores images that a node merely
+/// received from another node.
 pub fn find_most_recently_tagged<'a, R: Ord>(
     images_by_node: &'a ImagesByNode,
     image: &str,
@@ -146,10 +148,10 @@ pub struct FindImageSourceResponse {
     pub node: NodeId,
     pub address: String,
     pub image_id: String,
-    /// Whether a manager has this image under the requested name. A reference with only a tag has no digest to verify,
-    /// so it may be resolved only to a manager's image, which is trusted.
+    /// Whether a manager node has this image under the requested name, which makes the image trusted. This is required
+    /// if the request named only a tag, because the receiver then has no digest to verify.
     pub is_manager: bool,
-    /// The topmost requested layer that the source node has.
+    /// For a request for layers, the topmost of the requested layers that the source node has.
     pub layer: ChainIdPrefix,
 }
 

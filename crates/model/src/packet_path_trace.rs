@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// All packet paths to a service on one node.
+/// A diagnostic report of all paths that packets take from one node to a service's tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServicePathTrace {
@@ -35,7 +35,7 @@ pub struct NetworkPathTrace {
     /// Number of frames with a spoofed sender from tasks on this node.
     pub forged_frames: u64,
     pub backends: Vec<BackendPathTrace>,
-    /// Differences from the desired state in the namespace, a line each.
+    /// How the kernel's state in the network's namespace differs from the desired state, one line per difference.
     pub problems: Vec<String>,
 }
 
@@ -50,9 +50,9 @@ pub struct BackendPathTrace {
     /// Whether the backend is draining and accepts no new connections.
     pub draining: bool,
     pub way: RouteToBackend,
-    /// Number of connections that this node balanced to the task and that conntrack still lists: open, or closed less
-    /// than two minutes ago. For a published port, connections to different tasks on the same node cannot be counted
-    /// separately.
+    /// Number of connections that this node's load balancer sent to the task and that conntrack still lists: open, or
+    /// closed less than two minutes ago. For a published port, the count covers all tasks on the same node as this one,
+    /// because their connections cannot be told apart.
     pub connections: u64,
 }
 
@@ -77,7 +77,7 @@ pub struct IngressPortTrace {
     /// Counters of the tunnel to other nodes, by interface name.
     pub links: BTreeMap<String, LinkCounters>,
     pub backends: Vec<BackendPathTrace>,
-    /// Differences from the desired state on the host, a line each.
+    /// How the kernel's state in the host's network namespace differs from the desired state, one line per difference.
     pub problems: Vec<String>,
 }
 

@@ -25,7 +25,8 @@ pub struct ServiceSpec {
     pub update: Option<UpdateConfig>,
     pub rollback: Option<UpdateConfig>,
     pub endpoint: EndpointSpec,
-    /// Names of the API fields that the client omitted. The spec's other fields hold the effective values for them.
+    /// Names of the API fields that the client omitted from its request. In this spec, those fields are filled in with
+    /// their default values.
     #[stored(sparse)]
     pub left_out: BTreeSet<String>,
     /// The nodes whose locally built images are deployed automatically (`--follow-tag`), as a map from the node name in
@@ -69,7 +70,7 @@ impl ServiceMode {
         matches!(self, Self::ReplicatedJob { .. } | Self::GlobalJob)
     }
 
-    /// Whether the service runs one task per eligible node instead of numbered slots.
+    /// Whether the service runs one task on each eligible node (a global mode) instead of a given number of replicas.
     pub fn is_one_task_per_node(self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob)
     }
@@ -78,8 +79,8 @@ impl ServiceMode {
 /// A job's current iteration and last start time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct JobStatus {
-    /// The number of the job's current run. Every service update increments it, which reruns all tasks. Each task
-    /// records the number of its run.
+    /// The sequence number of the job's current run. Every service update increments it, which runs the job again. Each
+    /// task records the number of its run.
     pub iteration: u64,
     pub last_execution: Timestamp,
     pub unknown: UnknownFields,
@@ -104,7 +105,7 @@ pub enum UpdateOrder {
 
 #[derive(Debug, Clone, PartialEq, Stored)]
 pub struct UpdateConfig {
-    /// Number of slots updated at a time; 0 means all.
+    /// Number of replicas that are updated at a time; 0 means all.
     pub parallelism: u64,
     pub delay: Duration,
     pub failure_action: FailureAction,
@@ -218,8 +219,9 @@ pub struct Service {
     pub job_status: Option<JobStatus>,
     /// Whether removal was requested. The service is deleted once its tasks are down.
     pub pending_delete: bool,
-    /// Restart timestamps per slot (per node for global services), used for `max_attempts` and `window`. Stored so that
-    /// they survive a leader change.
+    /// When each replica was restarted, by replica number, or by node id for a global service. The restart policy's
+    /// `max_attempts` and `window` are checked against these times, which are stored so that they survive a leader
+    /// change.
     pub restarts: BTreeMap<String, Vec<Timestamp>>,
     /// The oldest `major.minor` version of skep that understands `spec`. Managers older than that leave the service
     /// untouched.
@@ -228,18 +230,19 @@ pub struct Service {
     /// The job's schedule and recent runs. `None` unless the service is a scheduled job.
     #[stored(sparse)]
     pub schedule: Option<JobSchedule>,
-    /// The node that has each slot's volumes, by slot number. Managers older than version 0.4 use this to schedule
-    /// tasks next to their volumes.
+    /// The node that has each replica's volumes, by replica number. Kept for managers older than skep 0.4, which use it
+    /// to schedule tasks on the node of their volumes.
     #[stored(sparse)]
     pub homes: BTreeMap<String, NodeId>,
-    /// Whether updates stop a task that writes to a volume before starting its replacement, unless a label overrides
-    /// this. False for services from before version 0.4, which keep their update order.
+    /// Whether a rolling update must stop a task that writes to a volume before starting its replacement, even with the
+    /// `start-first` order. The `skep.volumes` label can override this. False for services created before skep 0.4,
+    /// which keep their update order.
     #[stored(sparse)]
     pub has_single_writer: bool,
     #[stored(sparse)]
     pub backup: Option<BackupStatus>,
-    /// The last image that was rolled out automatically because its tag moved. It is recorded so that an image whose
-    /// rollout failed is not tried again.
+    /// The last image that `--follow-tag` rolled out automatically after the service's tag had changed to point to it.
+    /// It is recorded so that an image whose rollout failed is not tried again.
     #[stored(sparse)]
     pub followed: String,
     /// If the service's image was tagged again after it was deployed, the time of that tagging. `--follow-tag` does not
@@ -318,8 +321,9 @@ pub struct TaskContainerSpec {
     pub unknown: UnknownFields,
 }
 
-/// Registry credentials. They exist only in the replicated store and in agents' memory, and never appear in responses
-/// or errors. Any two values compare equal, so that a password change does not restart a service's tasks.
+/// Registry credentials for pulling a service's image. They exist only in the replicated store and in agents' memory,
+/// and never appear in API responses or errors. `==` is always true for this type, so that a password change does not
+/// count as a spec change and restart the service's tasks.
 #[derive(Clone, Default, Stored)]
 pub struct PullCredentials {
     pub username: String,
@@ -358,7 +362,8 @@ impl std::fmt::Debug for PullCredentials {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct SecretOrConfigTarget {
-    /// Target path. Relative paths are resolved against /run/secrets for secrets and / for configs.
+    /// Path of the file in the container. A relative path is resolved against /run/secrets for a secret and / for a
+    /// config.
     pub name: String,
     pub uid: String,
     pub gid: String,
@@ -429,7 +434,8 @@ impl Default for RestartConfig {
 pub struct Placement {
     /// Constraint expressions such as `node.labels.disk == ssd`.
     pub constraints: Vec<String>,
-    /// Labels to spread over, in order (`node.labels.zone`).
+    /// The node labels, such as `node.labels.zone`, across whose values the tasks are spread evenly. Earlier labels
+    /// take precedence.
     pub spread: Vec<String>,
     /// Maximum number of replicas on one node; 0 means unlimited.
     pub max_replicas_per_node: u64,

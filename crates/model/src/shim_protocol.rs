@@ -51,10 +51,10 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShimProcessKind {
-    /// The container's init, from `config.json` in the run directory.
+    /// The container's main process, described by `config.json` in the container's run directory.
     Init,
-    /// An additional process in a running container, described by `process.json` next to `shim.json`. The run directory
-    /// is `<container>/exec/<id>`.
+    /// An additional process in a running container (`exec`). It is described by `process.json` in the exec's run
+    /// directory, `<container>/exec/<id>`.
     Exec { container_root: PathBuf },
 }
 
@@ -82,8 +82,8 @@ pub struct ShimConfig {
     /// Volume subpaths that the container mounts.
     #[serde(default)]
     pub subpaths: Vec<SubpathMount>,
-    /// The main processes of the containers whose namespaces this container joins through `/proc/<pid>/ns`. The start
-    /// fails if one of them has exited, because its PID may have been reused by a host process.
+    /// The main processes of the other containers whose namespaces this container joins through `/proc/<pid>/ns`. If
+    /// one of them has exited, this container fails to start, because the PID could now belong to a host process.
     #[serde(default)]
     pub joined: Vec<ProcessStartRecord>,
     /// User namespace settings. `None` uses the host's user namespace.
@@ -106,7 +106,7 @@ pub struct ShimConfig {
     /// `net.*` sysctls for the new network namespace, applied once it is connected to its networks.
     #[serde(default)]
     pub network_sysctls: BTreeMap<String, String>,
-    /// The process's capabilities, as `CAP_...` names. It can never gain others.
+    /// The process's capabilities, as `CAP_...` names. The process can never gain any other capability.
     pub capabilities: BTreeSet<String>,
     /// The process's seccomp profile. `None` allows all system calls.
     pub seccomp: Option<SeccompProfile>,
@@ -141,10 +141,11 @@ pub struct UserNamespaceConfig {
     pub range: UserNamespaceIdRange,
     /// The user namespace to join, if this container shares other namespaces with another container.
     pub namespace: Option<PathBuf>,
-    /// Directory under which the shim makes the container's files accessible to the user namespace's remapped users. No
-    /// other mount of the shim uses this directory.
+    /// Directory under which the shim mounts the container's files so that the user namespace's remapped users can
+    /// access them. The shim uses it for nothing else.
     pub place: PathBuf,
-    /// Mount sources below this directory belong to the container's users; all others belong to the host's users.
+    /// The directory for files that belong to the container's remapped users. A mount whose source is outside it is
+    /// treated as belonging to the host's users.
     pub own_files: PathBuf,
 }
 
@@ -155,11 +156,12 @@ impl ShimConfig {
     }
 }
 
-/// A seccomp profile in the engine's exec root, content-addressed and shared by all containers that use it.
+/// The files of a seccomp profile. They are stored in the engine's runtime directory (`--exec-root`), are named by
+/// their content, and are shared by all containers with that profile.
 ///
 /// Compiling a profile takes longer than the rest of a container start, so the first shim that needs it caches the
-/// compiled filter next to it. Both files are on a file system that does not survive a reboot, because the set of known
-/// system calls depends on the kernel.
+/// compiled filter. The files do not survive a reboot, which matters because the filter depends on the system calls
+/// that the kernel knows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeccompProfile {
     /// OCI `linux.seccomp` as JSON.
@@ -185,7 +187,8 @@ pub struct ImageMount {
     pub target: PathBuf,
 }
 
-/// A directory or file inside a volume. The shim opens it and mounts the descriptor at `target`.
+/// A mount of a directory or file inside a volume, rather than of the whole volume. The shim opens that subpath and
+/// mounts the resulting file descriptor at `target`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SubpathMount {

@@ -25,7 +25,7 @@ pub enum TaskState {
     Accepted = 256,
     /// The image, networks and container are being prepared.
     Preparing = 320,
-    /// Prepared and able to start immediately.
+    /// The task's container is prepared and can be started immediately.
     Ready = 384,
     Starting = 448,
     /// Running, and healthy if it has a health check.
@@ -36,7 +36,7 @@ pub enum TaskState {
     Shutdown = 640,
     /// Exited on its own with a non-zero code, or became unhealthy.
     Failed = 704,
-    /// Could not be prepared.
+    /// The task failed before it could be started, for example because its image is missing.
     Rejected = 768,
     /// Used only as a desired state: stop the task and delete it.
     Remove = 800,
@@ -147,9 +147,10 @@ pub struct Task {
     pub spec: Arc<TaskSpec>,
     /// The `spec_version` that the service had when this task was created from it.
     pub spec_version: u64,
-    /// Slot number: from 1 for replicated services, 0 for global ones.
+    /// The task's replica number, which Docker Swarm calls its slot. It starts at 1 for replicated services, and is 0
+    /// for global ones.
     pub slot: u64,
-    /// The job iteration that this task belongs to.
+    /// For a job's task, the sequence number of the job run that it belongs to.
     pub job_iteration: Option<u64>,
     /// The node that runs the task. Empty until the task is scheduled, except for a global service, whose tasks get it
     /// at creation. Never changes once set.
@@ -162,25 +163,25 @@ pub struct Task {
     pub endpoint: ServiceEndpoint,
     /// The task stays in the READY state until this time, which is the end of its restart delay.
     pub start_not_before: Timestamp,
-    /// The task that this one replaces, and waits for before starting.
+    /// The task that this task replaces. This task does not start until that one has stopped.
     pub replaces: Option<TaskId>,
-    /// A task of the same slot that keeps running until this one is running, and is then stopped. Used to move a slot
-    /// between nodes without downtime.
+    /// An older task of the same replica, which keeps running until this task is running and is then stopped. Used to
+    /// move a replica to another node without downtime.
     pub beside: Option<TaskId>,
     /// The creation time of each volume that the scheduler chose for the task, by volume name. It lets the node tell
     /// that volume from another of the same name. The time is unset for a new volume, or if the node reports no
     /// creation times.
     #[stored(sparse)]
     pub volumes: BTreeMap<String, Timestamp>,
-    /// Whether this task may start while a stopping task still writes to one of its volumes.
+    /// Whether this task is allowed to start while a stopping task still writes to one of its volumes.
     #[stored(sparse)]
     pub shares_volumes: bool,
     /// The recent failures of this replica's earlier tasks, oldest first. They are copied here because those tasks may
     /// be pruned from the task history.
     #[stored(sparse)]
     pub earlier_failures: Vec<TaskFailure>,
-    /// Raft index at which the task was created. Orders a slot's tasks independently of the leaders' clocks. Set by the
-    /// store.
+    /// Raft index at which the task was created. It orders a replica's tasks without relying on the leaders' clocks.
+    /// Set by the store.
     pub created_index: u64,
     /// When the store first saw the task RUNNING, by the leader's clock. Set by the store.
     pub running_at: Timestamp,
@@ -197,12 +198,14 @@ impl TaskStatus {
 }
 
 impl Task {
-    /// Returns the slot number shown to clients. As in Docker Swarm, job slots start at 0.
+    /// Returns the replica (slot) number shown to API clients. As in Docker Swarm, the numbers of a job's tasks start
+    /// at 0 instead of 1.
     pub fn api_slot_number(&self) -> u64 {
         self.slot.saturating_sub(u64::from(self.job_iteration.is_some()))
     }
 
-    /// Returns the slot's name: `web.1`, or `agent.<node id>` if the public slot number is 0.
+    /// Returns the name of the task's replica: `SERVICE.NUMBER`, such as `web.1`, or `SERVICE.NODE_ID` if the replica
+    /// number shown to clients is 0.
     pub fn slot_name(&self) -> String {
         match self.api_slot_number() {
             0 => format!("{}.{}", self.service_name, self.node_id),
@@ -229,7 +232,7 @@ impl Task {
         })
     }
 
-    /// Whether the task occupies its slot: it has not terminated and is not meant to stop.
+    /// Whether the task is active: it has not terminated, and its desired state is not to stop.
     pub fn is_active(&self) -> bool {
         self.desired_state <= TaskState::Complete && !self.status.state.is_terminal()
     }

@@ -10,8 +10,9 @@ const NETWORKS_NAMED_MAX: usize = 3;
 /// Maximum length of a network's name in a description. The name comes from the reporting node.
 const NETWORK_NAME_LENGTH_MAX: usize = 64;
 
-/// The node at one end of an overlay tunnel, for describing a tunnel problem: its display name and, if available, its
-/// node object. Workers know only their own name and the peer's address.
+/// The node at one end of an overlay tunnel, as needed to describe a tunnel problem: its display name and, if
+/// available, its node object. On a worker node the object is not available, since it knows only its own name and the
+/// peer's address.
 #[derive(Debug, Clone)]
 pub struct TunnelEnd<'a> {
     name: String,

@@ -24,8 +24,8 @@ pub struct VolumeInfo {
     /// If the volume was created for one container and is removed together with it, that container's id; otherwise
     /// empty.
     pub made_for: ContainerId,
-    /// The slot whose task last used the volume, such as `db.1`. Lets a worker recognise volumes that hold service
-    /// data.
+    /// The name of the replica whose task last used the volume, such as `db.1`. It lets a worker node, which has no
+    /// access to the swarm's store, recognise volumes that hold service data.
     #[stored(sparse)]
     pub used_by: String,
     /// When a restore last replaced the volume's content; see [`VolumeCopy::restored_at`].
@@ -57,8 +57,7 @@ pub struct VolumeCopy {
     /// that was replaced.
     pub restored_at: Timestamp,
     /// When this copy of the volume became outdated, because services were switched to another node's copy. The node
-    /// stores this time with the volume, so that the copy is known to be outdated even after the swarm is restored from
-    /// an older backup.
+    /// stores this time with the volume, so that the information survives restoring the swarm from an older backup.
     pub stale_since: Timestamp,
     pub unknown: UnknownFields,
 }
@@ -74,7 +73,7 @@ pub struct Volume {
     pub meta: ObjectMeta,
     pub name: String,
     pub state: VolumeState,
-    /// The node that has the copy of the volume that services use. That node may have left the swarm.
+    /// The node whose copy of the volume is the one that services use. That node might no longer be in the swarm.
     pub node: NodeId,
     /// Host name of `node`, kept for when that node is gone.
     pub hostname: String,
@@ -85,20 +84,21 @@ pub struct Volume {
     pub chosen_at: Timestamp,
     /// The creation times ([`VolumeCopy::created`]) that identify the copies that services used before, oldest first.
     pub superseded: Vec<Timestamp>,
-    /// Slots that use or have used the volume, by service name. Global services have slot 0.
+    /// The numbers of the replicas that use or have used the volume, by service name. A global service has the number
+    /// 0.
     pub users: BTreeMap<String, BTreeSet<u64>>,
     /// Whether tasks must wait for this volume while it is unavailable, instead of starting with an empty one. Set once
     /// the volume is used by a service whose tasks must run on the node that has their volumes.
     pub is_binding: bool,
-    /// Name of the slot that last used the volume, such as `db.1`.
+    /// Name of the replica that last used the volume, such as `db.1`.
     pub last_user: String,
-    /// When the volume's last user stopped; unset while it is in use.
+    /// When the last task that used the volume stopped; unset while the volume is in use.
     pub idle_since: Timestamp,
     /// The volume's approximate disk usage, as last reported by the node on which services use it; see
     /// [`VolumeCopy::size_bytes`].
     pub size_bytes: Option<u64>,
-    /// The time from which backups under this name belong to this volume. Earlier backups hold the data of another
-    /// volume of the same name, so backup rotation never deletes them.
+    /// Backups with this volume's name belong to this volume only if they were made at or after this time. Earlier ones
+    /// hold the data of a previous volume of the same name, so backup rotation never deletes them.
     pub backups_since: Timestamp,
     pub backed_up_at: Timestamp,
     pub unknown: UnknownFields,
@@ -114,7 +114,7 @@ pub enum VolumeState {
     Created,
 }
 
-/// The transfer of a group of volumes, which tasks use together, to another node.
+/// The transfer of one or more volumes to another node. Volumes that the same task mounts are moved together.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct VolumeMove {
     pub id: String,
@@ -140,9 +140,10 @@ pub struct VolumeMove {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Stored)]
 #[serde(rename_all = "lowercase")]
 pub enum VolumeMovePhase {
-    /// Most of the volumes' content is copied while their tasks keep running.
+    /// The first phase of a move: most of the volumes' content is copied while the tasks that use them keep running.
     Copying,
-    /// The volumes' tasks are stopped, and then the remaining content is copied.
+    /// The second phase of a move: the tasks that use the volumes are stopped, and then the remaining content is
+    /// copied.
     Stopping,
     /// The target node has all the data, and the now outdated volumes on the source node are being removed.
     Removing,

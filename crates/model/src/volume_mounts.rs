@@ -7,19 +7,19 @@ use crate::task_template::{NO_VALUE, build_template_map, service_template_value,
 use skep_gotemplate::{RenderLimits, Template, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum size of a volume name's template that the planner renders, and of the result.
+/// Maximum size of a templated volume name that the managers render, both before and after rendering.
 const NAME_TEMPLATE_BYTES_MAX: usize = 4096;
 /// Limits for rendering a volume's name. They are low because the planner renders it for every task.
 const NAME_RENDER_LIMITS: RenderLimits = RenderLimits { output_bytes: NAME_TEMPLATE_BYTES_MAX, steps: 10_000 };
 
-/// The mounts of one slot of a service.
+/// The volume mounts of one replica (slot) of a service, with the values needed to render templated volume names.
 #[derive(Debug, Clone, Copy)]
 pub struct SlotVolumeMounts<'a> {
     pub spec: &'a TaskSpec,
     pub service_id: &'a str,
     pub service_name: &'a str,
     pub service_labels: &'a BTreeMap<String, String>,
-    /// The slot number shown to clients; see [`Task::api_slot_number`].
+    /// The replica number shown to API clients; see [`Task::api_slot_number`].
     pub public_slot: u64,
 }
 
@@ -50,8 +50,9 @@ impl<'a> SlotVolumeMounts<'a> {
         Self { spec: &spec.task, service_id: "ID", service_name: &spec.name, service_labels: &spec.labels, public_slot }
     }
 
-    /// Lists the names of the named volumes that are mounted. Go templates in a name are expanded if they refer to the
-    /// slot or the service. Other templates stay unexpanded, because their result differs for each task or node.
+    /// Lists the names of the named volumes that are mounted. A Go template in a name is rendered if it depends only on
+    /// the service and replica number, as in `data-{{.Task.Slot}}`. Other templates are left as they are, because their
+    /// result differs for each task or node.
     pub fn volume_names(self) -> BTreeSet<String> {
         self.volume_names_where(|_| true)
     }
@@ -72,7 +73,7 @@ impl<'a> SlotVolumeMounts<'a> {
         names
     }
 
-    /// Returns a node-local volume that this slot writes to and `other` also mounts.
+    /// Returns a node-local volume that this replica writes to and the replica `other` also mounts.
     pub fn write_conflict_with(self, other: SlotVolumeMounts<'_>) -> Option<String> {
         let written = self.writable_volume_names();
         if written.is_empty() {

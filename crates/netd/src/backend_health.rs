@@ -10,8 +10,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// One network's tunnel to one other node. Paths to the same node can fail separately, for example when a firewall
-/// blocks only ESP.
+/// The tunnel from this node to one other node on one network. Tunnels to the same node can fail independently, for
+/// example when a firewall blocks only the ESP packets of encrypted networks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TunnelPath {
     /// The other node's data path address.
@@ -33,16 +33,16 @@ pub struct ProbeResults {
     pub ended_tasks: BTreeSet<TaskId>,
 }
 
-/// The backends that the managers list but that this node knows not to work. Saved with the desired state, so that a
-/// restart of netd does not put them back into use.
+/// The load balancer backends that this node knows to be broken, although the managers still list them. This is saved
+/// with the desired state, so that a restart of netd does not put those backends back into use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackendHealth {
     pub probes: ProbeResults,
     /// This node's own tasks that have ended.
     pub ended_local_tasks: BTreeSet<TaskId>,
-    /// Addresses that are left out of IPVS for a moment. Removing a destination is the only way to make IPVS drop its
-    /// connections.
+    /// Backend addresses that are briefly removed from IPVS, because removing a backend is the only way to make IPVS
+    /// drop the connections to it.
     #[serde(skip)]
     pub suspended_ipvs_destinations: FlowDestinations,
 }
@@ -63,8 +63,9 @@ impl BackendHealth {
         self.probes.unreachable_tasks.get(network).is_some_and(|tasks| tasks.contains(task))
     }
 
-    /// Returns the `backends` that clients should use: the reachable ones or, if there are none, all that have not
-    /// ended. The probes may be wrong, and trying a silent backend is no worse than refusing the client.
+    /// Returns the `backends` that clients should use: the reachable ones or, if there are none, all whose task has not
+    /// ended. The fallback exists because the reachability probes can be wrong, and trying an unresponsive backend is
+    /// no worse than refusing the client.
     pub fn usable_backends<'a>(
         &self,
         network: &NetworkId,
@@ -115,8 +116,8 @@ impl BackendHealth {
     }
 }
 
-/// Returns the tasks that `cluster` lists as backends at these local endpoints. Standalone containers are left out,
-/// because they can start again under the same id.
+/// Returns the ids of the tasks on this node that own these endpoints and that `cluster` lists as load balancer
+/// backends. Standalone containers are left out, because unlike tasks they can start again under the same id.
 pub fn backend_task_ids_for_endpoints<'a>(
     cluster: &ClusterNetState,
     endpoints: impl Iterator<Item = &'a DesiredEndpoint>,

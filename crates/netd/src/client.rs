@@ -38,7 +38,7 @@ pub struct NetdClient {
 struct NetdClientInner {
     path: PathBuf,
     channel: OnceLock<Channel>,
-    /// The cluster state that netd last accepted, used as the base for deltas.
+    /// The swarm network state that netd last accepted. The next state is sent as a delta against it.
     cluster: Mutex<Option<ClusterNetState>>,
 }
 
@@ -159,8 +159,8 @@ impl NetdClient {
         self.call_with_retry(|mut rpc| async move { rpc.clear_cluster(Empty {}).await.map(|_| ()) }).await
     }
 
-    /// Tells netd whether the managers have been unreachable for a while. If they have, this node may not know the
-    /// swarm's newest DNS names, so its resolvers avoid answering NXDOMAIN for names that could be among them.
+    /// Tells netd whether the managers have been unreachable for a while. If they have, this node might not know the
+    /// newest services, so its DNS resolvers avoid answering NXDOMAIN for names that could belong to one.
     pub async fn set_managers_unreachable(&self, managers_are_silent: bool) -> Result<()> {
         self.call_with_retry(
             |mut rpc| async move { rpc.set_silence(Silence { managers_are_silent }).await.map(|_| ()) },

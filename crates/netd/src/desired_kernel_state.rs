@@ -37,8 +37,9 @@ const OVERLAY_MTU: u32 = 1450;
 /// The bridge's name in an overlay's namespace.
 pub const OVERLAY_BRIDGE: &str = "br0";
 const LOOPBACK: &str = "lo";
-/// The sysctl for how long conntrack keeps an idle connection that one side has closed. With the kernel's default, a
-/// client that closes its sending side loses a response that takes more than a minute.
+/// The sysctl for how long conntrack keeps an idle TCP connection that one side has closed. With the kernel's default
+/// of one minute, a client that sends a request and then shuts down its sending side loses any response that takes
+/// longer.
 pub const HALF_CLOSED_TIMEOUT_KEY: &str = "net.netfilter.nf_conntrack_tcp_timeout_close_wait";
 pub const HALF_CLOSED_TIMEOUT_DEFAULT_S: &str = "60";
 pub const HALF_CLOSED_TIMEOUT_S: &str = "3600";
@@ -60,7 +61,8 @@ pub struct HostNetworkProperties<'a> {
     pub foreign_ports: &'a BTreeSet<ProtocolAndPort>,
     /// VXLAN links on the host that skep did not create.
     pub foreign_tunnels: &'a BTreeMap<String, TunnelId>,
-    /// Whether a downgrade to a version before 0.4 is being prepared.
+    /// Whether netd is about to be replaced by a version before 0.4, and so adds rules that let open routing mesh
+    /// connections survive that downgrade.
     pub prepares_downgrade: bool,
     /// Whether the host's operator has set [`HALF_CLOSED_TIMEOUT_KEY`], which netd then leaves alone.
     pub has_custom_half_closed_timeout: bool,
@@ -103,7 +105,7 @@ impl UnderlayLink {
     }
 }
 
-/// Computes the target state of all network namespaces on this node.
+/// Computes the desired kernel state of all network namespaces on this node.
 pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>) -> DesiredKernelState {
     let mut wanted = DesiredKernelState::default();
     for network in desired.networks() {
@@ -196,7 +198,8 @@ fn add_ipsec_state(desired: &DesiredState, circumstances: &HostNetworkProperties
     };
 }
 
-/// The host's nftables tables and IPVS services, which is all that published ports need.
+/// The nftables tables and IPVS services of the host's network namespace. They hold all rules for published ports, so
+/// those can be updated without computing the rest of the kernel state.
 pub struct HostNftAndIpvsRules {
     pub table: Option<Table>,
     /// skep's nftables table of the `bridge` family in the host's namespace.

@@ -24,7 +24,8 @@ const INTERFACE_NAME_LENGTH_MAX: usize = 15;
 /// Maximum number of endpoints. More than any host runs; keeps a faulty caller from exhausting memory.
 const ENDPOINTS_MAX: usize = 10_000;
 
-/// The network state requested by the engine and the agent, plus the ports that the resolvers use.
+/// The network state requested by the container engine and the swarm agent, plus the ports on which netd's DNS
+/// resolvers listen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DesiredState {
@@ -48,18 +49,19 @@ pub struct DesiredState {
     /// For each network namespace path, the inode that it referred to when its container was connected. This shows
     /// whether the path still refers to the same namespace.
     pub namespaces: BTreeMap<PathBuf, u64>,
-    /// The host sysctls that netd has set. Setting one can change others too, so each is stored with the old and new
-    /// values of all sysctls it affected.
+    /// The host sysctls that netd has set. Setting one can make the kernel change others too, so each entry has the old
+    /// and new values of all sysctls that it affected.
     pub changed_sysctls: BTreeMap<String, SysctlChanges>,
-    /// Internal networks that had endpoints when the swarm's network state last changed. They are remembered because
-    /// the swarm may withdraw a network before its tasks have stopped, and those tasks must not gain external access.
+    /// The internal networks that had endpoints on this node when the swarm's network state last changed. The managers
+    /// can drop a network from that state before its tasks have stopped, and without this record those tasks would gain
+    /// external access.
     pub internal_networks: BTreeSet<NetworkId>,
     pub health: BackendHealth,
     pub ipv6_relay_ports: Vec<Ipv6RelayPort>,
 }
 
-/// The port in a task's namespace on which netd accepts the IPv6 clients of a published port, because the task listens on
-/// IPv4 only.
+/// A port in a task's network namespace on which netd accepts IPv6 connections to a published port, and relays them to
+/// a task that listens on IPv4 only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ipv6RelayPort {
     pub container: ContainerId,

@@ -12,7 +12,8 @@ use crate::rules::{host_forwarding_filter, protocol_number};
 use skep_model::network_state::{ConflictSeverity, GATEWAY_NETWORK, HostNetworkConflict, NetworkKind};
 use std::collections::BTreeSet;
 
-/// Maximum number of nodes, and of published ports, whose packets are evaluated against the host's rules.
+/// When netd checks whether the host's firewall blocks swarm traffic, it simulates packets for at most this many other
+/// nodes, and at most this many published ports.
 const PROBES_MAX: usize = 32;
 /// Maximum number of interface pairs listed in one finding.
 const PAIRS_MAX: usize = 8;
@@ -160,7 +161,8 @@ fn find_vni_conflicts(desired: &DesiredState, circumstances: &HostNetworkPropert
     conflicts.collect()
 }
 
-/// Reports the interfaces between which skep drops packets to keep the host from becoming a router.
+/// Reports the pairs of host interfaces between which skep has recently dropped forwarded packets. skep drops them so
+/// that enabling IP forwarding for containers does not turn the host into a router.
 fn diagnose_blocked_forwarding(desired: &DesiredState, host: &ObservedNamespace) -> Option<HostNetworkConflict> {
     let is_ours = |name: &str| {
         let is_it = |kind: &NetworkKind| matches!(kind, NetworkKind::Bridge { bridge, .. } if bridge == name);

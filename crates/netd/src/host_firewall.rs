@@ -22,13 +22,13 @@ use std::fmt;
 
 /// The chain for operators' rules on container traffic, which Docker evaluates before its own.
 const USER_RULES: &str = "DOCKER-USER";
-/// The chains that skep adds to the host's firewall tables for the forward and input hooks. Their rules use only names
-/// that iptables accepts, so that iptables can still list those tables.
+/// The chains that skep adds to the host's firewall tables for the forward and input hooks. Their rules use only
+/// constructs that iptables understands, so that the iptables tool can still list those tables.
 const GATES: [SkepChainsForHook; 2] = [
     SkepChainsForHook { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
     SkepChainsForHook { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
 ];
-/// The kernel's maximum jump depth.
+/// Maximum depth of nested jumps between nftables chains that the kernel allows.
 const JUMPS_MAX: usize = 16;
 
 /// The chains that skep adds to a host's table for one netfilter hook.
@@ -39,10 +39,11 @@ struct SkepChainsForHook {
     accept: &'static str,
 }
 
-/// The traffic that the host's filters must let through to skep's own rules.
+/// The traffic that the host's own firewall must accept for container networking to work. skep's own rules then filter
+/// it further.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TrafficToAllow {
-    /// Links from and to which forwarded packets must pass.
+    /// The network interfaces whose forwarded packets must be accepted, in both directions.
     pub links: BTreeSet<String>,
     /// Whether the host's input filter must accept packets that carry a routing mesh firewall mark, so that they reach
     /// IPVS.
@@ -110,7 +111,8 @@ pub enum HostTableChange {
         chain: String,
         handle: u64,
     },
-    /// Inserts a rule before the one with handle `before`, or at the end.
+    /// Inserts a rule into `chain` in front of the rule whose kernel handle is `before`, or at the end if that is
+    /// `None`.
     InsertRule {
         chain: String,
         before: Option<u64>,
@@ -119,7 +121,8 @@ pub enum HostTableChange {
     DeleteChain(String),
 }
 
-/// Whether a chain is skep's, or may filter skep's packets.
+/// Whether an nftables chain in one of the host's tables was added by skep, or could filter the packets of skep's
+/// networks.
 pub fn may_affect_skep_traffic(name: &str, hook: Option<&BaseChainHook>) -> bool {
     let is_filter =
         |hook: &BaseChainHook| hook.chain_type == "filter" && GATES.iter().any(|gate| gate.hook == hook.hook);
@@ -130,8 +133,8 @@ fn is_skep_chain(chain: &str) -> bool {
     GATES.iter().any(|gate| [gate.user, gate.accept].contains(&chain))
 }
 
-/// Returns the changes that let the traffic `passage` through one of the host's tables. If `passage` is `None`, the
-/// changes remove all of skep's rules from the table.
+/// Returns the changes that make one of the host's firewall tables accept the traffic described by `passage`. If
+/// `passage` is `None`, the changes remove all of skep's rules from the table.
 pub fn diff_host_table(passage: Option<&TrafficToAllow>, table: &ObservedTable) -> Vec<HostTableChange> {
     let mut wanted: BTreeMap<&str, Vec<Rule>> = BTreeMap::new();
     let mut jumps = Vec::new();
@@ -214,7 +217,7 @@ impl SkepChainsForHook {
     }
 }
 
-/// Iterates over a chain's rules except skep's jumps.
+/// Iterates over the rules of one of the host's chains, leaving out the jump rules that skep has added.
 fn non_skep_rules(chain: &ObservedChain) -> impl Iterator<Item = (u64, &Rule)> {
     let rules = chain.rules.iter().map(|(handle, rule)| (*handle, rule));
     rules.filter(|(_, rule)| skep_jump_target(rule).is_none())
@@ -298,7 +301,8 @@ impl FilterTableAnalyser<'_> {
         false
     }
 
-    /// Whether a rule accepts or rejects only specific packets. Rejecting a whole protocol does not count as specific.
+    /// Whether a firewall rule accepts or rejects only specific packets, as opposed to being a catch-all. A rule that
+    /// rejects all packets of one protocol counts as a catch-all.
     fn rule_filters_only_specific_packets(&self, rule: &Rule, depth: usize) -> bool {
         match rule_classifier::classify_rule(rule) {
             (_, FilterVerdict::Nothing) | (RuleMatchScope::Protocol, FilterVerdict::Refuse) => false,

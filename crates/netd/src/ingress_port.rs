@@ -11,30 +11,34 @@ pub struct ForwardTarget {
     pub port: u16,
 }
 
-/// A routing mesh port and its targets.
+/// A port published through the routing mesh, and the backends to which its connections are forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressPort {
     pub published_port: u16,
     pub protocol: Protocol,
     /// Whether all connections from one client go to the same task.
     pub by_source: bool,
-    /// Whether another program on this host serves the port. skep then handles only traffic from other nodes.
+    /// Whether another program on this host listens on the port. If so, skep leaves direct clients to that program, and
+    /// handles only the connections that other nodes forward here.
     pub is_foreign: bool,
-    /// The targets across which connections from external clients are balanced. Each local task is listed once, and
-    /// each other node once per task that it runs. Empty if another program on this host serves the port.
+    /// The backends across which connections from external clients are balanced. Each task on this node is listed once,
+    /// and each other node is listed once for every task that it runs. Empty if another program on this host listens on
+    /// the port.
     pub everywhere: Vec<ForwardTarget>,
-    /// Whether all of the port's targets are on unreachable nodes. They then stay in `everywhere` as a last resort.
+    /// Whether all of the port's backends are on unreachable nodes. If so, they are still listed in `everywhere` as a
+    /// last resort.
     pub all_unreachable: bool,
-    /// The targets for connections that other nodes forwarded here. They are local tasks only, because such a
+    /// The backends for connections that other nodes forwarded here. These are only tasks on this node, because such a
     /// connection must not be forwarded again.
     pub here: Vec<ForwardTarget>,
     /// Local tasks that are stopping.
     pub draining: Vec<ForwardTarget>,
-    /// Local tasks that no manager has confirmed as running yet.
+    /// The backends for tasks on this node that have started, but that the managers do not list as running yet.
     pub fresh: Vec<ForwardTarget>,
 }
 
-/// Base of the firewall marks for routing mesh ports. Other marks on the host are not skep's.
+/// Base value of the firewall marks that identify routing mesh ports. A port's mark is this value combined with its
+/// protocol and port number.
 pub const MARK: u32 = 0x5ce0_0000;
 pub const MARK_MASK: u32 = 0xfffc_0000;
 

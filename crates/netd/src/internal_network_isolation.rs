@@ -8,16 +8,16 @@ use skep_model::id::{ContainerId, EndpointId};
 use skep_model::network_state::{DesiredEndpoint, GATEWAY_NETWORK, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A container's endpoint on `docker_gwbridge` that may reply to connections but not open them, because the container's
-/// other networks are all internal.
+/// A container's endpoint on `docker_gwbridge` that is allowed to reply to connections but not to open them, because
+/// the container's other networks are all internal.
 #[derive(Debug, Clone, Copy)]
 pub struct EgressBlockedEndpoint<'a> {
     pub endpoint: &'a DesiredEndpoint,
     pub bridge: &'a str,
 }
 
-/// Returns the gateway bridge endpoints of containers whose other networks are all internal. They may reply, but not
-/// open connections.
+/// Returns the `docker_gwbridge` endpoints of containers whose other networks are all internal. These endpoints are
+/// allowed to reply to connections, but not to open them.
 pub fn egress_blocked_endpoints(desired: &DesiredState) -> Vec<EgressBlockedEndpoint<'_>> {
     let gateway = desired.local.networks.iter().find_map(|network| match &network.kind {
         NetworkKind::Bridge { bridge, .. } if network.name == GATEWAY_NETWORK => Some((&network.id, bridge.as_str())),

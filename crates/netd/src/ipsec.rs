@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
-/// The mark of packets that must leave encrypted.
+/// The firewall mark of packets that IPsec must encrypt before they leave the host.
 pub const MARK: u32 = 0x5ce4_0000;
 
 /// Key length: an AES-128 key plus the salt required by RFC 4106.
@@ -29,7 +29,8 @@ pub fn mtu_with_encryption(mtu: u32) -> u32 {
     mtu.saturating_sub(OVERHEAD) / BLOCK_BYTES * BLOCK_BYTES
 }
 
-/// An IPsec security association: one direction between two nodes, under one of the swarm's keys.
+/// An IPsec security association, which protects one direction of the traffic between two nodes with one of the swarm's
+/// keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SecurityAssociation {
     pub source: IpAddr,
@@ -108,8 +109,9 @@ impl fmt::Display for IpsecChange {
     }
 }
 
-/// Builds the IPsec state for all peers in `keys`. All keys are accepted, since nodes learn of a new one at different
-/// times; packets are sent with the second-newest, which every node has.
+/// Builds the IPsec state for all peers in `keys`. Incoming packets are accepted under any of a peer's keys, since
+/// nodes learn of a new key at different times. Outgoing packets use the second-newest key, which every node already
+/// has.
 ///
 /// `own` is the address that other nodes know this node by, and `local` is the source address of its packets. They
 /// differ behind NAT.
@@ -148,8 +150,8 @@ fn derive_security_association(
     (SecurityAssociation { source, destination, spi }, SecretBytes(key.to_vec()))
 }
 
-/// Returns the changes from `have` to `want`, ordered so that no packet leaves unencrypted or needs a missing
-/// association.
+/// Returns the changes that turn the IPsec state `have` into `want`. They are ordered so that no packet leaves
+/// unencrypted in between, and no policy refers to a missing security association.
 pub fn diff_ipsec_state(want: &DesiredIpsec, have: &ObservedIpsec) -> Vec<IpsecChange> {
     let nothing = IpsecState::default();
     let want = match want {

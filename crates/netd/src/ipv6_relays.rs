@@ -34,7 +34,8 @@ enum Ipv6Access {
 /// The user-space proxies that forward IPv6 clients to those of this node's tasks that listen on IPv4 only.
 pub(crate) struct Ipv6Relays {
     runtime: Handle,
-    /// How IPv6 clients reach a container through a published port. Missing while the container does not listen at all.
+    /// How IPv6 clients reach each container port that is published. A port has no entry while the container does not
+    /// listen on it.
     access: BTreeMap<(ContainerId, Protocol, u16), Ipv6Access>,
 }
 

@@ -75,7 +75,8 @@ pub struct VxlanConfig {
     pub local: Option<IpAddr>,
     /// The link's MAC address, for tunnels that are not attached to a bridge.
     pub mac: Option<[u8; 6]>,
-    /// If set, the link is created only after the host has set up encryption for its traffic.
+    /// Whether the tunnel's traffic must be encrypted. If so, the link is created only after IPsec has been set up for
+    /// it.
     pub encrypted: bool,
 }
 
@@ -133,7 +134,8 @@ pub struct PolicyRoutingRule {
 pub enum PolicyRuleAction {
     /// Look up the route in this table.
     Table(u32),
-    /// Jump to the rule with this priority if the packet does not have the mark, skipping the rules in between.
+    /// If the packet does not have the rule's firewall mark, jump to the rule with this priority, skipping the rules in
+    /// between.
     OthersGoto(u32),
     /// Do nothing; serves as the target of an `OthersGoto` jump.
     Nothing,
@@ -187,7 +189,7 @@ pub struct DefaultRoute {
     pub gateway: IpAddr,
 }
 
-/// The target state of one network namespace.
+/// The desired kernel state of one network namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredNamespace {
     pub links: BTreeMap<String, LinkConfig>,
@@ -207,13 +209,13 @@ pub struct DesiredNamespace {
     pub table: Option<Table>,
     /// The nftables table that filters bridged frames.
     pub guard: Option<Table>,
-    /// The IPVS services, where IPVS is used.
+    /// The namespace's IPVS virtual services, or `None` if it does not use IPVS.
     pub balanced: Option<IpvsServices>,
     /// IPsec state; used only for the host namespace.
     pub encryption: DesiredIpsec,
 }
 
-/// The target kernel state of all network namespaces on this node.
+/// The desired kernel state of all network namespaces on this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredKernelState {
     pub namespaces: BTreeMap<NamespaceId, DesiredNamespace>,
@@ -264,7 +266,7 @@ pub struct ObservedNamespace {
     pub table_routes: BTreeSet<PolicyTableRoute>,
     /// The links on which netd created a route to `::1`.
     pub loopback_routes: BTreeSet<String>,
-    /// Values of the sysctls that were requested.
+    /// The current values of those sysctls that the desired state sets.
     pub sysctls: BTreeMap<String, String>,
     pub table: Option<Table>,
     /// skep's nftables table that filters bridged frames. It is not read in container namespaces.
@@ -289,8 +291,8 @@ pub const OVERLAY_TUNNEL: &str = "vxlan0";
 /// The sysctl that enables IPv4 forwarding.
 pub const FORWARDING_IPV4: &str = "net.ipv4.ip_forward";
 
-/// The sysctl that enables IPv6 forwarding. netd takes care that links keep accepting router advertisements when it is
-/// set.
+/// The sysctl that enables IPv6 forwarding. Setting it normally makes interfaces ignore router advertisements, so netd
+/// also adjusts their `accept_ra` setting.
 pub const FORWARDING_IPV6: &str = "net.ipv6.conf.all.forwarding";
 
 /// Name of the routing mesh's VXLAN link in the host namespace.

@@ -191,9 +191,9 @@ pub fn diff_desired_states(before: &DesiredKernelState, after: &DesiredKernelSta
     diff_against_observed(after, &ObservedKernelState { namespaces: namespaces.collect(), unreadable: Vec::new() })
 }
 
-/// Returns the operations that connect containers: they create a veth pair for each missing interface and configure the
-/// containers' namespaces. The observed state `seen` needs to cover only the containers' namespaces, not those that
-/// hold the bridges.
+/// Returns the operations that connect containers to their networks: creating a veth pair for each missing interface,
+/// and configuring the containers' namespaces. The observed state `seen` only has to cover the containers' namespaces,
+/// not the namespaces that hold the bridges.
 pub fn ops_to_connect_containers(wanted: &DesiredKernelState, seen: &ObservedKernelState) -> Vec<KernelOp> {
     let mut ops = Vec::new();
     for (netns, want) in &wanted.namespaces {
@@ -266,7 +266,8 @@ fn push_stale_routing_removals(
     }
 }
 
-/// Whether a link is no longer wanted and is netd's to delete: marked as ours, or attached to an overlay's bridge.
+/// Whether netd should delete a link. The link must be absent from the desired state, and either be marked as created
+/// by skep or be attached to an overlay's bridge.
 fn is_leftover_link(netns: &NamespaceId, name: &str, link: &ObservedLink, want: &DesiredNamespace) -> bool {
     if want.links.contains_key(name) {
         return false;

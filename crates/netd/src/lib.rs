@@ -97,7 +97,7 @@ pub struct NetdConfig {
 }
 
 impl NetdConfig {
-    /// Returns the directory that lists the namespaces by name.
+    /// Returns the directory in which netd bind-mounts network namespaces under readable names.
     pub fn named_netns_directory(&self) -> PathBuf {
         self.state.with_file_name("netns")
     }
@@ -111,7 +111,7 @@ impl NetdConfig {
 /// Runs netd until SIGTERM or SIGINT, leaving the kernel state in place on exit.
 ///
 /// # Errors
-/// The socket, the state file or netlink cannot be opened, or the worker thread died.
+/// The socket, the state file or netlink cannot be opened, or the thread that configures the kernel died.
 pub async fn run_netd(config: NetdConfig) -> Result<()> {
     server::run_server(config).await
 }
@@ -120,7 +120,7 @@ pub async fn run_netd(config: NetdConfig) -> Result<()> {
 /// arguments and set up logging.
 ///
 /// # Errors
-/// See [`run_server`].
+/// See [`run_netd`].
 pub fn main(config: NetdConfig) -> Result<()> {
     // One thread is enough for requests and DNS, and keeps memory use low. The runtime is never dropped, because the
     // worker thread blocks in it until the process exits.

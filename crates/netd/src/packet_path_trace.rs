@@ -26,7 +26,7 @@ const FAMILIES: [IpFamily; 2] = [IpFamily::V4, IpFamily::V6];
 /// The desired state, observed kernel state and counters from which the packet path to a service is traced.
 pub struct TraceInputs<'a> {
     pub desired: &'a DesiredState,
-    /// The target state, excluding container namespaces.
+    /// The desired kernel state, excluding container namespaces.
     pub wanted: &'a DesiredKernelState,
     pub seen: &'a ObservedKernelState,
     pub traffic: &'a BTreeMap<NamespaceId, NamespaceFlowsAndCounters>,
@@ -147,7 +147,8 @@ fn trace_ingress_port(facts: &TraceInputs<'_>, port: &DesiredIngressPort) -> Ing
     }
 }
 
-/// Returns the host namespace's problems, plus any conflict with another program that bound the port first.
+/// Lists the problems that affect a published port: differences from the desired state in the host's namespace, and any
+/// conflict with another program that bound the port first.
 fn ingress_port_problems(facts: &TraceInputs<'_>, port: &DesiredIngressPort) -> Vec<String> {
     let mut problems = describe_namespace_drift(facts, &NamespaceId::Host);
     let is_it = |taken: &HostPort| taken.protocol == port.protocol && taken.address.port() == port.published_port;
@@ -214,7 +215,7 @@ fn trace_ingress_backend(
     BackendPathTrace { task: task.clone(), name: task_name(facts, task), target, draining, way, connections }
 }
 
-/// Returns a task's name from any network that it is a backend on.
+/// Returns a task's name, such as `web.1.<task id>`, by looking it up among the load balancer backends of all networks.
 fn task_name(facts: &TraceInputs<'_>, task: &TaskId) -> String {
     let mut backends = facts.desired.cluster.services.iter().flat_map(|service| &service.backends);
     backends.find(|backend| backend.task == *task).map(|backend| backend.name.clone()).unwrap_or_default()

@@ -34,11 +34,12 @@ pub type ProtocolAndPort = (Protocol, u16);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PortOwner {
     Endpoint(EndpointId),
-    /// An endpoint's port whose traffic netd proxies in user space to the given target.
+    /// The port is published by a container's endpoint, and netd proxies its traffic in user space to the given
+    /// container address.
     Relay(EndpointId, SocketAddr),
-    /// A published port that netd proxies from an IP family in which the container has no address. This lets clients
-    /// that resolve `localhost` to `::1` reach an IPv4-only container. The user did not request it, so it is skipped
-    /// without an error if the port is in use.
+    /// A published port in an IP family in which the container has no address. netd proxies it to the container's
+    /// address in the other family, so that clients that resolve `localhost` to `::1` reach an IPv4-only container. The
+    /// user did not ask for this, so it is skipped without an error if the port is in use.
     BestEffortRelay(EndpointId, SocketAddr),
     Ingress(ServiceId),
 }

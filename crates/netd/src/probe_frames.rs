@@ -57,11 +57,13 @@ pub struct FrameAddresses {
 pub struct PeerNotice {
     /// The sender's MTU on this network.
     pub mtu: u32,
-    /// Number of nodes that may probe the sender. They slow down if there are many.
+    /// Number of nodes that might be probing the sender. The higher it is, the less often each of them probes the
+    /// sender.
     pub peer_count: u64,
     /// Tasks of the sender that have ended.
     pub ended_tasks: Vec<TaskId>,
-    /// A token that the receiver should send back. This is the fallback for a host whose firewall drops probes.
+    /// If set, a token that the receiving netd should send back. This proves reachability even if a firewall on the
+    /// receiving host drops ordinary probes.
     pub echo_request: Option<u32>,
     pub echo_reply: Option<u32>,
 }

@@ -18,9 +18,9 @@ const HOPS_PREFIX: u8 = 16;
 const HOPS_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd73, 0x6b65, 0x702d, 0x6d65, 0x7368, 0, 0, 0);
 const HOPS_PREFIX_IPV6: u8 = 112;
 
-/// The bits of the firewall mark that route a reply through the routing mesh tunnel, back to the node that forwarded
-/// the connection. They hold the prefix [`MARK`] followed by that node's 16-bit number. The low 12 bits are left for
-/// the host's own use.
+/// The bits of the firewall mark that skep uses to route a reply through the routing mesh tunnel, back to the node that
+/// forwarded the connection. They hold the fixed prefix [`MARK`], followed by the 16-bit number that identifies that
+/// node in the mesh. The low 12 bits are left for the host's own use.
 pub const MARK_MASK: u32 = 0xffff_f000;
 pub const MARK: u32 = 0x7000_0000;
 /// The bits of a routing mesh firewall mark that hold its fixed prefix, as opposed to a node's number.

@@ -20,10 +20,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};
 
-/// Capacity of the worker's request queue. Callers wait while it is full.
+/// Capacity of the queue of requests to netd's worker thread, which configures the kernel. Callers wait while it is
+/// full.
 const QUEUE_LENGTH: usize = 64;
 
-/// Runs netd's worker and gRPC server until SIGTERM or SIGINT; see [`crate::run_netd`].
+/// Runs netd's gRPC server and the worker thread that configures the kernel, until SIGTERM or SIGINT; see
+/// [`crate::run_netd`].
 pub(crate) async fn run_server(config: NetdConfig) -> Result<()> {
     raise_descriptor_limit();
     kernel::sysctl::raise_neighbour_limits();
@@ -97,7 +99,8 @@ fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<WorkerEvent>) -> Result
     Ok(ended)
 }
 
-/// Starts a thread that notifies the worker of kernel changes. At most one notification is pending at a time.
+/// Starts a thread that tells netd's worker thread when the kernel's network state has changed. At most one
+/// notification is pending at a time.
 fn spawn_netlink_watcher(inputs: mpsc::Sender<WorkerEvent>, changed: Arc<AtomicBool>) -> Result<()> {
     let watch = kernel::netlink_watcher::NetlinkWatcher::open()?;
     let run = move || {

@@ -13,8 +13,8 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
-/// Maximum number of TCP connections or UDP clients per port. Further TCP connections wait; for UDP, the clients idle
-/// the longest are evicted.
+/// Maximum number of TCP connections or UDP clients per proxied port. Further TCP connections wait. For UDP, the
+/// clients that have been idle the longest are evicted.
 const CLIENTS_MAX: usize = 4096;
 /// Number of UDP clients evicted at a time.
 const EVICTION_BATCH: usize = CLIENTS_MAX / 8;

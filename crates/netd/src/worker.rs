@@ -32,11 +32,12 @@ use tokio::sync::mpsc;
 
 /// Interval between retries of failed operations.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval between full checks, which catch changes that produce no kernel event.
+/// Interval between full comparisons of the kernel's network state with the desired state. They catch changes for which
+/// the kernel sends no notification.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay between a kernel event and the check it triggers, so that a burst of events causes one check.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// A burst of commands is considered over after this long without a command.
+/// A burst of requests to netd is considered over after this long without a request.
 const BURST_END_DELAY: Duration = Duration::from_millis(500);
 /// After checking the kernel for external changes, netd pauses for this multiple of the check's duration, so that
 /// checks take at most about a tenth of the time.
@@ -76,7 +77,7 @@ pub struct ReconcileWorker {
     files: StateFiles,
     names_directory: PathBuf,
     overlay_directory: PathBuf,
-    /// The desired state. Only the worker writes it; the DNS resolvers read it.
+    /// The desired network state. Only netd's worker thread writes it; the DNS resolvers read it.
     desired: Arc<RwLock<DesiredState>>,
     kernel: KernelNetworkHandle,
     ports: ReservedPorts,
@@ -84,8 +85,8 @@ pub struct ReconcileWorker {
     ipv6_relays: Ipv6Relays,
     balancer: Box<dyn LoadBalancer>,
     prober: Arc<ProberHandle>,
-    /// The addresses of lost nodes that are briefly removed from IPVS to reset their connections, each batch with the
-    /// time at which it is added back. Oldest first.
+    /// Backend addresses on unreachable nodes that are briefly removed from IPVS to reset their connections. Each batch
+    /// has the time at which it is added back, and the oldest comes first.
     ipvs_suspensions: Vec<(Instant, FlowDestinations)>,
     /// The link that carries the tunnels, as of the last reconciliation.
     underlay: Option<UnderlayLink>,
@@ -93,7 +94,8 @@ pub struct ReconcileWorker {
     source: Option<IpAddr>,
     /// VXLAN links on the host that skep did not create, as of the last reconciliation.
     foreign_tunnels: BTreeMap<String, TunnelId>,
-    /// Whether a downgrade to a version before 0.4 is being prepared.
+    /// Whether netd is about to be replaced by a version before 0.4, and so adds rules that let open routing mesh
+    /// connections survive that downgrade.
     prepares_downgrade: bool,
     /// The endpoints that currently get no default route, as last returned by
     /// [`crate::internal_network_isolation::endpoints_without_default_route`].
@@ -171,12 +173,12 @@ impl ReconcileWorker {
         Ok(worker)
     }
 
-    /// Creates the prober that works on this worker's desired state.
+    /// Creates the prober, which tests the tunnels to the other nodes in netd's desired network state.
     pub fn create_prober(&self) -> PeerProber {
         PeerProber::new(self.prober.clone(), self.desired.clone(), self.overlay_directory.clone())
     }
 
-    /// Processes inputs until all senders are dropped.
+    /// Runs netd's worker thread, which handles the requests and events from `inputs` until all senders are dropped.
     pub fn run(mut self, mut inputs: mpsc::Receiver<WorkerEvent>) {
         loop {
             let next_check = self.next_check_time();
@@ -221,9 +223,9 @@ impl ReconcileWorker {
         self.check_deadline = self.check_deadline.or_else(|| Some(Instant::now() + CHECK_PAUSE_MAX));
     }
 
-    /// Postpones a pending check of the kernel for external changes until the current burst of commands ends, but not
-    /// beyond a deadline. Checking earlier would be wasted, because netd itself causes most kernel events during a
-    /// burst.
+    /// Postpones a pending check of the kernel for external changes until the current burst of requests to netd ends,
+    /// but not beyond a deadline. An earlier check would be wasted, because most kernel notifications during a burst
+    /// are caused by netd's own changes.
     fn postpone_drift_check(&mut self) {
         if let (Some(check), Some(deadline)) = (self.next_check, self.check_deadline) {
             self.next_check = Some(check.max(Instant::now() + BURST_END_DELAY).min(deadline.max(check)));

@@ -14,7 +14,8 @@ use tracing::{Span, debug_span};
 
 type ReplySender<T> = oneshot::Sender<Result<T>>;
 
-/// A request received on netd's socket, with the channel for its reply.
+/// A request received on netd's socket, with the channel for its reply. It is passed to netd's worker thread, which
+/// configures the kernel.
 pub enum WorkerCommand {
     SyncLocal(LocalNetState, ReplySender<()>),
     PutNetwork(DesiredNetwork, ReplySender<()>),
@@ -34,7 +35,7 @@ pub enum WorkerCommand {
         reply: ReplySender<NetdStatus>,
     },
     Verify(ReplySender<Vec<String>>),
-    /// Traces a service, given by id or name.
+    /// Reports the paths that packets take to a service's tasks. The service is given by id or name.
     Trace(String, ReplySender<ServicePathTrace>),
 }
 
@@ -76,7 +77,7 @@ pub fn send_reply<T>(reply: ReplySender<T>, result: Result<T>) {
     }
 }
 
-/// An event that wakes the worker, other than a timer.
+/// An event, other than a timer, that wakes netd's worker thread.
 pub enum WorkerEvent {
     Command(Box<WorkerCommand>),
     KernelChanged,

@@ -14,11 +14,11 @@ pub struct DecodeError {
     source: MsgpackReadError,
 }
 
-/// Encodes a model value.
+/// Encodes a value of a `skep_model` type as MessagePack.
 ///
 /// # Panics
-/// Never for model types: they hold no map with non-string keys that MessagePack
-/// could refuse and writing to memory cannot fail.
+/// If the value cannot be serialized. That never happens for `skep_model` types, because they contain nothing that
+/// MessagePack cannot represent and writing to memory cannot fail.
 #[expect(clippy::expect_used, reason = "serialising plain data into memory has no failure case")]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("plain data always serialises")
@@ -32,8 +32,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_msgpack(bytes).map_err(|source| DecodeError { what: std::any::type_name::<T>(), source })
 }
 
-/// Decodes a worker's report and drops the fields that this version does not know. This manager cannot validate such
-/// fields, so they must not reach the Raft log, where a newer manager might find them invalid and reject the entry.
+/// Decodes a report from a node's agent and drops the fields that this skep version does not know. This manager cannot
+/// validate such fields, so they must not reach the Raft log, where a newer manager might find them invalid and reject
+/// the entry.
 ///
 /// # Errors
 /// See [`decode`].

@@ -16,15 +16,17 @@ const CHUNK_BYTES_MAX: usize = 32 * 1024;
 pub const PIECES_QUEUED_MAX: usize = 4;
 /// How long to wait for the peer to close its half of a finished call.
 const CLOSE_MAX: Duration = Duration::from_secs(5);
-/// Size of the buffer between a tunnel and its user.
+/// Size of the in-memory pipe between a gRPC tunnel and the code that reads and writes through it.
 pub const BUFFER_BYTES: usize = 64 * 1024;
 
-/// Creates an in-memory pipe with one end for the user and one for the tunnel.
+/// Creates an in-memory pipe. One end is for the code that uses a tunnel, and the other is relayed over the tunnel's
+/// gRPC call.
 pub fn new_duplex_pipe() -> (DuplexStream, DuplexStream) {
     tokio::io::duplex(BUFFER_BYTES)
 }
 
-/// Returns the first message of a tunnel, which names its `target`.
+/// Returns the first message of a tunnel's gRPC call. `target` says what to connect to: the id of a requested tunnel,
+/// or the id of a node.
 pub fn build_tunnel_open_message(target: impl Into<String>) -> TunnelPiece {
     TunnelPiece { target: target.into(), ..TunnelPiece::default() }
 }
@@ -33,7 +35,7 @@ pub fn build_tunnel_open_message(target: impl Into<String>) -> TunnelPiece {
 /// outgoing type: the chunk itself for a client, a `Result` for a server.
 ///
 /// # Errors
-/// The peer or `io` fails. Dropping `io` then notifies its user.
+/// The peer or `io` fails. `io` is then dropped, which its other end sees as a closed connection.
 pub async fn relay_over_grpc<O: Send>(
     io: impl AsyncRead + AsyncWrite,
     incoming: impl Stream<Item = Result<TunnelPiece, Status>>,

@@ -39,7 +39,7 @@ const PROBES: u32 = 3;
 const UNACKNOWLEDGED_MAX_MS: u32 = 20_000;
 
 /// Counts the live [`Backend`] values of each swarm task. Routing tables and in-flight requests keep those values
-/// alive, so a task with none is no longer used by the proxy.
+/// alive, so once a task's count is zero, the proxy no longer uses that task.
 pub(crate) type BackendRefCountsByTask = Arc<watch::Sender<BTreeMap<TaskId, usize>>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,7 +57,7 @@ pub(crate) struct Backend {
     /// One connection pool per worker thread.
     pools: Vec<Mutex<ConnectionPool>>,
     failed_at: RwLock<Option<Instant>>,
-    /// Set if the backend is another node.
+    /// If the backend is another node's proxy, the monitor that tracks whether that node responds.
     monitor: Option<Arc<PeerMonitor>>,
 }
 
@@ -138,7 +138,8 @@ impl Backend {
         self.pools[worker_threads::current_worker_index()].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the backend's node is silent, or a connection to the backend has failed recently.
+    /// Whether the backend is on another node that has stopped responding, or a connection to the backend has failed
+    /// recently.
     pub(crate) fn is_failing(&self) -> bool {
         self.monitor.as_ref().is_some_and(|monitor| monitor.is_silent())
             || self
@@ -205,7 +206,8 @@ impl Backend {
         }
     }
 
-    /// Awaits `work`, but fails if the backend's node goes silent and `may_give_up` returns true at that time.
+    /// Awaits `work`, but fails if the backend is on another node that stops responding, provided that the closure
+    /// `may_give_up` returns true at that time.
     async fn await_unless_node_unresponsive<T>(
         &self,
         mut work: impl Future<Output = T> + Unpin,

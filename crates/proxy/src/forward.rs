@@ -158,8 +158,9 @@ async fn forward_request(
     Ok(response.map(|_| Either::Right(Full::default())))
 }
 
-/// Waits up to `silence_max` for the backend's response, `answer`. The wait is extended as long as `meter` shows that
-/// more of the request body was forwarded, so that a long upload does not time out.
+/// Waits up to `silence_max` for `answer`, the future that yields the backend's response. The wait is extended as long
+/// as the byte counter `meter` shows that more of the request body was forwarded, so that a long upload does not time
+/// out.
 async fn with_idle_timeout<T>(
     silence_max: Duration,
     meter: Option<&ByteCounter>,

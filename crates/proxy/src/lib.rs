@@ -39,8 +39,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// proxy has died.
 const FIRST_TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the proxy until the agent shuts it down. With `replaces`, it shares the ports with the old proxy that it is
-/// about to replace.
+/// Runs the HTTPS proxy until the agent shuts it down. If `replaces` is set, an old proxy process is still running, and
+/// this one binds the same ports alongside it.
 ///
 /// # Errors
 /// A port or the control socket cannot be bound.

@@ -34,7 +34,8 @@ const STALLED_MAX_MS: u32 = 120_000;
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 const STREAMS_MAX: u32 = 256;
 
-/// Binds a port on all addresses. Fails if the port already has a listener, unless `replaces` is set.
+/// Binds a port on all addresses. Fails if the port already has a listener, unless `replaces` is set because this
+/// process is taking over from an old proxy process.
 pub(crate) fn bind_port(port: u16, replaces: bool) -> io::Result<std::net::TcpListener> {
     let bind = |is_shared: bool| {
         let socket = |family| {

@@ -4,8 +4,8 @@
 use skep_model::https_routing::{HttpsRoute, decode_percent_escape, is_dot_segment, normalise_percent_encoding};
 use std::borrow::Cow;
 
-/// Maximum number of times that a request path may be percent-encoded. Nested encodings matter because each server or
-/// framework behind the proxy may decode the path once more.
+/// Maximum number of nested layers of percent-encoding that a request path is allowed to have. Nesting matters because
+/// each server or framework behind the proxy could decode the path once more.
 const DECODINGS_MAX: usize = 4;
 
 #[derive(Debug, PartialEq, Eq)]

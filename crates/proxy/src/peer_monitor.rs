@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Interval between checks whether the node has responded.
+/// How often the proxy checks whether another node to which it forwards requests has sent any data.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of check intervals without traffic after which the proxy stops monitoring another node.
 const IDLE_CHECKS_MAX: u32 = 40;
@@ -35,20 +35,21 @@ static PROBE_RATE_LIMIT: Mutex<()> = Mutex::const_new(());
 #[derive(Default)]
 pub(crate) struct PeerMonitor {
     is_silent: watch::Sender<bool>,
-    /// Signals each time the node has been silent for five seconds.
+    /// Notified each time the other node is considered lost, which is after it has not responded for five seconds.
     losses: watch::Sender<()>,
     has_responded: AtomicBool,
-    /// Wakes the monitoring task. The monitor, that task and each request in flight hold one reference.
+    /// Wakes the Tokio task that monitors the node. Its reference count also shows whether requests are in flight: this
+    /// struct and that task hold one reference each, and so does each request.
     wakeup: Arc<Notify>,
 }
 
-/// Keeps a node watched for as long as a request to it is in flight.
+/// A guard that keeps another node monitored for as long as a request to it is in flight.
 pub(crate) struct RequestInFlight {
     _wakeup: Arc<Notify>,
 }
 
 impl PeerMonitor {
-    /// Starts a task that watches `address` until the monitor is dropped.
+    /// Starts a Tokio task that monitors the proxy at `address` until the returned monitor is dropped.
     pub(crate) fn start(address: SocketAddr) -> Arc<Self> {
         let monitor = Arc::new(Self::default());
         tokio::spawn(watch_peer(Arc::downgrade(&monitor), monitor.wakeup.clone(), address));
@@ -72,7 +73,8 @@ impl PeerMonitor {
         self.is_silent.subscribe().wait_for(|is_silent| *is_silent).await.expect("`self` holds the sender");
     }
 
-    /// Returns a future that completes when the node is next found to be lost.
+    /// Returns a future that completes the next time that the other node is considered lost, after several seconds
+    /// without a response.
     pub(crate) fn wait_until_peer_lost(&self) -> impl Future<Output = ()> + use<> {
         let mut losses = self.losses.subscribe();
         async move {

@@ -12,10 +12,11 @@ use tokio::net::TcpStream;
 pub(crate) struct PeerStream {
     stream: TcpStream,
     monitor: Weak<PeerMonitor>,
-    /// Whether the last read found no data. The next data then shows that the node is alive, whereas buffered data does
-    /// not.
+    /// Whether the last read found no data. If so, the next data that arrives proves that the other node is alive. Data
+    /// that was already buffered proves nothing, because it could be old.
     is_drained: bool,
-    /// Completes when the node is lost, and is `None` afterwards.
+    /// A future that completes when the other node is considered lost because it has stopped responding. `None` once
+    /// that has happened.
     loss: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
@@ -29,7 +30,8 @@ impl PeerStream {
         }
     }
 
-    /// Turns a pending operation into an error once the node is lost.
+    /// Turns a pending read or write into an error once the other node is considered lost because it has stopped
+    /// responding.
     fn fail_if_peer_lost<T>(
         &mut self,
         operation: Poll<io::Result<T>>,

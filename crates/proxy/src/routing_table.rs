@@ -56,8 +56,8 @@ pub(crate) struct RouteEntry {
     /// that node's proxy, which can therefore appear several times.
     backends: Vec<Arc<Backend>>,
     turn: AtomicUsize,
-    /// The nodes whose last response said that they have no task for this route, and when. Without a leader, nothing else
-    /// reports that their tasks have ended.
+    /// The nodes whose proxy last responded that it has no task for this route, each with the time of that response.
+    /// While the swarm has no leader, this is the only way to learn that their tasks have ended.
     nodes_without_task: RwLock<BTreeMap<SocketAddr, Instant>>,
 }
 

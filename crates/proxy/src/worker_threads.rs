@@ -45,7 +45,7 @@ impl WorkerThreads {
         Ok(Self { handles: (0..*COUNT).map(start).collect::<io::Result<_>>()?, turn: AtomicUsize::default() })
     }
 
-    /// Returns the worker for the next connection, in round-robin order.
+    /// Returns the runtime of the worker thread that gets the next connection, in round-robin order.
     pub(crate) fn next_runtime(&self) -> &Handle {
         &self.handles[self.turn.fetch_add(1, Ordering::Relaxed) % self.handles.len()]
     }

@@ -23,7 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
-/// Maximum number of pending writes. Further writers wait for a free slot.
+/// Maximum number of pending writes. Further writers wait until one has completed.
 const WRITES_MAX: usize = 1024;
 
 /// The layout and tuning of a database.
@@ -31,20 +31,22 @@ const WRITES_MAX: usize = 1024;
 pub struct DatabaseSettings {
     /// The names of the database's tables.
     ///
-    /// If sled's file is damaged, a table may silently revert to an older state. Only the last table in this list is
-    /// checked for that, and the check works only if that table holds just a few short records.
+    /// If sled's file is damaged, a table can silently revert to an older state. This is detected only for the last
+    /// table in this list, and only if that table fits into one sled page. Put a table with a few short, critical
+    /// records last.
     pub tables: &'static [&'static str],
     /// Size of the in-memory page cache.
     pub cache_bytes: u64,
     /// sled's segment size, which is fixed when the database is created.
     pub segment_bytes: usize,
-    /// Maximum number of changes between two flushes. Including page splits and merges, this many changes must write
-    /// less than one sled segment, or sled can deadlock.
+    /// Maximum number of changes between two flushes of sled. sled can deadlock if one flush writes `segment_bytes` or
+    /// more, so this many changes must stay below that size, including page splits and merges.
     pub changes_per_flush: usize,
     /// Whether to reopen the database and continue after an error. Only suitable if records are independent, so that a
     /// later one may be written although an earlier one was not.
     pub reopens_after_errors: bool,
-    /// Fault injection for the simulation: acknowledges writes before they are durable.
+    /// Fault injection for simulation tests: if this function returns true, writes are acknowledged before they are
+    /// durable.
     #[cfg(skep_simulated)]
     pub acknowledges_early: fn() -> bool,
 }

@@ -50,8 +50,9 @@ impl WriteBatchCounter {
         Ok(())
     }
 
-    /// Writes the current batch's sequence number to the separate check file, once the batch is durable. That file is
-    /// not synced, because an outdated number in it can only let a lost write go undetected.
+    /// Writes the current batch's sequence number to a separate file, against which the database is checked when it is
+    /// next opened. Call this once the batch is durable. The file is not synced, because an outdated number in it never
+    /// causes a false alarm; at worst a lost write goes undetected.
     pub(crate) fn mark_batch_durable(&self) -> io::Result<()> {
         self.file.write_all_at(&[self.newest.to_be_bytes(), (!self.newest).to_be_bytes()].concat(), 0)
     }

@@ -90,8 +90,9 @@ fn open_tables(path: &Path, settings: &DatabaseSettings) -> sled::Result<(sled::
     Ok((sled, tables))
 }
 
-/// Creates the database directory, accessible only to root, and removes unfinished sled snapshots. sled would otherwise
-/// treat the newest as complete. Removing them is safe, because the log that they summarize is still there.
+/// Creates the database directory, accessible only to root, and removes any partly written sled snapshot files. sled
+/// would otherwise load the newest of those as if it were complete. Removing them is safe, because sled can rebuild a
+/// snapshot from its log.
 fn prepare_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
     std::fs::set_permissions(path, Permissions::from_mode(DIRECTORY_MODE))?;

@@ -31,8 +31,8 @@ struct FailureLogHistory {
 #[derive(Debug)]
 struct LastLoggedFailure {
     at: Instant,
-    /// Number of consecutive log lines about this failure before the most recent one. Each of them doubles the wait
-    /// until the next line.
+    /// Number of times in a row that this same failure has been logged again. Each time doubles the wait until the next
+    /// log line.
     repeats: u32,
     reason: String,
     /// Number of failures that were not logged since the last log line.
@@ -43,7 +43,7 @@ struct LastLoggedFailure {
 
 impl LogLimiter {
     /// Records a failure. Returns `Some` if it should be logged, with the number of failures suppressed since the last
-    /// log line. A changed reason is logged within a minute.
+    /// log line. If `reason` differs from the one last logged, the failure is suppressed for at most a minute.
     pub fn record_failure(&self, reason: impl ToString, now: Instant) -> Option<u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).record_failure(reason.to_string(), now)
     }

@@ -102,8 +102,8 @@ async fn update_if_tag_changed(context: &JobContext, service: &Service) -> Resul
     context.control.update_service_image(service, (&next.image, next.image_pin.as_ref()), &found).await
 }
 
-/// Resolves a tag's digest with HEAD, and fetches the manifest only if the digest is new, because registries count each
-/// GET against a pull limit.
+/// Asks the registry which digest `tag` points to. Uses a HEAD request, and fetches the manifest only if the digest is
+/// new, because registries count each GET against a pull limit.
 async fn fetch_registry_digest(context: &JobContext, service: &Service, tag: &str) -> Result<String> {
     let images = context.engine.images();
     let present = &service.spec.task.container;

@@ -47,12 +47,14 @@ enum UpkeepJob {
     UserCertificate(ServiceId),
     Tag(ServiceId),
     Backups(ServiceId),
-    /// Runs one phase of moving volumes to another node. Holds the source node, the move's ID and the phase's number.
+    /// The job that runs one phase of moving volumes to another node. Holds the source node, the move's ID and the
+    /// phase's number.
     Move(NodeId, String, u8),
     Mark(MarkVolumeStaleRequest),
 }
 
-/// Runs the upkeep jobs while this manager is the leader, until the future is dropped.
+/// Runs the swarm's background jobs, such as backups, certificate renewals and volume moves, whenever this manager is
+/// the leader. Runs until the future is dropped.
 pub async fn run_leader_jobs(engine: Engine, control: ControlApi, acme: AcmeSettings) -> Infallible {
     let context = Arc::new(JobContext::new(engine, control.clone(), acme));
     let mut running = BTreeMap::<UpkeepJob, AbortOnDropHandle<()>>::new();

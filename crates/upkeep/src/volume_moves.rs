@@ -88,8 +88,8 @@ struct NodeDiskSpace {
     reserve_bytes: u64,
 }
 
-/// Checks that the volumes being moved fit on the target node's disk, while leaving the reserve of free space
-/// untouched.
+/// Checks that the volumes being moved fit on the destination node's disk, without using the space that this node must
+/// keep free.
 async fn check_target_disk_space(control: &ControlApi, from: &NodeId, moving: &VolumeMove) -> Result<()> {
     let Some(first) = moving.volumes.first() else { return Ok(()) };
     let mut bytes = 0;
@@ -203,8 +203,9 @@ fn has_current_volume_copy(control: &ControlApi, node: &NodeId, volume: &str) ->
     copies.any(|copy| copy.status == VolumeCopyStatus::Current && copy.node_id == *node && copy.name == volume)
 }
 
-/// Tells `node` to remove the volume copies that a move left behind on it, retrying while the node is unreachable.
-/// `method` and `verb` select the node's API endpoint. Returns the volumes for which the removal did not fail.
+/// Tells `node` to remove the volume copies that a move left behind on it, retrying while the node is unreachable. The
+/// request is `method` on `/skep/volumes/NAME/VERB`, where VERB is `verb`. Returns the volumes for which the removal
+/// did not fail.
 async fn remove_volume_copies(
     control: &ControlApi,
     node: &NodeId,

@@ -18,8 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-/// Timeout for a direct connection and its handshake. Behind a firewall that drops packets, each transfer therefore
-/// waits this long before it uses the tunnel.
+/// Timeout for connecting directly to the node that sends an image, including the handshake. If a firewall drops the
+/// packets, each transfer waits this long before it falls back to the tunnel that the leader relays.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// How long an image's sender may take to offer the receiver a direct connection and get its answer. The offer is a
 /// random token, sent through the tunnel that the leader relays.
@@ -53,7 +53,8 @@ impl ImageTransferListener {
         }
     }
 
-    /// Offers a direct connection to the receiver. Returns the connection, if the receiver made one, and the tunnel.
+    /// Offers the node that receives an image a direct connection, as an alternative to the `tunnel` that the leader
+    /// relays. Returns the direct connection, if the receiver made one, and gives `tunnel` back.
     pub(super) async fn offer_direct_connection(
         &self,
         receiver: &NodeId,
@@ -122,8 +123,8 @@ impl ImageTransferListener {
         }
     }
 
-    /// Responds to a sender's offer. Returns the direct connection, or `None` if the image must come through the
-    /// tunnel.
+    /// Responds to the offer of a direct connection from the node that sends an image. Returns the connection, or
+    /// `None` if the image must come through the tunnel that the leader relays.
     pub(super) async fn respond_to_connection_offer(
         &self,
         source: &FindImageSourceResponse,

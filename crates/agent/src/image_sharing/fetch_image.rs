@@ -153,8 +153,8 @@ impl ImageSharing {
         Ok((decode(&first.data)?, ImageFetchStream { incoming, outgoing }))
     }
 
-    /// Receives the image `name` from another node. If `pulled` describes an image that is being pulled from a
-    /// registry, receives only layers for that image.
+    /// Receives the image `name` from another node. `pulled` is set if this node is in the middle of pulling the image
+    /// from a registry and already has its config and manifests; only layers are received then.
     pub(super) async fn receive_image(
         &self,
         source: &FindImageSourceResponse,

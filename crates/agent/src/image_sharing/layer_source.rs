@@ -8,12 +8,12 @@ use skep_model::node_images_and_volumes::FindImageSourceRequest;
 use skep_model::task::Task;
 use tokio::sync::Mutex;
 
-/// The swarm as a source of the layers of one image.
+/// Supplies the layers of an image that is being pulled by fetching them from other swarm nodes.
 pub(crate) struct SwarmLayerSource<'a> {
     sharing: &'a ImageSharing,
     image_request: FindImageSourceRequest,
-    /// The open RPC in which the leader chose this node to download the remaining layers. Other nodes that need those
-    /// layers wait until it is dropped.
+    /// The open RPC in which the leader told this node to download the remaining layers from the registry. Other nodes
+    /// that need those layers wait until the RPC is dropped.
     turn: Mutex<Option<ImageFetchStream>>,
 }
 

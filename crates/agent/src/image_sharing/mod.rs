@@ -56,17 +56,17 @@ pub(crate) struct ImageSharing {
     /// session in which it was sent. The mutex is held while reporting, so that an older report cannot overtake a newer
     /// one.
     reported: tokio::sync::Mutex<Option<(u64, NodeImagesAndVolumes)>>,
-    /// One lock for each image that is being fetched: many tasks wait for one transfer.
+    /// One lock for each image that is being fetched, so that all tasks that need the image share a single transfer.
     fetches: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
-    /// Notified when a pull has unpacked a layer, so that the layer can be reported for other nodes that may be waiting
-    /// for it. The engine emits no event for this.
+    /// Notified when an image pull has unpacked a layer, so that the layer is reported to the leader for the benefit of
+    /// other nodes that are waiting for it. The engine emits no event for an unpacked layer.
     pub(crate) layer_came: Notify,
     meter: VolumeUsageMeter,
 }
 
 impl ImageSharing {
-    /// Starts sharing images with other nodes. For as long as the returned value lives, the engine consults it before
-    /// pruning an image.
+    /// Starts sharing images with other nodes. For as long as the returned value lives, the engine asks it whether the
+    /// swarm still needs an image before pruning that image.
     pub(crate) fn start(engine: Engine, identity: Identity, address: IpAddr) -> Arc<Self> {
         let direct_listener = ImageTransferListener::new(identity.clone(), address);
         let sharing = Arc::new(Self {
@@ -88,7 +88,7 @@ impl ImageSharing {
         self.meter.run_measuring_loop(&self.engine).await;
     }
 
-    /// Reports the inventory at the start of each session, and whenever images or volumes change.
+    /// Reports this node's images and volumes to the leader at the start of each session, and whenever they change.
     pub(crate) async fn run_inventory_report_loop(&self, view: watch::Receiver<SwarmView>) {
         let mut view = self.view.get_or_init(|| view).clone();
         let (_, mut events) = self.engine.events().subscribe(None);
@@ -177,7 +177,8 @@ impl ImageSharing {
         Ok(InventoriesClient::new(channel))
     }
 
-    /// Sends an image to the node at the other end of `tunnel`: directly if that node can connect, else through it.
+    /// Sends an image to the node `receiver`. Uses a direct connection if that node can open one, and otherwise
+    /// `tunnel`, which the leader relays.
     pub(crate) async fn send_image(&self, granted: PeerFetchPermission<'_>, receiver: NodeId, tunnel: DuplexStream) {
         let sent = match self.direct_listener.offer_direct_connection(&receiver, tunnel).await {
             // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.

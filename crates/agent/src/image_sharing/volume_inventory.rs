@@ -15,8 +15,8 @@ const MEASURE_PERIOD: Duration = Duration::from_secs(10);
 /// The interval between two measurements of a volume's size is at least this multiple of the time that a measurement
 /// takes. Volumes with many files take longer, so they are measured less often.
 const MEASURE_COST_SHARE: u32 = 200;
-/// A volume's new size is reported only if it changed by more than the old size divided by this number, because each
-/// report causes a write to the swarm's store.
+/// Divisor that sets the smallest change of a volume's size worth reporting: 10 means more than a tenth of the old
+/// size. Smaller changes are ignored, because each report causes a write to the swarm's store.
 const CHANGE_SHARE: u64 = 10;
 
 /// The volume sizes and free disk space to report to the leader, as last measured.

@@ -20,10 +20,12 @@ pub(super) fn file_template_functions(template: &str, values: &TemplateValues) -
     functions
 }
 
-/// Implements the template function `secret` or `config`, which returns a file's content by its target name.
+/// Implements the template function `secret` or `config`, which returns the content of one of the task's secrets or
+/// configs, given its file name in the container.
 struct SecretOrConfigLookup {
     kind: &'static str,
-    /// The contents by target name; `None` for a content that is not UTF-8.
+    /// The contents of the secrets or configs, by their file name in the container. A content that is not UTF-8 is
+    /// `None`.
     contents: BTreeMap<String, Option<Value>>,
     template: String,
 }

@@ -24,7 +24,8 @@ const FIELDS: [CronField; 6] = [
     CronField { name: "weekday", last: 6, count: 7, unit: Some('d') },
 ];
 
-/// Rewrites robfig/cron syntax into plain cron: quotes, `?`, steps from a single value, and days or weeks in `@every`.
+/// Rewrites the extensions of Go's robfig/cron library into plain cron syntax. These are quotes, `?`, steps from a
+/// single value such as `5/10`, and days or weeks in `@every`.
 pub(super) fn rewrite_to_plain_cron(pattern: &str) -> String {
     let (prefix, mut words) = split_zone_and_fields(pattern);
     if let Some(span) = duration_after_every_keyword(&words) {
@@ -66,8 +67,8 @@ pub(super) fn reject_misleading_pattern(pattern: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Splits a pattern into its time zone prefix and its other words. Removes quotes, which a label list in a compose file
-/// leaves in the value.
+/// Splits a cron pattern into its time zone prefix and its other words. Also removes quotes, because they remain part
+/// of the value when a compose file has a label such as `- key="value"`.
 fn split_zone_and_fields(pattern: &str) -> (Option<String>, Vec<String>) {
     let unquoted = pattern.replace(['"', '\'', '\\'], "");
     let mut words = unquoted.split_whitespace().map(str::to_owned).peekable();

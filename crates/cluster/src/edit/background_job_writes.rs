@@ -19,8 +19,8 @@ pub fn update_service_status(store: &Store, id: &ServiceId, note: impl FnOnce(&m
     if service == **present { Vec::new() } else { vec![Write::put(Object::Service(Arc::new(service)))] }
 }
 
-/// Updates the credentials of all services that use the same user name for `registry`. Returns the names of those
-/// services and the writes.
+/// Stores a new login for `registry` in all services that already pull from it with the same user name. Returns the
+/// names of those services and the writes.
 pub fn update_registry_credentials(
     store: &Store,
     registry: &str,
@@ -55,7 +55,7 @@ pub fn update_registry_credentials(
     (names, writes)
 }
 
-/// Creates or replaces a secret that the managers keep for themselves.
+/// Creates or replaces an internal secret, which is for the managers' own use rather than for a service.
 pub fn put_internal_secret(store: &Store, spec: SecretSpec, ids: &mut dyn IdSource) -> Vec<Write> {
     let new = || Secret { id: ids.next_object_id().into(), ..Secret::default() };
     let secret = store.secret_by_name(&spec.name).map_or_else(new, |present| Secret::clone(present));

@@ -53,7 +53,7 @@ fn not_found_error(kind: &str, id: &str) -> Error {
     Error::not_found(format!("{kind} {id} not found"))
 }
 
-/// Checks that the version a change is based on is the current one.
+/// Checks that `given`, the object version that a client based its change on, equals the stored version `present`.
 fn require_current_version(present: u64, given: u64) -> Result<()> {
     if present == given { Ok(()) } else { out_of_sequence_error() }
 }

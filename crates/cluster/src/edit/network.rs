@@ -33,7 +33,7 @@ const MTU_MIN_IPV6: u32 = 1280;
 const MTU_MAX: u32 = 65_535 - 50;
 /// Options of the overlay driver.
 const OPTIONS: [&str; 3] = [ENCRYPTED_OPTION, MTU_OPTION, VNI_OPTION];
-/// Ranges that cannot hold host addresses: "this network", loopback and multicast.
+/// Ranges that cannot hold host addresses: 0.0.0.0/8, loopback and multicast.
 const NOT_FOR_HOSTS: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(0, 0, 0, 0), 8),
     Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8),
@@ -116,7 +116,7 @@ fn require_encryption_support(store: &Store, spec: &NetworkSpec) -> Result<()> {
     Err(Error::forbidden(format!("network {name} cannot be encrypted: no IPsec (ESP) in the kernel of {names}")))
 }
 
-/// Checks that the address pools have a free subnet for each family that has none specified.
+/// Checks that a free subnet is left for each IP family for which the network's `spec` gives no subnet.
 fn require_free_subnets(store: &Store, spec: &NetworkSpec) -> Result<()> {
     let any_open = spec.ipam.iter().any(|config| config.subnet.is_none());
     if (any_open || !has_subnet_of_family(spec, IpFamily::V4)) && find_free_subnet(store).is_err() {

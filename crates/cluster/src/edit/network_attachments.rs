@@ -60,7 +60,7 @@ pub fn replace_node_attachments(
 struct AttachmentAllocator {
     store: Store,
     node: Node,
-    /// The networks from which an address was taken.
+    /// The networks on which this allocator has allocated an address.
     networks: BTreeSet<NetworkId>,
 }
 

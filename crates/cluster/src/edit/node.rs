@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
 
-/// Changes a node's name, labels, availability or role. The role in the certificate follows later.
+/// Changes a node's name, labels, availability or role. A new role takes effect later, when the node's certificate is
+/// reissued.
 ///
 /// # Errors
 /// `version` is stale, or the update would demote the last manager or lose the quorum.
@@ -119,9 +120,9 @@ fn has_quorum_without_node(store: &Store, leaving: &Node) -> bool {
     has_quorum(total, reachable)
 }
 
-/// Returns writes that store the Raft voters other than `leaving` unchanged. Their version checks make the command fail
-/// if one of those nodes has changed since the quorum was checked. Without them, two managers that demote each other at
-/// the same time would both succeed.
+/// Returns no-op writes of the node objects of all Raft voters except `leaving`. Their version checks make the command
+/// fail if one of those nodes has changed since the quorum was checked. Without these writes, two managers that demote
+/// each other at the same time would both succeed.
 fn writes_asserting_voters_unchanged(store: &Store, leaving: &Node) -> Vec<Write> {
     if manager_status_if_voter(leaving).is_none() {
         return Vec::new();

@@ -61,7 +61,8 @@ pub fn set_node_state(store: &Store, id: &NodeId, state: NodeState, message: &st
     })
 }
 
-/// Replaces the tunnel problems of a node with those that its probes have found.
+/// Stores the `problems` that the node `id` has found by probing its overlay tunnels to other nodes, replacing its
+/// previous report.
 ///
 /// # Errors
 /// The node is not in the swarm.
@@ -97,8 +98,9 @@ fn modify_node(store: &Store, id: &NodeId, change: impl FnOnce(&mut Node)) -> Re
 /// Records the task statuses that a node reports. Reports that are outdated, unchanged or about deleted tasks are
 /// skipped.
 ///
-/// The caller must propose the writes in a command with `independent` set. If a write is dropped because a planner
-/// changed the task in the meantime, the caller must call this again with the same reports.
+/// The caller must propose the writes in a command with `independent` set, so that each write succeeds or fails on its
+/// own. If a write fails because the leader changed the task in the meantime, the caller must call this again with the
+/// same reports.
 ///
 /// # Errors
 /// A task belongs to another node.

@@ -10,11 +10,11 @@ use skep_model::service::{Service, ServiceMode, ServiceSpec};
 /// The boolean spellings that Go, and thus swarm-cronjob, accepts.
 const BOOLEANS: [&str; 12] = ["1", "t", "T", "true", "True", "TRUE", "0", "f", "F", "false", "False", "FALSE"];
 
-/// Validates the cron patterns that are new since `before`. Existing patterns are not checked, so that a stored service
-/// can always be updated.
+/// Validates the cron patterns in `spec` that the previous spec, `before`, does not have. Existing patterns are not
+/// checked, so that a stored service can always be updated.
 ///
 /// # Errors
-/// A pattern is malformed or would not do what it says.
+/// A pattern is malformed, or would run at other times than it appears to.
 pub(super) fn validate_cron_patterns(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
     let zone = service_label_parsing::non_empty_label(&spec.labels, ZONE).unwrap_or_default();
     let of_cronjob = format!("{CRONJOB}schedule");
@@ -32,16 +32,17 @@ pub(super) fn validate_cron_patterns(spec: &ServiceSpec, before: Option<&Service
     Ok(())
 }
 
-/// Whether swarm-cronjob's labels are enabled and have a pattern.
+/// Whether the service has labels for the third-party scheduler swarm-cronjob that enable it and give a cron pattern.
 fn has_cronjob_labels(spec: &ServiceSpec) -> bool {
     !service_label_parsing::parse_cronjob_labels(&spec.labels).0.pattern.is_empty()
 }
 
-/// Whether skep itself should run a service on the schedule given in its `swarm.cronjob.*` labels, which are meant for
-/// the third-party tool swarm-cronjob. `present` is the service being updated, if any.
+/// Whether skep itself should run a service on the schedule in its `swarm.cronjob.*` labels, which are meant for the
+/// third-party tool swarm-cronjob. `present` is the service being updated, if any.
 ///
-/// The answer never changes after the service is created, because that tool may still be running too. The tool goes on
-/// triggering the services that skep does not schedule. If it updates a service that skep schedules, no run starts.
+/// This is decided once, when the service is created, because swarm-cronjob could be running in the swarm too.
+/// swarm-cronjob goes on triggering the services that skep does not schedule, and its attempts to trigger the others
+/// start no run.
 pub(super) fn should_honour_cronjob_labels(store: &Store, spec: &ServiceSpec, present: Option<&Service>) -> bool {
     match present {
         Some(present) => present.spec.left_out.contains(SENT_AS_SERVICE),

@@ -175,7 +175,8 @@ fn validate_session_affinity(spec: &ServiceSpec) -> Result<()> {
     }
 }
 
-/// Checks that references to secrets and configs are well-formed and that their targets exist.
+/// Checks that a container spec's references to secrets and configs are well-formed, and that those secrets and configs
+/// exist.
 fn validate_secret_and_config_refs(store: &Store, container: &TaskContainerSpec) -> Result<()> {
     let secrets = container.secrets.iter();
     if secrets.clone().any(|reference| reference.secret_id.is_empty() || reference.secret_name.is_empty()) {

@@ -42,12 +42,12 @@ fn remove_volume_record(record: &Volume) -> Write {
     Write::Remove { key: ObjectKey::new(ObjectKind::Volume, record.id.as_str()), expected: record.meta.version }
 }
 
-/// Stores a node's report of its volumes. A volume move away from the node is complete, and is deleted, once the report
-/// lists none of its volumes.
+/// Stores a node's report of its volumes. If volumes were being moved off the node and the report lists none of them
+/// any more, that move is complete and is deleted.
 ///
-/// The same command also updates the swarm's volume records in two cases that cannot wait for a planner. A volume that
-/// a task has just created is recorded, because it must be known before the task starts. A volume that a user has
-/// removed is forgotten, so that the next service created does not expect it.
+/// Also updates the swarm's volume records in two urgent cases. A volume that a task has just created is marked as
+/// existing, because that must be known before the task starts. The record of an unused volume that a user has removed
+/// is deleted, so that a new service does not wait for that volume.
 ///
 /// # Errors
 /// The node is not in the swarm.
@@ -77,8 +77,8 @@ pub fn record_node_volumes(store: &Store, id: &NodeId, report: &NodeImagesAndVol
     Ok(writes)
 }
 
-/// Whether any service uses the volume that `record` describes. A service that has not run yet counts if it would use
-/// the volume, although the record does not list it.
+/// Whether any service uses the volume that `record` describes. This includes a service that would use the volume but
+/// has not run yet, and so is not listed in the record.
 fn is_volume_used_by_service(store: &Store, record: &Volume) -> bool {
     let is_only_one = store.volumes_by_name(&record.name).count() == 1;
     let mut services = store.services().filter(|service| !service.pending_delete && has_volume_affinity(service));
@@ -88,7 +88,8 @@ fn is_volume_used_by_service(store: &Store, record: &Volume) -> bool {
                 .any(|service| SlotVolumeMounts::for_service_slot(service, 1).volume_names().contains(&record.name)))
 }
 
-/// Starts moving a volume, together with the volumes that are used with it.
+/// Starts moving a volume from the node `from` to the node `to`, together with the other volumes that the same tasks
+/// mount.
 ///
 /// # Errors
 /// The volume is not on `from`, is already moving, or cannot be used on `to`.
@@ -339,8 +340,8 @@ fn find_volume_record<'a>(store: &'a Store, volume: &str, from: Option<&str>) ->
     }
 }
 
-/// Finds the swarm's record of the volume with this name, considering only volumes used by a service whose tasks must
-/// run on their volumes' node. Fails if there are several.
+/// Finds the swarm's record of the volume named `volume`. Considers only volumes in use by a service whose tasks must
+/// run on the node that has their volumes. Fails if several records match.
 fn find_volume_record_in_use<'a>(store: &'a Store, volume: &str) -> Result<Option<&'a Arc<Volume>>> {
     let mut in_use = store.volumes_by_name(volume).filter(|record| is_used_by_service_with_affinity(store, record));
     let first = in_use.next();

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 /// Prefix of the DNS name that lists a service's tasks.
 const TASKS_PREFIX: &str = "tasks.";
 
-/// Returns a DNS entry `tasks.NAME` for each service with tasks that have started but do not listen yet. Without this
-/// entry, the name would resolve only to the tasks that the load balancer already uses. Each entry has the form of a
-/// service without a VIP, because nodes of every version treat that as a plain DNS name.
+/// Returns a DNS entry `tasks.NAME` for each service with tasks that have started but do not listen on their ports yet.
+/// Without this entry, the name would resolve only to the tasks that the load balancer already uses. Each entry is
+/// encoded as a service without a VIP, because all skep versions treat such a service as a plain DNS name.
 pub(super) fn dns_entries_with_starting_tasks(store: &Store, services: &[DesiredService]) -> Vec<DesiredService> {
     let is_early = |backend: &ServiceBackend| {
         backend.weight == 0 && store.task(backend.task.as_str()).is_some_and(|task| is_started_but_not_listening(task))

@@ -43,7 +43,7 @@ pub(crate) struct DraftPlan<'a> {
     waiting: Vec<String>,
 }
 
-/// The spec and labels of the last task created, cached so that the next task can share them.
+/// The spec and labels of the most recently created task, cached so that the next task can share their memory.
 #[derive(Default)]
 pub(crate) struct TaskSpecCache {
     spec: Arc<TaskSpec>,
@@ -87,8 +87,8 @@ impl<'a> DraftPlan<'a> {
         }
     }
 
-    /// Starts a new planning round by clearing the previous round's replan time and its reasons for waiting. Returns
-    /// the number of changes that the plan has made so far.
+    /// Starts a new planning round. Clears what the previous round recorded about when to plan again and what it was
+    /// waiting for. Returns the number of changes that the plan has made so far.
     pub(crate) fn begin_planning_round(&mut self) -> usize {
         self.wake_at = None;
         self.waiting.clear();
@@ -146,9 +146,8 @@ impl<'a> DraftPlan<'a> {
         }
     }
 
-    /// Like [`Self::edit_task_in_place`], but does not record that the tasks of the task's node have changed. The
-    /// caller must do that with [`Self::mark_node_tasks_changed`], so that the node's load balancer addresses are
-    /// updated.
+    /// Like [`Self::edit_task_in_place`], but does not flag the task's node as having changed tasks. The caller must do
+    /// that with [`Self::mark_node_tasks_changed`], so that the node's load balancer addresses are updated.
     pub(crate) fn edit_task_without_dirtying_node(&mut self, id: &str, change: impl FnOnce(&mut Task)) {
         let Some(task) = self.store.edit_task_in_working_copy(id, change) else { return };
         if task.created_index == 0 {

@@ -106,8 +106,8 @@ fn eviction_reason(store: &Store, node: &Node, task: &Task, overfull: &BTreeSet<
     overfull.contains(task.id.as_str()).then_some(EvictionReason::Resources)
 }
 
-/// Returns the newest tasks whose reservations exceed the node's current resources, e.g. after a reboot with less
-/// memory.
+/// Returns the ids of the tasks that no longer fit on `node`, for example after a reboot with less memory. The node's
+/// resources go to the reservations of the oldest tasks first.
 fn overcommitted_tasks(node: &Node, tasks: &[Arc<Task>]) -> BTreeSet<String> {
     if node.spec.availability != Availability::Active {
         return BTreeSet::new();
@@ -187,11 +187,11 @@ impl<'a> RemainingResources<'a> {
     }
 }
 
-/// Evicts a service's tasks that were assigned an outdated copy of a volume, because a user chose another node's copy
-/// at the same moment.
+/// Evicts a service's tasks that use an outdated copy of a volume. This happens if a user switches the volume to
+/// another node's copy just as a task is being scheduled.
 ///
-/// For a service with the `start-first` update order, also makes sure that each task on a drained node has a
-/// replacement task, in case an earlier replacement is gone.
+/// For a service with the `start-first` update order, also creates a replacement for each task on a drained node that
+/// has none, for example because an earlier replacement failed.
 pub(super) fn evict_or_replace_service_tasks(draft: &mut DraftPlan<'_>, service: &Service) {
     if volumes::has_volume_affinity(service) {
         let is_misplaced =
@@ -222,7 +222,8 @@ fn is_start_first(service: &Service) -> bool {
 }
 
 /// Keeps a running task on its drained node until a replacement task runs elsewhere. This applies if the service's
-/// update order is `start-first`, or if the replica is already being moved. Returns whether the task stays.
+/// update order is `start-first`, or if the replica is already being moved to another node. Returns whether the task
+/// stays.
 fn try_keep_task_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool {
     let Some(service) = draft.store.service(task.service_id.as_str()).cloned() else { return false };
     let running = task.status.state == TaskState::Running;
@@ -251,7 +252,7 @@ fn try_keep_task_until_replaced(draft: &mut DraftPlan<'_>, task: &Task) -> bool 
     true
 }
 
-/// Stops a task and, for replicated services, immediately refills its slot elsewhere.
+/// Stops a task and, for a replicated service, immediately creates a replacement to run on another node.
 fn evict_task(draft: &mut DraftPlan<'_>, task: &Task, reason: EvictionReason) {
     draft.advance_desired_state(task.id.as_str(), TaskState::Shutdown);
     if matches!(reason, EvictionReason::Constraints | EvictionReason::Resources | EvictionReason::Grants) {

@@ -63,8 +63,8 @@ fn explain_pending_tasks(store: &Store, service: &Service, all: &BTreeMap<SlotKe
     lines
 }
 
-/// Returns a slot's tasks of the current spec that terminated unexpectedly, oldest first. Empty if the slot is running
-/// and the failures are not recent.
+/// Returns the tasks of one replica (`slot`) that have the service's current spec and terminated unexpectedly, oldest
+/// first. Returns none if the replica has a running task and its last failure is not recent.
 fn failed_tasks_of_slot<'s>(service: &Service, slot: &'s SlotTasks, now: Timestamp) -> Vec<&'s Arc<Task>> {
     let is_failure = |task: &&Arc<Task>| {
         let done = service.spec.mode.is_job() && task.status.state == TaskState::Complete;
@@ -76,7 +76,8 @@ fn failed_tasks_of_slot<'s>(service: &Service, slot: &'s SlotTasks, now: Timesta
     if runs && !recent { Vec::new() } else { found }
 }
 
-/// Returns one line per missing image that caused a slot's last attempt to be rejected.
+/// Returns one line for each image whose absence caused a replica's most recent task to be rejected. `attempts` holds
+/// the failed tasks of each replica.
 fn explain_missing_images(store: &Store, service: &Service, attempts: &[Vec<&Arc<Task>>]) -> Vec<String> {
     let refused = |task: &&Arc<Task>| task.status.err.starts_with(NO_IMAGE);
     let last: BTreeMap<&str, &Arc<Task>> = attempts

@@ -12,18 +12,18 @@ use skep_model::task::{Task, TaskState};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The state of a slot in the current job iteration.
+/// The state of one slot of a job in the job's current run. Each slot needs one task that completes successfully.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum JobSlotState {
-    /// The slot has not been tried yet, or its next attempt may start.
+    /// The slot needs a new task: it has had none in this run, or a retry is due.
     Vacant,
     Active,
     Done,
-    /// The slot has used up its restart attempts.
+    /// The slot's tasks have failed, and the restart policy allows no more attempts.
     GivenUp,
 }
 
-/// The overall state of the current job iteration.
+/// The overall state of a job's current run.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct JobProgress {
     /// Whether any tasks are running or will run.
@@ -150,8 +150,8 @@ fn job_slot_state(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, s
     }
 }
 
-/// Returns the task that the slot's next task will replace. That is a task that is still stopping, from any iteration
-/// of the job, or else the last task of the current iteration.
+/// Returns the task that the next task in a job's `slot` will replace. That is a task that is still stopping, from any
+/// run of the job, or else the last task of the current run.
 fn predecessor_task(service: &Service, slot: &SlotTasks) -> Option<Arc<Task>> {
     let leaving = slot.iter().rev().find(|task| is_task_stopping(task));
     let present = |task: &&Arc<Task>| {

@@ -67,8 +67,9 @@ pub struct ReconcilePlan {
     pub writes: Vec<Write>,
     /// When to plan again even if nothing changes, for example because a restart delay ends.
     ///
-    /// The time covers only the objects that this plan looked at. The caller must therefore keep the earliest time of
-    /// all plans, and at that time plan all objects by passing an empty set of changed keys.
+    /// A plan considers only the objects that changed, so a later plan's time does not replace this one. The caller
+    /// must keep the earliest time of all plans, and at that time plan all objects by passing an empty set of changed
+    /// keys.
     pub wake_at: Option<Timestamp>,
     /// One line for each action that the plan takes and each condition that it waits for. Shown in logs and by `service
     /// why`.

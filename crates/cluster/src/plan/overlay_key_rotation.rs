@@ -14,8 +14,8 @@ use std::time::Duration;
 /// Key rotation period. A key must be replaced before it has encrypted 2^32 packets, when the kernel stops sending.
 /// This period allows a sustained 6 Gbit/s of full-size packets between two nodes.
 const PERIOD: Duration = Duration::from_secs(2 * 3600);
-/// Number of overlay encryption keys kept. A node that is cut off from the managers can thus reach its peers for
-/// `KEYS_MAX - 2` rotation periods.
+/// Number of overlay encryption keys that the swarm keeps. With this many, a node that is cut off from the managers and
+/// gets no new keys can still exchange traffic with other nodes for `KEYS_MAX - 2` rotation periods.
 const KEYS_MAX: usize = 6;
 
 /// Whether a node reports that its kernel can encrypt overlays.

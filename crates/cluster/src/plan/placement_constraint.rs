@@ -29,7 +29,7 @@ pub(crate) fn node_satisfies_placement(placement: &Placement, node: &Node) -> bo
     parse_constraints(&placement.constraints).is_ok_and(|constraints| node_satisfies_constraints(&constraints, node))
 }
 
-/// Whether a placement has constraints, and they leave at most one of the swarm's nodes.
+/// Whether a placement has constraints, and at most one of the swarm's nodes satisfies them.
 pub fn is_constrained_to_one_node(store: &crate::Store, placement: &Placement) -> bool {
     !placement.constraints.is_empty()
         && store.nodes().filter(|node| node_satisfies_placement(placement, node)).count() <= 1
@@ -85,7 +85,7 @@ impl fmt::Display for Constraint {
 }
 
 impl Constraint {
-    /// Returns the key of the label that a node must have to match, for `==` constraints on labels.
+    /// If this is an `==` constraint on a label, returns the key of that label, which a matching node must have.
     pub(crate) fn required_label(&self) -> Option<&str> {
         let key = self.key.to_ascii_lowercase();
         let prefix = LABEL_PREFIXES.into_iter().find(|prefix| key.starts_with(prefix))?;

@@ -20,8 +20,8 @@ pub(super) struct PlanScope {
     pub(super) balancers: BTreeSet<String>,
     /// Services whose tasks need no further work in this planning round.
     pub(super) calm: BTreeSet<String>,
-    /// Services that this plan has rolled back, and jobs for which it has started a run. Their tasks are left to the
-    /// next plan.
+    /// Services that this plan has rolled back, and jobs for which it has started a run. Their tasks are not changed
+    /// until the next plan.
     pub(super) postponed: BTreeSet<String>,
 }
 
@@ -37,7 +37,7 @@ impl PlanScope {
         scope
     }
 
-    /// Includes all services and nodes, even removed ones that tasks still refer to.
+    /// Adds all services and nodes to the set of objects to plan, even removed ones that tasks still refer to.
     fn include_all(&mut self, store: &Store) {
         self.services.extend(store.services().map(|service| service.id.0.clone()));
         self.nodes.extend(store.nodes().map(|node| node.id.0.clone()));

@@ -61,7 +61,7 @@ fn reap_tasks(draft: &mut DraftPlan<'_>, service: Option<&Service>, id: &str) {
     }
 }
 
-/// Whether the task is meant to stop and cannot be running.
+/// Whether the task's desired state is to be stopped, and its container is certain not to be running.
 fn is_task_stopped(task: &Task) -> bool {
     let state = task.status.state;
     task.desired_state > TaskState::Complete && (state < TaskState::Assigned || state.is_terminal())
@@ -78,7 +78,7 @@ fn is_excluded_from_history(task: &Task) -> bool {
     task.desired_state == TaskState::Remove || task.status.state < TaskState::Assigned
 }
 
-/// Returns how many tasks to keep per slot; `None` keeps all.
+/// Returns how many tasks of each replica to keep in the task history; `None` keeps all.
 fn task_history_limit(draft: &DraftPlan<'_>, service: &Service) -> Option<usize> {
     let limit = draft.store.cluster().map_or(0, |cluster| cluster.spec.task_history_retention_limit);
     let limit = usize::try_from(limit).ok()?;

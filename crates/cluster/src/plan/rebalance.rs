@@ -97,10 +97,11 @@ fn start_replacement_on_node(draft: &mut DraftPlan<'_>, service: &Service, old: 
     draft.put_task(task);
 }
 
-/// The groups of nodes, by index, between which `spread` placement preferences balance a service's tasks.
+/// The groups of nodes between which `spread` placement preferences balance a service's tasks. Each group is a list of
+/// node indices.
 ///
-/// Each preference splits every group of the previous preference by the value of one label, and the parts are balanced
-/// against each other. After the last preference, each node is a group of its own.
+/// For example, with preferences for the labels `zone` and `rack`, tasks are balanced between zones, then between the
+/// racks of each zone, and finally between the nodes of each rack.
 type NodesBySpreadGroup<'a> = BTreeMap<(&'a [String], usize), Vec<usize>>;
 
 /// The current distribution of a replicated service's tasks across nodes.

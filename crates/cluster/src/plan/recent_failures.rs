@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// How long a failure counts as recent.
 pub(super) const FAILURES_WINDOW: Duration = Duration::from_secs(300);
-/// Maximum number of failure records that a restarted task copies from its predecessor. It is enough for the scheduler
-/// to avoid four nodes on which the replica keeps failing.
+/// Maximum number of failure records that a restarted task copies from its predecessor. The scheduler avoids a node
+/// after five failures there, so this is enough to avoid four nodes.
 const INHERITED_FAILURES_MAX: usize = 20;
 
 /// Iterates over the recent failures of the task's predecessors and of the task itself, oldest first.
@@ -35,8 +35,8 @@ pub(super) fn inherit_failures(store: &Store, task: &mut Task, exited: &Task, no
         failures.map(|(node, at)| TaskFailure { node: node.clone(), at, unknown: UnknownFields::NONE }).collect();
 }
 
-/// Whether all managers preserve [`Task::earlier_failures`]. A manager of 0.1 would drop the field, and its store would
-/// differ from the others'.
+/// Whether all managers preserve [`Task::earlier_failures`]. A manager running skep 0.1 would drop the field, and its
+/// store would differ from the others'.
 pub(super) fn managers_support_task_failure_history(store: &Store) -> bool {
     !store.managers().any(|node| node.feature_level() == Some(FeatureLevel::FIRST))
 }

@@ -25,7 +25,8 @@ pub(super) fn reconcile_replicated_service(draft: &mut DraftPlan<'_>, service: &
     prune_surplus_slot_history(draft, &slots, &occupied, replicas);
 }
 
-/// Returns the slot's number if it is occupied: it has an active task, is waiting for a retry, or has finished.
+/// Returns the slot's replica number if the slot counts towards the service's replicas. It counts if it has an active
+/// task, is waiting to be restarted, or has ended and must not be restarted.
 fn occupied_slot_number(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) -> Option<u64> {
     let SlotKey::Number(number) = *key else { return None };
     if active_tasks(slot).next().is_some() {
@@ -119,7 +120,8 @@ fn scale_down(
     }
 }
 
-/// Removes the task history of unoccupied slots beyond the replica count.
+/// Removes the task history of replicas that the service no longer has: those whose slot is unoccupied and has a number
+/// above the replica count.
 fn prune_surplus_slot_history(
     draft: &mut DraftPlan<'_>,
     slots: &BTreeMap<SlotKey, SlotTasks>,

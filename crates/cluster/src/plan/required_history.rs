@@ -11,10 +11,12 @@ use skep_model::service::{Service, UpdateState};
 use skep_model::task::{Task, TaskState};
 use std::sync::Arc;
 
-/// Lists the tasks that determine how a slot is refilled. `history` holds the slot's stopped tasks, oldest first.
+/// Lists the tasks of one replica (`slot`) that must not be pruned, because they determine whether and when it is
+/// restarted. `history` holds the replica's stopped tasks, oldest first.
 ///
-/// The last task decides whether the slot is restarted and shows that the slot is not new. The last one that exited on
-/// its own sets the restart delay, and `service why` shows its error. Both are obsolete once a newer task has run.
+/// The last stopped task decides whether the replica is restarted, and shows that the replica is not new. The last task
+/// that exited on its own sets the restart delay, and `service why` shows its error. Neither is needed once a newer
+/// task has run.
 pub(super) fn tasks_retained_for_restart_decision<'a>(slot: &'a SlotTasks, history: &'a SlotTasks) -> Vec<&'a TaskId> {
     let has_run = |task: &&Arc<Task>| task.running_at.is_set() || task.status.state == TaskState::Complete;
     let last_run = slot.iter().rfind(has_run).map(|task| task_age_sort_key(task));
@@ -24,7 +26,8 @@ pub(super) fn tasks_retained_for_restart_decision<'a>(slot: &'a SlotTasks, histo
     last.chain(starting.filter_map(|task| task.replaces.as_ref())).collect()
 }
 
-/// Lists the tasks that tell an ongoing update or rollback when the slot was updated, and whether that failed.
+/// Lists the tasks of one replica (`slot`) that must not be pruned during an update or rollback, because they show when
+/// the replica was updated and whether its new task failed.
 pub(super) fn tasks_retained_for_update_progress<'a>(service: &Service, slot: &'a SlotTasks) -> Vec<&'a TaskId> {
     let state = service.update_status.as_ref().map(|status| status.state);
     if !matches!(state, Some(UpdateState::Updating | UpdateState::RollbackStarted)) {

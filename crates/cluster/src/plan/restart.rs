@@ -42,8 +42,7 @@ fn has_unhandled_exit(task: &Task) -> bool {
     task.status.state.is_terminal() && task.desired_state <= TaskState::Complete
 }
 
-/// Whether it is too early to replace the terminated task `ended`, because the delay before its slot's next attempt has
-/// not passed.
+/// Whether it is too early to replace the terminated task `ended`, because its replica's restart delay has not passed.
 fn is_restart_delayed(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKey, ended: &Task) -> bool {
     let SlotRestartDecision::Held { until } = evaluate_restart_policy(service, key, ended, draft.now) else {
         return false;
@@ -62,7 +61,7 @@ fn is_restart_delayed(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotKe
     true
 }
 
-/// Restarts a slot if the policy allows, and returns whether a new task was created.
+/// Creates a replacement for the terminated task `ended` if the restart policy allows, and returns whether it did.
 fn try_restart_slot(draft: &mut DraftPlan<'_>, service: &Arc<Service>, key: &SlotKey, ended: &Task) -> bool {
     let node = draft.store.node(ended.node_id.as_str());
     if service.spec.mode.is_one_task_per_node() && !node.is_some_and(|node| is_eligible_for_global_task(service, node))
@@ -119,8 +118,8 @@ pub(super) fn start_tasks_held_in_ready(draft: &mut DraftPlan<'_>, service: &Ser
     }
 }
 
-/// Whether `task` is the only task of its slot that is meant to run, according to the committed store. Changes made by
-/// the current plan are ignored, because a concurrent status report from a node may cause them to be dropped.
+/// Whether `task` is the only task of its replica that is meant to run, according to the committed store. The current
+/// plan's uncommitted writes are ignored, because they fail if a node reports a status for the same task first.
 fn is_only_active_task_in_slot(draft: &DraftPlan<'_>, slot: &SlotTasks, task: &Task) -> bool {
     task.created_index != 0
         && slot.iter().filter(|other| other.id != task.id).all(|other| {

@@ -83,7 +83,8 @@ fn finish_start_first_replacements(draft: &mut DraftPlan<'_>, service: &Service,
     }
 }
 
-/// Stops a slot's tasks that are being replaced, in case the earlier write that should have stopped them was dropped.
+/// Stops those tasks of one replica that are being replaced. An earlier plan should have stopped them already, but its
+/// write can have failed with a version conflict.
 fn stop_replaced_tasks(draft: &mut DraftPlan<'_>, slot: &SlotTasks) {
     let replaced = active_tasks(slot).filter_map(|task| task.replaces.clone());
     // Stop a task once its replacement runs, regardless of their specs.
@@ -94,8 +95,9 @@ fn stop_replaced_tasks(draft: &mut DraftPlan<'_>, slot: &SlotTasks) {
     }
 }
 
-/// Whether a task with an outdated spec had exited and was due for a restart when this plan began. A restart uses the
-/// current spec, so it can begin a rolling update and leave no outdated task to replace.
+/// Whether a task with an outdated spec had exited and was due for a restart when this plan began. The restarted task
+/// gets the current spec, so the restart counts as the start of a rolling update even if no outdated task remains
+/// afterwards.
 fn has_restarted_outdated_task(draft: &DraftPlan<'_>, service: &Service) -> bool {
     let store = draft.store_before_plan();
     store.tasks_of_service(service.id.as_str()).any(|task| {
@@ -257,8 +259,8 @@ fn replace_slot_task(
     create_task_in_slot(draft, service, key, old.last().map(|task| &***task));
 }
 
-/// Starts a slot's new task while `running` keeps running. If an earlier new task failed, this one waits for the
-/// restart delay. Returns whether the task was created.
+/// Creates a replica's new task in a `start-first` update, while its old task, `running`, keeps running. If an earlier
+/// new task failed, this one waits for the restart delay. Returns whether the task was created.
 fn begin_start_first_replacement(
     draft: &mut DraftPlan<'_>,
     service: &Service,
@@ -283,13 +285,15 @@ fn begin_start_first_replacement(
     true
 }
 
-/// Returns the slot's last new task that failed while the old one kept running.
+/// Returns the replica's most recent task that has the current spec and exited on its own. In a `start-first` update,
+/// that is the last failed attempt to replace the old task.
 fn last_failed_replacement<'a>(service: &Service, slot: &'a SlotTasks) -> Option<&'a Task> {
     let failed = |task: &&Arc<Task>| task.spec_version == service.spec_version && has_exited_on_its_own(task);
     slot.iter().rev().find(failed).map(Arc::as_ref)
 }
 
-/// Completes an update whose slots are all replaced, once the monitoring period has passed.
+/// Marks a rolling update as completed once its monitoring period has passed. All replicas must already have been
+/// replaced.
 fn complete_update(draft: &mut DraftPlan<'_>, service: &Service, config: &UpdateConfig, last_done: Timestamp) {
     let over_at = if last_done.is_set() { last_done.saturating_add(monitoring_period(config)) } else { draft.now };
     if over_at > draft.now {

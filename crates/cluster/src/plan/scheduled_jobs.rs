@@ -15,7 +15,8 @@ use std::time::Duration;
 /// A scheduled run that is overdue by more than this counts as missed. The limit is longer than a leader change, so
 /// that a leader change causes no missed runs.
 const LATE_MAX: Duration = Duration::from_secs(60);
-/// If a run's time is further in the future than this, it is assumed to come from a leader with a wrong clock.
+/// If the stored time of a job's run is further in the future than this, it is assumed to have been written by a leader
+/// whose clock was wrong.
 const AHEAD_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Plans the tasks of a scheduled job's current run, if a run is in progress.

@@ -111,7 +111,7 @@ fn format_task_count_summary(service: &Service, tasks: &[&Arc<Task>]) -> String 
     text
 }
 
-/// Returns one line for every slot that is not being restarted.
+/// Returns one line of explanation for every replica whose task has ended and is not being restarted.
 fn describe_slots_not_restarted(store: &Store, service: &Service, now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, slot) in tasks_by_slot(store, service.id.as_str()) {

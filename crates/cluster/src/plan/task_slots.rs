@@ -12,7 +12,8 @@ use skep_model::task::{Task, TaskState, TaskStatus};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Identifies a slot of a service: by replica number, or by node for a global service.
+/// Identifies a slot, which is the place of one replica in a service and is filled by one task after another. The key
+/// is the replica number, or the node for a global service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SlotKey {
     Number(u64),
@@ -46,7 +47,7 @@ pub(crate) fn tasks_by_slot(store: &Store, service: &str) -> BTreeMap<SlotKey, S
 }
 
 /// Whether a replicated service needs no work: each of its `replicas` slots has exactly one up-to-date task, and no
-/// task has to be restarted, added, removed, updated or allowed to start.
+/// task has to be restarted, added, removed, updated or released from the READY state.
 pub(crate) fn are_all_replicas_up_to_date(store: &Store, service: &Service, replicas: u64) -> bool {
     let mut numbers: Vec<u64> = Vec::new();
     for task in store.tasks_of_service(service.id.as_str()) {
@@ -90,13 +91,14 @@ pub(crate) fn has_exited_on_its_own(task: &Task) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SlotRestartDecision {
     Fill,
-    /// The slot gets no new task before `until`. Its last task failed during preparation, while still waiting out the
-    /// restart delay, so the rest of that delay must pass first.
+    /// The slot gets no new task before `until`. Its last task was prepared in advance during a restart delay and
+    /// failed then, so the rest of that delay must pass first.
     Held {
         until: Timestamp,
     },
-    /// The slot gets no new task, because its task completed or its restart attempts are used up. If the restart policy
-    /// has a window, old attempts expire, so the slot may get a task again at `until`.
+    /// The slot gets no new task, because the restart policy does not restart its last task or the restart attempts are
+    /// used up. If the policy counts attempts only within a time window, `until` is when the slot becomes eligible for
+    /// a restart again.
     Finished {
         until: Option<Timestamp>,
     },
@@ -192,8 +194,9 @@ pub(crate) fn record_restart(draft: &mut DraftPlan<'_>, service: &Service, key: 
     });
 }
 
-/// Creates the next task of a slot. The new task waits in the READY state in two cases: for the restart delay if its
-/// `predecessor` exited on its own, and for the predecessor to stop if that is still stopping.
+/// Creates the next task of a slot (replica). If its `predecessor` exited on its own, the new task waits in the READY
+/// state for the restart delay. If the predecessor is still stopping, the new task waits in that state until it has
+/// stopped.
 pub(crate) fn create_task_in_slot(
     draft: &mut DraftPlan<'_>,
     service: &Service,
@@ -243,9 +246,9 @@ pub(crate) fn create_start_first_replacement(
     draft.put_task(task);
 }
 
-/// Sets up `task` as the replacement of `failed`. It inherits the record of recent failures, and waits in the READY
-/// state for the restart delay. If the failed task's own restart delay is not over yet, the new delay begins when that
-/// one ends.
+/// Sets up `task` as the replacement of the task `failed`. The new task inherits the record of recent failures, and
+/// waits in the READY state for the restart delay. If `failed` was itself still waiting out a restart delay, the new
+/// delay begins when that one ends.
 pub(crate) fn apply_restart_delay_and_history(
     draft: &DraftPlan<'_>,
     service: &Service,
@@ -265,7 +268,8 @@ fn is_assigned_and_not_terminated(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 
-/// Whether the task may still have a container on a node that is not down, and so will report its exit.
+/// Whether the task could still have a container on a node that is not down. If so, that node can be expected to report
+/// the task's exit.
 pub(crate) fn may_still_be_running(store: &Store, task: &Task) -> bool {
     is_assigned_and_not_terminated(task)
         && store.node(task.node_id.as_str()).is_some_and(|node| node.status.state != NodeState::Down)
@@ -294,8 +298,9 @@ pub(crate) fn new_task(draft: &mut DraftPlan<'_>, service: &Service, key: &SlotK
     task
 }
 
-/// Whether a node satisfies the constraints of either the task or its service's current spec. A removed constraint thus
-/// stops applying immediately, and a new one takes effect as the update proceeds.
+/// Whether a node satisfies the placement constraints of either the task's spec or its service's current spec. A
+/// removed constraint thus stops applying immediately, while a new one applies to a task only once the rolling update
+/// replaces it.
 pub(crate) fn placement_allows_node(store: &Store, task: &Task, node: &Node) -> bool {
     let present = || store.service(task.service_id.as_str()).map(|service| &service.spec.task.placement);
     placement_constraint::node_satisfies_placement(&task.spec.placement, node)
@@ -342,7 +347,8 @@ pub fn is_task_up_to_date(store: &Store, service: &Service, task: &Task) -> bool
     moved == service.spec.task
 }
 
-/// Whether new tasks may be assigned to a node. A node in unknown state gets none until it reports.
+/// Whether new tasks can be assigned to a node. A node whose state is UNKNOWN gets none until it reconnects to a
+/// manager.
 pub(crate) fn node_accepts_new_tasks(node: &Node) -> bool {
     node.spec.availability == Availability::Active
         && node.status.state == NodeState::Ready
@@ -354,12 +360,13 @@ pub(crate) fn desired_state_for_service_mode(service: &Service) -> TaskState {
     if service.spec.mode.is_job() { TaskState::Complete } else { TaskState::Running }
 }
 
-/// Returns a job's current iteration, or `None` for other services.
+/// Returns the sequence number of a job's current run, or `None` if the service is not a job.
 pub(crate) fn current_job_iteration(service: &Service) -> Option<u64> {
     service.job_status.as_ref().map(|status| status.iteration)
 }
 
-/// Whether the task completed in the job's current iteration. Such a task is kept to mark its slot as done.
+/// Whether the task completed successfully in the job's current run. Such a task is kept as the record that its share
+/// of the job is done.
 pub(crate) fn completed_in_current_iteration(service: &Service, task: &Task) -> bool {
     let present = service.spec.mode.is_job() && task.job_iteration == current_job_iteration(service);
     present && task.status.state == TaskState::Complete

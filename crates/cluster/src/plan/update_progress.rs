@@ -27,9 +27,10 @@ pub(super) struct UpdateProgress<'a> {
     pub(super) awaiting_retry: Vec<(&'a SlotKey, &'a SlotTasks)>,
     /// Number of slots that are being replaced or are still within the update delay.
     pub(super) busy: usize,
-    /// The earliest time at which a slot's update delay ends.
+    /// The earliest time at which the update delay after one of the replaced replicas ends.
     pub(super) free_at: Option<Timestamp>,
-    /// The most recent time at which a slot's first new task started running or exited.
+    /// When the update last finished with a replica. A replica is finished when the first task that the update created
+    /// for it starts running or exits.
     pub(super) last_done: Timestamp,
     /// For each slot in which a new task failed, the first such task.
     pub(super) failed: Vec<&'a Task>,
@@ -102,13 +103,15 @@ pub(super) fn effective_update_config(service: &Service) -> UpdateConfig {
     config.clone().unwrap_or_default()
 }
 
-/// Returns how long after its start a new task's exit counts as a failure. As in Docker Swarm, this covers the update
-/// delay, so that the next slot is not replaced after a crash that was ignored.
+/// Returns for how long after a new task's start its exit counts as a failure of the update. As in Docker Swarm, the
+/// period is extended to cover the update delay. Otherwise a crash during that delay would be ignored, and the update
+/// would go on to the next replica.
 pub(super) fn monitoring_period(config: &UpdateConfig) -> Duration {
     config.monitor.max(config.delay)
 }
 
-/// Returns the slot's first new task that exited before it ran or within the monitoring period.
+/// Among the tasks that the update created for one replica, returns the first that exited either before it was running
+/// or within the monitoring period.
 pub(super) fn first_failed_task<'a>(service: &Service, slot: &'a SlotTasks, config: &UpdateConfig) -> Option<&'a Task> {
     slot_tasks_in_current_update(service, slot).find(|task| {
         has_exited_on_its_own(task)
@@ -124,8 +127,8 @@ pub(super) fn first_started_or_exited_task<'a>(service: &Service, slot: &'a Slot
     settled.min_by_key(|(at, _)| *at).map(|(_, task)| task)
 }
 
-/// Iterates over the slot's tasks of the current spec. Those that ended before the update began are left out, so that a
-/// resumed update retries what failed before.
+/// Iterates over one replica's tasks that have the service's current spec. Tasks that ended before the update began are
+/// left out, so that a resumed update retries replicas that failed earlier.
 fn slot_tasks_in_current_update<'a>(
     service: &Service,
     slot: &'a SlotTasks,
@@ -163,7 +166,8 @@ fn is_slot_updatable(draft: &DraftPlan<'_>, service: &Service, key: &SlotKey) ->
     })
 }
 
-/// Whether a slot has an active task with an old spec, or has finished with an old spec.
+/// Whether a replica still needs updating: its active task has an old spec, or it has ended for good and its last task
+/// has an old spec.
 fn is_slot_outdated(draft: &DraftPlan<'_>, service: &Service, key: &SlotKey, slot: &SlotTasks) -> bool {
     let mut present = active_tasks(slot).peekable();
     if present.peek().is_some() {

@@ -61,7 +61,7 @@ impl<T: ?Sized> CowTable<T> {
         }
     }
 
-    /// Returns the object for a change in place, inserting `new` if there is none.
+    /// Returns a mutable reference to the object `id`. If there is none, first inserts the result of calling `new`.
     pub(super) fn get_or_insert_with(&mut self, id: &TableKey, new: impl FnOnce() -> Arc<T>) -> &mut Arc<T> {
         let buckets = Arc::make_mut(&mut self.buckets);
         let bucket = Arc::make_mut(buckets.entry(id.bucket_prefix()).or_default());

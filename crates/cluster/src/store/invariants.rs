@@ -94,8 +94,8 @@ impl Store {
         }
     }
 
-    /// Rejects a node certificate signed by a root CA that a rotation has replaced as the signer. A manager with a
-    /// lagging store could issue such a certificate, and this check stops it from being handed out.
+    /// Rejects a node certificate signed by the old root CA once a CA rotation has made a new root the signer. A
+    /// manager with a lagging store could issue such a certificate, and this check stops it from being handed out.
     fn validate_certificate_issuer(&self, old: Option<&Object>, new: &Node) -> InvariantCheckResult {
         let before = if let Some(Object::Node(old)) = old { old.certificate.issuer.as_str() } else { "" };
         let issuer = new.certificate.issuer.as_str();

@@ -9,8 +9,8 @@ use crate::store_command::Object;
 use skep_model::service::Service;
 use std::sync::Arc;
 
-/// The version of the last user change, by node or service id. Local to this manager: not part of the replicated state,
-/// and ignored in comparisons.
+/// For each node and service id, the object version that the most recent edit by a user produced. This data is local to
+/// this manager: it is not replicated, and is ignored when stores are compared.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LastUserEditVersions(CowTable<u64>);
 
@@ -46,7 +46,8 @@ impl LastUserEditVersions {
     }
 }
 
-/// Returns the id of a node or service, the kinds that both users and managers write.
+/// Returns the object's id if it is a node or a service. These are the kinds of object that both users and managers
+/// modify.
 fn node_or_service_id(object: &Object) -> Option<TableKey> {
     match object {
         Object::Node(node) => Some(TableKey::new(node.id.as_str())),

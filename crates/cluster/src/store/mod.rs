@@ -48,7 +48,7 @@ pub enum CommandRejection {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ApplyOutcome {
-    /// Keys that changed, in order; removed ones included.
+    /// The keys of the objects that the command wrote or removed, in order.
     pub changed: Vec<ObjectKey>,
     /// Keys of the writes that were rejected while the rest of their command was applied, which
     /// [`Command::independent`] allows. These objects must be planned again.
@@ -57,7 +57,7 @@ pub struct ApplyOutcome {
     pub duplicate: bool,
 }
 
-/// All objects at one Raft index.
+/// The swarm's replicated state: all nodes, services, tasks and other objects, as of one Raft log index.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Store {
     index: u64,
@@ -183,8 +183,8 @@ impl Store {
         self.tables.insert(new);
     }
 
-    /// Saves memory by making a deserialized task share its spec and labels with its previous version or another task
-    /// of its service, if they are equal.
+    /// Saves memory by making a deserialized task point to an existing copy of its spec and labels, if an equal one is
+    /// found. The candidates are the stored version of the same task and another task of its service.
     fn intern_task_spec_and_labels(&self, task: &mut Task) {
         let before = self.task(task.id.as_str());
         let Some(known) = before.or_else(|| self.tasks_of_service(task.service_id.as_str()).next()) else { return };
@@ -294,7 +294,7 @@ impl Store {
         ids.into_iter().flat_map(|ids| ids.iter()).filter_map(|id| self.tables.tasks.get_by_key(id))
     }
 
-    /// Tasks that wait for addresses or a node.
+    /// Iterates over the tasks that the scheduler has not assigned to a node yet.
     pub fn unassigned_tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks_of_node("")
     }
@@ -389,7 +389,7 @@ impl Store {
         holders.find(|holder| matches!(holder, AddressOwner::Container { .. })).map(ToString::to_string)
     }
 
-    /// Id of the service that publishes a port through the mesh.
+    /// Returns the id of the service that publishes this port through the routing mesh.
     pub fn service_publishing_port(&self, protocol: Protocol, port: u16) -> Option<&str> {
         self.indices.ports.get(&(protocol, port)).map(|id| &**id)
     }
@@ -415,8 +415,9 @@ impl Store {
 
 /// Converts a failed invariant check on `object` into the rejection of its write.
 ///
-/// The failure is ignored if the object contains an enum variant from a newer version of skep. The check then saw only
-/// a placeholder for that variant, and this manager must not reject a write that newer managers accept.
+/// The failure is ignored if the object contains an enum variant that only a newer skep version knows. Such a variant
+/// is read as a placeholder, so the check could be wrong, and this manager must not reject a write that newer managers
+/// accept.
 fn reject_write_on_invariant_violation(check: Result<(), String>, object: &Object) -> Result<(), CommandRejection> {
     check.or_else(|reason| object.unknown_variant().map(drop).ok_or(CommandRejection::Invariant(reason)))
 }

@@ -5,12 +5,12 @@ use super::table_key::TableKey;
 use skep_model::fnv_hash::fnv1a;
 use std::sync::Arc;
 
-/// A name-to-id map that, like the tables, is cheap to clone and to modify after cloning.
+/// A map from object names to ids. It is copy-on-write, so it is cheap to clone and to modify after cloning.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct NameIndex(CowTable<str>);
 
 impl NameIndex {
-    /// Returns the id that has `name`.
+    /// Returns the id of the object named `name`.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(&name_to_table_key(name)).map(|id| &**id)
     }

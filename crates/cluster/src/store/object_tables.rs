@@ -21,8 +21,9 @@ macro_rules! tables {
                 [$(ObjectKind::$kind),*].into_iter().filter(|kind| self.is_kind_in_snapshot(*kind)).count()
             }
 
-            /// Whether a kind appears in snapshots. An empty volume table is omitted, so that the snapshot matches that
-            /// of earlier versions.
+            /// Whether objects of this kind get an entry in a snapshot of the store. The volume table is omitted while
+            /// it is empty, so that the snapshot is identical to one written by an older skep version without that
+            /// table.
             fn is_kind_in_snapshot(&self, kind: ObjectKind) -> bool {
                 kind != ObjectKind::Volume || self.volumes.len() > 0
             }

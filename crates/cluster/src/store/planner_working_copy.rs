@@ -12,13 +12,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 impl Store {
-    /// Adds a task that is not there yet.
+    /// Adds a task to a planner's working copy of the store. The task's id must be new.
     pub(crate) fn insert_task_in_working_copy(&mut self, task: Task) {
         self.indices.reindex_task(None, Some(&task));
         self.tables.tasks.insert(TableKey::new(task.id.as_str()), Arc::new(task));
     }
 
-    /// Changes a task in place, copying it only if a snapshot shares it. Its id and service must not change.
+    /// Applies the closure `change` to a task in a planner's working copy of the store. The task is cloned only if
+    /// another copy of the store shares it. The closure must not change the task's id or service.
     pub(crate) fn edit_task_in_working_copy(&mut self, id: &str, change: impl FnOnce(&mut Task)) -> Option<&Task> {
         let task = Arc::make_mut(self.tables.tasks.get_mut(id)?);
         let unassigned = assigned_node_id_or_empty(task).is_empty();
@@ -34,7 +35,8 @@ impl Store {
         Some(task)
     }
 
-    /// Removes a task from the table without updating the indices. The working copy is unusable afterwards.
+    /// Removes a task from a planner's working copy of the store without updating the indices. The working copy must
+    /// not be used afterwards, because its indices are then wrong.
     pub(crate) fn take_task_without_reindexing(&mut self, id: &str) -> Option<Arc<Task>> {
         self.tables.tasks.take(id)
     }

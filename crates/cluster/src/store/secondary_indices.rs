@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The holder of an address.
+/// What an IP address on a swarm network is allocated to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressOwner {
     Task(Arc<str>),
@@ -41,7 +41,8 @@ impl std::fmt::Display for AddressOwner {
 type IdSetTable = CowTable<BTreeSet<TableKey>>;
 type AddressIndex = Arc<BTreeMap<Arc<str>, Arc<BTreeMap<IpAddr, AddressOwner>>>>;
 
-/// All indices. Every part is shared between clones and copied on write.
+/// The store's lookup tables for finding objects by something other than their id. Each is shared between clones of the
+/// store and copied on write.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct SecondaryIndices {
     /// Task ids by service id.
@@ -50,7 +51,8 @@ pub(super) struct SecondaryIndices {
     pub(super) tasks_of_node: IdSetTable,
     /// Volume record ids by volume name.
     pub(super) volumes_named: IdSetTable,
-    /// Volume record ids by the node that holds the copy of the volume that services use.
+    /// Volume record ids by node id. If several nodes have a copy of a volume, its record is listed under the node
+    /// whose copy services use.
     pub(super) volumes_of_node: IdSetTable,
     /// Ids of the nodes that are Raft members.
     pub(super) managers: Arc<BTreeSet<Arc<str>>>,
@@ -63,7 +65,7 @@ pub(super) struct SecondaryIndices {
     /// The addresses in use and their holders, by network id.
     pub(super) addresses: AddressIndex,
     pub(super) vnis: Arc<BTreeMap<u32, Arc<str>>>,
-    /// Published ingress ports.
+    /// The id of the service that publishes each ingress port, by protocol and port number.
     pub(super) ports: Arc<BTreeMap<(Protocol, u16), Arc<str>>>,
 }
 

@@ -34,9 +34,9 @@ impl Store {
         decode_msgpack(bytes)
     }
 
-    /// Restores a top-level snapshot entry that only a newer version of skep knows. A list of objects is kept. Any
-    /// other entry is a cache, like the list of recent commands, and is dropped because this version could not keep it
-    /// up to date.
+    /// Restores a top-level snapshot entry that only a newer version of skep knows. If the entry is a list of objects,
+    /// it is kept. Otherwise it is taken to be a cache, like the list of recent commands, and is dropped because this
+    /// version could not keep it up to date.
     fn restore_unknown_snapshot_entry(&mut self, name: &str, value: &RawMsgpack) {
         let Some((kind, objects)) = name.strip_suffix('s').zip(value.parse::<Vec<UnknownObject>>()) else { return };
         for object in objects.into_iter().filter(|object| object.meta.version > 0) {

@@ -44,12 +44,12 @@ fn requires_exclusive_writer(spec: &ServiceSpec, has_single_writer: bool) -> boo
     is_shared.map_or(has_single_writer, |is_shared| !is_shared)
 }
 
-/// Decides whether a service's updates must stop a task that writes to a volume before starting its replacement; see
+/// Whether a service's updates must stop a task that writes to a volume before starting its replacement; see
 /// [`Service::has_single_writer`]. `before` is the service prior to the update to `spec`.
 ///
-/// The result is true for a service that writes to a volume, with two exceptions. A service from before version 0.4
-/// whose old and new tasks already overlap keeps that behaviour. The result is also false while a node is so old that
-/// it would drop the field.
+/// The result is true for a service that writes to a volume, with two exceptions. A service created before skep 0.4
+/// whose updates already run old and new tasks side by side keeps doing so. The result is also false while any node
+/// runs a version too old to store this setting.
 pub(crate) fn has_single_writer(store: &Store, spec: &ServiceSpec, before: Option<&Service>) -> bool {
     match before {
         Some(before) if before.has_single_writer => true,
@@ -67,7 +67,8 @@ fn first_writable_volume_name(spec: &ServiceSpec) -> Option<String> {
     mounts.writable_volume_names().pop_first()
 }
 
-/// Finds a volume that two tasks would write to at once if updates took the order that `spec` asks for.
+/// If `spec` requests the `start-first` order for updates or rollbacks, finds a volume that a replica's old and new
+/// task would then both write to at once.
 fn volume_shared_during_update(spec: &ServiceSpec) -> Option<String> {
     let mut configs = spec.update.iter().chain(&spec.rollback);
     let starts_first = !spec.mode.is_job() && configs.any(|config| config.order == UpdateOrder::StartFirst);
@@ -91,7 +92,8 @@ pub fn concurrent_writer_warnings(store: &Store, spec: &ServiceSpec, before: Opt
     warnings
 }
 
-/// Finds a volume that two replicas would write to if they ran on one node, unless the user has said that they may.
+/// Finds a volume that two replicas would both write to if they ran on the same node. Returns `None` if the user has
+/// allowed concurrent writers.
 fn volume_shared_by_replicas(spec: &ServiceSpec) -> Option<String> {
     let has_several = matches!(spec.mode, ServiceMode::Replicated { replicas } if replicas > 1);
     if !has_several || spec.task.placement.max_replicas_per_node == 1 || allows_concurrent_writers(spec) {

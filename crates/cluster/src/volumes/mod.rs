@@ -35,7 +35,7 @@ use skep_model::volume::{VolumeMove, VolumeMovePhase};
 use skep_model::volume_mounts::{SlotVolumeMounts, has_named_volume};
 use std::collections::BTreeSet;
 
-/// Lists the volumes of a task that `node` has.
+/// Lists those of the task's volumes that exist on `node`.
 pub fn task_volumes_on_node(task: &Task, node: &Node) -> BTreeSet<String> {
     if node.volumes.is_empty() {
         return BTreeSet::new();
@@ -72,7 +72,8 @@ pub(crate) fn volumes_pinning_task_to_node(store: &Store, task: &Task) -> BTreeS
         .unwrap_or_default()
 }
 
-/// Finds the move away from `node` that concerns one of `volumes`: the one in progress, else the last that failed.
+/// Finds a move of any of `volumes` away from `node`. Prefers a move that is in progress, and otherwise returns the
+/// last one that failed.
 pub(crate) fn find_volume_move<'a>(node: &'a Node, volumes: &BTreeSet<String>) -> Option<&'a VolumeMove> {
     let moves = node.moves.iter().filter(|moving| !moving.volumes.is_disjoint(volumes));
     moves.min_by_key(|moving| moving.phase == VolumeMovePhase::Failed)

@@ -20,7 +20,7 @@ pub enum VolumeCopyStatus {
     Current,
     /// This copy is outdated: services use another node's copy of the volume, or its data was abandoned.
     Stale,
-    /// The copy that services used is missing, and the swarm does not know whether this copy is older or newer.
+    /// It is unknown whether this copy is older or newer than the copy that services used, which is missing.
     Unknown,
     /// No service has used a volume of that name.
     Unused,
@@ -210,8 +210,8 @@ fn slot_volumes_to_back_up(
     Some(SlotVolumesToBackUp { slot_name, node, volumes, problem })
 }
 
-/// A request that a node mark one of its volumes as stale, because services now use another copy, or that it remove
-/// this mark.
+/// A request to a node to set or clear the stale flag on one of its volumes. A volume is stale when services use
+/// another node's copy of it instead.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MarkVolumeStaleRequest {
     pub node: NodeId,

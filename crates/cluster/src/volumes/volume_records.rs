@@ -10,8 +10,8 @@ use skep_model::volume_mounts::SlotVolumeMounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Maximum number of outdated copies of a volume that the swarm's record of it remembers. A small limit is enough,
-/// because the node that has such a copy also records that it is outdated, as soon as that node is up.
+/// Maximum number of outdated copies that the swarm's record of a volume lists. A small limit is enough, because each
+/// node also flags its own outdated copy locally as soon as the node is up.
 const SUPERSEDED_MAX: usize = 16;
 
 /// Whether the copy of a volume that services use is available on its node, and if not, why.
@@ -28,8 +28,8 @@ pub(crate) enum VolumeAvailability {
     /// Services have been switched back to a copy of the volume that was once outdated. Its node still flags the copy
     /// as outdated, so it is unavailable until the node clears the flag.
     Unmarking,
-    /// The node knows that its copy of the volume is outdated, although the swarm's record, which is older, still
-    /// selects that copy. This happens after the swarm is restored from an old backup.
+    /// The node has flagged its copy of the volume as outdated, but the swarm's record predates that flag and still
+    /// tells services to use the copy. This happens after the swarm is restored from an old backup.
     Superseded,
 }
 
@@ -83,7 +83,8 @@ pub(crate) fn is_volume_used_by_slot(record: &Volume, service: &str, slot: u64) 
     record.users.get(service).is_some_and(|slots| slots.contains(&slot))
 }
 
-/// Lists the slots of existing services whose next task would mount the volume. A slot need not have a task now.
+/// Lists the replicas (slots) of existing services whose next task would mount the volume, including replicas that
+/// currently have no task.
 pub(crate) fn slots_mounting_volume<'a>(
     store: &'a Store,
     record: &'a Volume,
@@ -95,8 +96,8 @@ pub(crate) fn slots_mounting_volume<'a>(
     })
 }
 
-/// Extends `volumes` with all volumes on `node` that must move with them because a slot uses them together. Based on
-/// the records, so it also covers stopped and removed services and jobs between runs.
+/// Extends `volumes` with all volumes on `node` that must move with them because one replica mounts them together. This
+/// relies on the swarm's volume records, so it also covers stopped and removed services, and jobs between runs.
 pub(crate) fn volumes_that_must_move_together(
     store: &Store,
     node: &Node,
@@ -109,8 +110,9 @@ pub(crate) fn volumes_that_must_move_together(
     volumes
 }
 
-/// Whether a slot used two volumes together, and a user has since replaced only `replaced`, by a copy on another node.
-/// The two then hold data from different times, such as restored tables and a newer write-ahead log.
+/// Whether one replica used the volumes `replaced` and `kept` together, and a user has since switched only `replaced`
+/// to another node's copy. The two then hold data from different times, such as restored database tables and a newer
+/// write-ahead log.
 pub(crate) fn is_volume_pair_out_of_sync(replaced: &Volume, kept: &Volume) -> bool {
     let also_used_kept = |(service, slots): (&String, &BTreeSet<u64>)| {
         slots.iter().any(|slot| *slot > 0 && is_volume_used_by_slot(kept, service, *slot))
@@ -122,7 +124,8 @@ pub(crate) fn is_volume_pair_out_of_sync(replaced: &Volume, kept: &Volume) -> bo
         && replaced.users.iter().any(also_used_kept)
 }
 
-/// Returns one set of volume names for each recorded slot and each active task on `node`.
+/// Returns the groups of volumes on `node` that are used together: one set of names for each replica in the swarm's
+/// volume records, and one for each active task.
 fn volume_names_per_slot_on_node(store: &Store, node: &Node) -> Vec<BTreeSet<String>> {
     let mut by_slot = BTreeMap::<(&str, u64), BTreeSet<String>>::new();
     for record in store.volumes_of_node(node.id.as_str()).filter(|record| node_has_current_copy(record, node)) {

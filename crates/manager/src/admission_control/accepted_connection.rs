@@ -40,7 +40,8 @@ impl ConnectionLimits {
         Self { caller, end, _entry: Some(entry), _guest_permit: None, _permit: None }
     }
 
-    /// Limits for a caller that is not in the swarm, because it has no certificate or was removed.
+    /// Creates the limits for a peer that is not a swarm node, because it has no certificate or was removed from the
+    /// swarm.
     pub(super) fn for_non_member(address: SocketAddr, peer: Option<PeerIdentity>, permit: QuotaPermit) -> Self {
         let caller = GrpcCaller { peer, address };
         let end = Box::pin(tokio::time::sleep(GUEST_LIFETIME_MAX));

@@ -31,7 +31,7 @@ use tokio_util::task::TaskTracker;
 
 /// Maximum number of open connections, including handshakes. A swarm of 10,000 nodes keeps one per node.
 const CONNECTIONS_MAX: usize = 12_000;
-/// Maximum number of concurrent TLS handshakes. Each costs a socket, a task and a signature.
+/// Maximum number of concurrent TLS handshakes. Each costs a socket, a Tokio task and a signing operation.
 const HANDSHAKES_MAX: usize = 512;
 /// Maximum number of concurrent handshakes per IP address, so that one idle client cannot use up the total. If more
 /// nodes than this reconnect at once from behind one NAT address, the excess ones retry.
@@ -45,7 +45,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (no file descriptors left), so as not to spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepts connections to the cluster port, within their limits.
+/// Accepts connections to the port on which this manager serves other nodes, and enforces the limits on their number.
 pub(crate) struct ClusterPortAcceptor {
     identity: Identity,
     store: StoreHandle,

@@ -44,7 +44,7 @@ impl ClockReading {
 pub(crate) enum ClockSkewVerdict {
     /// There are other managers, but none responded.
     Unknown,
-    /// No responding manager's clock differs from this one.
+    /// This host's clock agrees with those of all managers that responded.
     Right,
     /// This host's clock is wrong, since most other managers disagree with it. Holds one of their readings.
     Wrong(ClockReading),

@@ -35,7 +35,8 @@ impl ExternalCaClient {
         self.identity.is_some()
     }
 
-    /// Returns a chain that validates against `root_pem`, from the first external CA that issues one.
+    /// Has an external CA sign a certificate signing request. Tries the CAs in turn, and returns the first certificate
+    /// chain that validates against `root_pem`.
     pub(crate) async fn sign_csr(
         &self,
         externals: &[&ExternalCa],
@@ -50,8 +51,8 @@ impl ExternalCaClient {
         .await
     }
 
-    /// Asks the external CAs that hold the current root CA's key to cross-sign the new root CA of a rotation. Returns
-    /// `None` if no rotation is requested, or if the managers have that key and can cross-sign by themselves.
+    /// During a root CA rotation, asks the external CAs to cross-sign the new root with the current root's private key.
+    /// Returns `None` if no rotation is requested, or if the managers have that key and can cross-sign by themselves.
     pub(crate) async fn cross_sign_next_root(
         &self,
         cluster: &Cluster,

@@ -207,8 +207,8 @@ impl NodeCa for CaService {
     }
 }
 
-/// Issues a certificate from the signing root, which during a rotation is the new root. Uses an external CA if one is
-/// configured for that root, and otherwise signs locally.
+/// Issues a node certificate from the root CA that currently signs, which during a CA rotation is the new root. Uses an
+/// external CA if one is configured for that root, and otherwise signs locally.
 pub(crate) async fn issue_certificate(
     cluster: &Cluster,
     external: &ExternalCaClient,

@@ -66,8 +66,8 @@ pub(crate) fn new_join_token(root_pem: &str) -> Result<String> {
     Ok(JoinToken::generate(digest)?.to_secret_string())
 }
 
-/// Selects the external CAs that sign for the root CA certificate with this `digest`. `present_digest` identifies the
-/// swarm's current root, which applies to external CAs that name no root.
+/// Selects the external CAs that sign for the root CA certificate with this `digest`. An external CA whose settings
+/// name no root is taken to sign for the swarm's current root, whose digest is `present_digest`.
 pub(crate) fn external_cas_for_root<'a>(
     externals: &'a [ExternalCa],
     digest: &str,

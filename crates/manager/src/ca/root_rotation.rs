@@ -181,8 +181,9 @@ fn has_certificate_from_issuer(node: &Node, issuer: &CertificateIssuer) -> bool 
         && reported.cert_issuer_subject_der == issuer.subject_der
 }
 
-/// Returns the writes that ask READY nodes in `behind` to renew certificates not issued by the new root CA, whose
-/// digest is `signing_digest`. At most [`RENEWALS_AT_ONCE`] renewals are outstanding at a time.
+/// Returns the writes that ask nodes to renew their certificates during a root CA rotation. `behind` holds the nodes
+/// whose certificates are not yet from the new root CA, whose digest is `signing_digest`. Only READY nodes are asked,
+/// and at most [`RENEWALS_AT_ONCE`] at a time.
 fn request_renewals(behind: &[&Node], signing_digest: &str) -> Vec<Write> {
     let awaited = |node: &&&Node| {
         let is_old = !node.certificate.issuer.is_empty() && node.certificate.issuer != signing_digest;

@@ -28,8 +28,8 @@ impl ControlApi {
         refresh_manager_status(&self.replicator).await;
     }
 
-    /// Waits until the demoted node `id` has left Raft, so that the operator may switch it off. A manager that demotes
-    /// itself notices its removal by losing the leader.
+    /// Waits until the demoted node `id` has left Raft, after which it is safe to switch that node off. If this manager
+    /// demoted itself, it takes the loss of contact with the leader as the sign that it was removed.
     pub(super) async fn wait_until_out_of_raft(&self, id: &NodeId) -> Result<()> {
         let removed = self.wait_until_condition_or_leaderless(|store| {
             store.node(id.as_str()).is_none_or(|node| !is_voter(node) || node.spec.role == Role::Manager)

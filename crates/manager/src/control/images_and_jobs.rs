@@ -17,12 +17,12 @@ impl ControlApi {
     }
 
     /// Lists the images on each node that is up. If `image` is not empty, lists only images of that name, and also
-    /// includes those that managers which are now down last reported.
+    /// includes the last known ones on manager nodes that are down.
     pub async fn images_by_node(&self, image: &str) -> Result<ImagesByNode> {
         self.inventories.images_by_node(image).await
     }
 
-    /// Resolves to node ids the node names in the `--follow-tag` setting of `spec`. Images built on these nodes are
+    /// Converts the node names in the `--follow-tag` setting of `spec` to node ids. Images built on these nodes are
     /// deployed automatically; see [`ServiceSpec::followed_nodes`]. `before` is the spec being replaced, if any.
     pub fn resolve_follow_tag_node_ids(
         &self,
@@ -38,7 +38,7 @@ impl ControlApi {
         edit::cronjob_warnings(&self.store_snapshot(), spec, present)
     }
 
-    /// Whether constraints leave at most one node; see [`plan::is_constrained_to_one_node`].
+    /// Whether a placement has constraints that at most one node satisfies; see [`plan::is_constrained_to_one_node`].
     pub fn is_constrained_to_one_node(&self, placement: &Placement) -> bool {
         plan::is_constrained_to_one_node(&self.store_snapshot(), placement)
     }
@@ -71,7 +71,8 @@ impl ControlApi {
         self.store_snapshot().tasks_of_service(service.as_str()).cloned().collect()
     }
 
-    /// Updates the credentials of all services that use the same user name for `registry`, and returns their names.
+    /// Stores `login` in all services that already pull from `registry` with the same user name, and returns the names
+    /// of those services.
     pub async fn update_registry_credentials(&self, registry: &str, login: &PullCredentials) -> Result<Vec<String>> {
         // Do not make a login wait for a leader if there is nothing to write.
         if edit::update_registry_credentials(&self.store_snapshot(), registry, login).1.is_empty() {
@@ -113,8 +114,8 @@ impl ControlApi {
     }
 
     /// Returns a secret with its content. This is for the leader's maintenance jobs, and the result must never reach a
-    /// client. `name` names either a secret that the managers keep for themselves, or one that a label of the service
-    /// `of` refers to.
+    /// client. `name` is either one of the managers' internal secrets, or a secret that is named in a label of the
+    /// service given as `of`.
     pub fn unredacted_secret(&self, name: &str, of: Option<&Service>) -> Option<Secret> {
         let none = Default::default();
         service_label_parsing::find_referenced_secret(
@@ -125,7 +126,7 @@ impl ControlApi {
         .cloned()
     }
 
-    /// Creates or replaces one of the managers' own secrets.
+    /// Creates or replaces an internal secret, which is for the managers' own use rather than for a service.
     pub async fn put_internal_secret(&self, spec: SecretSpec) -> Result<()> {
         self.commit_user_request(|store, _, ids| Ok(((), edit::put_internal_secret(store, spec.clone(), ids)))).await
     }

@@ -134,7 +134,8 @@ impl ControlApi {
         self.find_node(&store, name).map(|node| self.live_raft_status().update_manager_status(node))
     }
 
-    /// Updates a node's spec. A demotion waits for promotions in progress, and returns once the node no longer votes.
+    /// Updates a node's spec. When demoting a manager, first waits for any promotions in progress, and returns only
+    /// once the node is no longer a Raft voter.
     pub async fn update_node(&self, name: &str, version: u64, spec: NodeSpec) -> Result<()> {
         let demoted = self
             .find_node(&self.store_snapshot(), name)
@@ -242,8 +243,9 @@ impl ControlApi {
         self.replicator.store().snapshot()
     }
 
-    /// Calls `decide` to turn a user's request into writes, and commits them. If the request is rejected, this
-    /// manager's store may merely be lagging, so it commits an empty command to catch up and retries once.
+    /// Calls `decide` to turn a user's request into writes, and commits them. A rejection could be due to this
+    /// manager's store lagging behind the leader's. In that case the manager catches up by committing an empty command,
+    /// and tries once more.
     async fn commit_user_request<T>(
         &self,
         mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,

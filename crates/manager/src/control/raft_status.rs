@@ -11,8 +11,8 @@ use skep_model::{Error, Result};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// This manager's live knowledge of Raft: the current leader and, unless this manager is a follower that relies on the
-/// leader's records, which members are reachable.
+/// This manager's current view of Raft: which member is the leader, and which members are reachable. A follower has no
+/// reachability data here if it relies on what the leader has written to the store.
 pub(super) struct LiveRaftStatus {
     leader: Option<NodeId>,
     reachable: Option<BTreeSet<u64>>,

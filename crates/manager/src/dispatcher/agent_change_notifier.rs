@@ -12,8 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 
-/// Notifies each node's streams of the store changes that affect it, and tracks what the node has been sent and has
-/// applied.
+/// Wakes the gRPC streams to a node's agent when a store change affects that node. Also tracks which changes each node
+/// has been sent, and which it has applied.
 #[derive(Default)]
 pub(crate) struct AgentChangeNotifier {
     table: Mutex<SubscriberTable>,
@@ -41,13 +41,14 @@ struct NodeSubscription {
     concerned: u64,
     /// Raft index up to which all changes have been sent to the node.
     looked_at: u64,
-    /// Generation of the last network state that was sent.
+    /// Generation (sequence number) of the last network state that was sent to the node.
     sent: u64,
-    /// Generation of the last network state that the node applied to its kernel.
+    /// Generation (sequence number) of the last network state that the node applied to its kernel.
     applied: u64,
 }
 
-/// Passes each store change to `routes`, which wakes the affected nodes' streams. Runs for as long as the store exists.
+/// Passes each store change to the notifier `routes`, which wakes the gRPC streams to the affected nodes. Runs for as
+/// long as the store exists.
 pub(crate) async fn run_agent_change_notifier(store: &StoreHandle, routes: &AgentChangeNotifier) -> Result<(), Error> {
     let mut changes = store.subscribe_to_changes();
     // Cover the changes from before the subscription.
@@ -94,7 +95,8 @@ impl AgentChangeNotifier {
     }
 
     /// Records the networks that a node's assignments depend on, as computed at the Raft `index`. Returns true if the
-    /// assignments must be computed again, because a newly added network may have changed after `index`.
+    /// assignments must be computed again, because a network that was not watched for this node until now could have
+    /// changed after `index`.
     #[must_use]
     pub(crate) fn set_watched_networks(
         &self,

@@ -93,9 +93,9 @@ async fn send_assignments(
 struct SentAssignments {
     set: Assignments,
     generation: u64,
-    /// Generation of the network state last sent.
+    /// Generation (sequence number) of the network state that was last sent to the agent.
     network: u64,
-    /// Whether large secrets and configs are sent by reference only.
+    /// Whether large secrets and configs are sent by id only, for the agent to fetch their content separately.
     names: bool,
 }
 
@@ -159,7 +159,8 @@ impl SentAssignments {
     }
 }
 
-/// Lists the changes between two sets. Dependencies are added before the tasks that need them, and removed after them.
+/// Lists the changes between a node's old and new assignments. Secrets and configs are added before the tasks that need
+/// them, and removed after those tasks.
 fn diff_assignments(
     before: &Assignments,
     after: &Assignments,
@@ -238,9 +239,8 @@ fn push_removed_objects<T>(
 
 /// Whether two versions of a task are the same as far as its agent is concerned.
 ///
-/// The status is ignored, because the agent reported it and need not get it back. The exception is the status's
-/// `draining` flag. Getting that back tells the agent that the network state sent with it no longer routes new
-/// connections to the task.
+/// The status is ignored, because it came from the agent. The exception is the status's `draining` flag: when the agent
+/// receives that flag back, it knows that the network state in the same message routes no new connections to the task.
 fn is_same_assignment(known: &Task, wanted: &Task) -> bool {
     let status = |task: &Task| TaskStatus { draining: task.status.draining, ..TaskStatus::default() };
     let blank = |task: &Task| Task { meta: Default::default(), status: status(task), ..task.clone() };

@@ -16,8 +16,9 @@ const PERIOD_DEFAULT: Duration = Duration::from_secs(5);
 /// Number of heartbeat periods after a leader failover at which the new leader marks unresponsive managers as down. It
 /// matches the two to three periods that it normally takes to detect a dead node.
 const SILENT_MANAGER_PERIODS: f64 = 2.25;
-/// An election counts as a failover if the previous leader was heard from within this time. Only a failover makes the
-/// new leader mark unresponsive managers as down early, because after a longer outage they may be about to return.
+/// An election counts as a failover if the previous leader was heard from within this time before it. After a failover,
+/// the new leader marks unresponsive managers as down early. After a longer outage it does not, because they could
+/// still be starting up.
 const FAILOVER_MAX: Duration = Duration::from_secs(10);
 const DOWN_MESSAGE: &str = "heartbeat failure";
 
@@ -86,8 +87,9 @@ async fn wait_for_silent_manager_deadline(replicator: &RaftNode, failover_at: Op
     }
 }
 
-/// Marks managers as down that have neither opened a session nor responded to Raft, such as a lost leader. Other nodes
-/// get more time, because they have to find the new leader, whereas the leader itself calls the managers.
+/// After a failover, marks as down the manager nodes that have neither opened an agent session nor responded to Raft
+/// messages, such as the failed leader. Worker nodes get more time, because they must first find the new leader,
+/// whereas the leader contacts the managers itself.
 async fn mark_silent_managers_down(replicator: &RaftNode, sessions: &SessionRegistry) {
     if !replicator.is_leader() {
         return;
@@ -115,10 +117,10 @@ async fn mark_nodes_unknown(replicator: &RaftNode, sessions: &SessionRegistry) {
     set_state_of_sessionless_nodes(replicator, sessions, &missing, NodeState::Unknown, "").await;
 }
 
-/// Sets those of `nodes` that have no session to `state`, such as DOWN.
+/// Sets those of `nodes` that have no agent session to `state`, such as DOWN.
 ///
-/// Checks for sessions again after the write. A node that reconnected during the write was still stored as READY then,
-/// so opening its session changed nothing, and it would otherwise stay in `state`.
+/// Afterwards, sets a node back to READY if it reconnected while the write was in flight. Its reconnection did not do
+/// that, because the node was still stored as READY at that moment.
 pub(super) async fn set_state_of_sessionless_nodes(
     replicator: &RaftNode,
     sessions: &SessionRegistry,
@@ -131,7 +133,7 @@ pub(super) async fn set_state_of_sessionless_nodes(
 }
 
 /// Marks nodes that have a session as READY. This is repeated at every heartbeat, because an earlier write that marks a
-/// node as absent may be applied after the node is back, even if that write returned an error.
+/// node as down or unknown can still be committed after the node has reconnected, even if that write returned an error.
 pub(super) async fn mark_connected_nodes_ready(replicator: &RaftNode, sessions: &SessionRegistry, nodes: &[NodeId]) {
     let is_wrong = |node: &NodeId, present| present != NodeState::Ready && sessions.has_open_session(node);
     write_node_states(replicator, sessions, nodes, NodeState::Ready, "", is_wrong).await;

@@ -30,14 +30,16 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// How long the leader waits for a node that has just become ready to report its images for the first time.
 const FIRST_REPORT_MAX: Duration = Duration::from_secs(3);
-/// While the leader waits for first image reports, how often it checks whether an awaited manager is unreachable.
+/// While the leader waits for the managers to report their images for the first time, how often it checks whether one
+/// of those managers has become unreachable.
 const REACHABILITY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for receiving an image request, and for fetching the leader's inventory list.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long a node waits for other nodes' pulls before pulling itself, in case they are slow.
+/// Maximum time that a node waits for another node to finish pulling the same image. After that, the node pulls the
+/// image itself.
 const PULL_WAIT_MAX: Duration = Duration::from_secs(300);
-/// Interval at which a node's waiting image request is decided again, because its task may have been removed or the
-/// sending node may have gone down.
+/// While a node's request for an image is waiting, how often the leader re-evaluates it. The node's task could have
+/// been removed in the meantime, or the node that was to send the image could have gone down.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LIST_BYTES_MAX: usize = 256 << 20;
 
@@ -76,9 +78,9 @@ impl ImageAndVolumeService {
         &self.tunnels
     }
 
-    /// Returns the images on each node that is up, filtered by the name `image` unless it is empty. A filtered result
-    /// also includes managers that are down, so that a worker's image of that name is not chosen just because the
-    /// manager that has it is down.
+    /// Returns the images on each node that is up. If `image` is not empty, returns only images of that name, and also
+    /// includes manager nodes that are down. Otherwise a worker node's image of that name could be chosen just because
+    /// the manager that has the right image is down.
     pub(crate) async fn images_by_node(&self, image: &str) -> Result<ImagesByNode> {
         if self.replicator.is_leader() {
             return Ok(self.images_by_node_on_leader(image).await);

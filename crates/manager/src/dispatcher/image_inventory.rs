@@ -50,7 +50,8 @@ pub(super) enum ImageSourceDecision {
     AwaitSender,
     AwaitPull,
     Nowhere,
-    /// The requested image is named only by a tag, and no manager has an image with that tag to define what it means.
+    /// The request is refused. It names the image only by a tag, and no manager has an image with that tag, so there is
+    /// no trusted way to tell which image is meant.
     Undefined,
 }
 
@@ -108,7 +109,8 @@ impl ImageInventory {
         self.layers.retain(|node, _| store.node(node.as_str()).is_some());
     }
 
-    /// Lists the nodes other than `but` that are up and have `image`, each with its inventory entry for the image.
+    /// Lists the nodes that are up and have `image`, each with its inventory entry for the image. The node given as
+    /// `but` is left out.
     fn nodes_with_image<'a>(
         &'a self,
         store: &'a Store,
@@ -127,13 +129,15 @@ impl ImageInventory {
         copies.filter(|(node, _)| can_send_images(node)).collect()
     }
 
-    /// Returns the id of the image that a manager built, loaded or pulled last under a tag.
+    /// Returns the id of the image that most recently got the tag `image` on any manager node, through a build, load or
+    /// pull.
     fn resolve_tag_on_managers(&self, store: &Store, image: &str) -> Option<&str> {
         let (node, held) = find_most_recently_tagged(&self.images_by_node, image, |node| is_manager(store, node))?;
         is_manager(store, node).then_some(held.id.as_str())
     }
 
-    /// Decides where `node` gets an image. It waits for another node's pull only if `may_wait` is set.
+    /// Decides from where `node` should get an image. The node is told to wait for another node's pull of that image
+    /// only if `may_wait` is set.
     pub(super) fn begin_image_fetch(
         &mut self,
         store: &Store,
@@ -192,9 +196,9 @@ impl ImageInventory {
         }
     }
 
-    /// Decides where `node`, which is pulling an image, gets the lowest layers that it lacks. The node that has the
-    /// most of those layers is preferred. If `may_wait` is set, `node` may be told to wait for another node's download.
-    /// That cannot deadlock, because a downloading node never waits.
+    /// For a `node` that is pulling an image, decides from where it should get the bottom-most layers that it lacks.
+    /// The node that has the most of those layers is preferred as the source. If `may_wait` is set, `node` can be told
+    /// to wait for another node's download. That cannot deadlock, because a downloading node never waits.
     fn choose_layer_source(
         &mut self,
         store: &Store,
@@ -293,9 +297,9 @@ impl ImageInventory {
         needed
     }
 
-    /// Returns whether `node` may prune the image `id`, because another node that is up keeps it with all the same
-    /// tags. If so, the image is treated as already pruned from `node`, so that two nodes cannot prune the last two
-    /// copies at once.
+    /// Returns whether `node` is allowed to prune the image `id`, which requires that another node that is up has the
+    /// image with all the same tags. If so, the image is treated as already pruned from `node`, so that two nodes
+    /// cannot prune the last two copies at once.
     pub(super) fn try_release_duplicate_image_copy(
         &mut self,
         store: &Store,

@@ -47,11 +47,13 @@ use tracing::Instrument;
 pub(crate) use image_and_volume_service::ImageAndVolumeService;
 pub(crate) use node_tunnels::NodeTunnels;
 
-/// Maximum number of queued messages per stream. Further changes for a slow agent are merged.
+/// Maximum number of messages queued on one gRPC stream to an agent. While the queue is full, further changes are
+/// merged into a single later message.
 const STREAM_QUEUE_MAX: usize = 2;
 /// Maximum number of statuses in one request.
 const UPDATES_PER_REQUEST_MAX: usize = 1000;
-/// How long an `AwaitNetwork` call is held open. The agent may then call again.
+/// How long the leader keeps an `AwaitNetwork` call open, with which an agent waits for all nodes to apply a network
+/// state. After a timeout, the agent can call again.
 const NETWORK_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Maximum number of agents' task status reports that wait to be committed to Raft.
 const REPORTS_QUEUE_MAX: usize = 256;
@@ -75,7 +77,8 @@ struct DispatcherInner {
     refusals: Arc<RejectionLog>,
 }
 
-/// The dispatcher's loop that the manager must run.
+/// The dispatcher's background work, which tracks heartbeats, commits task statuses and notifies agents of changes. The
+/// manager must run it with [`Self::run`].
 pub(crate) struct DispatcherLoop {
     inner: Arc<DispatcherInner>,
     reports: mpsc::Receiver<TaskStatusReport>,
@@ -430,8 +433,8 @@ impl skep_proto::dispatcher::dispatcher_server::Dispatcher for Dispatcher {
     }
 }
 
-/// Returns the address of a node that connects from `seen`. The local agent connects over loopback and gets this
-/// manager's address; IPv4-mapped addresses from a dual-stack socket are unmapped.
+/// Returns the address to record for a node whose connection comes from `seen`. For this manager's own agent, which
+/// connects over loopback, that is the host in `own_address`. An IPv4-mapped IPv6 address is converted to plain IPv4.
 fn effective_node_address(seen: IpAddr, own_address: &str) -> String {
     match seen.to_canonical() {
         seen if seen.is_loopback() => host_without_port(own_address),
@@ -439,7 +442,7 @@ fn effective_node_address(seen: IpAddr, own_address: &str) -> String {
     }
 }
 
-/// The node a request comes from, by its certificate.
+/// Identifies the node that sent a request by its TLS client certificate.
 fn authenticated_caller<T>(request: &Request<T>) -> Result<(NodeId, GrpcCaller), Status> {
     let caller = request.extensions().get::<GrpcCaller>().cloned();
     let caller = caller.ok_or_else(|| Status::internal("the caller is not known"))?;

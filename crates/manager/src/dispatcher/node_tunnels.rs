@@ -25,9 +25,11 @@ use tonic::{Code, Status, Streaming};
 pub(crate) const TUNNELS_PER_NODE_MAX: usize = 128;
 /// Maximum number of tunnel requests queued for an agent.
 pub(crate) const REQUESTS_QUEUED_MAX: usize = 16;
-/// Timeout for a node to open a requested tunnel, and for a caller to send the tunnel's target.
+/// Timeout for a node to open a requested tunnel. Also the timeout for the caller of a tunnel RPC to send its first
+/// message, which identifies the tunnel or the node to connect to.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of a follower's call to the leader, which includes the leader's request to the node.
+/// Timeout for a Raft follower to get a tunnel to a node through the leader. It includes the time that the leader waits
+/// for the node.
 const FORWARD_MAX: Duration = Duration::from_secs(8);
 /// How long opening a tunnel waits for the swarm to have a leader, and for a READY node to connect to that leader. It
 /// is longer than an election takes on busy hosts.
@@ -163,7 +165,8 @@ impl NodeTunnels {
         })
     }
 
-    /// Opens a tunnel from a follower through the leader, to which the nodes are connected.
+    /// Opens a tunnel to `node` when this manager is a Raft follower. The tunnel is relayed by the leader, because
+    /// agents connect only to the leader.
     async fn open_via_leader(&self, leader: &RaftMember, node: &NodeId) -> Result<DuplexStream> {
         let (outgoing, pieces) = mpsc::channel(PIECES_QUEUED_MAX);
         // Cannot fail: the queue is empty.
@@ -178,7 +181,7 @@ impl NodeTunnels {
         Ok(self.grpc_to_byte_stream(response.into_inner(), outgoing, |piece| piece, None))
     }
 
-    /// Relays a tunnel between a follower's call and the target node. Runs on the leader.
+    /// Runs on the leader, and relays a tunnel between a Raft follower and the node that the follower wants to reach.
     pub(crate) async fn relay_for_follower(
         &self,
         mut incoming: Streaming<TunnelPiece>,

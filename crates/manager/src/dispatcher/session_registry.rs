@@ -40,9 +40,10 @@ struct SessionTable {
 }
 
 struct SessionEntry {
-    /// The node's session, or `None` if it is only expected to connect.
+    /// The node's session, or `None` if the node has not connected to this leader yet and only has a deadline to do so.
     session: Option<AgentSession>,
-    /// Whether the agent has closed its stream. It may resume the session until the deadline.
+    /// Whether the agent has closed the session's gRPC stream. The agent can still resume the session until the
+    /// heartbeat deadline.
     is_closed: bool,
     last_heard: Instant,
     deadline: Instant,
@@ -116,7 +117,7 @@ impl SessionRegistry {
         Ok(())
     }
 
-    /// The node's present session, if it has that id.
+    /// Returns the node's current session, or an error if its id is not `session_id`.
     pub(crate) fn get(&self, node: &NodeId, session_id: &str) -> Result<AgentSession, Status> {
         let table = self.lock_table();
         let entry = table.nodes.get(node).filter(|entry| entry.has_session_id(session_id));
@@ -141,8 +142,8 @@ impl SessionRegistry {
         self.lock_table().nodes.get(node).is_some_and(|entry| entry.session.is_some() && !entry.is_closed)
     }
 
-    /// After a leader change, gives those of `nodes` that this leader does not track yet a deadline to open a session,
-    /// and returns them. `period` is the heartbeat period.
+    /// After a leader change, sets a deadline for opening a session for each of `nodes` that this leader has not heard
+    /// from yet. Returns the nodes that got a deadline. `period` is the heartbeat period.
     pub(crate) fn set_reconnect_deadline(&self, nodes: Vec<NodeId>, period: Duration, now: Instant) -> Vec<NodeId> {
         let deadline = now + (period * PERIODS_OF_GRACE).max(GRACE_MIN);
         let mut table = self.lock_table();
@@ -195,7 +196,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Waits until the earliest deadline has passed.
+    /// Waits until the earliest heartbeat deadline of any node has passed.
     pub(crate) async fn wait_for_next_expiry(&self) {
         loop {
             let earliest = {

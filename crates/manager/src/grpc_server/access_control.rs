@@ -17,15 +17,15 @@ use tower::{Layer, Service};
 /// The error message for every call from a removed node.
 const REMOVED: &str = "this node was removed from the swarm: to come back it must leave the swarm and join again";
 
-/// The callers that may use a method.
+/// The callers that are allowed to call a gRPC method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AllowedCallers {
     /// Any caller, even one without a certificate.
     Anyone,
     /// Any node of the swarm.
     Node,
-    /// Any node with a manager certificate, whatever the store says about it. Used for the Raft protocol, because a
-    /// lagging store could otherwise reject the messages that it needs to catch up.
+    /// Any node with a manager certificate, even if the store says that it was demoted. Used for the Raft protocol,
+    /// because a manager with a lagging store could otherwise reject the messages that it needs to catch up.
     Manager,
     /// Any node with a manager certificate, unless the store says that the node has been demoted.
     PresentManager,
@@ -71,11 +71,12 @@ pub(crate) const METHODS: &[(&str, AllowedCallers)] = &[
 pub(crate) struct CallerRevocationStatus {
     /// Whether the node was removed from the swarm.
     pub(crate) locked_out: bool,
-    /// Whether the node is now a worker, regardless of its certificate. Only set on the leader.
+    /// Whether the node has been demoted to the worker role, even though it might still have a manager certificate.
+    /// Only the leader sets this.
     pub(crate) demoted: bool,
 }
 
-/// Whether a caller may use a method of this cluster's managers.
+/// Checks that a caller is allowed to call a gRPC method of this swarm's managers.
 pub(crate) fn authorise_method(
     method: &str,
     peer: Option<&PeerIdentity>,

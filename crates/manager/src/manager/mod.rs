@@ -355,8 +355,9 @@ impl Manager {
         }
     }
 
-    /// Whether the manager stopped on purpose, because its replicated store differs from the leader's. It must then be
-    /// restarted to rejoin Raft and receive the leader's copy. `failure` is the error from [`Self::wait_for_failure`].
+    /// Whether `failure`, an error from [`Self::wait_for_failure`], means that the manager stopped itself because its
+    /// replicated store differs from the leader's. The manager must then be restarted, so that it rejoins Raft and
+    /// receives the leader's store.
     pub fn is_raft_rejoin_error(failure: &Error) -> bool {
         failure.message == raft::REJOIN_REASON
     }
@@ -380,9 +381,9 @@ impl Manager {
     }
 }
 
-/// If this node's Raft state has been marked as unusable (lost or diverged), moves its files aside and returns the old
-/// Raft id. Fails and leaves the files in place if none of the other `managers` is reachable, because the files may be
-/// all that is left of the swarm.
+/// If this node's Raft state has been marked as unusable, because data was lost or differs from the leader's, moves its
+/// files aside and returns the old Raft id. If none of the other `managers` is reachable, fails and leaves the files in
+/// place, because they could be the last copy of the swarm's state.
 async fn archive_unusable_raft_state(
     config: &ManagerConfig,
     identity: &Identity,
@@ -411,8 +412,8 @@ async fn archive_unusable_raft_state(
     )))
 }
 
-/// Runs the future `work`, and drops it as soon as `stop` is cancelled. It is not allowed to finish, because it may be
-/// waiting for a write that will never be committed.
+/// Runs the future `work`, and drops it as soon as `stop` is cancelled. Waiting for `work` to finish could hang,
+/// because it might be waiting for a Raft write that will never be committed.
 fn run_until_cancelled(
     stop: CancellationToken,
     work: impl Future<Output = Result<()>> + Send + 'static,

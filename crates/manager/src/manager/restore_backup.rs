@@ -20,8 +20,8 @@ use skep_model::node::{Node, Role};
 use skep_model::{Error, Result};
 
 impl Manager {
-    /// Creates a swarm from `backup`, with this node as its only manager. Only the node's own settings in `init` are
-    /// used.
+    /// Creates a swarm from `backup`, with this node as its only manager. The swarm-wide settings come from the backup;
+    /// `init` supplies only the settings of this node.
     ///
     /// # Errors
     /// The backup cannot be decrypted with `secret`, this node already has an identity, or the directory or port cannot

@@ -15,7 +15,8 @@ const EXCHANGE_MAX: Duration = Duration::from_millis(130);
 /// Maximum factor by which timeouts are scaled. It need not be higher, because a round trip of more than a second
 /// indicates a fault rather than a distant manager.
 pub(super) const STRETCH_MAX: u32 = 10;
-/// A heartbeat gap is capped at this multiple of the mean, so that a pause or a lost packet has limited effect.
+/// When the gaps between heartbeats are averaged, each gap counts as at most this multiple of the current mean. This
+/// limits the effect of a single pause or lost packet.
 const OUTLIER: f64 = 3.0;
 /// Maximum age of a measurement that is still used.
 const AGE_MAX: Duration = Duration::from_secs(10);
@@ -78,7 +79,8 @@ impl AdaptiveTimeouts {
         self.lock().round_trips.retain(|id, _| is_member(*id));
     }
 
-    /// Scales a time limit made for one data centre to the latency between these managers.
+    /// Scales a timeout that was chosen for managers in one data centre, so that it suits the measured latency between
+    /// this swarm's managers.
     pub(crate) fn scale_timeout(&self, limit: Duration) -> Duration {
         scale_timeout_by_latency(limit, self.lock().estimated_latency(Instant::now()))
     }

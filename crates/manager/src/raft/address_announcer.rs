@@ -6,15 +6,17 @@ use skep_recurring::LogLimiter;
 use std::time::Duration;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between announcements while this manager has no leader. An ordinary election ends before the first one.
+/// While this manager knows no leader, how often it announces its own address to the other managers. An ordinary
+/// election ends before the first announcement is due.
 const LEADERLESS_INTERVAL: Duration = Duration::from_secs(3);
 
 impl RaftNode {
-    /// Sends this manager's address, given in `own`, to the other managers whenever they may have a wrong one. Returns
-    /// only if Raft fails.
+    /// Sends this manager's address, given in `own`, to the other managers whenever they might have a wrong address for
+    /// it. Returns only if Raft fails.
     ///
-    /// The address is also sent while no leader is heard from, even if the local Raft membership looks correct. A log
-    /// entry that records a wrong address is replicated to that address, so this manager never sees it.
+    /// The address is also sent while no leader is heard from, even if this manager's copy of the Raft membership has
+    /// the right address. The leader could have committed a wrong address since, and this manager would never receive
+    /// that entry.
     pub(crate) async fn run_address_announcer(self, own: RaftMember) -> Result<()> {
         let mut leadership = self.watch_leadership();
         let troubles = LogLimiter::default();

@@ -5,16 +5,17 @@ use openraft::AsyncRuntime;
 use openraft::impls::TokioRuntime;
 use std::time::Duration;
 
-/// The timeout that replaces openraft's RPC timeouts. It is longer than any call of [`super::rpc_client::MemberClient`]
-/// takes, so that only that client's own timeouts apply.
+/// The timeout that replaces openraft's RPC timeouts. It is longer than the timeouts of
+/// [`super::rpc_client::MemberClient`], so that in practice only those apply.
 const CALL_MAX: Duration = Duration::from_secs(15);
 
 type TokioRuntimeMutex<T> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
-/// A tokio runtime that lets RPCs to members run to completion.
+/// An openraft runtime that is like the Tokio one, but extends the timeouts of RPCs to other Raft members.
 ///
-/// openraft cancels a heartbeat after one interval and a vote after the shortest election timeout. Between distant
-/// managers, or on a busy host, every response takes longer, so no leader would ever be elected.
+/// By default, openraft cancels a heartbeat after one heartbeat interval and a vote request after the shortest election
+/// timeout. Between distant managers, or on a busy host, every response takes longer than that, so no leader would ever
+/// be elected.
 #[derive(Debug)]
 pub(crate) struct TokioRuntimeWithLongRpcTimeouts(TokioRuntime);
 

@@ -22,11 +22,12 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the response to a chunked message, counted from its last chunk. It is long because the receiver must
 /// first sync the message to disk or commit it.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Base timeout for an older manager that accepts only unchunked messages. One second is added per `BYTES_A_SECOND_MIN`
-/// bytes.
+/// Base timeout for sending a large message in one piece to a manager whose skep version does not support chunking. One
+/// second is added per `BYTES_A_SECOND_MIN` bytes.
 const UNCHUNKED_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_A_SECOND_MIN: usize = 32 * 1024;
-/// Size of a snapshot chunk sent to an older manager.
+/// Size of each snapshot chunk in the older streaming format, which is used for managers that run an older skep
+/// version.
 const CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Returns how much to extend a timeout for sending `bytes` bytes to a manager that does not acknowledge its progress.

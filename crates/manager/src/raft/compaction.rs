@@ -15,7 +15,8 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-/// How long compaction waits for a snapshot to be built. After a timeout, its next round checks again.
+/// How long log compaction waits for a snapshot to be built. After a timeout, the next compaction pass checks for the
+/// snapshot again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The log compaction settings of the swarm.

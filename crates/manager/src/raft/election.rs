@@ -25,8 +25,8 @@ struct ElectionTimer {
     heard: Option<Instant>,
     /// When this manager last voted, stood for election or started.
     voted: Instant,
-    /// A random number from 0 to 1 that varies the election timeout, so that two managers do not become candidates at
-    /// the same time.
+    /// A random number from 0 to 1 that varies the election timeout, so that two managers are unlikely to become
+    /// candidates at the same time.
     jitter: f64,
 }
 
@@ -35,8 +35,8 @@ impl ElectionTimer {
         Self { heard: None, voted: Instant::now(), jitter: rand::random() }
     }
 
-    /// Returns when the election timeout expires: not before the leader's lease has ended, nor while votes may be in
-    /// flight.
+    /// Returns when this manager should start an election. That is after the leader's lease (the time in which its
+    /// followers vote for no other candidate) has ended, and after an earlier election has had time to finish.
     fn expires_at(&self, timeouts: &AdaptiveTimeouts) -> Instant {
         let span = ELECTION_TIMEOUT_MAX.saturating_sub(ELECTION_TIMEOUT_MIN);
         let timeout = timeouts.scale_timeout(ELECTION_TIMEOUT_MIN + span.mul_f64(self.jitter));
@@ -45,7 +45,8 @@ impl ElectionTimer {
     }
 }
 
-/// Returns the leader's lease: how long after hearing from it no other candidate gets a vote.
+/// Returns the length of the leader's lease. For this long after hearing from the leader, a manager votes for no other
+/// candidate.
 fn leader_lease(timeouts: &AdaptiveTimeouts) -> Duration {
     timeouts.scale_timeout(ELECTION_TIMEOUT_MAX)
 }
@@ -119,8 +120,9 @@ impl RaftNode {
         Ok(VoteResponse::new(vote, last_log_id, grants))
     }
 
-    /// Marks a vote request as a leadership transfer if the leader's lease has expired by this manager's adaptive
-    /// timeout. The mark makes openraft skip its own lease check, which uses a longer, fixed timeout.
+    /// Marks a vote request as a leadership transfer if the leader's lease has expired according to this manager's
+    /// latency-adjusted timeout. openraft would otherwise refuse the vote until its own longer, fixed lease has
+    /// expired, but it skips that check for transfers.
     pub(super) fn allow_vote_if_lease_expired(&self, candidate: VoteRequest<TypeConfig>) -> VoteRequest<TypeConfig> {
         VoteRequest { leadership_transfer: candidate.leadership_transfer || !self.has_leader(), ..candidate }
     }

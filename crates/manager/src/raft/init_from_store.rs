@@ -42,8 +42,8 @@ impl RaftNode {
 /// Returns the Raft log index at which a recovered swarm continues, given that its log ended at `last`.
 ///
 /// The index must exceed every index that the swarm ever used, because nodes reject assignments with a lower index than
-/// they have seen. It is therefore at least the current Unix time in milliseconds. No earlier log can have reached that
-/// number, since none sustains a thousand entries per second.
+/// they have seen. It is therefore at least the current Unix time in milliseconds. A log could reach that number only
+/// by sustaining a thousand entries per second since 1970.
 pub(super) fn first_index_of_new_epoch(last: u64, now: Timestamp) -> u64 {
     let millis = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
     millis.max(last.saturating_add(1))

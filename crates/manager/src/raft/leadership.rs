@@ -19,13 +19,13 @@ use tokio_util::sync::CancellationToken;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often the leader's silence is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for a new leader to apply all earlier committed entries. After a timeout, it checks its leadership and waits
-/// again.
+/// Timeout for a new leader to apply all entries that were committed before its election. After a timeout, the manager
+/// checks that it is still the leader and waits again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A leader counts as lost once there has been none for this long. A leadership transfer takes less time.
 const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
 
-/// The leader, as this manager sees it.
+/// Which manager is the Raft leader, as far as this manager knows.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum LeadershipState {
     /// This manager is the leader, a quorum responds to it, and it has applied all earlier committed entries.
@@ -71,7 +71,7 @@ impl LeadershipStartTime {
     }
 }
 
-/// The leader that openraft reports, disregarding a leader that has been silent for too long.
+/// The Raft leader according to openraft. A leader that has been silent for too long is treated as no leader.
 enum RaftReportedLeader {
     /// This manager is the leader. `alone` means that it is the only member.
     Us {
@@ -207,7 +207,7 @@ impl RaftNode {
         self.heard_leader_within(self.network.timeouts().scale_timeout(SILENCE_MAX))
     }
 
-    /// Whether this manager became the leader of several members within the last `age`.
+    /// Whether this manager was elected leader within the last `age`, in a Raft cluster that has other members too.
     pub(crate) fn was_elected_within(&self, age: Duration) -> bool {
         self.won.was_elected_within(age)
     }
@@ -237,7 +237,7 @@ impl RaftNode {
         });
     }
 
-    /// Waits until everything committed before now is applied here. Fails when not the leader.
+    /// Waits until this manager has applied all entries committed so far. Fails if this manager is not the leader.
     pub(crate) async fn wait_until_commits_applied(&self) -> Result<(), Error> {
         let read = self.raft.ensure_linearizable(openraft::ReadPolicy::ReadIndex);
         match tokio::time::timeout(self.network.timeouts().scale_timeout(CATCH_UP_TIMEOUT), read).await {

@@ -22,12 +22,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// Maximum size of the chunks in which log entries are stored. sled never syncs a page larger than 64 KiB. A page holds
-/// at most 17 items, so with this size it stays below 48 KiB.
+/// Maximum size of the chunks into which log entries are split for storage in sled. This works around sled not syncing
+/// pages larger than 64 KiB to disk. A sled page holds at most 17 items, so with this chunk size it stays below 48 KiB.
 const CHUNK_BYTES_MAX: usize = 2048;
-/// Number of chunk writes or deletions after which sled is flushed. A flush must write less than one segment of sled's
-/// file, or sled can deadlock. This many adjacent chunks, including page splits and merges, fill at most half a
-/// segment.
+/// Number of chunk writes or deletions after which the sled database is flushed. sled can deadlock if one flush writes
+/// a whole segment (the unit in which it allocates its file) or more. This many changes to adjacent chunks write at
+/// most half a segment, including page splits and merges.
 const CHANGES_A_FLUSH: usize = 16;
 const SEGMENT_BYTES: usize = 256 * 1024;
 /// Size of sled's page cache. The log is read from disk only at startup and for slow followers.
@@ -40,11 +40,12 @@ const RECENT_BYTES_MAX: usize = 1024 * 1024;
 const WRITE_BYTES: usize = 1024;
 /// Maximum size of the entries in one message to a follower, unless a single entry is larger.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum size of entries decoded directly on an async worker thread. More would delay the heartbeats queued on it.
+/// Maximum total size of log entries that are decoded directly on a Tokio runtime thread rather than on a blocking
+/// thread. Decoding more would delay the heartbeats that wait for that thread.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
-/// Each write to the log also deletes chunks of already purged entries from disk: this many, plus twice the number of
-/// chunks that the write adds. Spreading the deletions over many writes lets a log of any length be purged without
-/// blocking.
+/// Base number of chunks of purged log entries that each log write also deletes from disk. A write that adds n chunks
+/// deletes up to this number plus 2n. Spreading the deletions over many writes lets a log of any length be purged
+/// without a long pause.
 const PURGED_CHUNKS_A_WRITE: usize = 32;
 
 const ENTRIES: usize = 0;

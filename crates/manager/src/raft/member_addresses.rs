@@ -34,9 +34,9 @@ impl MemberAddresses {
         }
     }
 
-    /// Forgets an address that a member announced, after a call to it failed, so that the address in the Raft
-    /// membership is used again. This is needed because a member that returns to that address announces nothing. A
-    /// member that is still elsewhere will announce its address again.
+    /// Forgets an address that a member announced, after a call to that address failed. Calls then use the address in
+    /// the Raft membership again, which is needed because a member that moves back there sends no announcement. If the
+    /// member has not moved back, it will repeat its announcement.
     pub(super) fn drop_failed_address(&mut self, member: u64, address: &str) {
         if let Some(known) = self.0.get_mut(&member) {
             known.announced.take_if(|announced| announced == address);

@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// A connection that is silent for this long is replaced, since after a partition TCP may take much longer to
-/// retransmit.
+/// A connection to another manager is replaced if a call on it goes unanswered for this long. After a network partition
+/// heals, TCP can take much longer than this to retransmit.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How long a new connection may go without its first response before it is replaced. This is longer than for an
 /// established connection, because the TLS handshake would otherwise never complete on a busy host.

@@ -69,7 +69,7 @@ impl RaftNode {
         }
     }
 
-    /// The member id of a node, as far as this manager knows.
+    /// Returns the Raft id of the node that `member` describes, as far as this manager knows.
     pub(crate) fn raft_id_of_member(&self, member: &RaftMember) -> u64 {
         let members = self.members();
         let known = members.voters_and_learners().find(|(_, other)| other.node_id == member.node_id);
@@ -93,8 +93,8 @@ impl RaftNode {
         }
     }
 
-    /// Returns the members that responded to this leader recently, including itself. A new leader also counts members
-    /// it has not heard from yet.
+    /// Returns the Raft members that recently responded to this manager, which is the leader, plus this manager itself.
+    /// Just after its election, the leader also counts members that it has not heard from yet.
     pub(crate) fn members_reachable_from_leader(&self) -> BTreeSet<u64> {
         let within = self.network.timeouts().scale_timeout(REACHABLE_WITHIN);
         let mut reachable = self.members_responding_within(within);
@@ -107,7 +107,8 @@ impl RaftNode {
         reachable
     }
 
-    /// Returns, for each member, the peers that are in contact with it but are cut off from this leader.
+    /// Maps each Raft member to the other members that it reports as cut off: they can reach that member, but not this
+    /// manager, which is the leader.
     pub(crate) fn leaderless_peers_by_reporter(&self) -> BTreeMap<u64, Vec<u64>> {
         self.network.leaderless_peers_by_reporter()
     }
@@ -175,7 +176,8 @@ impl RaftNode {
         }
     }
 
-    /// Picks the target of a leadership transfer: the reachable voter with the longest log that is not being demoted.
+    /// Picks the member to transfer leadership to. Among the reachable voters that are not being demoted, this is the
+    /// one with the longest log.
     pub(crate) fn pick_leadership_successor(&self) -> Option<u64> {
         let reachable =
             self.members_responding_within(self.network.timeouts().scale_timeout(TRANSFER_TARGET_SEEN_WITHIN));
@@ -357,9 +359,9 @@ impl RaftNode {
         map_membership_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| membership_timeout_error())?)
     }
 
-    /// Before a membership `change`, waits until a majority of the resulting voters has acknowledged a fresh heartbeat.
-    /// Raft needs that majority as soon as the change is in the log, and the recorded reachability may still include a
-    /// manager that has just died.
+    /// Waits until a majority of the voters that would remain after the membership `change` has acknowledged a new
+    /// heartbeat. Call this before proposing the change, because Raft needs that majority as soon as the change is in
+    /// the log. The recorded reachability is not enough, since it can include a manager that has just died.
     async fn confirm_quorum_after_change(
         &self,
         change: &ChangeMembers<u64, RaftMember>,
@@ -385,9 +387,9 @@ impl RaftNode {
         }
     }
 
-    /// Runs the membership `change`, and retries it while openraft answers that there is no leader although this
-    /// manager is the leader. openraft answers so when the leader's lease expires before distant managers have
-    /// responded to the next heartbeat.
+    /// Runs the membership `change`, and retries it for as long as openraft reports that there is no leader although
+    /// this manager is the leader. That happens when other managers are so far away that the leader's lease expires
+    /// before their heartbeat responses arrive.
     async fn retry_change_while_leader<F: Future<Output = MembershipChangeResult>>(
         &self,
         change: impl Fn() -> F,

@@ -75,11 +75,11 @@ pub(crate) use rpc_server::RaftService;
 pub(crate) use store_divergence::REJOIN_REASON;
 pub(crate) use type_config::{RaftMember, RaftMembers};
 
-/// Interval between Raft heartbeats for managers in one data centre. Together with the election timeouts below, it
-/// yields a new leader within a second.
+/// Interval between Raft heartbeats for managers in one data centre. Together with the election timeouts, it lets a
+/// failed leader be replaced within a second.
 ///
-/// The range of election timeouts is wide to avoid split votes. Its maximum is also the leader's lease, during which no
-/// election starts. [`adaptive_timeouts`] scales these times up for distant managers.
+/// The range of election timeouts is wide to avoid split votes. The longest election timeout is also the leader's
+/// lease, during which no election starts. [`adaptive_timeouts`] scales these times up for distant managers.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(60);
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(350);
@@ -94,12 +94,12 @@ const APPEND_ENTRIES_MAX: u64 = 300;
 const API_QUEUE_MAX: u64 = 1024;
 /// Timeout for a proposed write to be committed through Raft and applied.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// For this long after the leader is lost, writes wait for a new leader; after that they fail immediately. It is enough
-/// for an election, which takes under a second, or slightly more on a busy host.
+/// For this long after the leader is lost, writes wait for a new leader; after that they fail immediately. The time is
+/// enough for an election, which normally takes under a second.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay before retrying a write that the leader did not accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for a stopped Raft's tasks to close the log.
+/// After Raft is stopped, how long to wait for its background Tokio tasks to close the log files.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum encoded size of a command.
 const COMMAND_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -198,7 +198,7 @@ impl RaftNode {
         })
     }
 
-    /// Makes the stopped manager in `dir` the only member of its swarm.
+    /// Rewrites the Raft state in `dir` so that its manager, which must be stopped, is the swarm's only Raft member.
     pub(crate) async fn reset_to_single_member(dir: &Path, vault: &DataKeyStore, own: RaftMember) -> Result<(), Error> {
         let failed = |e: std::io::Error| Error::internal(format!("cannot force a new cluster: {e}"));
         force_new_cluster::reset_to_single_member(dir, RecordCipher::from_data_key_store(vault)?, own)

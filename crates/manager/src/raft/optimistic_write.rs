@@ -15,7 +15,8 @@ const TRIES_MAX: usize = 16;
 /// How long a follower waits for the conflicting change to be replicated to it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Runs `decide` on the newest store, proposes its writes, and returns once they are applied locally.
+/// Calls `decide` with the newest store to compute writes, and proposes them. After a version conflict, tries again
+/// with the updated store. Returns once the writes are applied on this manager.
 pub(crate) async fn commit_with_conflict_retry<T>(
     replicator: &RaftNode,
     mut decide: impl FnMut(&Store, Timestamp, &mut dyn IdSource) -> Result<(T, Vec<Write>)>,

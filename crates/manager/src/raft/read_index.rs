@@ -156,9 +156,9 @@ impl RaftNode {
 }
 
 impl ReadIndexBatcher {
-    /// Returns a read index that was requested after this call began, either by a concurrent caller or by running
-    /// `fetch`. A request that is already in flight is not shared, because its index may precede a write that the
-    /// caller has seen.
+    /// Returns a Raft read index from a request that started after this call began. That is either a concurrent
+    /// caller's request, or one made by running `fetch`. A request that was already in flight is not reused, because
+    /// its result could miss a write that the caller has seen.
     async fn fetch_batched_read_index(&self, fetch: impl Future<Output = ReadIndex>) -> ReadIndex {
         let started_before = self.started.load(Ordering::SeqCst);
         let mut completed = self.completed.lock().await;

@@ -42,8 +42,8 @@ const CHUNKED_TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A member that responded within this time counts as reachable.
 const RESPONDED_WITHIN: Duration = Duration::from_secs(2);
 
-/// A placeholder Raft member id. As a message's target, it means that any manager may respond. As its sender, it means
-/// that the sender is not specified.
+/// A placeholder Raft member id. As the receiver of a message, it means that any manager can respond. As the sender, it
+/// means that the sender is not specified.
 pub(crate) const ANY_MEMBER: u64 = 0;
 
 /// The header in the first chunk of a snapshot stream.
@@ -80,8 +80,8 @@ pub(crate) struct RaftTransport {
     moved: Arc<Mutex<BTreeMap<u64, Instant>>>,
     /// The error of the last failed call to each member.
     failures: Arc<Mutex<BTreeMap<u64, String>>>,
-    /// When each member was last seen to be cut off from the leader. A member counts as cut off if it requests a vote
-    /// while this manager is still in contact with the leader.
+    /// When each member was last seen to be cut off from the leader. A member counts as cut off if it asks this manager
+    /// for a vote while this manager is still in contact with the leader.
     cut_off: Arc<Mutex<BTreeMap<u64, Instant>>>,
     epoch: ClusterEpoch,
     /// The last known digest of each member's replicated store, including this manager's own.
@@ -219,7 +219,7 @@ impl RaftTransport {
         self.identity.connect_to_manager(address).await.map(drop)
     }
 
-    /// A client of the member at `address`; connects on first use.
+    /// Returns a gRPC client for the Raft member at `address`. The client connects on first use.
     pub(crate) fn lazy_client_for_address(
         &self,
         address: &str,
@@ -255,8 +255,8 @@ impl RaftTransport {
         last_responses.iter().filter(|(_, response)| response.at.elapsed() < within).map(|(id, _)| *id).collect()
     }
 
-    /// Returns, for each member, the peers that are in contact with it but are cut off from the leader, according to
-    /// its last response.
+    /// Maps each Raft member to the other members that it reported as cut off in its last response: they can reach that
+    /// member, but not the leader.
     pub(crate) fn leaderless_peers_by_reporter(&self) -> BTreeMap<u64, Vec<u64>> {
         let last_responses = self.last_responses.lock().unwrap_or_else(PoisonError::into_inner);
         last_responses.iter().map(|(id, response)| (*id, response.cut_off.clone())).collect()

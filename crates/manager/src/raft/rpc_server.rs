@@ -55,8 +55,8 @@ impl RaftService {
         Ok(decode(&self.validated_message_body(request, adopt)?)?)
     }
 
-    /// Like [`Self::validate_and_decode`], but decodes large messages on a blocking thread so that heartbeats are not
-    /// delayed.
+    /// Like [`Self::validate_and_decode`], but decodes a large Raft message on a blocking thread, so that heartbeats
+    /// are not delayed.
     async fn decode_large_message<T>(&self, request: Request<RaftMessage>, adopt: bool) -> Result<T, Status>
     where
         T: DeserializeOwned + Send + 'static,

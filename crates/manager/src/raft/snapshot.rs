@@ -39,7 +39,8 @@ impl SnapshotFile {
         AtomicFile::new(&self.path).write(&file)
     }
 
-    /// Keeps a copy of the snapshot at `index`, and deletes all but the newest `kept` older copies.
+    /// Saves a copy of the current snapshot file under its log `index`. Of the copies of earlier snapshots, deletes all
+    /// but the newest `kept`.
     pub(crate) fn rotate_old_snapshots(&self, index: u64, kept: usize) -> io::Result<()> {
         let name = |index: u64| self.path.with_file_name(format!("{COPY_PREFIX}{index}"));
         let mut copies = self.old_snapshot_indices()?;

@@ -23,8 +23,8 @@ use tonic::{Code, Status};
 
 /// Minimum interval at which the managers compare digests of their stores.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 30 });
-/// The interval between two store digests is at least this multiple of the time that computing one takes. This limits
-/// CPU use, because hashing a large store is slow.
+/// The interval between two computations of the store's digest is at least this multiple of the time that one
+/// computation takes. This limits CPU use, because hashing a large store is slow.
 const COST_SHARE: u32 = 100;
 /// How often this manager compares its store's digest with the one that the leader last reported.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,8 +91,8 @@ impl RaftNode {
         }
     }
 
-    /// Proposes the entry at which all managers compare their stores, unless nothing was written since the last
-    /// comparison. Runs on the leader.
+    /// Proposes an empty Raft entry, at which every manager computes a digest of its store for comparison. Does nothing
+    /// if nothing was written since the last comparison. Runs on the leader.
     pub(crate) async fn propose_store_comparison(&self) {
         let compared = self.network.store_digests().get(&self.raft_id()).map(|digest| digest.index);
         if compared == Some(self.store.snapshot().applied_index()) {
@@ -210,7 +210,8 @@ enum DivergenceVerdict {
     Same,
     NotKnown,
     MemberDiffers,
-    /// The leader's store differs from the majority's. Holds a member that agrees with the majority.
+    /// The leader's store differs from that of the majority of managers. Holds the Raft id of a member whose store
+    /// matches the majority's.
     LeaderDiffers(u64),
 }
 

@@ -17,19 +17,19 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// Name of the marker file that says this Raft member must never start again. Once the member's files have been moved
-/// aside, the marker holds its Raft id.
+/// Name of the marker file that declares the Raft state in its directory unusable, so that no manager starts from it
+/// again. Once that state has been moved aside, the file holds the old Raft member id.
 const GIVEN_UP_FILE: &str = "given-up";
 /// Name of the directory to which a Raft member's files are moved when its state is unusable and the node must rejoin.
 const ASIDE_DIR: &str = "former";
 /// Name of the file whose modification time records when this node last discarded its Raft state and rejoined
 /// automatically.
 const REJOINED_FILE: &str = "began-anew";
-/// Name prefix of the file with the node's data encryption key. Its temporary file has the same prefix after a leading
-/// dot.
+/// Name prefix of the file with the node's data encryption key. While the file is being replaced, a temporary file
+/// exists whose name is a dot followed by this prefix.
 ///
-/// These files stay in place when an unusable Raft member's files are moved aside, because the key belongs to the node
-/// and also decrypts the node's private key.
+/// Both files stay in place when unusable Raft state is moved aside, because the key is also needed to decrypt the
+/// node's private key.
 const DATA_KEY_PREFIX: &str = "data.";
 /// Minimum interval between automatic rejoins. A store that diverges repeatedly has a fault that rejoining does not
 /// fix.

@@ -34,7 +34,8 @@ pub struct DeviceMapping {
     pub unknown: UnknownFields,
 }
 
-/// A request for devices that are defined by a vendor's specification rather than by path.
+/// A request for devices, such as GPUs, that are selected through a vendor's driver or CDI specification rather than by
+/// path.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct DeviceRequest {
     /// `cdi` for fully qualified device names; otherwise a vendor name or empty.
@@ -42,7 +43,8 @@ pub struct DeviceRequest {
     /// Number of devices; -1 means all.
     pub count: i64,
     pub device_ids: Vec<String>,
-    /// Alternative sets of required capabilities, such as `gpu`.
+    /// The capabilities, such as `gpu`, that the device driver must have. It must have all capabilities in at least one
+    /// of the inner lists.
     pub capabilities: Vec<Vec<String>>,
     pub options: BTreeMap<String, String>,
     pub unknown: UnknownFields,

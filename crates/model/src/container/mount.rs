@@ -65,8 +65,8 @@ pub enum BindRecursion {
     Alone,
 }
 
-/// An overlayfs mount, used by build steps. Requires a kernel that accepts lower layers one at a time, and paths of at
-/// most 255 bytes.
+/// An overlayfs mount in a container, used by image build steps. The kernel must support adding lower directories one
+/// at a time (`lowerdir+`), and each path must be at most 255 bytes long.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Stored)]
 pub struct OverlayfsMountPoint {
     /// Absolute path inside the container.

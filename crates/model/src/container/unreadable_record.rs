@@ -5,6 +5,7 @@
 pub struct UnreadableContainerRecord {
     /// The file name and the error.
     pub reason: String,
-    /// Whether the container's mounts could still be recovered. If not, it may be using any volume.
+    /// Whether the list of the container's mounts could be recovered from the unreadable record. If not, the container
+    /// must be assumed to use any volume.
     pub knows_mounts: bool,
 }

@@ -10,7 +10,8 @@ use std::net::IpAddr;
 pub struct PeerHealth {
     /// Number of other nodes that are probed.
     pub probed: u64,
-    /// Number of times since netd started that a node with load balancer backends has stopped answering probes.
+    /// How many times, since netd started, another node that runs tasks for this node's load balancers has stopped
+    /// answering probes.
     pub losses: u64,
     /// The current problems, at most one of each kind per peer, sorted by the peer's address.
     #[serde(deserialize_with = "deserialize_known_items")]
@@ -43,7 +44,7 @@ pub struct PeerProblem {
 pub enum PeerProblemKind {
     /// No packet arrives from the other node.
     Unreachable,
-    /// The other node's packets arrive, but it does not respond to this node's.
+    /// Packets from the other node arrive here, but that node does not answer this node's probes.
     OneWay,
     /// Small packets pass, but full-size packets are lost or exceed the other node's MTU.
     Mtu,

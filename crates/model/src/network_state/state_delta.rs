@@ -39,12 +39,12 @@ pub struct ListDelta<T> {
     pub new: Vec<T>,
 }
 
-/// The changes to a list of services or published ports: which were removed, and which were added or changed, each with
-/// the changes to its backends.
+/// The changes to a list of services or published ports (`T`), each of which has load balancer backends (`B`). An added
+/// or changed item comes with only the changes to its backends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(bound(deserialize = "T: DeserializeOwned, B: DeserializeOwned"))]
 pub struct ServiceOrPortListDelta<T, B> {
-    /// The removed items, without their backends.
+    /// The services or published ports that were removed. Their backend lists are left empty.
     #[serde(deserialize_with = "deserialize_known_items")]
     pub gone: Vec<T>,
     #[serde(deserialize_with = "deserialize_known_items")]

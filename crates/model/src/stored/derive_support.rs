@@ -85,7 +85,7 @@ impl<'de, T: DeserializeFields> Visitor<'de> for StructVisitor<T> {
     }
 }
 
-/// Deserializes the fields of a stored struct.
+/// Reads the fields of a stored struct from a serialized map, one at a time.
 pub struct StructDeserializer<A> {
     map: A,
     lookup: FieldIndexLookup,
@@ -93,7 +93,8 @@ pub struct StructDeserializer<A> {
 }
 
 impl<'de, A: MapAccess<'de>> StructDeserializer<A> {
-    /// Returns the index of the next known field, saving any unknown fields before it in `unknown`.
+    /// Advances to the next field that this version of the struct has, and returns its index. Unknown fields
+    /// encountered on the way are saved in `unknown`.
     #[inline(never)]
     pub fn next_known_field(&mut self, unknown: &mut UnknownFields) -> Result<Option<usize>, A::Error> {
         loop {

@@ -55,8 +55,8 @@ plain!(bool, u8, u16, u32, u64, i32, i64, f32, String, std::path::PathBuf, std::
 plain!(std::net::IpAddr, ipnet::IpNet, (u16, u16), (String, String), (String, BTreeMap<String, String>));
 plain!((std::path::PathBuf, std::path::PathBuf));
 
-/// A set's elements must not carry fields or variants from a newer version, because elements of a `BTreeSet` cannot be
-/// changed in place to drop that data.
+/// Sets do not track data from newer skep versions, because the elements of a `BTreeSet` cannot be changed in place to
+/// drop it. Element types therefore must not carry unknown fields or variants.
 impl<T: Stored> Stored for BTreeSet<T> {
     const HAS_VARIANTS: bool = T::HAS_VARIANTS;
 }

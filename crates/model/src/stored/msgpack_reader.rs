@@ -274,7 +274,7 @@ impl<'de> Deserializer<'de> for &mut MsgpackReader<'de> {
     }
 }
 
-/// The rest of an array or a map, or the content of a variant.
+/// Reads the remaining items of a MessagePack array or map, or the content of an enum variant.
 struct CollectionReader<'a, 'de> {
     reader: &'a mut MsgpackReader<'de>,
     left: u32,

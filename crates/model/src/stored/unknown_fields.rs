@@ -3,7 +3,8 @@
 use super::{RawMsgpack, Stored};
 use std::collections::BTreeMap;
 
-/// Fields and variants that this version does not know. Takes one machine word while empty.
+/// The struct fields and enum variants that a newer skep version stored and this version does not know, kept so that
+/// they can be written back. Takes one machine word while empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct UnknownFields(Option<Box<UnknownFieldMaps>>);
 
@@ -29,8 +30,9 @@ impl UnknownFields {
         *value != T::default() || self.preserved_unknown_variant(name, value).is_some()
     }
 
-    /// Returns the unknown enum variant that was read for the field `name`. The field holds its default as a
-    /// placeholder, so this returns `None` if `value` has since been set to something else.
+    /// If the field `name` was stored with an enum variant that this version does not know, returns that variant so
+    /// that it can be written back. In memory, such a field holds its default as a placeholder. Returns `None` if the
+    /// field's current `value` is no longer that default.
     pub(super) fn preserved_unknown_variant<T: Stored + Default + PartialEq>(
         &self,
         name: &str,

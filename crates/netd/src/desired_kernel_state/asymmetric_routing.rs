@@ -7,8 +7,9 @@ use skep_model::id::ContainerId;
 use skep_model::network_state::{DesiredEndpoint, NetworkKind};
 use std::collections::BTreeMap;
 
-/// Finds the clients whose replies a container would send through the wrong interface. For each endpoint that receives
-/// published ports, these are the clients in the subnets of the container's other endpoints.
+/// Finds the client subnets to which a container would send its replies through a different interface than the one on
+/// which the requests arrived. This affects a client that connects to a published port from a subnet to which the
+/// container is attached through another interface.
 pub(super) fn find_asymmetric_routes(desired: &DesiredState) -> AsymmetricRoutes {
     let mut attachments: BTreeMap<&ContainerId, Vec<&DesiredEndpoint>> = BTreeMap::new();
     for endpoint in &desired.local.endpoints {

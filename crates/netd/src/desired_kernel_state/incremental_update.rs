@@ -15,8 +15,9 @@ use skep_model::network_state::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Whether a delta can be applied without reconciling the whole state. It cannot if it changes networks or this node's
-/// own addresses, which affect everything, or if it adds or removes a published port, which involves a socket.
+/// Whether a delta can be applied without reconciling the whole network state. A full reconciliation is needed if the
+/// delta changes networks or this node's own addresses, which affect everything. It is also needed if the delta adds or
+/// removes a published port, because netd holds a socket for each.
 pub fn can_apply_incrementally(desired: &DesiredState, change: &ClusterNetDelta, balancer: &dyn LoadBalancer) -> bool {
     let ingress = &desired.cluster.ingress;
     let keeps_ports = change.ingress.gone.is_empty()

@@ -11,8 +11,8 @@ use skep_model::network_state::{DesiredIngressPort, IngressBackend};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Computes the targets of all ingress ports. `foreign` holds the ports that other programs on this host listen on.
-/// Backends that cannot be reached are reported in `impossible`.
+/// Computes the backends to which each ingress port forwards connections. `foreign` holds the ports that other programs
+/// on this host listen on. Backends that cannot be reached are reported in `impossible`.
 pub(super) fn compute_ingress_ports(
     desired: &DesiredState,
     mesh: Option<&RoutingMesh<'_>>,
@@ -122,7 +122,8 @@ fn build_ingress_port<'a>(
     }
 }
 
-/// Whether the container's task has ended. Its endpoints remain while the daemon is down.
+/// Whether the task that runs in the container `id` has ended. The container's endpoints can outlive it, because they
+/// are not removed while the skep daemon is down.
 fn has_container_ended(desired: &DesiredState, port: &DesiredIngressPort, id: &ContainerId) -> bool {
     let is_container =
         |backend: &&IngressBackend| matches!(backend, IngressBackend::Local { container, .. } if container == id);

@@ -70,8 +70,8 @@ pub(super) fn add_mesh_tunnel(
     }
 }
 
-/// Adds policy routing rules that let packets without a routing mesh firewall mark skip the mesh's rules, of which
-/// there is one per node.
+/// Adds policy routing rules that make packets without a routing mesh firewall mark jump past the mesh's routing rules.
+/// This saves time, because the mesh has one such rule per node.
 fn add_rules_skipping_mesh_routing(host: &mut DesiredNamespace, family: IpFamily) {
     let rule = |priority, mark, mask, action| PolicyRoutingRule { family, priority, mark, mask, action };
     host.policy_rules.insert(rule(PRIORITY_SKIP, MARK, MARK_PREFIX_MASK, PolicyRuleAction::OthersGoto(PRIORITY_END)));

@@ -10,14 +10,15 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// The journal is compacted when it exceeds both this size and the size of the cluster state.
+/// The journal of network state deltas is compacted when it is larger than both this size and the full swarm network
+/// state.
 const CHANGES_BYTES_MIN: u64 = 64 * 1024;
 /// Size of the length prefix of each journal entry.
 const LENGTH_BYTES: usize = 4;
 
-/// Records which of netd's two state files (local and swarm) could not be decoded and have not been resent by the
-/// daemon. Such a file is not overwritten, so that after another restart netd still treats that state as unknown rather
-/// than empty.
+/// Records which of netd's two state files, for local and for swarm networks, could not be decoded. Such a file is not
+/// overwritten until the daemon has resent its state, so that after another restart netd still treats that state as
+/// unknown rather than empty.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct UnreadableStateFiles {
     pub local: bool,

@@ -21,7 +21,7 @@ use tokio::time::{Instant, interval, timeout_at};
 /// Time without a response after which a query is resent and the next server is also tried. Some servers take several
 /// seconds for an uncached name.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Overall timeout of a forwarded query. Most clients have given up twice by then.
+/// Overall timeout of a forwarded DNS query. It is twice as long as most clients wait for a response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const SERVERS_MAX: usize = 3;
 const PORT: u16 = 53;
@@ -29,7 +29,7 @@ const HOST_CONFIGURATION: &str = "/etc/resolv.conf";
 const SERVER_FAILURE: u8 = 2;
 const REFUSED: u8 = 5;
 
-/// Limits the queries in flight to the host's servers. Further queries fail.
+/// Limits the DNS queries in flight to the host's name servers. Further queries fail.
 static TO_HOST_SERVERS: Semaphore = Semaphore::const_new(1024);
 /// Limits the DNS queries in flight to name servers that containers configured themselves. These have their own limit,
 /// so that an unresponsive one cannot block queries to the host's name servers.

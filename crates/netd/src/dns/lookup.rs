@@ -18,8 +18,8 @@ pub enum LookupResult {
     NoSuchName,
     /// An external name, to be forwarded upstream.
     Foreign,
-    /// The name is not known here and is forwarded upstream. It may still belong to a service or container that this
-    /// node has not heard of yet.
+    /// The name is not known on this node, so the query is forwarded upstream. However, the name could belong to a
+    /// swarm service or container that this node has not been told about yet.
     Unsure,
     /// The name is external and must not be forwarded upstream, because the container has only internal networks.
     Unreachable,

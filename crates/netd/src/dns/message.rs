@@ -33,8 +33,9 @@ pub enum DnsTransport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueryOutcome {
     Reply(Vec<u8>),
-    /// Forward the query to the upstream servers. If `may_be_ours` is set, their NXDOMAIN is not final, because the
-    /// name may be a swarm name that this node has not received yet.
+    /// Forward the query to the upstream name servers. If `may_be_ours` is set, an NXDOMAIN from them cannot be
+    /// trusted, because the name could belong to a swarm service or container that this node has not been told about
+    /// yet.
     Forward {
         may_be_ours: bool,
     },

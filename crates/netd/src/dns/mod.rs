@@ -45,7 +45,7 @@ struct QueryCounters {
     dropped: AtomicU64,
 }
 
-/// A resolver's task, which is aborted on drop.
+/// The Tokio task that runs one DNS resolver. Dropping this aborts the task.
 struct ResolverTask(JoinHandle<()>);
 
 impl Drop for ResolverTask {

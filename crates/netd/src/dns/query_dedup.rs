@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-/// A response that takes longer than this is cached, since the client may have timed out and will retry.
+/// An upstream response that takes longer than this is cached briefly, because the client has probably timed out and
+/// will repeat its query.
 const LATE_RESPONSE: Duration = Duration::from_secs(2);
 /// How long a late response is cached: enough for a retry, and short compared to record TTLs.
 const LATE_RESPONSE_TTL: Duration = Duration::from_secs(10);
@@ -32,8 +33,8 @@ impl<K: Ord + Clone + Send + 'static> InFlightQueries<K> {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Runs the upstream query `ask`, or shares the response of an identical query that is in flight. If the caller
-    /// that runs the query is cancelled, a waiting caller runs its own instead.
+    /// Runs the upstream DNS query `ask`, or shares the response of an identical query that is in flight. If the caller
+    /// that is running the shared query is cancelled, one of the waiting callers takes over by running its own `ask`.
     pub(super) async fn run_deduplicated(
         &'static self,
         key: K,

@@ -17,7 +17,7 @@ const VERDICT_RETURN: u32 = 0xffff_fffb;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RuleMatchScope {
     All,
-    /// All packets of a protocol, as in a rule that rejects TCP with a reset.
+    /// The rule matches all packets of one protocol, such as a rule that rejects all TCP packets with a reset.
     Protocol,
     Some,
 }

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 const FAMILY_INET: u8 = 1;
 /// Total size of nftables' data registers.
 const REGISTER_BYTES: usize = 64;
-/// Maximum number of rules evaluated for one packet, since jumps can multiply them.
+/// Maximum number of rule evaluations for one simulated packet. A limit is needed because jumps can cause the same
+/// chain to be evaluated many times.
 const RULES_MAX: usize = 200_000;
 
 /// The nftables tables on the host that are not skep's.
@@ -31,7 +32,8 @@ pub struct HostNftTable {
 pub struct HostNftSet {
     key_length: usize,
     has_intervals: bool,
-    /// Whether the set has a catch-all element or concatenated ranges, which are not evaluated.
+    /// Whether the set uses a feature that this evaluator does not support (a catch-all element or concatenated
+    /// ranges), so that the result of a lookup is unknown.
     is_opaque: bool,
     /// The set's keys, each with its verdict. In an interval set, a key with `None` marks the end of an interval.
     elements: BTreeMap<Vec<u8>, Option<FilterVerdict>>,
@@ -101,7 +103,7 @@ impl HostNftSet {
 
 enum ChainOutcome {
     MayPass,
-    /// Dropped by the rule with this handle in this chain.
+    /// The packet is dropped. Holds the chain's name and the kernel handle of the rule that drops it.
     Refused(String, u64),
     /// The chain gave no verdict, so the calling chain or the chain's policy decides.
     Undecided,
@@ -166,7 +168,8 @@ impl TableEvaluator<'_> {
         Some((act, is_certain))
     }
 
-    /// Evaluates an expression and returns whether the rule continues, or `None` if that is unknown.
+    /// Evaluates one expression of an nftables rule. Returns whether evaluation goes on to the rule's next expression,
+    /// or `None` if that cannot be determined.
     fn evaluate_expression(
         &mut self,
         name: &str,

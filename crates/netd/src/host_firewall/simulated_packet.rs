@@ -16,14 +16,15 @@ use std::net::IpAddr;
 const META_PKTTYPE: u32 = 19;
 const ADDRESS_TYPE_UNICAST: u32 = 1;
 
-/// A link by name and index; the default is no link.
+/// A network interface, by name and index. The default value stands for no interface.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct InterfaceId<'a> {
     pub name: &'a str,
     pub index: u32,
 }
 
-/// A class of packets at one netfilter hook. A field that is `None` may have any value.
+/// A hypothetical packet at one netfilter hook, used to predict what the host's firewall would do with it. A field that
+/// is `None` is unknown, and stands for any value.
 #[derive(Debug, Clone, Copy)]
 pub struct SimulatedPacket<'a> {
     pub family: IpFamily,

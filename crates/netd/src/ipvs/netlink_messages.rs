@@ -41,12 +41,14 @@ const DESTINATION_FAMILY: u16 = 11;
 const FORWARD_MASQUERADE: u32 = 0;
 /// The weighted round robin scheduler, used because plain round robin ignores the weights.
 const SCHEDULER_ROUND_ROBIN: &str = "wrr";
-/// The Maglev hashing scheduler, by client address. Few clients move when a destination is added or removed.
+/// The name of IPVS's Maglev hashing scheduler, which picks a backend by client address. Few clients switch backends
+/// when one is added or removed.
 const SCHEDULER_SOURCE_HASH: &str = "mh";
 const ADDRESS_LENGTH: usize = 16;
 /// A service flag that the kernel sets for its own bookkeeping.
 const FLAG_HASHED: u32 = 2;
-/// The flag `mh-fallback`. Without it, a client whose destination has weight 0 is refused instead of sent to another.
+/// The IPVS service flag `mh-fallback`. With it, a client that hashes to a backend with weight 0 is sent to another
+/// backend instead of being refused.
 const FLAG_FALLBACK: u32 = 8;
 /// A placeholder weight for an IPVS destination whose settings in the kernel are not netd's. No desired destination has
 /// this weight, so the destination is seen as different and corrected.

@@ -79,7 +79,7 @@ impl Default for ObservedIpvs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum IpvsChange {
     SetTimeouts(ConnectionTimeouts),
-    /// Creates a service. The flag selects scheduling by source address.
+    /// Creates an IPVS service. The flag is true to pick backends by client address, and false for round robin.
     NewService(IpvsServiceId, bool),
     SetService(IpvsServiceId, bool),
     DeleteService(IpvsServiceId),

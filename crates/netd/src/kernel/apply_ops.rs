@@ -30,8 +30,8 @@ pub struct KernelNetworkHandle {
     pub(super) host: NamespaceHandle,
     /// Where the namespaces of overlays are mounted.
     overlay_directory: PathBuf,
-    /// Whether an encrypted overlay has been requested since startup. IPsec is not queried before that, since doing so
-    /// loads kernel modules.
+    /// Whether an encrypted overlay has been requested since startup. Until then the kernel's IPsec state is not read,
+    /// because reading it loads kernel modules.
     encrypted: bool,
     /// Handles of the open network namespaces other than the host's. A container's handle is closed after each request,
     /// because it would otherwise keep a dead container's namespace alive.
@@ -463,7 +463,8 @@ impl KernelNetworkHandle {
         self.host.link_index(name).map(drop).map_err(missing)
     }
 
-    /// Creates a VXLAN link in the host's namespace, where its outer packets travel, and moves it to its own namespace.
+    /// Creates a VXLAN link in the host's network namespace, so that its encapsulated packets use the host's network,
+    /// and moves the link to the namespace `id`.
     fn create_vxlan_link(&mut self, id: &NamespaceId, name: &str, link: &LinkConfig) -> io::Result<()> {
         let target = match id {
             NamespaceId::Host => None,

@@ -21,7 +21,8 @@ const STATUS: u16 = 3;
 const PROTOCOL_INFO: u16 = 4;
 const PROTOCOL_INFO_TCP: u16 = 1;
 const TCP_STATE: u16 = 1;
-/// The last conntrack state of a TCP connection before either side has closed it.
+/// The conntrack TCP state ESTABLISHED. States with a higher number mean that one side has begun to close the
+/// connection.
 const TCP_ESTABLISHED: u8 = 3;
 const ZONE: u16 = 18;
 const STATUS_SEEN_REPLY: u32 = 0x2;
@@ -35,23 +36,23 @@ const DELETIONS_PER_SEND: usize = 64;
 /// Selects the conntrack entries to delete, by protocol, destination and connection state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StaleFlowFilter {
-    /// UDP flows that were translated to this destination.
+    /// Selects UDP flows that DNAT redirected to this address and, if given, port.
     TranslatedTo(IpAddr, Option<u16>),
     /// UDP flows to this destination that were not NATed. The address `0.0.0.0` or `::` matches any address.
     UntranslatedTo(IpAddr, Option<u16>),
-    /// TCP connections that were translated to this address. Closing ones are spared, because a RST could make the client
-    /// discard the end of a complete response.
+    /// Selects TCP connections that DNAT redirected to this address. Connections that are already closing are left out,
+    /// because a RST could make the client discard the end of a complete response.
     OpenTcpTo(IpAddr),
-    /// TCP connections that were translated to this address, in any state.
+    /// Selects all TCP connections that DNAT redirected to this address, whatever their state.
     AllTcpTo(IpAddr),
-    /// TCP connections that were translated to this address and have had no response.
+    /// Selects TCP connections that DNAT redirected to this address and that have had no reply.
     UnansweredTcpTo(IpAddr),
 }
 
-/// Deletes these flows and returns how many there were.
+/// Deletes the conntrack entries that match a filter in `stale`, and returns how many there were.
 ///
 /// # Errors
-/// A netlink request failed; a flow that ended by itself meanwhile is no error.
+/// A netlink request failed. It is not an error if an entry has expired in the meantime.
 pub fn delete_stale_flows(socket: &mut NetlinkSocket, stale: &BTreeSet<StaleFlowFilter>) -> io::Result<usize> {
     let flows = socket.dump(&NetlinkRequest::new(SUBSYSTEM | GET, 0, &[0; HEADER], &NetlinkAttrWriter::new()))?;
     let deletions: Vec<_> = flows.iter().filter_map(|flow| build_delete_request_if_stale(flow, stale)).collect();

@@ -18,11 +18,11 @@ const JOBS_MAX: usize = 64;
 const PAUSE_FACTOR: u32 = 4;
 
 enum DeferredCleanupJob {
-    /// Closes a namespace's netlink sockets. This is slow after a ruleset change: closing blocks until no CPU uses the
-    /// old rules, and blocks other ruleset changes meanwhile.
+    /// Closes a namespace's netlink sockets. This is slow after an nftables change, because the kernel waits until no
+    /// CPU uses the old rules any more, and blocks other nftables changes during that time.
     Close(NamespaceHandle),
-    /// Deletes conntrack entries. This is slow because the kernel scans the entries of all namespaces to find those of
-    /// one.
+    /// Deletes the conntrack entries of one network namespace that match a filter in `stale`. This is slow, because the
+    /// kernel scans the entries of all namespaces to find them.
     Forget { flows: ConntrackSocket, stale: BTreeSet<StaleFlowFilter> },
 }
 

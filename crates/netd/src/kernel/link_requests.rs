@@ -18,8 +18,9 @@ const ANY_NAMESPACE_ID: i32 = -1;
 /// The index that makes the kernel find a link by its name.
 const BY_NAME: u32 = 0;
 
-/// Builds the request that creates a link. `bridge` is the index of its bridge; `target_namespace` is the namespace
-/// that receives the veth peer or the tunnel. A tunnel is created down, any other link up.
+/// Builds the netlink request that creates a link. `bridge` is the interface index of the bridge to attach it to.
+/// `target_namespace` is the network namespace in which the veth peer or the VXLAN link is placed. A VXLAN link is
+/// created in the down state, and any other link in the up state.
 pub fn create_link_request(
     name: &str,
     link: &LinkConfig,

@@ -54,10 +54,11 @@ fn has_listener(process: &str, protocol: Protocol, family: IpFamily, port: u16) 
     BufReader::new(file).lines().map_while(Result::ok).any(is_it)
 }
 
-/// Queries sock_diag(7) for listening TCP sockets only. Fails if the process is gone or the kernel lacks `tcp_diag`.
+/// Whether a TCP socket listens on `port` in the network namespace of `process`, according to sock_diag(7). Fails if
+/// the process is gone or the kernel lacks `tcp_diag`.
 ///
-/// Reading `/proc/net/tcp` instead walks the host's whole connection table, which takes milliseconds even when it is
-/// empty.
+/// Reading `/proc/net/tcp` instead would be slow, because that walks the host's whole connection table, which takes
+/// milliseconds even when it is empty.
 fn has_tcp_listener(process: &str, family: IpFamily, port: u16) -> io::Result<bool> {
     let path = format!("/proc/{process}/ns/net");
     let open = || NetlinkSocket::open(NETLINK_SOCK_DIAG);

@@ -23,12 +23,12 @@ const HEADER_LENGTH: usize = 16;
 const DUMP_ATTEMPTS_MAX: usize = 8;
 /// The largest datagram that the kernel sends.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
-/// The assumed size of a new netlink socket's send buffer. It is below the kernel's usual default, so that the buffer
-/// is enlarged too early rather than too late.
+/// The assumed size of a new netlink socket's send buffer; a larger message makes netd enlarge the buffer first. The
+/// value is below the kernel's usual default, so that it errs on the safe side.
 const SEND_BUFFER_BYTES: usize = 128 * 1024;
 const DUMP_INTERRUPTED: u16 = 0x10;
-/// Timeout for a netlink response. The kernel responds while it handles the request, so a response that takes longer
-/// was lost.
+/// Timeout for a netlink response. The kernel queues its response before the send call returns, so a response that has
+/// not arrived by then was lost.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One netlink request: type, flags, and the family's own header with attributes.

@@ -101,11 +101,11 @@ fn drain_notifications(socket: &Socket, is_of_interest: fn(&[u8]) -> bool) -> bo
     }
 }
 
-/// Whether an rtnetlink notification reports a change that netd may have to repair.
+/// Whether an rtnetlink notification reports a change that netd might have to repair.
 ///
-/// The kernel's own changes to neighbour entries, such as marking one as failed, are ignored. Deleting a static entry
-/// is also reported as a failed neighbour, but must be repaired. It is recognised because its notification carries the
-/// netlink port id of the deleting process.
+/// Changes that the kernel itself makes to dynamic neighbour entries, such as marking one as failed, are ignored. When
+/// a process deletes a static entry, which must be repaired, the notification also looks like a failed entry. The two
+/// cases differ in that only the deletion carries the netlink port id of a process.
 fn notification_may_indicate_drift(message: &[u8]) -> bool {
     let kind = message.get(4..6).and_then(|bytes| bytes.try_into().ok()).map_or(0, u16::from_ne_bytes);
     let was_asked_for = message.get(12..MESSAGE_HEADER).is_some_and(|port| port != [0; 4]);

@@ -23,10 +23,11 @@ pub fn write_sysctl(key: &str, value: &str) -> io::Result<()> {
         .map_err(|error| io::Error::new(error.kind(), format!("sysctl {key}={value}: {error}")))
 }
 
-/// Predicts which sysctls the kernel will set when `value` is written to `key`, since some keys also set others.
-/// Returns `None` if `key` already has that value.
+/// Predicts which sysctls the kernel will set when `value` is written to `key`, since writing some sysctls also sets
+/// others. Returns `None` if `key` already has that value.
 ///
-/// Sysctls that already have their new value are included, because restoring `key` later would overwrite them too.
+/// The result includes affected sysctls whose value will not change, because restoring `key` later would overwrite them
+/// too.
 pub fn predict_sysctl_changes(key: &str, value: &str) -> Option<SysctlChanges> {
     if read_sysctl(key)? == value {
         return None;

@@ -1,10 +1,12 @@
 //! The scheduling priority of netd's threads.
 
-/// The same niceness as that of the manager's threads; see setpriority(2).
+/// The nice value of netd's time-critical threads. It is the same as that of the swarm manager's threads; see
+/// setpriority(2).
 const NICENESS: i32 = -10;
 
-/// Raises the priority of the calling thread, so that a busy host still takes a dead node out in time. The thread that
-/// serves DNS and relays connections must not call this, because containers and clients decide how much work it does.
+/// Raises the priority of the calling thread, so that netd promptly removes a dead node from its load balancers even on
+/// a busy host. The thread that serves DNS and proxies connections must not call this, because containers and external
+/// clients control how much CPU it uses.
 pub fn raise_thread_priority() {
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
         tracing::debug!(%error, "cannot raise the priority of a thread");

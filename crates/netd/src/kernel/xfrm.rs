@@ -28,7 +28,8 @@ const ALGORITHM: &str = "rfc4106(gcm(aes))";
 const CHECK_VALUE_BITS: u32 = 128;
 const PRIORITY_ENCRYPT: u32 = 100;
 const PRIORITY_DROP: u32 = 200;
-/// Addresses for the IPsec probe, from a documentation range (RFC 5737) that no host uses.
+/// Addresses used when testing whether the kernel supports IPsec. They are from a documentation range (RFC 5737) that
+/// no host uses.
 const PROBE_ADDRESSES: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))];
 
 /// Returns whether the kernel supports the IPsec encryption that skep needs. The probe loads the kernel modules.

@@ -26,9 +26,9 @@ pub struct InterfaceDirection<'a> {
     pub link: &'a str,
 }
 
-/// Returns those interface and direction pairs in `ways` whose traffic iptables-legacy blocks. It checks the `filter`
-/// table's chain for `hook`, in the calling thread's namespace. Returns `None` if that chain does not reject packets by
-/// default.
+/// Checks which traffic the host's iptables-legacy rules block. `ways` lists the interfaces to check, each with a
+/// direction, and the blocked ones are returned. Looks at the `filter` table's chain for `hook`, in the calling
+/// thread's namespace. Returns `None` if that chain does not reject packets by default.
 ///
 /// # Errors
 /// A system call failed.
@@ -52,9 +52,9 @@ pub fn interfaces_blocked_by_iptables_legacy<'a>(
     Ok(evaluate_chain(entries.get(ENTRIES_OFFSET..).unwrap_or_default(), start, family, ways))
 }
 
-/// Evaluates the iptables-legacy chain that begins at byte offset `start` of `entries`, and whose last rule is its
-/// policy. Returns those interface and direction pairs in `ways` that it blocks, or `None` if it does not reject
-/// packets by default.
+/// Evaluates the iptables-legacy chain that begins at byte offset `start` of `entries`; its last rule is its policy.
+/// `ways` lists the interfaces to check, each with a direction. Returns those that the chain blocks, or `None` if it
+/// does not reject packets by default.
 fn evaluate_chain<'a>(
     entries: &[u8],
     start: usize,

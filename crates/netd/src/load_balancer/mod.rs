@@ -10,7 +10,8 @@ use crate::nft::table::Table;
 use skep_model::network_state::DesiredService;
 use std::net::IpAddr;
 
-/// Spreads connections to virtual addresses inside an overlay's namespace.
+/// A kernel load balancer (IPVS or nftables), which spreads the connections to a service's virtual IP or published port
+/// across the service's tasks.
 pub trait LoadBalancer: Send + Sync {
     /// Returns the balancer's name, as shown by `status`.
     fn name(&self) -> &'static str;
@@ -22,8 +23,8 @@ pub trait LoadBalancer: Send + Sync {
     /// Returns the namespace's IPVS services; `None` when IPVS is not used.
     fn vip_ipvs_services(&self, services: &[&DesiredService]) -> Option<IpvsServices>;
 
-    /// Returns the host's IPVS services for the routing mesh's ports in all `families`, or `None` if nftables balances
-    /// them. `hops` are the addresses of the other nodes.
+    /// Returns the host's IPVS services for the routing mesh's ports in all address `families`, or `None` if nftables
+    /// balances those ports. `hops` are the addresses of the other nodes on the routing mesh tunnel.
     fn routing_mesh_ipvs_services(
         &self,
         ports: &[IngressPort],

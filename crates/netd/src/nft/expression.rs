@@ -119,7 +119,8 @@ impl Verdict {
 pub struct Rule(pub Vec<u8>);
 
 /// Converts an offset into nftables' registers, counted in 32-bit words, to the kernel's register number. An offset on
-/// a 128-bit boundary gets the legacy register number, so that the rule equals what the kernel later dumps.
+/// a 128-bit boundary gets the number of the 128-bit register that starts there. The kernel uses that number when it
+/// dumps the rule, so the sent and dumped rules compare equal.
 pub(super) fn offset_to_register_number(word: u32) -> u32 {
     if word.is_multiple_of(4) { 1 + word / 4 } else { 8 + word }
 }

@@ -133,7 +133,7 @@ impl Rule {
     }
 
     /// Loads the conntrack zone set by [`Rule::set_ct_original_zone`] into the first nftables register. The rule does
-    /// not match a connection that has a zone in both directions, because such a zone was set by another program.
+    /// not match if the connection's zone applies to both directions, because skep never sets such a zone.
     pub fn load_ct_original_zone(self) -> Self {
         self.load_ct_zone(REPLY).compare_register(true, &[0; 2]).load_ct_zone(ORIGINAL)
     }

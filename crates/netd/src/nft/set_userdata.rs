@@ -20,14 +20,14 @@ const EXPRESSION_CT: u32 = 12;
 const EXPRESSION_CONCATENATION: u32 = 13;
 const EXPRESSION_NUMGEN: u32 = 23;
 
-/// The expression `ether saddr` as the `nft` tool encodes it in a set's user data: its number for the Ethernet header,
-/// and its number for the source address field.
+/// How the `nft` tool encodes the expression `ether saddr` in the metadata (user data) of a set: its internal ids for
+/// the Ethernet header and for the source address field.
 const ETHER_SADDR: [u32; 2] = [17, 2];
 const IP_DADDR: [u32; 2] = [12, 12];
 const IP6_DADDR: [u32; 2] = [13, 9];
 const TH_DPORT: [u32; 2] = [11, 2];
-/// For each transport protocol, its name as it appears in set names, and the `nft` tool's header and field numbers for
-/// its destination port.
+/// For each transport protocol, its name as it appears in set names, and the `nft` tool's internal ids for the
+/// protocol's header and destination port field.
 const DPORTS: [(&str, [u32; 2]); 3] = [("tcp", [8, 2]), ("udp", [6, 2]), ("sctp", [10, 2])];
 /// The expression `@th,96,24`, which loads a VXLAN packet's VNI, as the `nft` tool encodes it in a set's user data. The
 /// numbers are the header (none), field (none), base, bit offset and bit length.
@@ -70,9 +70,9 @@ fn encode_byte_order(tag: u8, data: SetDataType) -> Vec<u8> {
     encode_attribute(tag, &order.to_ne_bytes())
 }
 
-/// Encodes an expression of the type `data`, for the `typeof` declaration of a set. `port` is the expression to use for
-/// a port. Only sets with an integer key or value need `typeof`, so this returns `None` for types that never occur in
-/// them.
+/// Encodes a sample expression that yields the type `data`, which `nft` shows in the `typeof` declaration of a set.
+/// `port` is the encoded expression to use for a port. Returns `None` for types that never need this, because only sets
+/// with an integer key or value are declared with `typeof`.
 fn encode_typeof_expression(data: SetDataType, port: [u32; 2]) -> Option<Vec<u8>> {
     let payload = |fields: &[u32]| encode_expression(EXPRESSION_PAYLOAD, &encode_numbers_as_attributes(fields));
     for (family, field) in [(IpFamily::V4, IP_DADDR), (IpFamily::V6, IP6_DADDR)] {

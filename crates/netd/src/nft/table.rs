@@ -43,7 +43,7 @@ impl SetDataType {
     pub const MARK: Self = Self::scalar(TYPE_MARK, 4);
     /// A conntrack zone, which separates otherwise identical connections.
     pub const ZONE: Self = Self::scalar(TYPE_INTEGER, 2);
-    /// A number from `numgen`.
+    /// A backend index, as produced by the nftables `numgen` expression.
     pub const INDEX: Self = Self::scalar(TYPE_INTEGER, 4);
     /// A VXLAN network identifier.
     pub const VNI: Self = Self::scalar(TYPE_INTEGER, 3);

@@ -31,7 +31,7 @@ const TICK: Duration = Duration::from_millis(1000 / TICKS_PER_SECOND);
 /// a large swarm.
 const TICKS_PER_REFRESH: u32 = 5;
 
-/// The state that the worker shares with the probing thread.
+/// The state that netd's main worker thread shares with the thread that probes other nodes.
 #[derive(Default)]
 pub struct ProberHandle {
     shared: Mutex<SharedProberState>,
@@ -152,7 +152,8 @@ impl PeerProber {
         self.scheduler.set_ended_local_tasks(&ended);
     }
 
-    /// Finds the tasks' containers whose namespace has disappeared. The daemon reports these too, but it may be down.
+    /// Finds the swarm tasks' containers whose network namespace has disappeared, which means that they have exited.
+    /// The skep daemon reports such exits too, but only while it is running.
     fn take_exited_containers(&mut self) -> BTreeSet<ContainerId> {
         let gone = self.task_namespaces.iter().filter(|(_, (path, inode))| is_namespace_gone(path, *inode));
         let exited: BTreeSet<ContainerId> = gone.map(|(container, _)| container.clone()).collect();

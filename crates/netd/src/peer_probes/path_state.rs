@@ -5,7 +5,7 @@
 
 use skep_model::network_state::peer_health::PeerProblemKind;
 
-/// A point in time or a duration, in rounds of the probing loop.
+/// A point in time or a duration, counted in iterations of the probing loop, which runs ten times per second.
 pub(super) type Ticks = u64;
 
 pub(super) const TICKS_PER_SECOND: Ticks = 10;
@@ -16,8 +16,8 @@ const LOST_AFTER: Ticks = 5 * TICKS_PER_SECOND;
 /// Number of consecutive unanswered probes needed to conclude that a tunnel is down or drops MTU-sized packets.
 const MISSED_PROBES_MIN: u32 = 5;
 const ROUND_TRIP_MAX: Ticks = 2 * TICKS_PER_SECOND;
-/// How long a status message from the peer's netd counts as proof that the tunnel works in the inbound direction. It
-/// spans two of the intervals at which the peer sends them.
+/// How long a status message from another node's netd counts as proof that the tunnel from that node to this one works.
+/// It is longer than two of the intervals at which such messages are sent.
 const NOTICE_VALID_FOR: Ticks = 25 * TICKS_PER_SECOND;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +96,8 @@ impl TunnelProbeState {
         self.last_notice = Some(now);
     }
 
-    /// Whether a probe is still unanswered by a peer that is expected to answer, on a tunnel not yet declared lost.
+    /// Whether a probe response is outstanding on this tunnel. Always false if the other node is not expected to answer
+    /// probes, or if the tunnel has already been declared lost.
     pub(super) fn is_waiting(&self) -> bool {
         self.expects_responses && self.waiting_since.is_some() && self.reachability != Reachability::Lost
     }
@@ -106,8 +107,8 @@ impl TunnelProbeState {
         now.checked_sub(self.waiting_since? + self.round_trip)
     }
 
-    /// Returns the tunnel's reachability, downgraded if probes have gone unanswered for too long. Only a response can
-    /// upgrade it.
+    /// Returns the tunnel's reachability, made worse if probes have gone unanswered for too long. The result is never
+    /// better than the current state, which only a response can improve.
     pub(super) fn assess(&self, now: Ticks) -> Reachability {
         let implied = match self.time_since_response_was_due(now).filter(|_| self.missed_probes >= MISSED_PROBES_MIN) {
             Some(LOST_AFTER..) => Reachability::Lost,

@@ -15,8 +15,8 @@ mod reports;
 #[cfg(test)]
 mod tests;
 
-/// Interval between probes to a node that runs load balancer backends. Successive probes rotate through the networks on
-/// which it has backends.
+/// Interval between probes to another node that runs backends of this node's load balancers. Successive probes rotate
+/// through the networks on which that node has backends.
 const PROBE_INTERVAL: Ticks = 5;
 /// Largest number of peer nodes at which each is still probed every [`PROBE_INTERVAL`]. With more peers the interval
 /// grows, which limits how many probes a node sends and receives.
@@ -24,16 +24,16 @@ const FULL_RATE_PEERS: u64 = 250;
 /// Maximum factor by which probe intervals are lengthened for a node that many other nodes probe.
 const SLOWDOWN_MAX: u64 = 40;
 const RETRIES_PER_TICK: usize = 100;
-/// Interval at which each tunnel, even one without backends, is sent an MTU-sized probe, a small probe and a
-/// [`PeerNotice`].
+/// Interval of the full check that every tunnel gets, even one that leads to no load balancer backend. The check
+/// consists of an MTU-sized probe, a small probe and a status message ([`PeerNotice`]).
 const FULL_CHECK_INTERVAL: Ticks = 10 * TICKS_PER_SECOND;
 const FULL_CHECKS_PER_TICK: usize = 10;
 const ANNOUNCEMENTS_PER_TICK: usize = 50;
-/// How long after a local task ends this node keeps repeating the announcement to its peers at short intervals, in case of
-/// packet loss.
+/// After a task on this node ends, netd tells the other nodes so that they stop using it. For this long, it repeats
+/// that message at short intervals in case of packet loss.
 const ANNOUNCEMENT_REPEATS_FOR: Ticks = TICKS_PER_SECOND;
-/// How long this node keeps telling its peers about an ended task after the managers have removed it from the backends.
-/// Peers that are cut off from the managers would not learn of it otherwise.
+/// How long this node keeps telling other nodes that one of its tasks has ended, after the managers have removed the
+/// task from the load balancer backends. A node that is cut off from the managers would not learn of it otherwise.
 const ENDED_TASK_RETENTION: Ticks = 30 * TICKS_PER_SECOND;
 /// Maximum number of ended tasks listed in one [`PeerNotice`], so that it fits a frame of 1,000 bytes.
 const TASKS_PER_NOTICE: usize = 32;
@@ -63,20 +63,20 @@ struct ProbedPeer {
     paths: Vec<ProbedPath>,
     /// Number of periodic probes sent to this peer, used to choose among its tunnels in round-robin order.
     regular_probes: usize,
-    /// Number of nodes that may probe the peer, according to its last notice.
+    /// Number of nodes that might be probing this peer, according to the peer's last status message.
     peer_count: u64,
 }
 
 #[derive(Default)]
 pub(super) struct ProbeScheduler {
     now: Ticks,
-    /// A random offset added to the tokens that match responses to probes, so that routing mesh clients cannot forge a
-    /// response.
+    /// A random offset added to each probe's token, the number that a response must echo. It keeps external clients of
+    /// the routing mesh from guessing a token and forging a response.
     token_offset: u32,
     peers: BTreeMap<IpAddr, ProbedPeer>,
     peers_by_mac: PeersByMac,
     regular_probes: DeadlineQueue<IpAddr>,
-    /// Peers with an outstanding response.
+    /// The other nodes that have not answered a probe yet, ordered by when to probe them again.
     retries: DeadlineQueue<IpAddr>,
     full_checks: DeadlineQueue<TunnelPath>,
     /// The tunnels through which this node must send the list of its ended tasks, ordered by due time.
@@ -105,7 +105,7 @@ impl ProbeScheduler {
         &self.peers_by_mac
     }
 
-    /// Replaces the paths to probe. Paths that remain keep their state.
+    /// Replaces the set of tunnels to probe. Tunnels that were already being probed keep their state.
     pub(super) fn set_targets(&mut self, targets: BTreeMap<TunnelPath, ProbeTarget>) {
         let listed = targets.values().flat_map(|target| &target.tasks);
         self.ended_remote_tasks = listed.filter(|task| self.ended_remote_tasks.contains(*task)).cloned().collect();
@@ -362,8 +362,8 @@ impl ProbeScheduler {
         count
     }
 
-    /// Returns the number that small probes sent now carry and their responses echo. It encodes the current time.
-    /// MTU-sized probes carry this number plus one.
+    /// Returns the token for small probes sent now: a number that encodes the current time and that the response
+    /// echoes. MTU-sized probes carry this number plus one.
     fn token(&self) -> u32 {
         self.token_offset.wrapping_add((self.now * 2) as u32)
     }
@@ -378,8 +378,8 @@ impl ProbedPeer {
         self.paths.iter_mut().find(|path| path.id.network == *network)
     }
 
-    /// Returns the factor by which intervals are stretched, so that a node that thousands of others depend on is not
-    /// flooded with their probes.
+    /// Returns the factor by which the intervals between probes to this peer are lengthened. It grows with the number
+    /// of nodes that probe the peer, so that thousands of them do not flood it.
     fn slowdown(&self) -> u64 {
         self.peer_count.div_ceil(FULL_RATE_PEERS).clamp(1, SLOWDOWN_MAX)
     }
@@ -394,9 +394,9 @@ impl ProbedPath {
         !self.target.tasks.is_empty()
     }
 
-    /// Whether periodic probes on this tunnel are accompanied by an echo request to the peer's netd, which works even
-    /// if a firewall drops probes. Echo requests are normally sent with retries, but a tunnel gets no retries if it is
-    /// lost or its peer is not known to answer.
+    /// Whether each periodic probe on this tunnel must be accompanied by an echo request, which the other node's netd
+    /// answers even if a firewall drops probes. Normally, echo requests are sent only when a probe is retried. This is
+    /// true for tunnels that get no retries: those that are lost, or whose far end is not known to answer.
     fn needs_echo_requests(&self) -> bool {
         self.state.reachability == Reachability::Lost || !self.state.expects_responses
     }

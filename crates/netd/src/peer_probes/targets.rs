@@ -26,22 +26,22 @@ pub(super) struct ProbedNetwork {
     pub(super) mtu: u32,
 }
 
-/// The far end of a tunnel path: another node's load balancer on one network.
+/// What netd probes at the far end of a tunnel: another node's load balancer on one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ProbeTarget {
     pub(super) network: Arc<ProbedNetwork>,
     pub(super) addresses: FrameAddresses,
-    /// Whether the managers report that the remote node answers probes. If they do not, unanswered probes count as
-    /// failures only after the node has answered once.
+    /// Whether the managers say that the remote node answers probes. If this is not set, unanswered probes count as
+    /// failures only after the node has answered at least once.
     pub(super) must_respond: bool,
-    /// The backends that this node reaches through the path.
+    /// The tasks that this node's load balancer reaches through the tunnel.
     pub(super) tasks: BTreeSet<TaskId>,
 }
 
 impl ProbeTarget {
-    /// Whether the tunnel's probe history must be discarded when this target replaces `previous`, because the node may
-    /// no longer answer probes even though it is reachable. It may have been downgraded, or run an older version that
-    /// answers only on some ports.
+    /// Whether the remote node might have stopped answering probes although it is reachable, judging by how this probe
+    /// target differs from the `previous` one. The node could have been downgraded, or could run an older skep version
+    /// that answers only on some ports. If so, the tunnel's probe history must be discarded.
     pub(super) fn may_have_lost_probe_support(&self, previous: &Self) -> bool {
         // The managers withdraw both the mark and the tasks of a node that is down. Its connections must still be reset.
         let was_declared_down = previous.must_respond && self.tasks.is_empty();
@@ -51,7 +51,8 @@ impl ProbeTarget {
     }
 }
 
-/// The backends on one network, by the address of the endpoint that leads to them.
+/// The load balancer backends on one network, keyed by the address to which their traffic is sent: the task's own
+/// address on an overlay, or its node's address on the routing mesh.
 #[derive(Default)]
 struct BackendsByAddress<'a> {
     tasks: BTreeMap<IpAddr, Vec<&'a TaskId>>,
@@ -63,7 +64,8 @@ struct BackendsByAddress<'a> {
 /// The tunnel address of each probed node, by network and by the MAC address of its load balancer.
 pub(super) type PeersByMac = BTreeMap<NetworkId, BTreeMap<[u8; 6], IpAddr>>;
 
-/// Lists the paths to probe. `known` holds the load balancers that have been probed so far.
+/// Lists the tunnels to probe, each with the remote load balancer that the probes go to. `known` holds the load
+/// balancers that have been probed so far.
 pub(super) fn probe_targets(
     desired: &DesiredState,
     underlay: Option<UnderlayLink>,
@@ -128,8 +130,8 @@ fn targets_on_network(
     Some(targets)
 }
 
-/// Picks a node's load balancer among its `endpoints`. Returns `None` if that is ambiguous, as when two node records
-/// share an address.
+/// Among the `endpoints` behind one remote host's tunnel address, picks the one that is the host's load balancer.
+/// Returns `None` if that is ambiguous, as when the host has rejoined the swarm and is listed as two nodes.
 fn find_load_balancer<'a>(
     endpoints: &[&'a RemoteEndpoint],
     backends: &BackendsByAddress<'_>,
@@ -177,8 +179,8 @@ fn overlay_backends<'a>(cluster: &'a ClusterNetState, network: &DesiredNetwork) 
     backends
 }
 
-/// Converts a load balancer's allocated `address` to the IPv4 address used in probes. That is the same address on an
-/// overlay, but the routing mesh tunnel has its own address range.
+/// Returns the IPv4 address that probes use for the load balancer with the allocated `address`. On an overlay, that is
+/// `address` itself. On the routing mesh, it is the corresponding address in the mesh tunnel's own range.
 fn balancer_ipv4_inside_tunnel(network: &DesiredNetwork, address: IpAddr) -> Option<Ipv4Addr> {
     let address = match network.kind {
         NetworkKind::Mesh { .. } => {

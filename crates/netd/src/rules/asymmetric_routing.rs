@@ -15,8 +15,9 @@ use std::net::IpAddr;
 /// to that subnet through a different interface.
 pub type AsymmetricRoutes = BTreeSet<(IpNet, IpAddr)>;
 
-/// Adds the sets for `asymmetric_routes` to the table and returns the masquerade rules: one per prefix length,
-/// regardless of the number of containers.
+/// Returns the rules that masquerade the connections in `asymmetric_routes`, whose replies the container would
+/// otherwise send through the wrong interface. Adds the nftables sets that the rules use to `table`. The number of
+/// rules depends only on the number of distinct prefix lengths, not on the number of containers.
 pub(super) fn add_masquerade_sets(
     asymmetric_routes: &AsymmetricRoutes,
     bridges: &str,

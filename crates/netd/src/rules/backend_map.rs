@@ -10,8 +10,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, Hash};
 /// Number of buckets that client addresses are hashed into. A larger number would spread the load more evenly.
 const SOURCE_BUCKETS: u32 = 512;
 
-/// The contents of a load-balancing map from numbers to backends, and whether a connection's number is chosen by source
-/// hash or round robin.
+/// The contents of an nftables load-balancing map, in which each backend has one or more numeric keys. Also says how a
+/// connection's key is computed: from a hash of its source address, or by round robin.
 pub(super) struct BackendMap<T> {
     slots: Vec<T>,
     by_source: bool,

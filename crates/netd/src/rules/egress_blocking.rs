@@ -21,8 +21,8 @@ const ADDRESSES: [(IpFamily, &str); 2] = [(IpFamily::V4, "addresses4"), (IpFamil
 /// ICMPv6 types of neighbour solicitation and advertisement (RFC 4861).
 const NEIGHBOUR_DISCOVERY: [u8; 2] = [135, 136];
 
-/// Adds to the host's table the set and chain that keep the `confined` endpoints from opening connections. Returns the
-/// rule to put in the table's input and forward chains.
+/// Adds to the host's nftables table the set and chain that stop the `confined` endpoints, whose containers have only
+/// internal networks, from opening connections. Returns the rule to put in the table's input and forward chains.
 pub(super) fn add_egress_blocking_rules(confined: &[EgressBlockedEndpoint<'_>], table: &mut Table) -> Option<Rule> {
     if confined.is_empty() {
         return None;

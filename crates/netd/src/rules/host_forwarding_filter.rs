@@ -10,12 +10,13 @@ const NOT_ROUTED: &str = "not_routed";
 const FOREIGN_BRIDGES: &str = "foreign_bridges";
 const BLOCKED: &str = "blocked_links";
 
-/// The interfaces that the host was already forwarding for before skep, for IPv4 and IPv6. `None` means all interfaces.
+/// The interfaces that already had IP forwarding enabled before skep enabled it, first for IPv4 and then for IPv6.
+/// `None` means all interfaces.
 pub type PreexistingForwardingLinks<'a> = [Option<BTreeSet<&'a str>>; 2];
 
 /// Keeps the host from routing between interfaces that are unrelated to skep. Adds the necessary sets and chains to
-/// `table`, and returns the rules for its forward chain. Routing stays allowed for `routed`, the interfaces that
-/// forwarded packets before skep did, and for `ours`, skep's own interfaces.
+/// `table`, and returns the rules for its forward chain. A packet is still routed if its input or output interface is
+/// in `ours` (skep's own interfaces) or in `routed` (those that had forwarding enabled before skep).
 pub(super) fn add_rules_blocking_host_routing(
     routed: &PreexistingForwardingLinks<'_>,
     ours: &[&str],

@@ -42,13 +42,14 @@ pub struct HostTableInputs<'a> {
     pub marked: bool,
     pub routed: PreexistingForwardingLinks<'a>,
     pub confined: &'a [EgressBlockedEndpoint<'a>],
-    /// Whether a downgrade to a version before 0.4 is being prepared.
+    /// Whether to add the rules that let open routing mesh connections survive a downgrade to a skep version before
+    /// 0.4.
     pub prepares_downgrade: bool,
     /// Client subnets whose replies would be routed through the wrong container interface.
     pub asymmetric_routes: AsymmetricRoutes,
     /// Whether connections to published ports on `::1` go through the user-space proxy instead of DNAT. This is needed
-    /// with `br_netfilter`, which reverses the NAT of a container's reply while it is still on the bridge. The kernel
-    /// then looks for `::1` as a neighbour on that link, so the reply never arrives.
+    /// when `br_netfilter` is enabled. That module undoes the NAT of a container's reply while the packet is still on
+    /// the bridge, so the kernel looks for `::1` as a neighbour on that bridge and the reply is lost.
     pub relays_loopback_ipv6: bool,
 }
 

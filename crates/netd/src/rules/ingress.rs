@@ -22,8 +22,8 @@ const PRIORITY_RESET: i32 = PRIORITY_MANGLE + 20;
 const INGRESS: &str = "ingress";
 const INGRESS_HERE: &str = "ingress_here";
 const INGRESS_PORTS: &str = "ingress_ports";
-/// Name of the nftables map from routing mesh nodes to their conntrack zones. The name `mesh_zones` is avoided, because
-/// skep versions before 0.4 leave behind a map of that name whose `nft` listing cannot be loaded again.
+/// Name of the nftables map that gives each routing mesh node a conntrack zone. It must not be `mesh_zones`, because
+/// skep versions before 0.4 leave behind a map of that name that `nft` lists in a form that it cannot load again.
 const ZONES: &str = "mesh_node_zones";
 const REPLIES: &str = "mesh_replies";
 /// The conntrack mark by which skep versions before 0.4 route replies back through the routing mesh tunnel. Its low 16
@@ -92,7 +92,8 @@ pub(super) fn ingress_load_balancing_rule() -> Rule {
     Rule::new().destination_is_local().load_protocol(0).load_destination_port(1).apply_verdict_map(INGRESS)
 }
 
-/// Returns the prerouting rules that send packets from the tunnel to a local task and never to another node.
+/// Returns the prerouting rules for connections that another node forwarded through the routing mesh tunnel. They send
+/// such a connection to a task on this node, and never on to a third node.
 pub(super) fn prerouting_rules() -> Vec<Rule> {
     let from_tunnel = || Rule::new().iif_is(MESH_TUNNEL);
     vec![
@@ -101,11 +102,11 @@ pub(super) fn prerouting_rules() -> Vec<Rule> {
     ]
 }
 
-/// Returns the input chain's rules for routing mesh packets that were not forwarded to a task, such as those for an
-/// ingress port without a backend.
+/// Returns the input chain's rules that reject routing mesh packets which were not forwarded to a task, such as those
+/// for an ingress port without a backend.
 ///
-/// Such packets are rejected. Otherwise they would reach the socket with which netd reserves the port, and the client
-/// would hang. Of the packets from the mesh tunnel, only replies to this host's own connections are accepted.
+/// Without these rules, the packets would reach the socket with which netd reserves the port, and the client would
+/// hang. Packets from the mesh tunnel are accepted only if they are replies to this host's own connections.
 pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     let reserved = || Rule::new().load_protocol(0).load_destination_port(1).in_set(INGRESS_PORTS);
     let mut rules: Vec<Rule> = marked.then(super::ipvs_fwmarks::accept_marked_packets_rule).into_iter().collect();
@@ -118,14 +119,15 @@ pub(super) fn input_rules(mesh: bool, marked: bool) -> Vec<Rule> {
     rules
 }
 
-/// Returns the rule that keeps a node from routing arbitrary packets that arrive through the tunnel.
+/// Returns the forward rule that stops other nodes from using this node as a router for arbitrary packets through the
+/// routing mesh tunnel.
 pub(super) fn tunnel_forward_filter_rule() -> Rule {
     Rule::new().iif_is(MESH_TUNNEL).with_verdict(&Verdict::Drop)
 }
 
-/// Adds the chains that handle connections arriving through the routing mesh tunnel, and their replies. The node that
-/// forwarded a connection is recorded as its conntrack zone rather than its connection mark, so that the host can use
-/// that mark itself.
+/// Adds the chains that handle connections arriving through the routing mesh tunnel, and their replies. Replies must
+/// return to the node that forwarded the connection, so that node's number is stored as the connection's conntrack
+/// zone. The conntrack mark is not used for this, which leaves it free for the host's own rules.
 pub(super) fn add_mesh_tunnel_chains(mesh: &RoutingMesh<'_>, marked: bool, table: &mut Table) {
     let mut zones = Set::new(SetDataType::MAC, SetKind::Map(SetDataType::ZONE));
     let mut replies = Set::new(SetDataType::ZONE, SetKind::VerdictMap);
@@ -175,8 +177,9 @@ fn match_tcp_from_mesh_tunnel() -> Rule {
     Rule::new().iif_is(MESH_TUNNEL).protocol_is(PROTOCOL_TCP)
 }
 
-/// Returns the rules that send a RST in response to another node's probe, and to a segment for an ingress port whose NAT
-/// entry was deleted. `marked` says whether IPVS balances the ingress ports.
+/// Returns the rules that answer two kinds of TCP segment with a RST: reachability probes from other nodes, and
+/// segments of a connection to an ingress port whose conntrack entry was deleted. `marked` says whether IPVS balances
+/// the ingress ports.
 fn tcp_reset_rules(marked: bool) -> Vec<Rule> {
     let mut rules = vec![match_tcp_from_mesh_tunnel().source_port_is(PROBE_SOURCE_PORT).reject_tcp_reset()];
     rules.extend(marked.then(super::ipvs_fwmarks::accept_marked_packets_rule));
@@ -185,7 +188,8 @@ fn tcp_reset_rules(marked: bool) -> Vec<Rule> {
     rules
 }
 
-/// Marks connections from the tunnel as versions before 0.4 expect, so that they survive a downgrade.
+/// Adds rules that set the conntrack mark of connections from the routing mesh tunnel the way skep versions before 0.4
+/// expect, so that these connections survive a downgrade.
 pub(super) fn add_backward_compatible_connmark_rules(mesh: &RoutingMesh<'_>, table: &mut Table) {
     const MACS: &str = "mesh_stations";
     let mut macs = Set::new(SetDataType::MAC, SetKind::Map(SetDataType::MARK));
@@ -199,16 +203,16 @@ pub(super) fn add_backward_compatible_connmark_rules(mesh: &RoutingMesh<'_>, tab
     table.chains.insert("mesh_downgrade".into(), Chain::new_base("filter", HOOK_PREROUTING, PRIORITY_LAST, vec![rule]));
 }
 
-/// Returns the final rules for packets entering the tunnel: clamp the MSS and clear the mark. Otherwise the outer
-/// packet would inherit the mark and be routed into the tunnel again.
+/// Returns the last rules for packets entering the routing mesh tunnel, which clamp the TCP MSS and clear the firewall
+/// mark. If the mark were kept, the encapsulating VXLAN packet would inherit it and be routed into the tunnel again.
 fn tunnel_egress_rules() -> Vec<Rule> {
     let into_tunnel = || Rule::new().oif_is(MESH_TUNNEL);
     vec![into_tunnel().clamp_mss(), into_tunnel().load_immediate(0, &[0; 4]).set_mark()]
 }
 
-/// Returns the rules that masquerade connections entering the routing mesh tunnel if they come from loopback or from
-/// another node. The latter may be balanced back to the node that opened them, which would drop packets with its own
-/// source address as spoofed. `marked` says whether IPVS balances the ingress ports.
+/// Returns the rules that masquerade connections entering the routing mesh tunnel if their source is a loopback address
+/// or another node's address. A connection from another node could be load-balanced back to that node, which would drop
+/// packets with its own source address as spoofed. `marked` says whether IPVS balances the ingress ports.
 pub(super) fn postrouting_rules(marked: bool) -> Vec<Rule> {
     let from_node = |family: IpFamily| {
         Rule::new().oif_is(MESH_TUNNEL).family_is(family).source_in_set(family, mesh_nodes_set_name(family))

@@ -13,8 +13,8 @@ use crate::nft::table::{Chain, HOOK_INPUT, Set, SetDataType, SetElementValue, Se
 /// Chain priority for marking packets. It is before the host's filter rules, which accept packets by their mark, and
 /// after its mangle rules, which could overwrite the mark.
 const PRIORITY_BEFORE_FILTERS: i32 = PRIORITY_MANGLE + 10;
-/// Chain priority just before IPVS (98 and 99). The mark is set again there, because IPVS compares all 32 bits and a
-/// host filter may have changed some.
+/// Chain priority just before IPVS, which runs at 98 and 99. The firewall mark that selects the IPVS service is set a
+/// second time here, because IPVS compares all 32 bits and the host's firewall could have changed some of them.
 const PRIORITY_BEFORE_IPVS: i32 = 90;
 
 /// Adds the nftables rules that give packets for the ingress `ports` the firewall mark by which IPVS selects a service.
@@ -42,8 +42,8 @@ pub(super) fn add_fwmark_rules(ports: &[IngressPort], table: &mut Table) {
 }
 
 /// Returns a rule that matches packets from external clients, which are the only ones that IPVS should balance. Packets
-/// from the routing mesh tunnel are excluded because they must not be forwarded again. The host's own packets are
-/// excluded because, if no DNAT rule translated them, IPVS would drop them silently.
+/// from the routing mesh tunnel are excluded because they must not be forwarded again. Packets that the host sends to
+/// itself are balanced by DNAT rules instead; if one reached IPVS, it would be dropped silently.
 fn match_external_packets() -> Rule {
     Rule::new().iif_is_not(MESH_TUNNEL).iif_is_not("lo")
 }

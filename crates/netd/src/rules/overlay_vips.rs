@@ -47,9 +47,9 @@ pub fn build_vip_balancing_table(services: &[&DesiredService], balancer: &[IpAdd
     table
 }
 
-/// Makes the service's nftables chains load-balance only those TCP segments that open a connection. Used when all its
-/// backends are unreachable, so that a connection whose conntrack entry was deleted gets a RST instead of a new
-/// backend. Does nothing with IPVS, which already behaves this way.
+/// Makes the service's nftables chains pick a backend only for TCP segments that open a connection. Used when all
+/// backends are unreachable: a connection whose conntrack entry was deleted then gets a RST instead of being sent to
+/// another backend. Does nothing with IPVS, which already behaves this way.
 pub fn balance_only_new_connections(service: &DesiredService, table: &mut Table) {
     for family in [IpFamily::V4, IpFamily::V6] {
         if let Some(chain) = table.chains.get_mut(&service_chain_name(service, family)) {

@@ -63,10 +63,9 @@ impl VxlanEndpoint {
         self.match_skep_vxlan_packets(Rule::new).map(|rule| rule.with_verdict(&Verdict::Goto(SENDERS.into())))
     }
 
-    /// Returns the rules that keep containers from sending packets to the VXLAN port of other nodes. After
-    /// masquerading, those nodes would take the packets for this node's own tunnel traffic. The rules cover every VNI,
-    /// since other nodes have networks that this node lacks. `more_nodes` names further nftables sets of node addresses
-    /// to protect.
+    /// Returns the rules that keep containers from sending packets to the VXLAN port of other nodes. Such packets would
+    /// be masqueraded, and then look like this node's own tunnel traffic. The rules cover every VNI, since other nodes
+    /// have networks that this node lacks. `more_nodes` names further nftables sets of node addresses to protect.
     pub(super) fn forward_rules(&self, more_nodes: &[(IpFamily, &str)]) -> Vec<Rule> {
         let sets = || more_nodes.iter().copied().chain([(self.family(), PEERS)]);
         let to_nodes = |port: u16, (family, set): (IpFamily, &str)| {
@@ -80,8 +79,8 @@ impl VxlanEndpoint {
         self.match_skep_vxlan_packets(|| Rule::new().source_in(self.address.into())).map(Rule::notrack)
     }
 
-    /// Returns one rule per VXLAN port that matches the packets of skep's networks. Each extends a rule created by
-    /// `start`.
+    /// Returns one rule per VXLAN port that matches the tunnel packets of skep's networks. Each rule is built by
+    /// calling the closure `start` and appending the match to the result.
     fn match_skep_vxlan_packets(&self, start: impl Fn() -> Rule) -> impl Iterator<Item = Rule> {
         self.ports.iter().map(move |port| match_udp_port(start(), *port).load_vni().in_set(VNIS))
     }

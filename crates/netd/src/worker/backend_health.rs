@@ -16,8 +16,9 @@ use skep_model::network_state::{DesiredEndpoint, NetworkKind};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// How long a lost backend stays out of IPVS. The kernel drops a removed destination's connections in the background,
-/// sends no notification, and keeps them if the destination comes back first.
+/// How long a backend on an unreachable node stays removed from IPVS in order to reset its connections. A delay is
+/// needed because the kernel drops those connections in the background without any notification, and keeps them if the
+/// backend is added back too soon.
 const IPVS_SUSPENSION: Duration = Duration::from_millis(500);
 
 impl ReconcileWorker {
@@ -40,7 +41,8 @@ impl ReconcileWorker {
         self.save_backend_health();
     }
 
-    /// Stops using the tasks of containers that have exited. Returns whether any of them was a backend.
+    /// Takes the swarm tasks of these exited `containers` out of the load balancers. Returns whether any of them was a
+    /// backend.
     pub(super) fn remove_exited_containers_from_backends(&mut self, containers: &BTreeSet<ContainerId>) -> bool {
         let health = self.with_desired_state(|desired| {
             let endpoints = desired.local.endpoints.iter().filter(|endpoint| containers.contains(&endpoint.container));
@@ -129,8 +131,9 @@ impl ReconcileWorker {
     }
 }
 
-/// Finds the services and published ports with a backend whose state in `health` differs from that in `desired`.
-/// Returns them as a delta without actual changes, which serves to limit reconciliation to them.
+/// Finds the services and published ports that have a backend whose health in `health` differs from that recorded in
+/// `desired`. They are returned in the form of a network state delta that changes nothing, and only tells
+/// reconciliation which services and ports to update.
 fn reconcile_scope_for_health_change(desired: &DesiredState, health: &BackendHealth) -> ClusterNetDelta {
     let differs = |network: Option<&NetworkId>, task: &TaskId| {
         let is_unreachable = |health: &BackendHealth| network.is_some_and(|id| health.is_unreachable(id, task));
@@ -152,7 +155,7 @@ fn reconcile_scope_for_health_change(desired: &DesiredState, health: &BackendHea
     delta
 }
 
-/// Returns the addresses that the load balancers reach through `paths`.
+/// Returns the backend addresses that the load balancers reach through the tunnels in `paths`.
 fn destinations_reached_via_tunnels(desired: &DesiredState, paths: &BTreeSet<TunnelPath>) -> FlowDestinations {
     let mut addresses = FlowDestinations::new();
     for path in paths {

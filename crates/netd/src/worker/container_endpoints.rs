@@ -303,9 +303,9 @@ impl ReconcileWorker {
     }
 }
 
-/// If `new` differs from the connected endpoint only in its default route and published ports, returns that endpoint
-/// with both updated. A different interface name in `new` is ignored, because the engine numbers interfaces by their
-/// order, which changes when one is disconnected.
+/// If the endpoint `new` is already connected and differs only in its default route and published ports, returns the
+/// existing endpoint with those two updated. A different interface name in `new` is ignored, because the engine numbers
+/// a container's interfaces by position, and the numbers shift when one is disconnected.
 fn endpoint_with_new_route_and_ports(desired: &DesiredState, new: &DesiredEndpoint) -> Option<DesiredEndpoint> {
     let old = desired.local.endpoints.iter().find(|old| old.id == new.id)?;
     let changed = DesiredEndpoint { default_route: new.default_route, ports: new.ports.clone(), ..old.clone() };

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 pub use user_requests::BackupRequestHandler;
 
-/// The key for the last backup's error in the service's map of background job errors.
+/// The key under which the last backup's error is stored in the service's map of background job errors.
 const FAILURE_TOPIC: &str = "backup";
 /// The key for an error about an unusable backup destination in the service's map of background job errors.
 const DESTINATION_TOPIC: &str = "backup destination";
@@ -134,10 +134,11 @@ async fn back_up_service(
     if failures.is_empty() { Ok(notes) } else { Err(Error::unavailable(failures.join("; "))) }
 }
 
-/// Stores the result of the backup that started at `at` in the service's backup status. Users' backup requests are
-/// numbered, and those up to `requested` are marked as served.
+/// Stores the result of the backup that started at `at` in the service's backup status. Each backup request from a user
+/// has a sequence number, and those up to `requested` are marked as done.
 ///
-/// Any error is stored before the status, because a waiting client reads the error as soon as the status changes.
+/// If the backup failed, its error is stored first, because a waiting client reads the error as soon as the status
+/// changes.
 async fn record_backup_result(
     context: &JobContext,
     id: &ServiceId,

@@ -22,7 +22,7 @@ use tokio_util::io::StreamReader;
 /// How long a backup waits for the volumes' node to reconnect after a change of leader.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Backs up all volumes of one service slot, then removes their oldest backups. Returns warnings for the user.
+/// Backs up all volumes of one replica of a service, then removes their oldest backups. Returns warnings for the user.
 pub(super) async fn back_up_slot_volumes(
     context: &JobContext,
     service: &Service,
@@ -152,10 +152,10 @@ async fn back_up_to_bucket(
     Ok(rotation_error)
 }
 
-/// Asks `node` when each volume's series of backups began. Earlier backups belong to a previous volume of the same
-/// name, so they must not be removed as expired.
+/// Asks `node` from what time on the backups under each volume's name belong to that volume. Earlier backups hold the
+/// data of a previous volume of the same name, so they must not be removed as expired.
 ///
-/// The node is asked because the leader's record is outdated if a volume was restored after the node's last report.
+/// The leader's own record is not used, because it is outdated if a volume was restored after the node's last report.
 async fn fetch_backup_series(
     control: &ControlApi,
     node: &NodeId,

@@ -10,10 +10,10 @@ use skep_model::volume::Volume;
 use skep_operations::backup::VolumeBackupSeries;
 use std::sync::Arc;
 
-/// The volumes of one service slot, which are backed up together.
+/// The volumes of one replica of a service, which are backed up together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct SlotVolumes {
-    /// The slot's name, such as `db.1`. The names of its containers and backups start with it.
+    /// The replica's name, such as `db.1`. The names of its containers and backups start with it.
     pub(super) slot_name: String,
     pub(super) node: NodeId,
     pub(super) volumes: Vec<VolumeToBackUp>,
@@ -45,7 +45,7 @@ impl SlotVolumes {
     }
 }
 
-/// Lists the slots of a service that have volumes, each with the volumes that it uses and the node that holds them.
+/// Lists the replicas of a service that have volumes, each with the volumes that it uses and the node that holds them.
 pub(super) fn list_slot_volumes(context: &JobContext, service: &Service) -> Vec<SlotVolumes> {
     let volume = |record: &Arc<Volume>| VolumeToBackUp {
         name: record.name.clone(),
@@ -61,7 +61,7 @@ pub(super) fn list_slot_volumes(context: &JobContext, service: &Service) -> Vec<
     context.control.backup_volumes_grouped_by_slot(service).into_iter().map(unit).collect()
 }
 
-/// Records that all volumes of a service slot were backed up at `at`.
+/// Records that all volumes of one replica of a service were backed up at `at`.
 pub(super) async fn record_backup_time(context: &JobContext, unit: &SlotVolumes, at: Timestamp) {
     let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
     if let Err(error) = context.control.record_backup_time(&ids, at).await {

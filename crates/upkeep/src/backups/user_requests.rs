@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How long a request that is waiting for a backup lets the cluster state stay unchanged before it checks that the
-/// swarm still has a leader.
+/// While a user's request waits for a backup to finish, it checks that the swarm still has a leader whenever the
+/// cluster state has not changed for this long.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Implements the API's operations on the backup plans of a swarm's services.

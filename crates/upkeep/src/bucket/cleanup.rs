@@ -112,8 +112,8 @@ impl S3Bucket {
     }
 
     /// Permanently deletes the S3 object versions of expired backups, because in a versioned bucket an ordinary delete
-    /// only adds a delete marker. If another client has deleted a backup that has not expired yet, its versions are
-    /// kept.
+    /// only adds a delete marker. The versions of a backup that has not expired are kept, even if another client has
+    /// deleted that backup.
     async fn remove_expired_versions(
         &self,
         series: &VolumeBackupSeries,

@@ -27,11 +27,12 @@ pub(crate) fn first_host_address(subnet: &IpNet) -> IpAddr {
 
 /// Number of free addresses at which a network counts as nearly full.
 const FEW_ADDRESSES: u128 = 8;
-/// Maximum number of addresses allocated from one range. The limit keeps the addresses' last four bytes unique, because
-/// load balancers identify a VIP by those bytes.
+/// Maximum number of addresses allocated from one range. The limit ensures that no two addresses of an IPv6 range have
+/// the same last four bytes, by which load balancers identify a VIP.
 const RANGE_MAX: u128 = u32::MAX as u128 - 1;
 
-/// Whether any network is so full that nodes may be waiting for an address on it.
+/// Whether any overlay network has so few free addresses that a node could be waiting for its load balancer address
+/// there.
 pub(crate) fn is_any_network_nearly_full(store: &Store) -> bool {
     store.networks().filter(|network| is_overlay(network)).any(|network| {
         network_ip_families(network).iter().any(|family| {

@@ -63,8 +63,9 @@ impl NodeLoads {
         self.task_and_failure_counts(store, service, None, Timestamp::NEVER).0
     }
 
-    /// Returns two counts for each node: the service's active tasks there, and the recent failures there of its tasks
-    /// with `spec_version`. A failure count is returned as zero if it is too low for the scheduler to avoid the node.
+    /// Returns two counts for each node: the service's active tasks on it, and how often the service's tasks with
+    /// `spec_version` have recently failed on it. A failure count below the threshold at which the scheduler avoids a
+    /// node is returned as zero.
     pub(crate) fn task_and_failure_counts(
         &self,
         store: &Store,
@@ -148,8 +149,8 @@ impl NodeLoad {
         }
     }
 
-    /// Reserves resources for a task that passed the filters, and returns the generic resources it gets. Named
-    /// resources are assigned in order.
+    /// Reserves resources on this node for a task that fits it, and returns the generic resources that the task gets.
+    /// Named generic resources, such as individual GPUs, are handed out in order.
     pub(crate) fn reserve_resources(
         &mut self,
         reservation: &TaskReservation,

@@ -52,14 +52,14 @@ impl SchedulerFilters {
         }
     }
 
-    /// Returns the first filter that rejects the node, which already runs `of_service` tasks of the service.
+    /// Returns the first scheduler filter that rejects the node in `load`. `of_service` is the number of the service's
+    /// tasks that the node already has.
     pub(crate) fn find_failed_filter(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
         self.first_filter_rejecting_node(load, of_service, node_accepts_new_tasks(&load.node))
     }
 
-    /// Returns the first scheduler filter that rejects the node that has the task's volumes. Unlike
-    /// [`Self::find_failed_filter`], it accepts a drained node, because it may be impossible to move the volumes
-    /// elsewhere.
+    /// Like [`Self::find_failed_filter`], but accepts a drained node. Used for the node that has the task's volumes,
+    /// because they might be impossible to move elsewhere.
     pub(crate) fn failed_filter_ignoring_drain(&self, load: &NodeLoad, of_service: u32) -> Option<FailedFilter> {
         let node = &load.node;
         let is_up = node.status.state == NodeState::Ready && !node.description.shutting_down;
@@ -97,7 +97,8 @@ impl SchedulerFilters {
         self.node_has_resources(load) && self.are_host_ports_free(load) && self.is_below_max_replicas(of_service)
     }
 
-    /// Whether the node has the reserved resources free. A zero reservation fits even an overcommitted node.
+    /// Whether the node has enough free resources for the task's reservations. A zero reservation fits even an
+    /// overcommitted node.
     fn node_has_resources(&self, load: &NodeLoad) -> bool {
         let wanted = &self.reservation;
         (wanted.nano_cpus == 0 || wanted.nano_cpus <= load.nano_cpus_left)

@@ -6,11 +6,12 @@ use crate::plan::node_suitability::NodeLoads;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// The key by which the scheduler ranks a node, lowest first. It holds the service's recent failures on the node, the
-/// service's tasks there, all tasks there, and the node's index.
+/// The key by which the scheduler ranks a node, lowest first: (the service's recent failures on the node, the service's
+/// tasks on the node, all tasks on the node, the node's index).
 type RankedNode = Reverse<(u32, u32, u32, usize)>;
-/// The key by which the scheduler ranks a group of nodes with the same `spread` label value, lowest first. It holds the
-/// service's tasks in the group, the group's tasks per node times 1,024, and the group's index.
+/// The key by which the scheduler ranks a group of nodes with the same `spread` label value, lowest first: (the
+/// service's tasks in the group, the group's average number of tasks per node, the group's index). The average is
+/// multiplied by 1,024 to keep it an integer.
 type RankedBranch = Reverse<(u32, u64, usize)>;
 
 #[derive(Default)]

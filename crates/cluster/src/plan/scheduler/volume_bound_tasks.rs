@@ -15,8 +15,8 @@ use skep_model::volume::VolumeMovePhase;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Assigns each task to the node that has its volumes, or lets it wait for that node. Those with new volumes are placed
-/// like any other task.
+/// Assigns each task to the node that has its volumes, or lets it wait for that node. A task whose volumes do not exist
+/// yet is placed like any other task.
 pub(super) fn schedule_volume_bound_tasks(
     draft: &mut DraftPlan<'_>,
     loads: &mut NodeLoads,

@@ -45,8 +45,9 @@ pub(crate) fn explain_volume_problems(store: &Store, service: &Service) -> Vec<S
     lines
 }
 
-/// Suggests commands that make two volumes of one replica match again, after a user switched `replaced` to another
-/// node's copy but left `kept` as it was. The commands either undo the switch or complete it.
+/// Suggests commands for a replica whose two volumes hold data from different times, because a user switched the volume
+/// `replaced` to another node's copy but not the volume `kept`. The commands either undo that switch or switch `kept`
+/// too.
 fn suggest_volume_mismatch_fixes(store: &Store, replaced: &Volume, kept: &Volume) -> Vec<String> {
     if volume_availability(store, kept) != VolumeAvailability::Present {
         return Vec::new();

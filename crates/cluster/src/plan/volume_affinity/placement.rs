@@ -23,8 +23,8 @@ use std::sync::Arc;
 /// Where a task's volumes allow it to run.
 #[derive(Debug)]
 pub(crate) enum VolumePlacement {
-    /// The task's volumes do not exist yet, so it may run on any node but those in `except`, which have a volume of the
-    /// same name that it must not use.
+    /// The task's volumes do not exist yet, so it can run on any node that is not in `except`. The nodes in `except`
+    /// have a volume of the same name that the task must not use.
     Anywhere { except: BTreeSet<NodeId> },
     /// The task must run on this node, which has the volume `name` or is about to create it.
     At { node: Arc<Node>, name: String },
@@ -90,7 +90,7 @@ pub(crate) fn decide_volume_placement(store: &Store, service: &Service, task: &T
 }
 
 /// Whether a task that needs a new, empty volume `name` must not run on `node`. This is so if the node has an outdated
-/// volume of that name, or if the new volume would take the place of one that other tasks are waiting for.
+/// volume of that name, or if other tasks are waiting for their own volume of that name to reappear on the node.
 pub(crate) fn has_conflicting_volume_on_node(store: &Store, node: &Node, name: &str) -> bool {
     let is_lost = |record: &Arc<Volume>| {
         record.is_binding
@@ -137,8 +137,8 @@ fn volume_unavailable_reason(store: &Store, record: &Volume) -> Option<String> {
     }
 }
 
-/// Among the volumes of one slot, finds one that a user has replaced by another node's copy, and one that was not
-/// replaced with it. Returns them in that order.
+/// Among the volume records of one replica, finds a volume that a user has switched to another node's copy, and a
+/// volume that was not switched with it. Returns them in that order.
 pub(super) fn find_out_of_sync_volume_pair(records: &[Arc<Volume>]) -> Option<(&Volume, &Volume)> {
     records.iter().find_map(|replaced| {
         let kept = records.iter().find(|kept| is_volume_pair_out_of_sync(replaced, kept))?;
@@ -146,8 +146,8 @@ pub(super) fn find_out_of_sync_volume_pair(records: &[Arc<Volume>]) -> Option<(&
     })
 }
 
-/// Explains why a replica's volumes are not moved onto one node, if a user has switched only some of them to another
-/// node's copy, so that their data may not match.
+/// If a user has switched only some of a replica's volumes to another node's copy, returns a message that explains why
+/// skep does not bring the volumes together on one node: their data could be inconsistent.
 pub(super) fn volumes_out_of_sync_reason(records: &[Arc<Volume>]) -> Option<String> {
     let (replaced, kept) = find_out_of_sync_volume_pair(records)?;
     Some(format!(
@@ -181,8 +181,9 @@ fn choose_node_to_colocate_volumes(
     Some((Arc::clone(node), first.name.clone()))
 }
 
-/// Lists the swarm's records of the volumes that a task must use. These are the volumes that earlier tasks of its slot
-/// used, or else existing volumes of the same names that the task takes over or shares.
+/// Lists the swarm's records of the volumes that a task must use. These are the volumes that earlier tasks of the same
+/// replica used. For a volume name that the replica has not used before, it is an existing volume of that name that the
+/// task can reuse.
 pub(crate) fn volume_records_of_slot(store: &Store, service: &Service, task: &Task) -> Vec<Arc<Volume>> {
     let mut records = Vec::new();
     let mut unclaimed = Vec::new();
@@ -217,11 +218,11 @@ pub(super) fn find_volume_used_by_slot<'a>(
     store.volumes_by_name(name).find(|record| is_volume_used_by_slot(record, service, slot) && counts(record))
 }
 
-/// Finds an existing volume `name` that a task can take over or share when its slot mounts that name for the first
-/// time. The volume comes from another service, which may have been removed.
+/// Finds an existing volume `name` for a replica that mounts that name for the first time. The replica either shares
+/// the volume with another service, or takes it over, for example from a removed service.
 ///
-/// `has_own` says that the slot already has other volumes. It then shares no volume with another service, because that
-/// could move it away from its own volumes.
+/// `has_own` says that the replica already has other volumes. It then shares no volume with another service, because
+/// the shared volume could be on a different node than its own.
 fn find_reusable_volume<'a>(
     store: &'a Store,
     service: &Service,
@@ -259,15 +260,16 @@ fn find_reusable_volume<'a>(
     candidates.iter().copied().max_by_key(rank)
 }
 
-/// Whether one service has used both volumes, and `later` stayed in use after `earlier`.
+/// Whether one service has used both volumes, and the volume `later` was still in use after the last use of the volume
+/// `earlier`.
 fn supersedes_volume_of_same_service(later: &Volume, earlier: &Volume) -> bool {
     last_use_sort_key(later) > last_use_sort_key(earlier)
         && later.users.keys().any(|service| earlier.users.contains_key(service))
 }
 
 /// Whether all replicas of `service` should mount the single volume `record`, which another service of the stack also
-/// uses, instead of each getting its own. This requires that the replicas may run on the same node, and either only
-/// read the volume or may all write to it.
+/// uses, instead of each getting its own. The replicas must be allowed to run on the same node. They must also either
+/// mount the volume read-only or be allowed to write to it concurrently.
 fn should_replicas_share_volume(store: &Store, record: &Volume, service: &Service) -> bool {
     let is_safe = allows_concurrent_writers(&service.spec)
         || !SlotVolumeMounts::for_service_slot(service, 1).writable_volume_names().contains(&record.name);

@@ -26,7 +26,7 @@ use std::time::Duration;
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Minimum time that a failed volume move stays in the store, so that the leader can remove the partial copy from the
-/// target node.
+/// destination node.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
 /// Maximum number of nodes whose rejection reasons are listed in one message.
 const REFUSALS_NAMED_MAX: usize = 3;
@@ -40,8 +40,8 @@ pub(crate) enum VolumeMoveRequestOutcome {
     Blocked(String),
 }
 
-/// Moves a running task's volumes if the service's constraints exclude its node. Returns `None` if they do not, or if
-/// the task has no volumes there.
+/// Starts moving a running task's volumes to another node if the service's placement constraints exclude the task's
+/// node. Returns `None` if the constraints allow that node, or if the task has no volumes there.
 pub(crate) fn move_volumes_for_constraints(
     draft: &mut DraftPlan<'_>,
     service: &Service,
@@ -166,10 +166,10 @@ fn next_retry_at(failed: &VolumeMove, now: Timestamp) -> Timestamp {
 
 /// Returns the reason, if any, to reject a user's request to move `volumes` between two nodes.
 ///
-/// Free space is not checked, because the move measures it again and the user may just have freed some.
+/// Free disk space is not checked, because the user might just have freed some, and the move itself measures it again.
 ///
-/// The placement constraints of services without tasks are not checked either, because the user may change them before
-/// the service starts. If the constraints still exclude the target node then, the volumes are moved back.
+/// The placement constraints of services without tasks are not checked either, because the user could still change
+/// them. If they exclude the destination node when the service starts, the volumes are moved back.
 pub(crate) fn manual_move_rejection_reason(
     store: &Store,
     from: &Node,
@@ -187,8 +187,8 @@ struct MoveTargetRequirements<'a> {
     from: &'a Node,
     volumes: &'a BTreeSet<String>,
     size_bytes: u64,
-    /// One entry for each replica that uses the volumes. It holds the task that the replica would run next, which must
-    /// fit the target node, and whether the replica has a task now.
+    /// One pair for each replica that uses the volumes. The task is the one that the replica would run next, which must
+    /// fit the destination node. The flag says whether the replica currently has a task.
     users: Vec<(Task, bool)>,
     /// A task that uses the volumes but is not tied to their node, and so would be left without its data if they moved.
     stranded: Option<String>,
@@ -279,8 +279,9 @@ impl<'a> MoveTargetRequirements<'a> {
     }
 }
 
-/// Returns the name by which messages refer to a task, such as `task web.1`. A task in a job's first slot is called
-/// `job NAME` instead, because its regular name contains a node id and the task may have no node yet.
+/// Returns the name by which messages refer to a task, such as `task web.1`. A task whose replica number is 0, as for a
+/// job's first replica, is called `job NAME` instead, because its regular name contains a node id and the task might
+/// not have a node yet.
 fn task_display_name(task: &Task) -> String {
     match task.api_slot_number() {
         0 => format!("job {}", task.service_name),
@@ -383,7 +384,8 @@ fn move_volumes_off_node(draft: &mut DraftPlan<'_>, node: &Node) {
     }
 }
 
-/// Cancels moves that are no longer needed and have not stopped a task yet, and drops old failed moves.
+/// Cancels the volume moves away from `node` that are no longer needed, unless a task has already been stopped for
+/// them. Also deletes the records of old failed moves.
 fn cancel_unneeded_moves(draft: &mut DraftPlan<'_>, node: &Node) {
     let now = draft.now;
     let mut moves = Vec::new();

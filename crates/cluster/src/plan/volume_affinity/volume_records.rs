@@ -23,8 +23,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Returns the writes that create records for the volumes of all services. This is needed after restoring a backup from
-/// a version without volume records, and must happen before the volumes' nodes are removed.
+/// Returns the writes that create the swarm's records of all services' volumes. This is needed after restoring a backup
+/// made by a skep version that kept no such records. It must happen before the nodes that hold the volumes are removed
+/// from the restored swarm.
 pub fn create_missing_volume_records(store: &Store, now: Timestamp, ids: &mut dyn IdSource) -> Vec<Write> {
     let mut draft = DraftPlan::new(store, now, ids);
     store.services().for_each(|service| record_service_volumes(&mut draft, service));
@@ -112,8 +113,8 @@ fn record_past_volume_use(
     }
 }
 
-/// Records that a slot uses the volume `name` on `node`, and no other volume of that name. The node need not have
-/// created the volume yet.
+/// Records that replica number `slot` uses the volume `name` on `node`, instead of any volume of that name on another
+/// node. The node need not have created the volume yet.
 fn record_volume_use(draft: &mut DraftPlan<'_>, service: &Service, slot: u64, node: &Node, name: &str) {
     let user = &service.spec.name;
     let now = draft.now;
@@ -316,8 +317,8 @@ fn update_volume_record(draft: &mut DraftPlan<'_>, before: &Volume, node: Option
     }
 }
 
-/// Reattaches volume records whose host has rejoined the swarm under a new node id, as after a restore. `changed` are
-/// the nodes that have changed since the last plan.
+/// If a host has rejoined the swarm under a new node id, as after a restore from backup, points the records of its
+/// volumes at the new id. `changed` holds the ids of the nodes that have changed since the last plan.
 pub(crate) fn relink_volumes_of_rejoined_nodes(draft: &mut DraftPlan<'_>, changed: &BTreeSet<String>) {
     if changed.is_empty() {
         return;

@@ -7,8 +7,8 @@ use skep_model::network::Protocol;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Builds an IPVS service for each published port in each of the host's address `families`. A target that is listed N
-/// times gets weight N. `hops` are the routing mesh addresses of the other nodes.
+/// Builds an IPVS service for each published port in each of the host's address `families`. A backend that a port lists
+/// N times gets weight N. `hops` are the addresses of the other nodes on the routing mesh tunnel.
 pub fn routing_mesh_ipvs_services(ports: &[IngressPort], hops: &[IpAddr], families: &[IpFamily]) -> IpvsServices {
     let of_port = |port: &'_ IngressPort| {
         let service = |family: &IpFamily| {
