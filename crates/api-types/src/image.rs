@@ -71,12 +71,12 @@ wire! {
 }
 
 wire! {
-    /// Response of `GET /skep/images/pin`, which resolves a tag to an image that was built on a swarm node instead of
-    /// pulled from a registry.
+    /// Response of `GET /skep/images/pin`. Given an image tag, that endpoint looks for an image with that tag which was
+    /// built on a swarm node, as opposed to pulled from a registry.
     pub BuiltImage {
         #[serde(rename = "ImageID")]
         image_id: Option<String>,
-        /// The worker node that built the image, or `None` if no worker built it.
+        /// The swarm worker node that built the image. `None` if a manager built it or no such image was found.
         worker: Option<String>,
     }
 }

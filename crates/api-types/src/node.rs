@@ -20,7 +20,7 @@ swarm_object! {
 }
 
 wire! {
-    /// A problem with the tunnels from one node to another. A skep extension.
+    /// A problem with the overlay network tunnels from one swarm node to another. Docker's API has no such type.
     pub TunnelProblem {
         peer_addr: String,
         blocks_traffic: bool,

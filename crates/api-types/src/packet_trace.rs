@@ -4,8 +4,10 @@ use crate::wire;
 use std::collections::BTreeMap;
 
 wire! {
-    /// The paths that a service's packets take on one node. If all nodes were queried, `nodes` holds one trace per node
-    /// instead, and those nested traces omit the service's `id` and `name`.
+    /// The network paths that packets to a service take on one node.
+    ///
+    /// If all nodes were queried, `nodes` holds one nested trace per node instead. Only the outer response then has the
+    /// service's `id` and `name`.
     pub NetworkTraceResponse {
         #[serde(rename = "ID")]
         id: String,
@@ -49,14 +51,14 @@ wire! {
         draining: bool,
         #[serde(rename = "Way")]
         route: TraceRoute,
-        /// The number of conntrack entries.
+        /// The number of connections to this task in the kernel's connection tracking (conntrack) table.
         connections: u64,
     }
 }
 
 wire! {
-    /// How packets reach a task. A local task (`here`) is reached through the interface `link`, and a remote task
-    /// through a `tunnel` to its `node`.
+    /// How packets reach a task. If the task runs on the traced node (`here` is true), they go through the network
+    /// interface `link`. Otherwise they go through `tunnel` to the task's `node`.
     pub TraceRoute {
         kind: String,
         link: String,

@@ -29,7 +29,7 @@ wire! {
 }
 
 wire! {
-    /// Response of `GET /services/NAME/why` and `GET /tasks/NAME/why`.
+    /// Response of `GET /services/NAME/why` and `GET /tasks/NAME/why`, which explain why tasks are not running.
     pub WhyResponse {
         service: String,
         summary: String,

@@ -15,7 +15,7 @@ wire! {
     pub SecretOrConfigSpec {
         name: String,
         labels: BTreeMap<String, String>,
-        /// A config's data in base64. A secret's data is never returned.
+        /// The base64-encoded content if this object is a swarm config. The API never returns the content of a secret.
         #[serde(skip_serializing_if = "is_default")]
         data: Option<String>,
         /// The driver that stores a secret externally. Only Docker daemons support such drivers.

@@ -6,7 +6,8 @@ use crate::{RedactedString, is_default, wire};
 use std::collections::BTreeMap;
 
 swarm_object! {
-    /// Response of `GET /swarm`. Without the join tokens, it is also `.Swarm.Cluster` in `/info`.
+    /// Response of `GET /swarm`. The same object, without the join tokens, appears as `.Swarm.Cluster` in the response
+    /// of `GET /info`.
     pub ClusterInfo {
         spec: SwarmSpec,
         #[serde(rename = "TLSInfo")]

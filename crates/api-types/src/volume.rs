@@ -50,17 +50,19 @@ wire! {
 }
 
 wire! {
-    /// An entry of `GET /skep/volumes`: one node's copy of a volume.
+    /// An entry of `GET /skep/volumes`: a named volume on one node. Several nodes can each have a volume of the same
+    /// name, and each of these is called a copy.
     pub VolumeCopy {
         name: String,
-        /// The ID of the managers' record of this volume copy, or `None` if they have no record of it.
+        /// The ID under which the swarm managers track this node's copy of the volume, or `None` if they do not track
+        /// it.
         #[serde(rename = "ID")]
         record_id: Option<String>,
         /// Whether tasks that use the volume must run on the node that holds this copy. False if the volume has only
         /// been used by global services or by services with `--volumes anywhere`.
         pins_tasks: bool,
-        /// The state of this copy, such as `current` (services use it), `stale` (they use another node's copy) or
-        /// `missing`.
+        /// The state of this node's copy of the volume, such as `current` (services use it), `stale` (services use
+        /// another node's copy) or `missing` (it no longer exists on the node).
         #[serde(rename = "Copy")]
         state: String,
         #[serde(rename = "NodeID")]
@@ -82,11 +84,11 @@ wire! {
 }
 
 wire! {
-    /// A move of a volume that is in progress or has failed.
+    /// The status of moving a volume's data to another node, while the move is in progress or after it has failed.
     pub VolumeMove {
         #[serde(rename = "ID")]
         id: String,
-        /// The target node's hostname.
+        /// The hostname of the node that the volume is being moved to.
         to: String,
         phase: String,
         error: String,

@@ -34,13 +34,14 @@ pub struct SystemInfo {
     pub hostname: String,
     pub data_root: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// The amount of each countable generic resource that tasks may reserve on this node, by kind. Resources with
-    /// individual names are in `named_resources` instead.
+    /// The generic resources that tasks can reserve on this node by count, as a map from kind to amount, such as
+    /// `ssd=3`. Resources whose units have individual names, such as GPU UUIDs, are in `named_resources` instead.
     pub counted_resources: BTreeMap<String, i64>,
     pub named_resources: BTreeMap<String, BTreeSet<String>>,
-    /// The kinds of access to the host that this node's configuration allows swarm services to request.
+    /// The host privileges, such as devices or privileged mode, that swarm services are allowed to use on this node
+    /// (`--allow-service`).
     pub allowed: BTreeSet<String>,
-    /// The directories that CDI files are read from.
+    /// The directories from which Container Device Interface (CDI) specs are read.
     pub cdi_directories: Vec<PathBuf>,
     pub insecure_registries: Vec<String>,
     pub registry_mirrors: Vec<String>,
@@ -93,8 +94,8 @@ pub trait SwarmLifecycle: Send + Sync + 'static {
 pub trait NetworkDiagnostics: Send + Sync + 'static {
     /// Returns netd's status.
     async fn netd_status(&self) -> Result<NetdStatus>;
-    /// Lists the differences between the kernel's actual network configuration and the one that the network daemon
-    /// should have applied, as one line of text each.
+    /// Compares the kernel's network configuration with what the network daemon should have applied. Returns one line
+    /// of text per difference.
     async fn verify_kernel_state(&self) -> Result<Vec<String>>;
     /// Traces the path of a service's packets on this node. `service` is an ID or a name.
     async fn trace_service(&self, service: &str) -> Result<ServicePathTrace>;
@@ -117,8 +118,8 @@ pub struct SwarmNetworkAttachment {
 pub struct SwarmInitRequest {
     /// The listen address. Empty means `0.0.0.0:2377`.
     pub listen_addr: String,
-    /// The address or interface to advertise to other nodes, with an optional port. If it is empty, the host must have
-    /// exactly one suitable address, which is then used.
+    /// The address or interface name to advertise to other nodes, with an optional port. Empty means auto-detect, which
+    /// works only if the host has exactly one suitable address.
     pub advertise_addr: String,
     pub data_path_addr: String,
     /// The UDP port for overlay traffic. 0 means the default, 4789.
@@ -184,7 +185,7 @@ pub struct SwarmStatus {
     pub node_addr: String,
     pub control_available: bool,
     pub error: String,
-    /// The leader's warning that this node's version is incompatible.
+    /// The warning from the swarm's leader, if any, that this node's skep version is incompatible with the swarm.
     pub warning: Option<String>,
     /// The node ID and address of each known manager.
     pub remote_managers: Vec<(NodeId, String)>,

@@ -72,8 +72,11 @@ fn case_insensitive_map_access<'de>(map: Map<String, Value>) -> impl MapAccess<'
     MapDeserializer::new(map.into_iter().map(|(key, value)| (key, CaseInsensitiveJson(value))))
 }
 
-/// Converts a JSON value to an object whose keys are spelled like the struct's `fields`. An array is also accepted, as
-/// the field values in order, because PHP and Lua clients encode an empty object as `[]`.
+/// Converts a JSON value to an object whose keys have the exact spelling and case of the struct field names in
+/// `fields`.
+///
+/// An array is also accepted, because PHP and Lua clients encode an empty object as `[]`. Its items are assigned to the
+/// fields in order.
 fn json_value_to_struct_fields(
     value: Value,
     fields: &[&'static str],

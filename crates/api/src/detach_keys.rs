@@ -29,8 +29,8 @@ impl DetachKeyDetector {
     }
 
     /// Scans a chunk of client input for the detach keys. Returns the bytes to forward to the process, and whether the
-    /// whole sequence was typed. Bytes that may be the start of the sequence are held back until later input decides
-    /// it.
+    /// whole sequence was typed. Bytes that match the start of the sequence are held back until later input completes
+    /// or breaks the match.
     pub(crate) fn scan_input(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(input.len() + self.matched);
         for &byte in input {

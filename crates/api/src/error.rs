@@ -72,8 +72,9 @@ pub(crate) fn no_content_response() -> HandlerResult {
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Removes the parts of an error message that may repeat a credential from the request: join tokens, unlock keys, URLs
-/// with a user name or a query string, and quoted text. If an `=` remains, everything after it is removed too.
+/// Makes an error message safe to log by redacting anything that could be a credential from the request: join tokens,
+/// unlock keys, URLs with a user name or a query string, and quoted text. Finally, everything after the first remaining
+/// `=` is redacted too.
 pub(crate) fn redact_for_log(message: &str) -> String {
     let rpc_description = message.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
     let mut message = rpc_description.map_or(message, |(_, description)| description).to_owned();

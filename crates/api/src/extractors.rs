@@ -295,7 +295,7 @@ pub(crate) fn parse_registry_config_header(headers: &http::HeaderMap) -> BTreeMa
 }
 
 fn decode_base64_header(headers: &http::HeaderMap, name: &str) -> Result<Option<Vec<u8>>> {
-    /// Accepts base64 with or without padding, since clients differ.
+    /// A base64 decoder that accepts input with or without padding, because clients send both.
     const LENIENT: GeneralPurpose = GeneralPurpose::new(
         &URL_SAFE,
         GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),

@@ -9,7 +9,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of the request line plus headers. It is large because credentials are sent in headers.
 const HEADER_BYTES_MAX: usize = 256 << 10;
 
-/// Returns the settings with which every connection is served.
+/// Returns the hyper connection builder, configured with the HTTP/1 settings for all API connections.
 pub(crate) fn http1_connection_builder() -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new());

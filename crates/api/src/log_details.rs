@@ -5,7 +5,8 @@ use skep_model::container::ContainerInfo;
 use std::collections::BTreeMap;
 use url::form_urlencoded::byte_serialize;
 
-/// Formats the labels, variables and tag that the container's log options select.
+/// Formats the attributes that `logs --details` shows for a container: the labels, environment variables and tag that
+/// its log options select.
 pub(crate) fn container_log_details(info: &ContainerInfo) -> String {
     format_log_details(&log_line_attributes(info))
 }

@@ -8,12 +8,13 @@ use http::{HeaderValue, Method, header};
 use skep_manager::ReadFreshness;
 use skep_model::network::NetworkScope;
 
-/// The `Warning` header values for stale responses: code, agent and text (RFC 7234, section 5.5).
+/// The `Warning` header of a response that could be stale because the swarm has no leader. The format is code, agent
+/// and text (RFC 7234, section 5.5).
 const NO_LEADER_WARNING: &str = "110 - \"the swarm does not have a leader: this may be stale\"";
 const LAGGING_WARNING: &str = "110 - \"this manager has not caught up with the leader: this may be stale\"";
 
-/// Middleware that lets this manager catch up with the leader before a read. If it cannot, the read is served from its
-/// own store and marked as stale.
+/// Middleware that waits for this manager's store to catch up with the Raft leader before serving a read request. If
+/// the store cannot catch up, the request is served from it anyway, and the response is marked as possibly stale.
 pub(crate) async fn sync_with_leader_before_read(
     State(backend): State<ApiBackend>,
     request: Request,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use tracing::{Instrument, Span};
 
-/// The number of the next request, which tells concurrent requests for one path apart in the log.
+/// The ID to give the next request. It distinguishes concurrent requests for the same path in the log.
 static NEXT_REQUEST_ID: AtomicU64 = AtomicU64::new(1);
 
 /// Middleware that handles a request inside a span, and logs its status and the time until its response begins.

@@ -18,8 +18,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const LINE_BYTES: usize = 60_000;
 /// Docker's limit for a request line. Longer lines are passed to hyper, which rejects them.
 const LINE_BYTES_MAX: usize = 1 << 20;
-/// The smallest first chunk of a request that is buffered as a possibly oversized request line if it has no newline. A
-/// shorter chunk without a newline is assumed to come from someone typing the request by hand.
+/// Size threshold for a request whose first chunk contains no newline. A chunk of at least this many bytes is buffered,
+/// because it could be the start of an oversized request line. A shorter one is passed on unchanged, on the assumption
+/// that someone is typing the request by hand.
 const TYPED_CHUNK_BYTES_MAX: usize = 1024;
 /// The headers with which a client asks to hijack the connection.
 const UPGRADE: &[u8; 35] = b"Connection: Upgrade\r\nUpgrade: tcp\r\n";
@@ -37,8 +38,8 @@ pub(crate) struct OversizedQueryString(pub(crate) Arc<str>);
 pub(crate) struct OversizedQueryHolder(Arc<Mutex<Option<String>>>);
 
 impl OversizedQueryHolder {
-    /// If the request's query string was taken out for being too long, attaches it to the parsed request as a
-    /// [`OversizedQueryString`] extension.
+    /// If this holder contains a query string that was removed from the request for being too long, attaches that
+    /// string to the parsed `request` as an [`OversizedQueryString`] extension.
     pub(crate) fn attach_query_to_request<B>(&self, mut request: Request<B>) -> Request<B> {
         if request.uri().query() == Some(QUERY_PLACEHOLDER)
             && let Some(query) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
@@ -73,13 +74,16 @@ pub(crate) struct RequestHeadRewriter<S> {
     rewrite: Http101To200RewriteState,
 }
 
-/// How to rewrite the next HTTP response, in order to hide a connection upgrade that the client did not ask for.
+/// Whether and how the next HTTP response is rewritten.
+///
+/// If a client sends an attach or exec start request without `Upgrade` headers, skep inserts them. The resulting `101`
+/// response must then be turned into the `200` that the client expects.
 #[derive(Debug, PartialEq, Eq)]
 enum Http101To200RewriteState {
     AsItIs,
     /// Turn a 101 response into a 200, because the client did not ask for an upgrade.
     WithoutUpgrade,
-    /// The unsent remainder of a rewritten response.
+    /// A rewritten response is being sent to the client. Holds the bytes not yet sent.
     Rest(Vec<u8>),
 }
 
@@ -88,7 +92,8 @@ enum RequestBufferingPhase {
     Start,
     /// Buffering a request line that needs rewriting.
     Line(Vec<u8>),
-    /// Buffered bytes to pass to hyper, and the offset of the first unread byte.
+    /// The buffered request is being passed to hyper. Holds its bytes and the offset of the first one that hyper has
+    /// not read yet.
     Rest(Vec<u8>, usize),
     Passing,
 }

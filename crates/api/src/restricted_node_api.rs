@@ -103,8 +103,8 @@ impl RestrictedNodeApi {
     }
 }
 
-/// Middleware that rejects a manager's request unless it concerns a swarm task's container, or node maintenance such as
-/// pruning.
+/// Middleware that restricts what a manager can request from this node. Only requests about a swarm task's container,
+/// and node maintenance requests such as pruning, are allowed.
 async fn restrict_to_allowed_requests(State(backend): State<ApiBackend>, request: Request, next: Next) -> Response {
     let checked = check_request_allowed(&backend.engine, request.method(), request.uri().path());
     match checked {

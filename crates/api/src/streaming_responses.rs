@@ -120,8 +120,9 @@ pub(crate) struct AttachStreamOptions {
 /// Connects the client to a process's standard streams. Hijacks the connection if the client asked for an upgrade, and
 /// otherwise uses the request and response bodies for input and output.
 ///
-/// On an upgrade, the future `process`, which yields the streams, is awaited only after the response is sent. Otherwise
-/// output could arrive together with the response headers, and Docker's SDKs would lose it.
+/// `process` is a future that yields the streams. On an upgrade, it is awaited only after the response has been sent.
+/// If it were awaited earlier, output could arrive together with the response headers, and Docker's SDKs would lose
+/// that output.
 pub(crate) async fn serve_attach_stream(
     mut request: Request,
     conversation: AttachStreamOptions,

@@ -245,8 +245,9 @@ struct FileContentReceiver {
 }
 
 impl FileContentReceiver {
-    /// Asks the client for the contents of the files in `stats`, starting at the index `from`, until the limit on
-    /// outstanding requests is reached. Returns the index of the next file to request.
+    /// Asks the client in advance for the contents of the files in `stats`, until the limit on outstanding requests is
+    /// reached. `current` is the index of the file that is being written, and `from` is the index of the first file not
+    /// yet requested. Returns the value of `from` for the next call.
     async fn prefetch_files(&mut self, stats: &[Stat], current: usize, from: usize) -> Result<usize> {
         let mut number = from.max(current);
         while let Some(stat) = stats.get(number) {

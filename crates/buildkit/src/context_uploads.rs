@@ -13,7 +13,8 @@ const UPLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 /// A build context uploaded in a separate request.
 pub type UploadedContext = Box<dyn AsyncRead + Send + Unpin>;
 
-/// Contexts that wait for their builds, by the build's name.
+/// Matches uploaded build contexts with their builds, which arrive in separate requests. Whichever arrives first waits
+/// here, keyed by the build's name.
 #[derive(Default)]
 pub(crate) struct PendingContextUploads(Mutex<HashMap<String, WaitingUploadOrBuild>>);
 

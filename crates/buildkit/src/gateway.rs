@@ -23,10 +23,10 @@ use tokio::sync::oneshot;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
-/// The metadata key that names the build.
+/// The gRPC metadata key whose value identifies the build that a gateway call belongs to.
 const BUILD_KEY: &str = "buildkit-controlapi-buildid";
-/// How long a call to BuildKit's gateway API waits for the `Solve` call that opens its build. Clients send both
-/// concurrently, so they can arrive in either order.
+/// How long a call to BuildKit's gateway API waits for the `Solve` call that starts the build it belongs to. Clients
+/// send both calls concurrently, so they can arrive in either order.
 const SOLVE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of results that a client can create within one build through BuildKit's gateway API.
 const RESULTS_MAX: usize = 64;
@@ -44,8 +44,8 @@ impl Drop for UnregisterGatewayBuildOnDrop<'_> {
 }
 
 impl BuildKitServer {
-    /// Registers a build that the client controls through BuildKit's gateway API, and waits until the client names the
-    /// final result.
+    /// Runs a client-driven build, in which the client requests each result itself through BuildKit's gateway API.
+    /// Registers the build, then waits until the client reports which result is the final one.
     pub(crate) async fn run_gateway_build(
         &self,
         request: &SolveRequest,

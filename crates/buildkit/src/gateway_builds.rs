@@ -19,7 +19,8 @@ pub(crate) struct GatewayBuilds {
 pub(crate) struct GatewayBuild {
     pub(crate) session: String,
     pub(crate) status_log: Arc<BuildStatusLog>,
-    /// Build results by their reference ids.
+    /// The results that the client has built so far, keyed by the ID with which the client refers to each in later
+    /// gateway calls.
     pub(crate) results: Mutex<HashMap<String, BuiltImages>>,
     pub(crate) returned: Mutex<Option<oneshot::Sender<Result<BuiltImages>>>>,
 }

@@ -25,7 +25,7 @@ use tonic::{Code, Request, Status};
 const SECRET_METHOD: &str = "/moby.buildkit.secrets.v1.Secrets/GetSecret";
 const AGENT_METHOD: &str = "/moby.sshforward.v1.SSH/CheckAgent";
 const CREDENTIALS_METHOD: &str = "/moby.filesync.v1.Auth/Credentials";
-/// The metadata key that names the SSH agent.
+/// The gRPC metadata key whose value is the ID of the client's SSH agent to forward.
 const AGENT_KEY: &str = "buildkit.ssh.id";
 /// The registry name by which the engine asks for Docker Hub credentials. A BuildKit client expects `DOCKER_HUB_HOST`
 /// instead.
@@ -37,7 +37,8 @@ const AGENT_BYTES: usize = 32 << 10;
 /// Maximum size of a gRPC message with a secret: the secret plus framing overhead.
 const SECRET_MESSAGE_MAX: usize = SECRET_BYTES_MAX + 4096;
 
-/// The URL by which a client refers to a build context that it reads from its standard input.
+/// The placeholder URL that a client gives as the build context when the context comes from the client's standard
+/// input.
 pub(crate) const UPLOAD_ADDRESS: &str = "http://buildkit-session";
 /// The gRPC metadata key for the URL path that identifies which build context the client should upload.
 const UPLOAD_KEY: &str = "urlpath";

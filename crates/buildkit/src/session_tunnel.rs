@@ -14,7 +14,8 @@ use tonic::{Request, Status, Streaming};
 /// Buffer size in each direction, which is also the maximum message size.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// Serves the session until either side closes it. Returns the stream of messages to the client.
+/// Serves a BuildKit session whose connection is tunnelled through a bidirectional gRPC stream, until either side
+/// closes it. Returns the stream of messages to the client.
 pub(crate) fn serve_tunnelled_session(
     buildkit: BuildKitServer,
     request: Request<Streaming<BytesMessage>>,

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 const BUILDS_MAX: usize = 1024;
 /// Maximum number of finished builds whose progress messages are kept because no client has read them all yet.
 const UNREAD_BUILDS_MAX: usize = 32;
-/// The number of progress messages stored per build, beyond which command output and transfer progress are dropped.
+/// Once a build has this many stored progress messages, further command output and transfer progress are dropped.
 /// Messages for the start and end of a step are always kept, because there are only two per step and clients need them
 /// to show the result.
 const MESSAGES_MAX: usize = 200_000;
@@ -58,8 +58,8 @@ pub(crate) struct BuildStatusLogs(Mutex<LogsByBuild>);
 #[derive(Debug, Default)]
 struct LogsByBuild {
     by_name: HashMap<String, Arc<BuildStatusLog>>,
-    /// The names of finished builds, oldest first. A name is not removed from this list when a client reads the build's
-    /// progress messages, so those messages may be gone already.
+    /// The names of finished builds, oldest first. A name stays in this list even after a client has read the build's
+    /// status log and the log has been removed.
     over: VecDeque<String>,
 }
 

@@ -41,8 +41,8 @@ impl Hierarchy {
         Self::parse_mountinfo(&String::from_utf8_lossy(&mountinfo))
     }
 
-    /// Extracts the cgroup hierarchies from the text of `mountinfo`. The `procfs` crate is not used, because it would
-    /// enlarge the per-container monitor binary, which links this crate.
+    /// Extracts the cgroup hierarchies from the text of `mountinfo`. Parsed by hand, because depending on `procfs`
+    /// would enlarge the monitor binary, which links this crate and runs once per container.
     fn parse_mountinfo(mountinfo: &str) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
         for hierarchy in mountinfo.lines().filter_map(Self::parse_mount_line) {

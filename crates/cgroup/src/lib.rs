@@ -36,8 +36,9 @@ const TASKS_FILE: &str = "tasks";
 
 /// The file to which a single-threaded process writes `0` to join a cgroup.
 ///
-/// On cgroup v1 this is the file that moves a single thread, because moving a whole process is slow: it takes a kernel
-/// lock that blocks all forks, and after an idle period acquiring that lock costs an RCU grace period (5 to 20 ms).
+/// On cgroup v1 this is `tasks`, which moves a single thread, rather than `cgroup.procs`, which moves a whole process.
+/// Moving a whole process is slow: it takes a kernel lock that blocks all forks, and after an idle period acquiring
+/// that lock costs an RCU grace period (5 to 20 ms).
 #[derive(Debug)]
 pub struct CgroupMembershipFile {
     pub file: PathBuf,

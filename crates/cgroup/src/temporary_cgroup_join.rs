@@ -6,11 +6,12 @@ use std::fs;
 use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
 
-/// Temporarily moves this process into a container's cgroups in the hierarchies that libcontainer ignores. The
-/// container is forked meanwhile and so inherits them, instead of staying in the daemon's cgroups.
+/// This process's temporary membership in a container's cgroups, in those hierarchies that libcontainer does not
+/// manage. The container's process is forked during this time, so it inherits these cgroups instead of staying in the
+/// daemon's.
 ///
-/// Libcontainer ignores named hierarchies (`name=systemd`), the v2 hierarchy in hybrid mode, and newer controllers that
-/// it does not know.
+/// Libcontainer does not manage named hierarchies (`name=systemd`), the v2 hierarchy in hybrid mode, or newer
+/// controllers that it does not know.
 #[derive(Debug)]
 pub struct TemporarilyJoinedCgroups {
     /// This process's original cgroups, to which it returns afterwards.

@@ -31,8 +31,8 @@ const CHUNK_BYTES: usize = 128 * 1024;
 /// Prefix of the error message for a user without permission on the socket.
 pub(crate) const FORBIDDEN: &str = "permission denied at the socket";
 const API_VERSION: u32 = 50;
-/// The oldest Engine API version that this client speaks, as the `N` of `1.N`. All Docker releases since 2018 support
-/// it.
+/// The minor version of the oldest Engine API that this client supports, so 39 means API 1.39. All Docker releases
+/// since 2018 support that version.
 const API_VERSION_OLDEST: u32 = 39;
 const DEFAULT_HOST: &str = "unix:///run/skep/skep.sock";
 

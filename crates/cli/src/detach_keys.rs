@@ -6,8 +6,8 @@ use anyhow::{Result, bail};
 /// Detects the detach sequence in terminal input.
 pub(crate) struct DetachKeys {
     keys: Vec<u8>,
-    /// How many keys of the detach sequence have been typed so far. They are not sent to the container unless the rest
-    /// of the sequence fails to match.
+    /// How many keys of the detach sequence have been typed so far. These keys are held back, and are sent to the
+    /// container only if the next key breaks the sequence.
     seen: usize,
 }
 

@@ -25,8 +25,8 @@ pub(crate) fn split_long_query(address: &str) -> (Cow<'_, str>, Option<String>) 
 pub(crate) struct QueryRewritingConnection<T> {
     inner: T,
     query: Option<String>,
-    /// The rewritten start of the request while it is being sent. Holds the bytes with the real query string inserted,
-    /// the number of them sent so far, and the length of the caller's original buffer.
+    /// The rewritten first write, while it is being sent. The tuple holds the bytes with the real query string
+    /// inserted, how many of them have been sent, and the length of the buffer that the caller originally passed.
     first: Option<(Vec<u8>, usize, usize)>,
 }
 

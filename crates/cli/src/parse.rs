@@ -89,7 +89,7 @@ pub(crate) fn validate_mac_address(text: &str) -> Result<()> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct PortMapping {
     pub(crate) host_ip: String,
-    /// The host port, or empty to let the daemon choose. May be a range if the container side is a single port.
+    /// The host port, or empty to let the daemon choose. It can be a range if the container side is a single port.
     pub(crate) host_port: String,
     /// The container port and protocol, such as `80/tcp`.
     pub(crate) container: String,

@@ -18,8 +18,8 @@ impl ListCommandFormatSettings {
     }
 }
 
-/// The formats of a list command that has neither a raw format nor a `config.json` setting. `--format raw` then prints
-/// the literal word "raw".
+/// The settings for a list command that has neither a `--format raw` template nor a default format in `config.json`.
+/// For such a command, `--format raw` prints the literal word "raw".
 pub(crate) const NONE: ListCommandFormatSettings =
     ListCommandFormatSettings { raw: "raw", raw_quiet: "raw", setting: "" };
 

@@ -45,7 +45,8 @@ impl<T> DecodedWithRawJson<T> {
         &self.json
     }
 
-    /// A swarm object's spec as the daemon sent it. An update must start from this, or it would erase unknown fields.
+    /// Returns a swarm object's spec as the daemon sent it. An update must edit this JSON rather than the decoded
+    /// struct, or it would erase the fields that this CLI version does not know.
     pub(crate) fn spec_json(&self) -> &Value {
         &self.json["Spec"]
     }

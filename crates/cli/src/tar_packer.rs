@@ -92,8 +92,8 @@ impl TarProgress {
         self.0.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the `outcome` of uploading the archive. If the upload failed and creating the archive did too, returns
-    /// the archive's error instead, because that is the root cause.
+    /// Returns `outcome`, the result of uploading a tar archive. If both the upload and the packing of the archive
+    /// failed, returns the packing error instead, because that is the root cause.
     pub(crate) fn replace_error_if_packing_failed<T>(&self, outcome: CommandResult<T>) -> CommandResult<T> {
         outcome.map_err(|failure| self.error_message().map_or(failure, |text| CommandError::Other(anyhow!(text))))
     }

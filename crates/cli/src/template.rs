@@ -34,8 +34,8 @@ impl FormatTemplate {
         fields.contains(field) || fields.contains(".")
     }
 
-    /// Renders the template for an API object, using the field names of the Docker client's Go type `kind`. If that
-    /// fails, it tries again with the field names of the raw JSON.
+    /// Renders the template for an API object. Field names are first resolved as in the Docker client's Go type named
+    /// `kind`. If rendering fails that way, it is retried with the field names of the raw JSON.
     ///
     /// # Errors
     /// The template uses a field that neither the Go type nor the JSON has.

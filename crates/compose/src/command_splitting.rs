@@ -1,7 +1,7 @@
 //! Splits a command string into words as `docker compose` does: `#` is an ordinary character, and splitting stops at
 //! the first shell operator. Shells and `docker stack` follow different rules.
 
-/// The quoting around a character.
+/// The kind of quoting in effect at the current position of a command line.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum QuoteState {
     Nothing,

@@ -50,8 +50,9 @@ fn topological_sort(mut waiting: BTreeMap<String, BTreeSet<String>>) -> Result<V
     if waiting.is_empty() { Ok(sorted) } else { Err(cycle_error(&waiting)) }
 }
 
-/// Builds the error for a dependency cycle. `waiting` maps each service that could not be sorted to its unsorted
-/// dependencies. Each has at least one, so following them always leads to a cycle.
+/// Builds the error for a dependency cycle. `waiting` maps each service that the topological sort could not place to
+/// those of its dependencies that are also unplaced. Every such service has at least one, so following them always
+/// leads to a cycle.
 fn cycle_error(waiting: &BTreeMap<String, BTreeSet<String>>) -> Error {
     let mut chain: Vec<String> = Vec::new();
     let mut next = waiting.keys().next().cloned();

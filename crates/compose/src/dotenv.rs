@@ -76,8 +76,8 @@ fn skip_to_next_line(text: &str) -> &str {
     text.split_once('\n').map_or("", |(_, below)| below.trim_start())
 }
 
-/// Validates a variable name in an env file. The error does not quote the name, because an invalid one may really be
-/// part of an unquoted multi-line private key or password.
+/// Validates a variable name in an env file. The error does not quote the name, because an invalid "name" could
+/// actually be one line of an unquoted multi-line private key or password.
 fn validate_variable_name(name: &str) -> std::result::Result<(), String> {
     let known = |c: &char| c.is_alphanumeric() || matches!(c, '_' | '.' | '-' | '[' | ']');
     match name.chars().find(|c| !known(c)) {

@@ -103,8 +103,8 @@ struct Interpolator<'a> {
     variables: &'a BTreeMap<String, String>,
     /// Whether a `$` that does not start a reference is an error.
     strict: bool,
-    /// How many unused default or alternative values enclose the current position. For example, `$B` in `${A:-$B}` is
-    /// unused if `A` is set. While this is above zero, unset variables are not reported.
+    /// The nesting depth of unused default or alternate values at the current position. For example, the default `$B`
+    /// in `${A:-$B}` is unused if `A` is set. While the depth is above zero, unset variables are not reported.
     unused: usize,
     unset: BTreeSet<String>,
     used: BTreeSet<VariableReference>,

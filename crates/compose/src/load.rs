@@ -29,11 +29,11 @@ pub struct LoadRequest {
     /// The base of relative paths: the absolute directory of the first file.
     pub directory: PathBuf,
     pub environment: BTreeMap<String, String>,
-    /// Enabled profiles. A stack also enables those in `COMPOSE_PROFILES`.
+    /// The compose profiles to enable. When loading a swarm stack, those in `COMPOSE_PROFILES` are enabled too.
     pub profiles: Vec<String>,
     /// Whether to substitute variables. `false` leaves `$V` unchanged.
     pub interpolate: bool,
-    /// Set to load the project for containers on this host instead of a swarm stack.
+    /// `Some` to load the project for `skep compose` on a single host, and `None` to load it as a swarm stack.
     pub local: Option<SingleHostLoadOptions>,
 }
 
@@ -50,7 +50,7 @@ pub struct SingleHostLoadOptions {
     pub keep_paths: bool,
     /// Leaves `env_file` entries unresolved.
     pub keep_env_files: bool,
-    /// Whether services may refer to networks, volumes and other objects that the compose files do not define.
+    /// Whether to allow references to networks, volumes and other objects that the compose files do not define.
     pub unchecked: bool,
 }
 
@@ -291,8 +291,8 @@ impl ProjectLoader<'_> {
         Ok(included)
     }
 
-    /// Merges env files with the variables in `outside`. Later files override earlier ones, and `outside` overrides
-    /// them all.
+    /// Merges env files with `outside`, the caller's environment. Later files override earlier ones, and `outside`
+    /// overrides them all.
     fn load_environment(
         &mut self,
         outside: &BTreeMap<String, String>,

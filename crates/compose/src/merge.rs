@@ -146,9 +146,9 @@ fn whole_value_dedup_key(node: &Node) -> String {
     node.as_text().unwrap_or_else(|| node.to_json().to_string())
 }
 
-/// Returns the string by which duplicates of a list entry are detected: the result of `identity` for the long syntax,
-/// and the whole value for the short syntax. An entry is still in short syntax if it is invalid or its variables are
-/// not substituted yet.
+/// Returns the string by which duplicates of a list entry are detected. For an entry in compose's long syntax this is
+/// the result of `identity`, and for one in the short syntax it is the whole value. An entry remains in the short
+/// syntax only if it is invalid or its variables are not substituted yet.
 fn list_entry_dedup_key(node: &Node, identity: fn(&Node) -> String) -> String {
     if node.is_scalar() { whole_value_dedup_key(node) } else { identity(node) }
 }

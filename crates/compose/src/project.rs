@@ -24,14 +24,14 @@ pub struct Dependency {
     /// The service's key in the file.
     pub service: String,
     pub condition: DependsOnCondition,
-    /// Whether the dependent service restarts when this dependency does.
+    /// Whether the service that has this `depends_on` entry is restarted when the dependency is restarted.
     pub restart: bool,
     /// `false` if the dependent service can start without this dependency.
     pub required: bool,
 }
 
-/// A loaded compose project, ready for conversion to a stack. Does not implement `Debug`, because its variables may
-/// hold secrets.
+/// A loaded compose project, ready to be converted to a swarm stack or to containers on a single host. Does not
+/// implement `Debug`, because its variables can hold secrets.
 pub struct Project {
     root: Node,
     environment: BTreeMap<String, String>,
@@ -46,11 +46,11 @@ pub struct Project {
     refused: BTreeMap<String, String>,
 }
 
-/// A local project's name, base directory and loading options.
+/// The name, base directory and loading options of a project that `skep compose` runs on a single host.
 pub(crate) struct SingleHostSettings {
     pub(crate) name: String,
     pub(crate) directory: PathBuf,
-    /// Whether services may refer to networks, volumes and other objects that the compose files do not define.
+    /// Whether to allow references to networks, volumes and other objects that the compose files do not define.
     pub(crate) unchecked: bool,
     /// Whether variables have been substituted.
     pub(crate) interpolated: bool,
@@ -77,7 +77,8 @@ impl Project {
         self.local.is_some()
     }
 
-    /// Returns whether services may refer to networks, volumes and other objects that the compose files do not define.
+    /// Returns whether services are allowed to refer to networks, volumes and other objects that the compose files do
+    /// not define.
     pub(crate) fn allows_undefined_references(&self) -> bool {
         self.local.as_ref().is_some_and(|local| local.unchecked)
     }
@@ -224,8 +225,9 @@ impl Project {
         self.left_out = left_out;
     }
 
-    /// Records each required dependency on an undefined service as an ignored key, so that the user gets a warning
-    /// instead of an error. In a stack, the dependent service then starts without waiting for it.
+    /// Adds each required `depends_on` entry that names an undefined service to the project's list of ignored keys, so
+    /// that the user gets a warning instead of an error. In a swarm stack, the dependent service then starts without
+    /// waiting for the undefined one.
     pub(crate) fn ignore_undefined_dependencies(&mut self) {
         let is_absent = |name: &String, node: &Node| {
             self.find_definition("services", name).is_none()
@@ -317,9 +319,9 @@ fn parse_dependency(service: &str, node: &Node) -> Result<Dependency> {
     Ok(Dependency { service: service.to_owned(), condition, restart: node.get_bool_or_false("restart")?, required })
 }
 
-/// Returns the services that a service implicitly depends on through shared namespaces, `volumes_from` or links. Each
-/// is paired with whether restarting it also restarts the dependent service. That is `false` for `volumes_from`,
-/// because volumes outlive their container.
+/// Returns the services that `service` implicitly depends on through shared namespaces, `volumes_from` or links. Each
+/// name is paired with whether restarting that dependency also restarts `service`. The flag is `false` for
+/// `volumes_from`, because volumes outlive their container.
 fn implicit_dependencies(service: &Node) -> Vec<(String, bool)> {
     let spaces = ["network_mode", "ipc", "pid"].into_iter().filter_map(|key| {
         let text = service.get_string_or_empty(key);

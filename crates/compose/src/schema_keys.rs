@@ -6,7 +6,7 @@ const fn supported_key(name: &'static str, shape: ValueShape) -> SchemaKey {
     SchemaKey { name, shape, used: KeySupport::Both }
 }
 
-/// Declares a key that local projects support and swarm stacks ignore.
+/// Declares a compose file key that `skep compose` supports on a single host and that swarm stacks ignore.
 const fn key_ignored_by_stacks(name: &'static str, shape: ValueShape) -> SchemaKey {
     SchemaKey { name, shape, used: KeySupport::Local }
 }

@@ -16,7 +16,7 @@ pub(crate) enum ValueShape {
     Table(&'static [SchemaKey]),
     /// A mapping with user-defined keys.
     Names(&'static ValueShape),
-    /// The value may have any of these shapes. It is validated against the first one that matches its YAML type
+    /// A value that can have any of these shapes. It is validated against the first one that matches its YAML type
     /// (scalar, list or mapping).
     Either(&'static [ValueShape]),
 }
@@ -27,11 +27,11 @@ pub(crate) enum ScalarType {
     Flag,
     Integer,
     Number,
-    /// A size: `64m`.
+    /// A size in bytes, such as `64m`.
     Bytes,
-    /// A duration: `1m30s`.
+    /// A duration, such as `1m30s`.
     Duration,
-    /// A file's mode: `0440`.
+    /// A file mode, such as `0440`.
     Mode,
 }
 
@@ -41,8 +41,8 @@ pub(crate) enum KeySupport {
     Both,
     /// The key is supported only by projects that run on one host without a swarm.
     Local,
-    /// The key is supported only by single-host projects. For a stack its value is not even validated, as in the Docker
-    /// CLI.
+    /// The key is supported only by `skep compose` on a single host. A swarm stack ignores it without even validating
+    /// its value, as the Docker CLI does.
     Unread,
     Unsupported,
 }

@@ -7,7 +7,8 @@ use crate::yaml_tree::{Map, MappingEntry, Node, Value};
 /// Maximum number of ports that one short-syntax range can expand to. This is the number of possible port numbers.
 const PORTS_MAX: u32 = 65_536;
 
-/// Expands `[[ip:]published:]target[/protocol]`, where both ports may be ranges, or `host[/path]:target/https`.
+/// Expands a short-syntax port to long-syntax entries. The syntax is `[[ip:]published:]target[/protocol]`, where both
+/// ports can be ranges, or `host[/path]:target/https` for a route of skep's HTTPS proxy.
 ///
 /// # Errors
 /// The port specification is invalid.

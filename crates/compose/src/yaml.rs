@@ -10,9 +10,8 @@ use std::sync::Arc;
 
 /// Maximum size of one compose file in bytes.
 pub const FILE_BYTES_MAX: usize = 4 << 20;
-/// Maximum total number of bytes that may be reparsed for one file. The YAML parser rejects tab indentation inside
-/// `[...]` or `{...}`, so such tabs are replaced with spaces and parsing restarts; this limit bounds that repeated
-/// work.
+/// Maximum total number of bytes to reparse for one file. The YAML parser rejects tab indentation inside `[...]` or
+/// `{...}`, so such tabs are replaced with spaces and parsing restarts. This limit bounds that repeated work.
 const READ_BYTES_MAX: usize = FILE_BYTES_MAX;
 /// An unknown tag at least this similar to `!reset` or `!override` is rejected as a typo.
 const TAG_SIMILARITY_MIN: f64 = 0.85;
@@ -76,7 +75,7 @@ fn replace_flow_collection_tabs(text: &str, line: usize) -> Option<String> {
     (spaced != text).then_some(spaced)
 }
 
-/// The size of a fully parsed YAML value, which counts against the file's size limits.
+/// The size of a parsed YAML value with its aliases expanded. It is counted against the file's size limits.
 #[derive(Clone, Copy, Default)]
 struct SizeAfterAliasExpansion {
     values: usize,

@@ -3,8 +3,8 @@
 use http::{HeaderMap, Method, header};
 use serde_json::Value;
 
-/// The API paths that the read-only role `look` may request; `*` matches one name. None of them exposes a token, file
-/// or terminal.
+/// The API paths that users with the read-only role (named `look`) are allowed to request. `*` matches one object name.
+/// None of these paths exposes a token, file or terminal.
 const READ_ONLY_PATHS: [&str; 24] = [
     "info",
     "events",

@@ -22,11 +22,11 @@ pub struct CliRunner {
     pub flags: Vec<OsString>,
 }
 
-/// Returns the CLI arguments for the console action `verb` with the parameters `given`, and the user role needed to run
-/// it. Returns `None` for an unknown action.
+/// Returns the CLI arguments for the web console action `verb` with the parameters `given`, and the user role needed to
+/// run it. Returns `None` for an unknown action.
 ///
-/// The `diff` action changes nothing but is still denied to read-only users, because a compose file can read files on
-/// the host.
+/// The `diff` action changes nothing but is still denied to read-only users, because the uploaded compose file could
+/// make the CLI read files on the host.
 fn cli_args_and_required_role(verb: &str, given: &Value) -> Option<(Vec<String>, UserRole)> {
     let text = |key: &str| given[key].as_str().unwrap_or_default();
     let image = format!("--image={}", text("image"));

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 const CONNECTIONS_MAX: usize = 512;
-/// Time within which a connection must present a session token, or it is closed. Closing is harmless, because browsers
+/// A connection is closed unless it presents a session token within this time. Closing is harmless, because browsers
 /// reconnect for their next request.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_PERIOD: Duration = Duration::from_secs(30);

@@ -24,7 +24,8 @@ const KEYS_QUEUED_MAX: usize = 16;
 /// Time for a program to exit after Ctrl-C and for its shell to read input again.
 const SHELL_EXIT_DELAY: Duration = Duration::from_millis(500);
 
-/// The input channels of open terminals, indexed by a random key that only the page that opened the terminal knows.
+/// The input channels of the open browser terminals. Each is indexed by a random key, which is known only to the web
+/// page that opened that terminal.
 #[derive(Default)]
 pub(crate) struct OpenTerminals(Mutex<BTreeMap<String, mpsc::Sender<Bytes>>>);
 

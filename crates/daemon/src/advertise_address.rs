@@ -87,7 +87,7 @@ const CONTAINER_LINK_PREFIXES: [&str; 5] = ["docker0", "docker_gwbridge", "br-",
 /// Maximum number of addresses or subnets that a node reports, which is more than a host normally has.
 const ADDRESSES_MAX: usize = 32;
 
-/// Returns the addresses at which other nodes may reach this node.
+/// Returns this host's IP addresses that other swarm nodes could use to reach it.
 pub(crate) fn node_addresses() -> BTreeSet<IpAddr> {
     external_addresses(&list_interfaces())
 }
@@ -295,7 +295,8 @@ pub(crate) fn is_link_local(ip: &IpAddr) -> bool {
     }
 }
 
-/// Returns the address at which this node's agent reaches this node's manager.
+/// Returns the address at which this node's swarm agent connects to the manager on the same node, which listens on
+/// `listen`.
 pub(crate) fn local_manager_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),

@@ -55,13 +55,14 @@ pub(crate) struct Config {
     /// The `--userns-remap` account. User IDs in containers are mapped to this account's subordinate ID range.
     pub(crate) users: Option<String>,
     pub(crate) labels: BTreeMap<String, String>,
-    /// Generic resources that tasks may reserve besides CPU and memory, by kind.
+    /// The generic resources that tasks can reserve on this node by count, as a map from kind to amount, such as
+    /// `ssd=3`.
     pub(crate) counted_resources: BTreeMap<String, i64>,
     pub(crate) named_resources: BTreeMap<String, BTreeSet<String>>,
-    /// The host privileges that swarm services may use on this node, such as devices or privileged mode
+    /// The host privileges, such as devices or privileged mode, that swarm services are allowed to use on this node
     /// (`--allow-service`).
     pub(crate) allowed: BTreeSet<String>,
-    /// Disk usage in percent at which images are pruned.
+    /// The disk usage, in percent, at which unused images are pruned automatically.
     pub(crate) prune_images_at: Option<u8>,
     pub(crate) metrics_addr: Option<String>,
     pub(crate) console: Option<String>,

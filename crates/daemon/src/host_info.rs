@@ -54,8 +54,8 @@ pub(crate) fn collect_system_info(config: &Config) -> Result<SystemInfo> {
     })
 }
 
-/// Updates `system`, the information that the daemon reports about itself, with those settings of a reloaded
-/// configuration that take effect without a restart.
+/// Updates `system`, the information that the daemon reports about itself, after a configuration reload. Only the
+/// settings in `config` that take effect without a restart are copied.
 pub(crate) fn apply_reloaded_config(system: &mut SystemInfo, config: &Config) {
     system.labels.clone_from(&config.labels);
     system.insecure_registries.clone_from(&config.insecure_registries);
@@ -120,9 +120,9 @@ pub(crate) async fn build_node_description(system: SystemInfo, volume_plugins: &
     }
 }
 
-/// Filters `allowed`, the host privileges that `--allow-service` grants to services, by removing devices that this host
-/// does not have. Returns the remaining privileges and the GPUs that services may use. `cdi` holds the paths to search
-/// for CDI device specs.
+/// Takes `allowed`, the host privileges that `--allow-service` grants to services, and removes the devices that this
+/// host does not have. Returns the remaining privileges and the GPUs that services are allowed to use. `cdi` holds the
+/// directories to search for CDI device specs.
 fn available_host_privileges(mut allowed: BTreeSet<String>, cdi: &[PathBuf]) -> (BTreeSet<String>, BTreeSet<String>) {
     let (described, gpus) =
         if allowed.is_empty() { Default::default() } else { skep_engine::container::cdi_devices(cdi) };

@@ -67,8 +67,8 @@ pub(crate) async fn stop_containers(engine: &Engine, roles: &SwarmMembership, fa
     }
 }
 
-/// Keeps extending systemd's stop timeout, because a container such as a database may need longer than the daemon's
-/// unit allows. Never returns.
+/// Keeps extending systemd's stop timeout, because a container such as a database can take longer to stop than the
+/// daemon's systemd unit allows. Never returns.
 async fn extend_stop_timeout() {
     let mut period = tokio::time::interval(EXTENSION_PERIOD);
     loop {
@@ -77,8 +77,9 @@ async fn extend_stop_timeout() {
     }
 }
 
-/// The file that stores the daemon's arguments, so that `skep host-shutdown` can start an identical daemon to stop the
-/// containers. It exists as long as containers may be running.
+/// The file that stores the daemon's command-line arguments. If no daemon is running when the host shuts down, `skep
+/// host-shutdown` uses them to start one with the same configuration, which stops the containers. The file exists for
+/// as long as containers could be running.
 pub(crate) struct DaemonArgumentsFile(PathBuf);
 
 impl DaemonArgumentsFile {

@@ -13,8 +13,9 @@ use tracing_subscriber::{Layer, fmt, reload};
 
 /// The name prefix of all skep crates.
 const CRATE_PREFIX: &str = "skep";
-/// The log target of openraft, which is silenced unless debugging. It logs every unanswered message, many times a
-/// second, and names managers by IDs that no command shows. `skep_manager::event_log` reports the same events readably.
+/// The `tracing` target of the openraft crate, whose logs are silenced except at debug level. openraft logs every
+/// unanswered message, many times a second, and identifies managers by IDs that no command shows.
+/// `skep_manager::event_log` reports the same events in readable form.
 const RAFT: &str = "openraft";
 
 /// Callback that changes the level of the installed log filter.
@@ -53,7 +54,7 @@ fn log_filter(level: Level) -> Targets {
     Targets::new().with_default(Level::WARN.min(level)).with_target(CRATE_PREFIX, level).with_target(RAFT, raft)
 }
 
-/// Limits how often each log statement of openraft is written, since it repeats them for every unanswered message.
+/// Rate-limits each log statement of the openraft crate, because openraft logs again for every unanswered Raft message.
 #[derive(Default)]
 struct RaftLogLimiter(KeyedLogLimiter<&'static str>);
 

@@ -41,8 +41,8 @@ use tokio::sync::{Mutex, watch};
 /// Delay between attempts to start this node's agent and manager from its saved swarm settings. Retrying helps because
 /// the cause of a failure, such as a full disk, may be temporary.
 const RESUME_INTERVAL: Duration = Duration::from_secs(30);
-/// How long the daemon waits, when the host shuts down, for a swarm agent and manager that are still starting. Telling
-/// the managers about the shutdown can then take up to `ANNOUNCE_TIMEOUT` more.
+/// If the host shuts down while this node's swarm agent and manager are still starting, the daemon waits this long for
+/// them. Notifying the swarm of the shutdown afterwards has its own timeout, `ANNOUNCE_TIMEOUT`.
 const RESUME_WAIT_MAX: Duration = Duration::from_secs(20);
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -61,8 +61,8 @@ pub(crate) struct AgentAndManagerDependencies {
     pub(crate) acme: skep_upkeep::AcmeSettings,
     /// The manager's dedicated runtime, so that no other work in the daemon delays it.
     pub(crate) manager_runtime: Handle,
-    /// The tokio runtime for the agent. Without it, an agent started by an API request would run on the API's
-    /// high-priority threads, and the HTTPS proxy that it spawns would inherit that priority.
+    /// The tokio runtime on which the swarm agent is started. Otherwise an agent started by an API request would run on
+    /// the API's high-priority threads, and the HTTPS proxy that the agent spawns would inherit that priority.
     pub(crate) agent_runtime: Handle,
 }
 
@@ -84,16 +84,17 @@ pub(crate) struct MembershipController {
 #[derive(Clone)]
 pub(crate) enum MembershipState {
     Outside,
-    /// Starting up, joining or leaving.
+    /// The node is starting its swarm agent and manager, or is joining or leaving a swarm.
     Pending,
     Participant(Arc<JoinedNode>),
-    /// A locked manager that is waiting for the unlock key.
+    /// The node is a manager whose encrypted state is locked until the user provides the swarm's unlock key.
     Locked(Arc<SwarmSettings>),
     /// Restarting the agent and manager from the saved settings failed with this error, and will be retried.
     Broken(String),
 }
 
-/// This node while it belongs to a swarm, with its running agent and, on a manager node, its manager.
+/// The state of this node while it belongs to a swarm. Holds the running agent and, if the node has the manager role,
+/// the running manager.
 pub(crate) struct JoinedNode {
     pub(crate) settings: SwarmSettings,
     pub(crate) node_id: NodeId,
@@ -162,9 +163,9 @@ impl SwarmMembership {
         }
     }
 
-    /// Prepares this swarm node for a host shutdown. Waits, with a timeout, until a manager confirms that the node is
-    /// shutting down and so gets no new tasks. Returns a handle for stopping the node's tasks, or `None` if no agent is
-    /// running.
+    /// Prepares this swarm node for a host shutdown. Waits, with a timeout, until a manager has recorded that the node
+    /// is shutting down, after which the node gets no new tasks. Returns a handle for stopping the node's tasks, or
+    /// `None` if no agent is running.
     pub(crate) async fn announce_host_shutdown(&self) -> Option<HostShutdown> {
         let mut state = self.shared.state.subscribe();
         // A daemon that has just started may still be starting its agent.

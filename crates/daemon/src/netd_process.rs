@@ -22,7 +22,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Time within which netd must respond after starting. It is long because netd inspects all containers first.
+/// Time within which the network daemon (netd) must respond after starting. It is long because netd inspects all
+/// containers first.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between health checks of netd.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,8 +33,8 @@ const FAILED_CHECKS_MAX: u32 = 3;
 const READY_POLL: Duration = Duration::from_millis(3);
 /// Time between SIGTERM and SIGKILL when stopping netd.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval for polling whether a netd started by a previous daemon has exited. Polling is needed because the kernel
-/// notifies only a process's parent.
+/// Interval for polling whether a network daemon (netd) that a previous skep daemon started has exited. Polling is
+/// needed because the kernel notifies only a process's parent.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(8));
 /// Uptime after which netd counts as started successfully, which resets the restart back-off.
@@ -52,8 +53,8 @@ pub(crate) struct NetdCommand {
 /// The running netd process and the task that supervises it.
 pub(crate) struct NetdProcess {
     client: NetdClient,
-    /// `true` if this daemon spawned the network daemon, and `false` if it took over one left running by a previous
-    /// daemon.
+    /// `true` if this skep daemon spawned the network daemon, and `false` if it took over one that a previous skep
+    /// daemon left running.
     started_here: bool,
     stop: CancellationToken,
     /// Notified each time netd has been restarted.
@@ -216,10 +217,11 @@ impl NetdProcess {
     }
 }
 
-/// Takes over a network daemon that a previous daemon left running, if it runs the same binary as this process.
+/// Takes over the network daemon (netd) that a previous skep daemon left running, provided that it runs the same binary
+/// as this process.
 ///
-/// A network daemon with a different binary is stopped, and `None` tells the caller to start a replacement. The
-/// replacement reuses the existing kernel state.
+/// If the binary differs, netd is stopped and `None` is returned, so that the caller starts a new one. The new netd
+/// reuses the existing kernel state.
 async fn adopt_running_netd(client: &NetdClient, command: &NetdCommand) -> Option<NetdHandle> {
     if !command.is_listening().await {
         return None;

@@ -14,7 +14,8 @@ use tokio::task::JoinSet;
 
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
-/// Starts the enabled components. They stop when the returned set is dropped.
+/// Starts those of automatic image pruning, the metrics endpoint and the web console that the configuration enables.
+/// They stop when the returned set of tasks is dropped.
 pub(crate) fn start_enabled_components(
     config: &Config,
     program: PathBuf,

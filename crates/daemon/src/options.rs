@@ -19,8 +19,8 @@ pub(crate) enum OptionValueType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SupportLevel {
     Full,
-    /// The option is not configurable: skep always behaves as if it had one of the listed values, and ignores any other
-    /// value.
+    /// A dockerd option whose behaviour is fixed in skep. The listed values match that behaviour and are accepted
+    /// silently. Any other value is ignored with a warning.
     Given(&'static [&'static str]),
     /// A dockerd option that is accepted with a warning that it has no effect.
     None,

@@ -121,8 +121,8 @@ pub(crate) async fn run_until_shutdown(
     served.map(|_| ())
 }
 
-/// Serves the API until a shutdown signal arrives. Returns whether the network daemon must be left running for
-/// containers or the swarm.
+/// Serves the API until a shutdown signal arrives. Returns `true` if the network daemon must outlive this process,
+/// because containers are still running or the node is in a swarm.
 async fn serve_until_shutdown(
     config: &Config,
     program: PathBuf,
@@ -193,8 +193,8 @@ async fn serve_until_shutdown(
     Ok(needs_netd && !host_goes_down)
 }
 
-/// Sends the swarm's network state to netd after each of its restarts, because the state that netd saved may be
-/// unreadable. Never returns.
+/// Sends the swarm's network state to the network daemon (netd) each time netd restarts, in case netd cannot read its
+/// own saved copy. Never returns.
 async fn resync_network_on_netd_restart(netd: &NetdProcess, roles: &SwarmMembership) {
     loop {
         netd.wait_for_restart().await;

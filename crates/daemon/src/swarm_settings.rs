@@ -24,14 +24,15 @@ pub(crate) struct SwarmSettings {
     /// The IP address used for data path traffic.
     #[serde(default)]
     pub(crate) data_path_addr: String,
-    /// The address flags that the user gave when the node joined: an address, an interface, or nothing. They are
-    /// resolved again when the host's address changes.
+    /// The `--advertise-addr` and `--data-path-addr` values that the user gave when the node joined. Each is an IP
+    /// address, an interface name or empty. They are resolved again when the host's address changes.
     #[serde(default)]
     pub(crate) named: AdvertiseAndDataPathFlags,
     /// Addresses of the managers to contact first.
     #[serde(default)]
     pub(crate) managers: Vec<String>,
-    /// The advertised address before the last address change. Workers may still look for this node's manager there.
+    /// The address that this node advertised before its last address change. Worker nodes could still be trying to
+    /// reach this node's manager at that address.
     #[serde(default)]
     pub(crate) moved_from: Option<String>,
     /// Whether the node has started to leave the swarm and must finish doing so.
@@ -40,8 +41,8 @@ pub(crate) struct SwarmSettings {
 }
 
 impl SwarmSettings {
-    /// Returns the address to listen on. Clients send `0.0.0.0` when the user names none, so on a node that advertises
-    /// an IPv6 address it stands for `[::]`.
+    /// Returns the address to listen on. If this node advertises an IPv6 address, the wildcard `0.0.0.0` is replaced by
+    /// `[::]`, because clients send `0.0.0.0` whenever the user gives no listen address.
     pub(crate) fn bind_address(&self) -> SocketAddr {
         let advertises_ipv6 = matches!(self.advertise_addr.parse(), Ok(SocketAddr::V6(_)));
         if advertises_ipv6 && self.listen_addr.ip().is_unspecified() {

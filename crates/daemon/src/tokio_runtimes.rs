@@ -52,8 +52,8 @@ impl DaemonRuntimes {
 }
 
 /// Builds a tokio runtime with `workers` worker threads, and raises the scheduling priority of the first `preferred`
-/// threads that start. Those are always workers, because tokio starts its permanent workers before any threads for
-/// blocking calls.
+/// threads that start. Those are always worker threads, because tokio starts them before any thread of its blocking
+/// pool.
 fn build_runtime(name: &'static str, workers: usize, preferred: usize) -> Result<Runtime> {
     let given = getpriority_process(None).unwrap_or(0);
     let started = AtomicUsize::new(0);

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// The watchdog's tick interval. It counts ticks instead of elapsed time, so a suspended host or a stopped process does
-/// not trigger it on resuming.
+/// The watchdog's tick interval. The watchdog counts ticks instead of elapsed time, so that it does not fire when a
+/// suspended host or a stopped process resumes.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of ticks without a response after which a component counts as stuck.
 const SILENT_TICKS_MAX: u32 = 60;
@@ -33,9 +33,9 @@ pub(crate) struct WatchedComponent {
 }
 
 impl WatchedComponent {
-    /// Creates a component for the watchdog to monitor. The watchdog calls `ask` with a flag to probe it. `ask` must
-    /// return without blocking, and have one of the component's own threads set the flag to prove that it is
-    /// responsive.
+    /// Creates a component for the watchdog to monitor. To probe the component, the watchdog calls `ask` with a flag.
+    /// `ask` must not block. It must pass the flag to one of the component's own threads, which sets it to show that
+    /// the component is responsive.
     pub(crate) fn new(name: &'static str, ask: impl Fn(LivenessProbeAck) + Send + 'static) -> Self {
         Self { name, ask: Box::new(ask), responded: Arc::new(AtomicBool::new(true)), looks: TICKS_BETWEEN_PROBES }
     }

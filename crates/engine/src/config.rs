@@ -14,13 +14,14 @@ pub struct EngineConfig {
     pub data_root: PathBuf,
     /// The directory for runtime data that a reboot discards: shim run directories and sockets.
     pub exec_root: PathBuf,
-    /// The skep binary, run as `<program> shim <run directory>`.
+    /// The path of the skep binary, which the engine runs as `<program> shim <run directory>` to start a shim, the
+    /// helper process that launches and supervises one container.
     pub program: PathBuf,
-    /// The executable of the monitor, a small program that replaces a container's shim process once the container is
-    /// running.
+    /// The embedded executable of the monitor, a small program that supervises a running container. Once a container
+    /// has started, its launcher process (the shim) replaces itself with the monitor.
     pub monitor: &'static [u8],
-    /// Registries (`host[:port]` or CIDR) that may use plain HTTP or unverified certificates. Loopback is always
-    /// allowed.
+    /// Registries (`host[:port]` or CIDR) for which plain HTTP or unverified certificates are allowed. Loopback
+    /// registries are always treated this way.
     pub insecure_registries: Vec<String>,
     /// URLs of mirrors to try before docker.io.
     pub registry_mirrors: Vec<String>,
@@ -66,11 +67,11 @@ pub struct EngineDefaults {
     pub bridge: DefaultBridgeConfig,
     /// Whether to leave the host's IP forwarding setting unchanged.
     pub leaves_forwarding: bool,
-    /// Whether to allow forwarding between the host's own interfaces, and not just for containers. This matters only if
-    /// IP forwarding was off until skep enabled it.
+    /// Whether the host forwards all IP traffic between its interfaces, rather than only container traffic. This
+    /// setting has an effect only if IP forwarding was off until skep enabled it.
     pub forwards_all: bool,
-    /// Whether netd proxies published ports in user space instead of using DNAT, so that the host's input firewall
-    /// rules apply to them.
+    /// Whether the network daemon (netd) proxies published ports in user space instead of using DNAT. The host
+    /// firewall's input rules then apply to these ports.
     pub relays_ports: bool,
 }
 

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 
 /// Runs `work` on a new thread that has access to the current Tokio runtime.
 ///
-/// Use this for work that may wait indefinitely, for example on a client or a registry. Tokio's blocking pool is small,
-/// so such work could occupy all its threads and keep containers from starting.
+/// Use this for work that can block indefinitely, for example on a client or a registry. The runtime's blocking pool is
+/// small, so such work could occupy all its threads and keep containers from starting.
 ///
 /// # Errors
 /// The thread cannot be spawned.

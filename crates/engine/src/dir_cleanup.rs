@@ -28,11 +28,11 @@ pub(crate) fn list_subdirectories(dir: &Path) -> (Vec<String>, std::io::Result<(
     (names, complete)
 }
 
-/// Whether a directory name ends in `.removing`. The engine adds that suffix, and a leading dot, to a directory's name
-/// before deleting it.
+/// Whether a directory name ends in `.removing`. Before deleting a directory `NAME`, the engine renames it to
+/// `.NAME.removing`.
 ///
-/// The suffix without the dot is ambiguous: the directory may be left over from a deletion by an older version, or may
-/// simply be named that way.
+/// A name with the suffix but no leading dot is ambiguous: the directory could be left over from a deletion by an older
+/// skep version, or could simply have that name.
 pub(crate) fn has_removal_suffix(name: &str) -> bool {
     name.ends_with(REMOVING_SUFFIX)
 }

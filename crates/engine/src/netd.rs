@@ -5,8 +5,9 @@ use skep_model::Result;
 use skep_model::id::{ContainerId, EndpointId, NetworkId};
 use skep_model::network_state::{ConnectContainerRequest, DesiredNetwork, DnsNamesByEndpoint, LocalNetState};
 
-/// Applies desired networks and endpoints to the kernel. Implemented by netd's client and by a recording mock in tests.
-/// Every call is idempotent and returns once the change is in effect.
+/// The engine's interface to the network daemon (netd), which applies networks and endpoints to the kernel. Implemented
+/// by netd's client, and in tests by a mock that records calls. Every call is idempotent and returns once the change is
+/// in effect.
 #[async_trait]
 pub trait Netd: Send + Sync + 'static {
     /// Replaces the network daemon's whole set of local networks and endpoints with `state`. The engine calls this

@@ -12,7 +12,8 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The mode of state files. Only root may read them, because variables and options can hold passwords.
+/// The mode of state files. Only root can read them, because the environment variables and driver options in them can
+/// hold passwords.
 const MODE: u32 = 0o600;
 /// The suffix added to the name of a damaged state file, so that it is kept when a new file replaces it.
 const ASIDE: &str = "damaged";
@@ -157,7 +158,7 @@ fn path_for_keeping_damaged_file(path: &Path, number: u32) -> PathBuf {
 }
 
 /// Replaces a JSON file atomically. If the disk is full and the new text is no longer than the old, the file is
-/// overwritten in place instead, so that users can still remove objects to free space.
+/// overwritten in place instead. This lets users still remove containers, images and other objects to free space.
 pub(crate) fn write_json_atomically(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
     match AtomicFile::new(path).durability(durability).write(bytes) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {

@@ -51,8 +51,8 @@ impl AsyncTaskSpawner {
         self.runtime.spawn(task.boxed());
     }
 
-    /// Spawns a task that the engine's shutdown waits for. Unlike a new operation, it may be spawned even after the
-    /// shutdown has begun.
+    /// Spawns an async task that the engine's shutdown waits for. Unlike [`Self::run_to_completion`], this works even
+    /// after the shutdown has begun.
     pub(crate) fn spawn_task_delaying_shutdown(
         &self,
         work: impl Future<Output = ()> + Send + 'static,

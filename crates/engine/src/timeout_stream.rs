@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// How long the peer may go without sending or accepting a byte.
+/// How long a read or write waits for the peer to send or accept a byte before it fails.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Adapts an async stream for blocking code. Each call fails after `idle_timeout`, or when `cancel` fires.

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 /// Maximum depth of nested templates and blocks. Deeper than any real template, and safe for the stack.
 const DEPTH_MAX: usize = 150;
-/// How many bytes of a function's arguments or result count as one step towards the template's evaluation limit.
+/// For a template function call, the number of bytes of text in its arguments or result that count as one evaluation
+/// step. Rendering fails when a template exceeds its step limit.
 const BYTES_PER_STEP: usize = 64;
 
 /// An execution error, with its position in the template.
@@ -94,8 +95,8 @@ impl<'a> Evaluator<'a> {
         self.count_steps(1, begin, end)
     }
 
-    /// Charges the size of a function's arguments or result (`values`) against the template's step limit, because the
-    /// function's time and memory grow with that size.
+    /// Counts the text in `values`, a function's arguments or result, as extra evaluation steps towards the template's
+    /// step limit. Size is counted because a function's time and memory use grow with it.
     fn charge_size_to_step_limit(&mut self, values: &[Value], term: &Operand) -> EvalResult {
         let length = |value: &Value| if let Value::Text(text) = value { text.len() } else { 0 };
         let bytes: usize = values.iter().map(length).sum();

@@ -53,7 +53,7 @@ pub struct Template {
 }
 
 impl Template {
-    /// Parses a template that may call these functions.
+    /// Parses a template that is allowed to call the given `functions`.
     ///
     /// # Errors
     /// The template has a syntax error; the first is reported.

@@ -19,8 +19,8 @@ pub(crate) enum SyntaxNode {
     If(BranchNode),
     With(BranchNode),
     Range(BranchNode),
-    /// A `{{template "name"}}` action. `span` holds three byte offsets in the source: of the name, of the call's start
-    /// and of its end.
+    /// A `{{template "name"}}` action. `span` holds three byte offsets in the source: that of the name, the start of
+    /// the call and the end of the call.
     Template {
         span: (usize, usize, usize),
         name: String,

@@ -3,7 +3,7 @@
 use crate::parse::{Operand, OperandKind, Pipeline, SyntaxNode, SyntaxTree};
 use std::collections::BTreeSet;
 
-/// Returns the top-level data fields that a template may use, such as `A` for `.A.B`. The set includes `.` if the
+/// Returns the top-level data fields that a template refers to, such as `A` for `.A.B`. The set includes `.` if the
 /// template uses the data as a whole.
 pub(crate) fn referenced_fields(tree: &SyntaxTree) -> BTreeSet<&str> {
     let mut found = BTreeSet::new();

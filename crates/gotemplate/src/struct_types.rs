@@ -11,10 +11,11 @@ use std::sync::Arc;
 /// Go struct declarations by name, used to give JSON values their types.
 pub struct GoStructTypes(BTreeMap<Arc<str>, Vec<FieldDeclaration>>);
 
-/// The name of the pseudo-field that represents a lone `=` in a struct declaration (see [`GoStructTypes::parse`]). A
-/// struct with this marker is printed as the value of the field declared after the marker.
+/// The name of the pseudo-field that is stored for a lone `=` at the start of a struct's fields (see
+/// [`GoStructTypes::parse`]). For example, a struct declared as `T = A B` is printed as the value of its field `A`.
 const PRINTED_AS: &str = "";
-/// The marker in a struct declaration that makes the struct's JSON output omit fields that are zero or not declared.
+/// The marker that, in a struct declaration, makes the struct's JSON output omit zero-valued fields and fields that the
+/// declaration does not list.
 const SPARSE: &str = "!";
 
 /// A field of a struct, as declared.
@@ -41,11 +42,12 @@ enum FieldType {
 }
 
 impl GoStructTypes {
-    /// Parses struct declarations, one per line: `Name Field Field:type Field=NameInJson:type`.
+    /// Parses struct declarations in a compact format. Each line has a struct's name followed by its fields, written as
+    /// `Field` (a string), `Field:type` or `Field=NameInJson:type`. `+Other` embeds the struct `Other`. A line that
+    /// starts with a space continues the previous struct, and one that starts with `#` is a comment.
     ///
-    /// A line starting with a space continues the struct, `#` starts a comment, and `+` before a struct's name embeds
-    /// it. A field without a type is a string. A struct with the marker `=` before a field prints as that field's
-    /// value. A struct starting with `!` has only its declared, non-zero fields in JSON.
+    /// A marker can precede the first field. A lone `=` makes the struct print as the value of its first field. A `!`
+    /// restricts the struct's JSON output to its declared, non-zero fields.
     pub fn parse(text: &str) -> Self {
         let mut structs: BTreeMap<Arc<str>, Vec<FieldDeclaration>> = BTreeMap::new();
         let mut current: Arc<str> = "".into();
@@ -165,7 +167,7 @@ impl GoStructTypes {
         self.0.get(name).and_then(|fields| fields.first()).is_some_and(|first| &*first.name == SPARSE)
     }
 
-    /// Makes a struct print as the value of one of its fields, if its declaration marks that field with `=`.
+    /// Makes a struct print as the value of its first field, if its declaration has the marker `=` before that field.
     fn wrap_as_stringer_if_declared(&self, name: &str, value: Value) -> Value {
         let declared = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
         match (declared, &value) {

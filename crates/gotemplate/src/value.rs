@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A function or method that templates may call.
+/// A function or method that can be called from a template.
 pub type TemplateFunction = Arc<dyn Fn(&[Value]) -> Result<Value, String> + Send + Sync>;
 
 /// A template value. It keeps the Go type information that affects how it is printed, and is cheap to clone.

@@ -61,8 +61,8 @@ pub async fn serve(address: String, backend: ApiBackend) -> Infallible {
     }
 }
 
-/// Binds the address, retrying until it succeeds. It retries instead of failing because the address may belong to a
-/// bridge that the daemon creates later, and a metrics failure must not hold up containers.
+/// Binds the address, retrying until it succeeds. It retries instead of failing because the address could belong to a
+/// bridge that the daemon creates later, and because a problem with metrics must not keep containers from running.
 async fn bind_with_retry(address: &str) -> TcpListener {
     let whole = if address.starts_with(':') { format!("0.0.0.0{address}") } else { address.to_owned() };
     let mut backoff = BIND_BACKOFF;

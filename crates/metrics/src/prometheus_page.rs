@@ -4,7 +4,8 @@ use prometheus::TextEncoder;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::BTreeMap;
 
-/// The metrics documentation. Its table is the only source of metric names and help texts.
+/// The text of `docs/metrics.md`. Metric names and their Prometheus help texts are read from the table in that
+/// document, and are defined nowhere else.
 const MANUAL: &str = include_str!("../../../docs/metrics.md");
 
 pub(crate) type MetricLabels<'a> = [(&'a str, &'a str)];

@@ -92,8 +92,8 @@ impl ClientConnection {
         self.output.len() >= OUTPUT_BUFFER_MAX
     }
 
-    /// Whether the client's buffered output has reached twice the normal limit. The extra room is for the output that
-    /// is still in a process's pipes when it exits.
+    /// Whether the output buffered for this client has reached twice `OUTPUT_BUFFER_MAX`. The buffer is allowed to
+    /// exceed the normal limit so that it can take the output still in the process's pipes when the process exits.
     pub(crate) fn exceeds_buffer_hard_limit(&self) -> bool {
         self.output.len() >= 2 * OUTPUT_BUFFER_MAX
     }

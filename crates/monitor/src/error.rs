@@ -3,7 +3,8 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-/// A failure of the shim itself.
+/// A failure of the shim (the helper process that launches and supervises a container or exec), as opposed to a failure
+/// of the supervised process.
 #[derive(Debug, thiserror::Error)]
 pub enum ShimError {
     #[error("{step}: {source}")]
@@ -24,8 +25,8 @@ impl ShimError {
     }
 }
 
-/// Logs any error and returns the shim's own exit status. The status is 0 even if the container's process failed,
-/// because the engine learns that from the records in the run directory.
+/// Logs any error and returns the exit status for the shim process itself. The status is 0 even if the container's
+/// process failed, because the engine reads the container's exit code from the files in the run directory.
 pub fn log_error_and_return_exit_code(outcome: Result<(), ShimError>) -> u8 {
     u8::from(outcome.inspect_err(|error| log_error(&error.to_string())).is_err())
 }

@@ -43,8 +43,8 @@ enum ProcessLifecyclePhase {
     Running(libc::pid_t),
     /// The process has exited.
     ///
-    /// This variant is never serialized, because the shim serializes its state only when it executes the monitor
-    /// binary, and it does so before it can reap the process in [`ShimEventLoop::run_until_process_exits`].
+    /// This variant is never serialized. The shim serializes its state only when it executes the monitor binary, and
+    /// that happens before [`ShimEventLoop::run_until_process_exits`] can reap the process.
     #[serde(skip)]
     Ended {
         exit_code: i32,
@@ -57,8 +57,8 @@ enum ProcessLifecyclePhase {
 #[derive(Serialize, Deserialize)]
 pub struct ShimEventLoop {
     listener: InheritedFd<UnixListener>,
-    /// A signalfd(2) for SIGCHLD. No exit is missed when the shim executes the monitor, because the signal stays
-    /// blocked and pending across `execve`.
+    /// A signalfd(2) for SIGCHLD. The signal stays blocked and pending across `execve`, so no child's exit is missed
+    /// while the shim process replaces itself with the monitor binary.
     signals: InheritedFd,
     clients: Vec<ClientConnection>,
     stdout: Option<InheritedFd>,
@@ -76,10 +76,10 @@ pub struct ShimEventLoop {
 }
 
 impl ShimEventLoop {
-    /// Creates the event loop, before the container's process is started.
+    /// Creates the shim's event loop. Call this before the container's process is started.
     ///
-    /// Blocks SIGCHLD, and also the signals that the host's init sends to every process at shutdown, because a shim
-    /// must outlive its container to record the last output and the exit code.
+    /// This blocks SIGCHLD. It also blocks the signals that the host's init sends to every process at shutdown, because
+    /// the shim must outlive its container to record the last output and the exit code.
     ///
     /// # Errors
     /// A system call fails.

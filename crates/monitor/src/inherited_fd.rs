@@ -6,8 +6,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use std::ops::{Deref, DerefMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
-/// A file descriptor that can be handed to the next program across `execve`. Serializing it writes its number and keeps
-/// it open. The next program must deserialize it only once, because that takes ownership of it.
+/// A file descriptor that can be passed across `execve` to the program being executed. Serializing it writes the
+/// descriptor's number and keeps the descriptor open. The new program must deserialize it only once, because
+/// deserializing takes ownership of the descriptor.
 pub(crate) struct InheritedFd<T = OwnedFd>(pub(crate) T);
 
 impl<T: AsFd> Serialize for InheritedFd<T> {

@@ -40,7 +40,7 @@ pub struct ContainerResourcesToCleanUp {
 
 impl ProcessMonitor {
     /// Replaces this process with the small monitor executable `program`, keeping its PID, arguments, children and
-    /// descriptors. Returns only if the host forbids executing it, in which case the caller supervises the container
+    /// descriptors. Returns only if the host forbids executing `program`. The caller must then supervise the container
     /// itself with [`ProcessMonitor::run_until_exit`].
     pub fn exec_monitor_binary(&self, program: OwnedFd) {
         let Err(error) = self.pass_state_and_execve(program);

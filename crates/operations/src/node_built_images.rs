@@ -32,17 +32,18 @@ const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub enum ImageLookupTrigger {
     /// A user is creating or updating the service and will see the response.
     Request,
-    /// The leader is checking for a newer image, because the service is configured to update whenever its tag points to
-    /// a new build.
+    /// The swarm's leader is checking in the background for a newer image, because the service is configured to update
+    /// whenever its tag points to a new build.
     Following,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeBuiltImageLookupResult {
-    /// The service should run exactly the image `pin`. `worker` is the hostname of the worker that built it, or `None`
-    /// if a manager did.
+    /// The service should run exactly the image `pin`. `worker` is the hostname of the swarm worker node that built it,
+    /// or `None` if a manager did.
     To { pin: PinnedImageRef, worker: Option<String> },
-    /// A node has an image with the requested name (`pin`), but the service must not run it, for the given `reason`.
+    /// The image `pin` was found on a node under the requested name, but the service is not allowed to run it. `reason`
+    /// explains why.
     Refused { pin: PinnedImageRef, reason: String },
     /// The service need not be tied to a node-built image, because its image is in a registry or is referenced by
     /// digest.
@@ -54,7 +55,7 @@ pub enum NodeBuiltImageLookupResult {
 }
 
 /// Looks for the image that `spec` names among the images built on the swarm's nodes. `present` is the service being
-/// updated, if any; an image older than the one it already runs is rejected.
+/// updated, if any. An image that is older than the one this service already runs is rejected.
 pub async fn resolve_node_built_image(
     engine: &Engine,
     control: &ControlApi,
@@ -65,8 +66,8 @@ pub async fn resolve_node_built_image(
     resolve_built_image_with_inventory(engine, control, spec, present, trigger).await.0
 }
 
-/// Like [`resolve_node_built_image`], but also returns the nodes' images of that name if the leader listed them, so
-/// that the caller need not ask it again.
+/// Like [`resolve_node_built_image`], but also returns each node's images of that name if the lookup fetched this list
+/// from the leader. This saves the caller from asking the leader again.
 pub async fn resolve_built_image_with_inventory(
     engine: &Engine,
     control: &ControlApi,
@@ -155,8 +156,8 @@ async fn list_nodes_with_image(control: &ControlApi, image: &str) -> skep_model:
     }
 }
 
-/// Finds the most recently tagged image with the name in `spec`, and the node that has it. Managers, and nodes that the
-/// service is configured to take builds from, are preferred over other workers. `find` looks up a node by ID.
+/// Finds the most recently tagged image with the name in `spec`, and the node that has it. Images on managers and on
+/// the service's `--follow-tag-nodes` are preferred over images on other worker nodes. `find` looks up a node by ID.
 fn find_preferred_image_build<'a>(
     images_by_node: &'a ImagesByNode,
     spec: &ServiceSpec,
@@ -173,7 +174,7 @@ fn is_trusted_build_node(node: &Node, spec: &ServiceSpec) -> bool {
     node.role == Role::Manager || (is_followed && !has_registry_host(&spec.task.container.image))
 }
 
-/// Returns the reason why the service must not run an image built on `node`, or `None` if it may.
+/// Returns the reason why the service is not allowed to run an image built on `node`, or `None` if it is allowed.
 fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: ImageLookupTrigger) -> Option<String> {
     let image = &spec.task.container.image;
     let name = &node.description.hostname;
@@ -198,9 +199,10 @@ fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: Im
 }
 
 impl NodeBuiltImageLookupResult {
-    /// Returns the exact image to record in the service's spec after this lookup, or `None` if none is needed. `before`
-    /// is the image recorded so far under the same name. It is kept if the lookup found the same content or no usable
-    /// image.
+    /// Converts this lookup result to the exact image to record in the service's spec, or `None` if none is needed.
+    ///
+    /// `before` is the image that the spec has recorded so far for the same image name. It is returned unchanged if the
+    /// lookup found an image with the same content, or found no usable image.
     pub fn into_pinned_image_ref(self, before: Option<&PinnedImageRef>) -> Option<PinnedImageRef> {
         match self {
             Self::To { pin, .. } if before.is_none_or(|before| before.content != pin.content) => Some(pin),

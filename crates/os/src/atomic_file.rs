@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// The guarantee that a write gives if the power fails afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// The file may be lost or incomplete after a power failure. This suits files that a reboot removes or makes
+    /// The file can be lost or incomplete after a power failure. This suits files that a reboot removes or makes
     /// obsolete anyway.
     Volatile,
     /// After a power failure, the file has either all of its old content or all of its new content.

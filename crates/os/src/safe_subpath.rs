@@ -12,7 +12,8 @@ use std::path::Path;
 const ATTEMPTS_MAX: u32 = 64;
 
 /// Returns an `O_PATH` descriptor for `subpath` inside `root`. Symlinks are followed as long as they stay inside
-/// `root`. Callers must use the descriptor, because the path may resolve differently a moment later.
+/// `root`. Callers must use the descriptor rather than the path, because the path could resolve differently a moment
+/// later.
 ///
 /// # Errors
 /// The path does not exist or resolves outside `root`.

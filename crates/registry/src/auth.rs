@@ -78,9 +78,9 @@ fn parse_challenge_params(text: &str) -> Vec<(String, String)> {
     found
 }
 
-/// Merges the token scopes that this client needs (`own`) with those in the registry's challenge (`asked`). A token for
-/// the challenge's scopes alone might be rejected for a later upload, which cannot be retried because its body can be
-/// sent only once.
+/// Merges the token scopes that this client needs (`own`) with those in the registry's challenge (`asked`). A token
+/// with only the challenge's scopes might be rejected for a later upload. Such an upload could not be retried with a
+/// new token, because its body can be sent only once.
 fn merge_token_scopes(own: &str, asked: Option<&str>) -> Vec<String> {
     let mut wanted: Vec<(&str, BTreeSet<&str>)> = Vec::new();
     for scope in own.split(' ').chain(asked.unwrap_or_default().split(' ')).filter(|scope| !scope.is_empty()) {

@@ -25,7 +25,7 @@ pub struct TransferLimits {
     /// Maximum number of concurrent layer downloads per image.
     pub downloads_max: usize,
     pub uploads_max: usize,
-    /// Maximum attempts to transfer a layer without making progress.
+    /// Maximum number of consecutive attempts to transfer a layer. An attempt that makes progress restarts the count.
     pub attempts_max: u32,
 }
 

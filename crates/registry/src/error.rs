@@ -27,7 +27,7 @@ pub enum RegistryError {
     /// Any other unsuccessful response.
     #[error("{text}")]
     Refused { status: u16, text: String },
-    /// The content is too large, does not match its digest, or cannot be stored.
+    /// The transferred content is too large, does not match its digest, or cannot be stored.
     #[error("{0}")]
     Content(Error),
     #[error("the client stopped reading the progress")]

@@ -16,8 +16,8 @@ struct CertificateDir {
     own: Option<TlsIdentity>,
 }
 
-/// Builds the TLS configuration for a registry from the certificates in `directory`. An insecure registry may present
-/// any certificate.
+/// Builds the TLS configuration for a registry from the certificates in `directory`. If `is_insecure` is set, any
+/// server certificate is accepted.
 pub(crate) fn build_tls_config(directory: &Path, is_insecure: bool) -> Result<ClientConfig> {
     let found = CertificateDir::read(directory)?;
     let trust = if is_insecure { ServerTrustPolicy::AnyServer } else { ServerTrustPolicy::SystemAnd(found.roots) };

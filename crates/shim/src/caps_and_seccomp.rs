@@ -27,8 +27,8 @@ impl ProcessConfinement {
         Ok(Self { capabilities, filter, no_new_privileges })
     }
 
-    /// Drops this process's capabilities and installs its seccomp filter. The process must have switched to its final
-    /// user while keeping all capabilities.
+    /// Drops this process's capabilities and installs its seccomp filter. Before calling this, the process must switch
+    /// to its final user in a way that keeps all capabilities.
     ///
     /// Installing a filter requires either `no_new_privs` or `CAP_SYS_ADMIN`. If `no_new_privs` is not set, the filter
     /// is therefore installed before the capabilities are dropped.

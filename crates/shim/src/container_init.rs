@@ -16,10 +16,11 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/docker-init"));
-/// The `argv[0]` of the init. Same as Docker's, because programs look for this name.
+/// The `argv[0]` of the init process that `--init` runs as PID 1. It is the same as Docker's, because programs look for
+/// this name.
 const NAME: &str = "/sbin/docker-init";
-/// The descriptor from which the `--init` program reads the PID of the container's command. The command waits to start
-/// until the program closes this descriptor.
+/// The descriptor from which the `--init` program reads the PID of the container's command. The command does not start
+/// until the `--init` program closes this descriptor.
 const CHILD: RawFd = 3;
 
 /// Returns the init binary as a sealed in-memory file, which not even a container can modify.
@@ -29,10 +30,11 @@ pub(crate) fn open_init_binary() -> Result<OwnedFd, LaunchError> {
         .map_err(|error| LaunchError::runtime_failure(format!("make the program of --init: {error}")))
 }
 
-/// Forks a child for the container's command, then replaces this process with the `--init` binary, which is open as
+/// Forks a child for the container's command, then replaces this process with the `--init` binary, whose descriptor is
 /// `program`. If that fails, the error is written to the pipe `status`.
 ///
-/// The child calls `execute` to run the command. That callback returns an exit status only on failure.
+/// The child runs the command by calling `execute`. That callback returns only if it fails, and its result is then the
+/// child's exit status.
 pub(crate) fn fork_command_and_exec_init(
     program: RawFd,
     status: RawFd,

@@ -26,8 +26,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-/// The namespaces that an exec joins, in order. The mount namespace is last, because the others are named by host
-/// paths, which are not visible from inside it.
+/// The namespaces that an exec joins, in the order in which it joins them, each with its name in `/proc/PID/ns`.
 const NAMESPACES: [(&str, CloneFlags); 6] = [
     // The user namespace grants the privileges to join the others.
     ("user", CloneFlags::CLONE_NEWUSER),
@@ -52,8 +51,8 @@ struct PreparedExec<'a> {
     console_size: (u16, u16),
 }
 
-/// The v2 cgroup of the container's init process. An exec is cloned directly into it, because migrating a process takes
-/// a slow kernel lock (see [`CgroupMembershipFile`]).
+/// The cgroup v2 of the container's init process. An exec's process is created directly in it with `CLONE_INTO_CGROUP`,
+/// because moving an existing process takes a slow kernel lock (see [`CgroupMembershipFile`]).
 struct ContainerCgroupV2 {
     directory: File,
     /// The file that the exec's process writes to in order to join the cgroup after the fork. It is needed on kernels

@@ -153,9 +153,11 @@ fn build_libcontainer_container(
     builder.as_init(&bundle.path).with_systemd(false).build().map_err(|error| to_launch_error(&error))
 }
 
-/// Converts a libcontainer error to a [`LaunchError`]. If its message embeds an error from
-/// [`LibcontainerExecutor::validate`] between two `MARK` characters, that error is extracted. Otherwise the result
-/// lists libcontainer's causes from outermost to innermost.
+/// Converts a libcontainer error to a [`LaunchError`].
+///
+/// [`LibcontainerExecutor::validate`] embeds its own error in libcontainer's message, between two `MARK` characters. If
+/// such an error is present, it is returned. Otherwise the result lists libcontainer's causes from outermost to
+/// innermost.
 fn to_launch_error(error: &dyn std::error::Error) -> LaunchError {
     let mut texts = vec![error.to_string()];
     let mut cause = error.source();
@@ -185,8 +187,8 @@ struct LibcontainerExecutor {
     status: RawFd,
     /// The descriptor of the binary to run as PID 1; `None` unless the container uses `--init`.
     init: Option<RawFd>,
-    /// The process's seccomp filter and capabilities. The shim applies them itself, because libcontainer would
-    /// recompile the filter and would drop the capabilities needed to install it.
+    /// The process's seccomp filter and capabilities. The shim applies them itself instead of leaving that to
+    /// libcontainer, which would recompile the filter and drop the capabilities needed to install it.
     confinement: Arc<ProcessConfinement>,
     /// The working directory to enter after unmounting the tmpfs that hides a user-supplied `/dev`; see
     /// [`OciBundle::covered`].

@@ -30,11 +30,11 @@ mod workdir;
 
 use std::path::Path;
 
-/// The executable of the monitor, a small program that replaces a shim once its container runs. The engine passes it to
-/// each shim.
+/// The embedded executable of the monitor, a small supervisor program. Once a container runs, the shim process that
+/// launched it replaces itself with the monitor. The engine passes this executable to each shim.
 pub static MONITOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/skep-monitor"));
 
-/// Runs `skep shim <run directory>` and returns [the shim's exit status](skep_monitor::exit_status).
+/// Runs `skep shim <run directory>` and returns [the shim's exit status](skep_monitor::log_error_and_return_exit_code).
 pub fn main(run_dir: &Path) -> u8 {
     #[cfg(target_arch = "x86_64")]
     mount_setattr_fallback::enable_mount_setattr_fallback();

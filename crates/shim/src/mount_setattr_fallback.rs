@@ -11,8 +11,8 @@ use std::arch::asm;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 
 static IS_USED: AtomicBool = AtomicBool::new(false);
-/// The descriptor of the mount whose mount_setattr(2) call has been deferred until the mount is attached. Remembering
-/// one mount is enough, because libcontainer's single thread attaches each mount before it creates the next.
+/// The descriptor of the mount whose mount_setattr(2) call has been deferred until the mount is attached. A single
+/// descriptor is enough, because libcontainer uses one thread and attaches each mount before it creates the next.
 static MOUNT: AtomicI64 = AtomicI64::new(-1);
 static SET: AtomicU64 = AtomicU64::new(0);
 static CLEAR: AtomicU64 = AtomicU64::new(0);

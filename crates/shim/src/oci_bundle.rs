@@ -30,8 +30,10 @@ const REVISED: &str = "bundle";
 pub(crate) struct OciBundle {
     /// The directory that contains the `config.json` for libcontainer.
     pub(crate) path: PathBuf,
-    /// The process's working directory, if entering it must wait until [`unmount_tmpfs_over_dev`] has run. This is set
-    /// when a temporary tmpfs hides the user's own mount at `/dev`, because the directory may lie below `/dev`.
+    /// The process's working directory, if changing into it has to wait until [`unmount_tmpfs_over_dev`] has run.
+    ///
+    /// This is set if the user mounts something at `/dev`. A temporary tmpfs then hides that mount during container
+    /// creation, and the working directory could be inside it.
     pub(crate) covered: Option<PathBuf>,
     visit: TemporarilyJoinedCgroups,
     groups: Option<PathBuf>,
@@ -40,8 +42,9 @@ pub(crate) struct OciBundle {
 impl OciBundle {
     /// Adapts the OCI `spec` for libcontainer and creates the mount sources that the adapted spec needs.
     ///
-    /// Also moves this process into the container's cgroups in the hierarchies that libcontainer ignores, so that the
-    /// container inherits them. [`OciBundle::leave_and_unmount_cgroups`] undoes that move.
+    /// In the cgroup hierarchies that libcontainer does not manage, this also moves the calling process into the
+    /// container's cgroups, so that the container inherits them. [`OciBundle::leave_and_unmount_cgroups`] undoes that
+    /// move.
     pub(crate) fn prepare(
         run_dir: &Path,
         spec: &Spec,
@@ -152,8 +155,9 @@ fn write_patched_oci_spec(run_dir: &Path, directory: &Path, mut revised: Spec) -
     write_json_atomically(directory, "config.json", &revised).map_err(LaunchError::runtime_failure)
 }
 
-/// Builds a container's view of `/sys/fs/cgroup` on a tmpfs at `tree`. It has a directory for each hierarchy, showing
-/// only the container's cgroup `group`. Controllers that share a hierarchy each get a symlink to it, as on a host.
+/// Builds a container's view of `/sys/fs/cgroup` on a tmpfs at `tree`. The view has a directory for each hierarchy,
+/// which shows only the container's cgroup `group`. For a hierarchy with several controllers, such as `cpu,cpuacct`,
+/// each controller's name becomes a symlink to that directory, as on a host.
 fn mount_cgroup_tree(tree: &Path, hierarchies: &[Hierarchy], group: &Path, options: &[String]) -> std::io::Result<()> {
     std::fs::create_dir_all(tree)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;

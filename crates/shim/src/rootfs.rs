@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 /// Maximum length of a string mount option. The kernel accepts 256 bytes including the terminating NUL.
 const OPTION_LENGTH_MAX: usize = 255;
 
-/// Overlayfs options that keep the writable layer a plain file tree. A renamed directory is copied instead of
-/// redirected, so that `commit` can store it as a layer.
+/// Overlayfs options that keep the writable layer a plain file tree, so that `commit` can store it as an image layer.
+/// For example, a renamed directory is copied instead of being recorded as a redirect to a lower layer.
 const PLAIN_LAYER_OPTIONS: [(&str, &str); 2] = [("index", "off"), ("redirect_dir", "off")];
 
 /// Enters a new mount namespace with slave propagation, so that the shim's mounts never appear on the host. The host's

@@ -133,9 +133,9 @@ fn export_bpf(context: &ScmpFilterContext) -> Result<Vec<u8>, SeccompFilterError
     Ok(bytes)
 }
 
-/// Returns BPF instructions that make system calls unknown to libseccomp fail with `ENOSYS`, since a profile cannot
-/// allow those by name. `ENOSYS` is used because it makes C libraries fall back to an older call, whereas they treat
-/// any other error as final.
+/// Returns BPF instructions that make system calls unknown to libseccomp fail with `ENOSYS`. A profile cannot allow
+/// such calls, because libseccomp has no names for them. `ENOSYS` makes C libraries fall back to an older call, whereas
+/// they treat any other error as final.
 fn build_enosys_stub_filter() -> [libc::sock_filter; 4] {
     let is_known = |number: &i32| ScmpSyscall::from(*number).get_name().is_ok();
     let last = (FIRST_COMMON_CALL..).take_while(is_known).last().unwrap_or(FIRST_COMMON_CALL).unsigned_abs();

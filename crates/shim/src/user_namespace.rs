@@ -27,8 +27,9 @@ pub(crate) struct UserNamespace {
     settings: UserNamespaceConfig,
     /// The user namespace that the container's processes run in.
     pub(crate) namespace: OwnedFd,
-    /// A second user namespace that only defines the mapping of ID-mapped mounts; no process runs in it. Besides the
-    /// container's users it maps the host's root, because overlayfs accesses the layers with root's credentials.
+    /// A second user namespace, in which no process runs. It only supplies the ID mapping for ID-mapped mounts. Besides
+    /// the container's users it also maps the host's root, because overlayfs accesses the layers with root's
+    /// credentials.
     files: OwnedFd,
     /// Number of mount points created so far.
     mount_count: Cell<usize>,
@@ -43,8 +44,8 @@ pub(crate) struct UserNamespace {
 struct NamespaceHolderProcess(Pid);
 
 impl NamespaceHolderProcess {
-    /// Forks a child that creates the namespaces in `flags`, inside the user namespace `of` if given. The calling
-    /// process must be single-threaded.
+    /// Forks a child that creates the namespaces in `flags`. If `of` is given, the child first joins that user
+    /// namespace. The calling process must be single-threaded.
     fn start(of: Option<&OwnedFd>, flags: CloneFlags) -> io::Result<Self> {
         let (ready, ready_writer) = pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
         match syscalls::fork_single_threaded()? {
@@ -167,8 +168,8 @@ impl UserNamespace {
     }
 
     /// Makes a bind mount's `source` available at a path that the container's remapped users can reach, and returns
-    /// that path. This is needed because they cannot enter directories restricted to the host's root. `run_dir` is the
-    /// directory of the files that the engine created for this run.
+    /// that path. This is needed because those users cannot enter directories that only the host's root can access.
+    /// `run_dir` is the directory in which the engine wrote this container's runtime files.
     pub(crate) fn make_bind_source_accessible(&self, source: &Path, run_dir: &Path) -> Result<PathBuf, ShimError> {
         let is_image = self.images.borrow().iter().any(|image| source.starts_with(image));
         // A volume subpath is mounted in the run directory, but is treated like its volume.

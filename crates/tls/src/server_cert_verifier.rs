@@ -24,8 +24,10 @@ impl TrustStoreVerifier {
 }
 
 /// The certificates trusted for verifying servers. A server's certificate is accepted if it is signed by a trusted
-/// certificate, or is itself trusted. The second rule is needed because `openssl req -x509` marks a self-signed
-/// certificate as a CA, which normal verification rejects as a server certificate.
+/// certificate, or is itself trusted.
+///
+/// The second rule is needed for self-signed certificates from `openssl req -x509`. They are marked as CAs, and normal
+/// verification does not accept a CA certificate as a server's own certificate.
 #[derive(Debug)]
 pub(crate) struct TrustStore {
     signed: Arc<WebPkiServerVerifier>,

@@ -46,8 +46,8 @@ wire!(
 
 type DriverOptions = BTreeMap<String, String>;
 
-/// Returns warnings for options that are accepted but have no effect. `networks` yields network names with their driver
-/// options.
+/// Returns a warning for each log or network driver option that skep accepts but ignores. `networks` yields each
+/// network's name with its driver options.
 pub(crate) fn ignored_option_warnings<'a>(
     log_options: &DriverOptions,
     networks: impl Iterator<Item = (&'a str, &'a DriverOptions)>,

@@ -10,8 +10,8 @@ use std::net::IpAddr;
 impl IntoModel for EndpointSettings {
     type Model = EndpointConfig;
 
-    /// Converts the settings to the endpoint configuration that the client requests. Fields for addresses that the
-    /// daemon assigns are ignored, because clients merely echo them from earlier responses.
+    /// Converts these API endpoint settings to the model's `EndpointConfig`. Fields that hold daemon-assigned addresses
+    /// are ignored, because clients only copy them from earlier responses.
     ///
     /// # Errors
     /// An address is malformed or a setting is unsupported.

@@ -300,8 +300,8 @@ impl HostConfig {
     }
 }
 
-/// Returns the value of `MaskedPaths` or `ReadonlyPaths`. This is `given` if the user set it. Otherwise it is the
-/// default list `usual`, or no paths for a privileged container.
+/// Returns the value of `MaskedPaths` or `ReadonlyPaths` for `inspect`. If the user set a list (`given`), that list is
+/// returned. Otherwise a privileged container gets no paths, and any other container gets the defaults in `usual`.
 fn masked_or_readonly_paths(given: Option<&Vec<String>>, usual: &[&str], is_privileged: bool) -> NullableStringList {
     let usual = (!is_privileged).then(|| usual.iter().map(|path| (*path).to_owned()).collect());
     given.cloned().or(usual)

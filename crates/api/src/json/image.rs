@@ -129,8 +129,8 @@ pub(crate) struct ImageInspect {
     docker_version: &'static str,
     author: String,
     config: Config,
-    /// The legacy `ContainerConfig` field. API 1.45 removed it, but it is still sent because docker-compose 1.29 adopts
-    /// the daemon's API version and needs the field to recreate a container.
+    /// The legacy `ContainerConfig` field, which Docker removed in API 1.45. skep still sends it, because
+    /// docker-compose 1.29 uses whatever API version the daemon reports and needs this field to recreate a container.
     container_config: Config,
     architecture: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -225,8 +225,8 @@ pub(crate) fn distribution_inspect_json(remote: &RemoteDescriptor) -> Value {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LayerDiskUsage {
     pub(crate) total: u64,
-    /// For each image, in the order in which the images were given, the size of the layers that it shares with other
-    /// images.
+    /// The number of bytes that each image has in layers shared with other images. The order is that of the images
+    /// passed to [`compute_layer_disk_usage`].
     pub(crate) shared: Vec<u64>,
 }
 

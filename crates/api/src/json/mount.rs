@@ -6,8 +6,8 @@ use skep_model::container::{BindRecursion, Mount as ModelMount, MountKind, Mount
 use skep_model::stored::UnknownFields;
 use skep_model::{Error, Result};
 
-/// Whether this is a bind mount that asks for its host path to be created if it is missing. The engine supports that
-/// only for the `source:target` strings in `Binds`.
+/// Whether `mount` is a bind mount whose host path must be created if it is missing. The engine creates missing paths
+/// only for mounts given as `source:target` strings in `HostConfig.Binds`.
 pub(crate) fn should_create_bind_source(mount: &Mount) -> bool {
     mount.kind == "bind" && mount.bind_options.as_ref().is_some_and(|options| options.create_mountpoint)
 }

@@ -235,7 +235,8 @@ impl NetworkResponse {
         Self::from_spec(&stored.spec, stored.id.to_string(), stored.meta.created_at, stored.vni)
     }
 
-    /// Combines a swarm network's stored state with its containers and peers on this node.
+    /// Builds the response for a swarm network from the managers' record of it (`stored`) and from its containers and
+    /// peers on this node (`local`).
     pub(crate) fn from_swarm_and_local_state(stored: &ClusterNetwork, local: &NetworkInfo) -> Self {
         let local = Self::from_local_network(local).shared;
         let mut network = Self::from_swarm_network(stored);
@@ -334,7 +335,7 @@ impl NetworkResponse {
         PREDEFINED.contains(&self.name.as_str())
     }
 
-    /// Whether the network matches the list filters.
+    /// Whether the network matches the filters of `GET /networks`. `in_use` is needed for the `dangling` filter.
     ///
     /// # Errors
     /// A filter value is invalid.

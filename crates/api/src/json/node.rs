@@ -72,7 +72,8 @@ pub(crate) fn node_state_name(state: NodeState) -> &'static str {
     }
 }
 
-/// Returns a manager's reachability as the API names it. A manager that does not vote yet is `unknown`.
+/// Returns a manager's `Reachability` value for the API. It is `unknown` for a Raft learner, a manager that is not yet
+/// a voter.
 pub(crate) fn reachability_name(status: &skep_model::node::ManagerStatus) -> &'static str {
     match (status.learner, status.reachable) {
         (true, _) => "unknown",

@@ -51,8 +51,8 @@ pub(super) fn remove_spec_fields(spec: &mut ServiceSpec, parts: &BTreeSet<String
     PARTS.iter().filter(|(name, ..)| parts.contains(*name)).for_each(|(.., remove)| remove(spec));
 }
 
-/// Unsets the task template's fields that are named in `left_out`, which are those that the client omitted from the
-/// service spec.
+/// Unsets the fields of the task template `task` whose names are in `left_out`. `left_out` lists the optional fields
+/// that the client omitted from the service spec.
 pub(super) fn without_omitted_fields(task: TaskSpec, left_out: &BTreeSet<String>) -> TaskSpec {
     let mut service = ServiceSpec { task_template: task, ..ServiceSpec::default() };
     remove_spec_fields(&mut service, left_out);

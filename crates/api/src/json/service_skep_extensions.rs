@@ -5,7 +5,8 @@ use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRun, ScheduledRunResult};
 use skep_model::service::Service;
 
-/// Builds the `Skep` field. Returns `None` if the service has no skep-specific state.
+/// Builds the `Skep` field of a service's JSON, which holds the state that Docker's API has no field for. Returns
+/// `None` if the service has no such state.
 pub(super) fn build_service_extensions(service: &Service) -> Option<ServiceExtensions> {
     let extensions = ServiceExtensions {
         image_id: service.spec.task.container.image_pin.as_ref().map(|pin| pin.id.clone()),

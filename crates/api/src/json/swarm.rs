@@ -138,11 +138,11 @@ impl FromModel for ExternalCa {
     }
 }
 
-/// Checks that a Raft tick setting is zero or unchanged.
+/// Checks that a swarm update does not change the Raft tick setting `name`: the requested value `wanted` must be zero
+/// (unset) or equal to `present`.
 ///
 /// # Errors
-/// The value differs from the current one. It cannot be changed, because managers choose their election timing
-/// themselves.
+/// The request changes the value. That is not supported, because skep's managers choose their own election timing.
 fn reject_raft_tick_change(name: &str, present: u32, wanted: u32) -> Result<()> {
     if wanted == 0 || wanted == present {
         return Ok(());
@@ -281,8 +281,10 @@ pub(crate) fn encode_base64(bytes: &[u8]) -> String {
 wrapper!(ClusterInfo(shared::ClusterInfo));
 
 impl ClusterInfo {
-    /// Builds the API's description of the swarm. Its `TLSInfo` is copied from the node description `trust`, so that
-    /// node must already use the swarm's desired root CA and certificate issuer.
+    /// Builds the API's description of the swarm, with the join tokens if `with_tokens` is set.
+    ///
+    /// `TLSInfo` is copied from `trust`. The caller must therefore pass the description of a node that already has the
+    /// swarm's desired root CA and certificate issuer.
     pub(crate) fn from_model(cluster: &Cluster, trust: &NodeDescription, with_tokens: bool) -> Self {
         let pools: Vec<String> = cluster.default_address_pools.iter().map(ToString::to_string).collect();
         Self(shared::ClusterInfo {

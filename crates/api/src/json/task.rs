@@ -23,9 +23,9 @@ pub(crate) const FILTERS: [&str; 8] =
 wrapper!(Task(shared::Task));
 
 impl Task {
-    /// Converts a task to the API type. If the task's `service` still exists, the fields that the client omitted from
-    /// its spec are omitted here too. The task's `node` and the swarm's `networks` are needed to describe its network
-    /// attachments.
+    /// Converts a task to the API type. If the task's `service` still exists, optional fields that the client left out
+    /// of the service spec are also left out of the task's spec. `node` (the task's node) and `networks` (all swarm
+    /// networks) are used to describe the task's network attachments.
     pub(crate) fn from_model(
         task: &Model,
         service: Option<&Service>,
@@ -63,8 +63,8 @@ impl Task {
     }
 }
 
-/// Returns the `NetworksAttachments` entry for the ingress network, if the task publishes ports through the routing
-/// mesh. The address shown is that of the task's node. The entry is provided because monitoring tools use it to
+/// Returns a task's `NetworksAttachments` entry for the ingress network, if the task publishes ports through the
+/// routing mesh. The entry shows the ingress address of the task's node. It exists because monitoring tools use it to
 /// discover tasks.
 fn ingress_network_attachment_json(
     task: &Model,

@@ -3,7 +3,8 @@
 
 use http::Method;
 
-/// Forwardable container calls, as the method and the path segment after the container name.
+/// The container API calls that can be forwarded to another node. Each entry is an HTTP method and the `ACTION` in
+/// `/containers/NAME/ACTION`.
 const CONTAINER_CALLS: [(Method, &str); 13] = [
     (Method::GET, "json"),
     (Method::GET, "logs"),

@@ -41,8 +41,8 @@ const EXECS_MAX: usize = 4096;
 /// they are parsed in memory before being passed to the client.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// Middleware that forwards calls for task containers on other nodes, and passes all other requests to the inner
-/// router.
+/// Middleware that forwards an API request to another node if it concerns a task container on that node. All other
+/// requests go to the inner router.
 #[derive(Clone)]
 pub(crate) struct TaskRequestForwarder {
     inner: Router,
@@ -54,11 +54,12 @@ pub(crate) struct TaskRequestForwarder {
 enum RequestDestination {
     /// The request is handled on this node, unchanged.
     Here,
-    /// A task's container on this node or another.
+    /// The request concerns the container of this swarm task, which runs either on this node or on another.
     Task(Box<RequestedSwarmTask>),
-    /// The request is handled on this node, after the name in its path is replaced by this container ID.
+    /// The request is handled on this node, after replacing the container name in its path with the container ID held
+    /// here.
     HereAs(String),
-    /// An exec on another node.
+    /// The request concerns an exec on another node, and is forwarded to the node with this ID.
     Exec(NodeId),
 }
 
@@ -224,10 +225,11 @@ fn rewrite_path_to_container_id(mut request: Request, container: &str, verb: &st
     Ok(request)
 }
 
-/// Adds a task's fields to the inspect response of its container.
+/// Adds the fields of a swarm task to the `inspect` response of the task's container.
 ///
-/// `docker inspect TASK_ID` tries the container endpoint first, and that lookup succeeds here, so the response must
-/// describe the task too. The task's `ID` is left out, because clients would mistake it for the container's `Id`.
+/// `docker inspect TASK_ID` tries the container endpoint before the task endpoint. In skep the container endpoint
+/// accepts task IDs, so its response must describe the task too. The task's `ID` is left out, because clients would
+/// mistake it for the container's `Id`.
 async fn add_task_fields_to_inspect(found: &RequestedSwarmTask, response: Response) -> Result<Response, ApiError> {
     let mut shown: serde_json::Map<String, serde_json::Value> =
         serde_json::from_slice(&read_body(response.into_body()).await?).map_err(|_| malformed_response_error())?;

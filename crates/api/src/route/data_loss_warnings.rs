@@ -13,9 +13,11 @@ use std::time::Duration;
 /// Timeout for image lookups. It is short because a warning should not delay the response.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns warnings about data that a service would lose when its tasks are replaced. The image in `spec` must already
-/// be resolved. There are no warnings if only the replica count differs from the previous spec, `before`.
-/// `listed` holds the nodes' images of that name, if the caller has already asked the leader for them.
+/// Returns warnings about data that a service would lose when its tasks are replaced.
+///
+/// The image in `spec` must already be resolved. `before` is the previous spec in the case of an update; an update that
+/// only scales the service gets no warnings. `listed` saves a lookup if the caller has already asked the leader which
+/// images of that name each node has.
 pub(super) async fn collect_data_loss_warnings(
     backend: &ApiBackend,
     control: &ControlApi,

@@ -30,8 +30,8 @@ use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
 const PRUNE_FILTERS: [&str; 4] = ["dangling", "label", "label!", "until"];
-/// Query parameter of `GET /images/get`: `files` exports the filesystem, and `platforms` exports several images as one
-/// multi-platform image.
+/// The query parameter of `GET /images/get` that selects the export format. The value `files` exports an image's
+/// filesystem, and `platforms` exports several images as one multi-platform image.
 const FORM_PARAMETER: &str = "form";
 /// The query parameter for pushing a multi-platform image. It lists the image ID for each platform, separated by
 /// commas.

@@ -48,17 +48,17 @@ async fn check_backup_dir_writable(query: QueryParams) -> HandlerResult {
     no_content_response()
 }
 
-/// Tells the leader which backups of each volume in the request it may delete as too old. Only those made since the
-/// volume's last restore qualify; see [`backup_series_since_restore`].
+/// Handles the leader's question of which backups it is allowed to delete under the retention limit, for each volume in
+/// the request. Only backups made since the volume's last restore qualify; see [`backup_series_since_restore`].
 async fn get_prunable_backup_series(State(backend): State<ApiBackend>, body: Body) -> HandlerResult {
     ok_json(&backup_series_since_restore(&backend.engine, &read_backup_request(body).await?))
 }
 
-/// Returns, for each volume in `backup`, the range of its backups that may be deleted as too old. The range starts at
-/// the volume's last restore, so that earlier backups are kept.
+/// Returns, for each volume in `backup`, the time range in which old backups are allowed to be deleted. The range
+/// starts no earlier than the volume's last restore, so backups from before the restore are kept.
 ///
-/// The node works this out itself, because the leader learns of a restore only from the node's next report, and a
-/// backup may run before then.
+/// This is computed on the volume's node and not on the leader. The leader learns of a restore only from the node's
+/// next report, and a backup could run before that.
 fn backup_series_since_restore(engine: &Engine, backup: &NodeBackupRequest) -> Vec<VolumeBackupSeries> {
     let adjust = |series: &VolumeBackupSeries| {
         let restored_at =

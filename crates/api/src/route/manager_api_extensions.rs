@@ -39,8 +39,9 @@ pub(crate) async fn list_images_on_all_nodes(State(backend): State<ApiBackend>) 
     ok_json(&copies)
 }
 
-/// Reports which image a service would run for the name in `?image=` if that image was built on a swarm node: its ID,
-/// and the worker that built it. With `?service=`, the answer is for an update of that existing service.
+/// Reports which locally built image, if any, a service would run for the image name in `?image=`. The response has the
+/// image's ID and the swarm worker node that built it. With `?service=`, the answer applies to an update of that
+/// existing service.
 pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, query: QueryParams) -> HandlerResult {
     let control = backend.swarm.manager_handle()?;
     let before = query.get_nonempty("service").and_then(|name| control.service(name).ok());

@@ -41,8 +41,8 @@ fn node_health_json(node: &Node, ahead: Option<i64>) -> Value {
     })
 }
 
-/// Measures by at least how many seconds the clock of `node` differs from the local clock. The result is positive if
-/// that node is ahead, negative if it is behind, and `None` if it does not respond.
+/// Returns a lower bound, in seconds, for the difference between the clock of `node` and the local clock. The result is
+/// positive if `node` is ahead, negative if it is behind, and `None` if it does not respond.
 async fn clock_offset_seconds(control: &ControlApi, node: &Node) -> Option<i64> {
     // Every response has a `Date` header, even a 404.
     let path = format!("/v{API_VERSION}{PATH}");
@@ -55,8 +55,11 @@ async fn clock_offset_seconds(control: &ControlApi, node: &Node) -> Option<i64> 
     Some(clock_offset_beyond_round_trip(before, date.into(), Utc::now()))
 }
 
-/// Returns how many seconds `node_time`, a time truncated to whole seconds, lies outside the interval from `before` to
-/// `after`.
+/// Returns the part of a clock difference, in seconds, that the request's round trip cannot explain.
+///
+/// `before` and `after` are the local times at which the request was sent and answered. `node_time` is the other node's
+/// time, truncated to whole seconds. The result is 0 if it lies between the two, positive if it is later and negative
+/// if it is earlier.
 fn clock_offset_beyond_round_trip(before: DateTime<Utc>, node_time: DateTime<Utc>, after: DateTime<Utc>) -> i64 {
     let ahead = node_time - after;
     let behind = before - node_time - chrono::Duration::seconds(1);

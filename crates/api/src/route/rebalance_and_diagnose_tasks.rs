@@ -45,8 +45,8 @@ pub(crate) async fn explain_why_task_not_running(
     ok_json(&Why::from_model(&add_no_leader_explanation(&control, control.diagnose_task(&name)?)))
 }
 
-/// If the swarm has no leader, adds that fact at the top of `why`, the list of reasons why tasks are not running. It
-/// comes first because the other reasons may then be out of date.
+/// `why` explains why tasks are not running. If the swarm has no leader, this adds that fact as the first reason,
+/// because the other reasons could then be out of date.
 fn add_no_leader_explanation(control: &ControlApi, mut why: ModelWhy) -> ModelWhy {
     if control.require_swarm_has_leader().is_err() {
         why.causes.insert(0, no_leader_message(&control.nodes()));

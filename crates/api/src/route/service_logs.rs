@@ -102,8 +102,8 @@ enum ServiceOrTask {
 }
 
 impl ServiceOrTask {
-    /// Returns the tasks of this log request that have a container. Returns `None` if there are no such tasks and none
-    /// can appear later.
+    /// Returns the requested task, or the requested service's tasks, but only those that have a container. Returns
+    /// `None` if there are no such tasks and none can appear later.
     fn tasks_with_containers(&self, control: &ControlApi) -> Option<Vec<Arc<Task>>> {
         let (all, more) = match self {
             Self::Service(id) => {
@@ -233,7 +233,8 @@ impl TaskLogReader {
         }
     }
 
-    /// Returns the log details of the task's container, and its lines.
+    /// Opens a task's log. Returns the container's log attributes, as shown by `logs --details`, and the source of its
+    /// lines.
     async fn open_task_log(&self, task: &Task, options: LogOptions) -> Result<(String, LogSource)> {
         if task.node_id != *self.control.node_id() {
             let lines = open_remote_log(&self.control, task, options).await?;
@@ -285,8 +286,9 @@ impl LogSource {
     }
 }
 
-/// Returns the attributes that identify a task on each of its log lines. The client turns them into the prefix
-/// `web.1.id@node | `. They follow the container's own details, because clients take the last value of a name.
+/// Returns the `name=value` attributes to send with each log line of a task: `container_details`, followed by the node,
+/// service and task IDs. The client turns these IDs into a prefix such as `web.1.id@node | `. The IDs come last
+/// because, if a name occurs twice, clients use its last value.
 fn task_log_details(task: &Task, container_details: &str) -> String {
     let separator = if container_details.is_empty() { "" } else { "," };
     format!(

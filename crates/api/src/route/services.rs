@@ -96,9 +96,9 @@ pub(crate) async fn create(
     Ok(json_reply(StatusCode::CREATED, &response))
 }
 
-/// Records in a new or updated service `spec` the exact image to run, if that image was built on a node rather than
-/// pulled from a registry. Returns all warnings about the spec for the API response. `present` is the service being
-/// updated, if any.
+/// Prepares the `spec` of a service that is being created or updated, and returns all warnings about it for the API
+/// response. If the image was built on a swarm node rather than pulled from a registry, the exact image to run is
+/// recorded in `spec`. `present` is the service being updated, if any.
 async fn resolve_image_and_collect_warnings(
     backend: &ApiBackend,
     control: &ControlApi,
@@ -125,10 +125,12 @@ async fn resolve_image_and_collect_warnings(
     Ok(all)
 }
 
-/// Looks among the images built on nodes for the one that a service should run. `same` is the existing service, if its
-/// image name is unchanged. In that case the lookup happens only for a forced update or a redeploy (`should_resolve`),
-/// so that scaling and other edits never roll out a different image. Also returns the nodes' images of that name, if
-/// the leader listed them.
+/// Looks up the image that a service should run among the images built on swarm nodes. The second result lists each
+/// node's images of that name, if that list was fetched from the leader.
+///
+/// `same` is the existing service, if this is an update that keeps the image name. In that case the lookup is done only
+/// for a forced update or a redeploy (`should_resolve`), so that scaling and other edits never roll out a different
+/// image.
 async fn resolve_service_image_id(
     backend: &ApiBackend,
     control: &ControlApi,
@@ -151,8 +153,9 @@ async fn resolve_service_image_id(
     }
 }
 
-/// Returns a warning for each newly added `type=image` mount whose image exists only on a worker. Other nodes cannot
-/// fetch that image, because the spec records an exact image ID only for the service's main image.
+/// Returns a warning for each newly added `type=image` mount whose image exists only on a worker node. Other nodes
+/// cannot fetch such an image: they would need its exact ID, and the spec records that only for the service's main
+/// image.
 async fn image_mount_warnings(
     backend: &ApiBackend,
     control: &ControlApi,

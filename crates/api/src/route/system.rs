@@ -90,7 +90,8 @@ fn count_containers_and_images(backend: &ApiBackend) -> ObjectCounts {
     counts
 }
 
-/// Returns the warnings of `info` about the swarm.
+/// Returns the swarm-related warnings for `GET /info`: that the swarm has no leader, and that it has exactly two
+/// managers.
 fn swarm_warnings(backend: &ApiBackend, managers: usize) -> impl Iterator<Item = &'static str> {
     let leaderless = backend.swarm.manager_handle().is_ok_and(|control| control.require_swarm_has_leader().is_err());
     let stale = leaderless.then_some(LEADERLESS_WARNING);

@@ -125,7 +125,8 @@ async fn abort_move(
     no_content_response()
 }
 
-/// Removes a volume that was moved to another node, along with the stopped task containers that still mount it.
+/// Removes this node's copy of a volume after the volume was moved to another node. Stopped task containers that still
+/// mount it are removed too.
 async fn remove_moved_volume(State(backend): State<ApiBackend>, NameParam(name): NameParam) -> HandlerResult {
     for info in backend.engine.list_containers() {
         if is_task_container(&info)

@@ -54,8 +54,8 @@ pub(crate) async fn remove(
     no_content_response()
 }
 
-/// Sets or clears the flag that marks a volume on this node as outdated because services use the volume of the same
-/// name on another node. Only the leader calls this.
+/// Sets or clears the "stale" flag of a volume on this node. A volume is stale if services now use the volume of the
+/// same name on another node. Only the swarm's leader calls this endpoint.
 pub(crate) async fn mark_volume_copy_stale(
     State(backend): State<ApiBackend>,
     NameParam(name): NameParam,

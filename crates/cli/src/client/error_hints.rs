@@ -36,8 +36,8 @@ const HINTS: [(&str, &str); 8] = [
     ("the shim ended without a reason", "'skep system doctor' lists the container features that this machine lacks."),
 ];
 
-/// Pairs of a phrase in the daemon's error messages and the text to show instead. The message that the swarm has no
-/// leader is reworded because there may be a leader that this manager cannot reach.
+/// Phrases in the daemon's error messages, each paired with the text that the CLI shows instead. The daemon's claim
+/// that the swarm has no leader is reworded, because there could be a leader that this manager cannot reach.
 const REWORDINGS: [(&str, &str); 2] = [
     ("\"docker swarm ", "\"skep swarm "),
     ("the swarm does not have a leader at present", "this manager hears of no leader ('skep system doctor' says more)"),

@@ -38,7 +38,8 @@ pub(crate) async fn dispatch(said: &ConnectionSettings, verb: ContextCommand) ->
     }
 }
 
-/// Looks up a context by name. The default context is derived from the environment.
+/// Looks up a Docker context by name. The `default` context is not stored, but derived from `--host` and the
+/// environment.
 fn find_context(said: &ConnectionSettings, store: &ContextStore, name: &str) -> Result<DockerContext> {
     if name != DEFAULT {
         return store.get(name);

@@ -14,8 +14,8 @@ pub(crate) fn platform_to_json(typed: &str) -> String {
     Value::Object(parts.collect()).to_string()
 }
 
-/// Checks that each image was built for the platform `typed`, the value of `--platform`. The flag only checks and does
-/// not select, because skep stores a single platform per image.
+/// Checks that each image was built for the platform `typed`, the value of `--platform`. skep stores only one platform
+/// per image, so this flag cannot select among several and only verifies the stored one.
 ///
 /// # Errors
 /// An image has another platform or does not exist.

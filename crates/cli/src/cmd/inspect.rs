@@ -7,7 +7,8 @@ use crate::{Client, CommandError, CommandResult, format};
 use anyhow::anyhow;
 use bytes::Bytes;
 
-/// An inspectable object type: its `--type` name, its API path and its Go type name for templates.
+/// An object type that `inspect` supports. Holds its `--type` name, its API path, and the name of Docker's Go type for
+/// it, which determines the field names in `--format` templates.
 pub(crate) struct ObjectKind {
     name: &'static str,
     path: &'static str,

@@ -24,8 +24,8 @@ pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<String> {
 
 /// Reads a passphrase file and returns the passphrases to try when restoring a backup.
 ///
-/// These are the file's first line in its normal form, and the same line with any byte order mark and whitespace kept.
-/// The second is needed because skep 0.1.0 encrypted backups with the raw line.
+/// The first candidate is the file's first line as [`read_passphrase`] reads it. The second is the raw line, including
+/// any byte order mark and whitespace, because skep 0.1.0 encrypted backups with that.
 ///
 /// # Errors
 /// The file cannot be read or holds no passphrase.

@@ -98,8 +98,9 @@ fn is_same_repository(left: &str, right: &str) -> bool {
     }
 }
 
-/// Downloads the plugin `remote` after the user has granted its privileges; `grant_all` skips the prompt. `verb` is the
-/// API path of the pull or upgrade endpoint, and `doing` names the operation in the error if the user declines.
+/// Asks the user to grant the privileges that the plugin reference `remote` requires, then downloads the plugin.
+/// `grant_all` skips the prompt. `verb` is the API path of the pull or upgrade endpoint. `doing` names the operation in
+/// the error message if the user declines.
 async fn grant_privileges_and_pull(
     client: &Client,
     remote: &str,

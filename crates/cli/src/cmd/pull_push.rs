@@ -75,7 +75,8 @@ pub(super) async fn push_images(client: &Client, image: &str, images: &[String],
     stream::for_each_json_line(response, |line| progress.show_message(&line)).await
 }
 
-/// `search`: searches a registry. skep's daemon rejects this, because registries have no common search API.
+/// `skep search`: asks the daemon to search a registry for images. A skep daemon rejects the request, because
+/// registries have no common search API.
 pub(crate) async fn search(client: &Client, flags: &SearchFlags) -> CommandResult {
     let limit = flags.limit.to_string();
     let options =

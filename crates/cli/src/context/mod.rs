@@ -54,11 +54,11 @@ impl ConnectionSettings {
     }
 }
 
-/// Resolves the daemon's address and TLS connector from the context, flags and environment. The address is `None` if
-/// the environment or the default applies.
+/// Resolves the daemon's address and TLS connector from the Docker context, flags and environment. The address is
+/// `None` if the client should use `SKEP_HOST`, `DOCKER_HOST` or the default socket.
 ///
 /// # Errors
-/// The context does not exist, or a key cannot be used.
+/// The context does not exist, or a TLS key cannot be used.
 pub(crate) fn resolve_daemon_endpoint(
     said: &ConnectionSettings,
     flags: &TlsFlags,

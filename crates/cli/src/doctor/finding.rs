@@ -3,9 +3,9 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Severity {
     Ok,
-    /// Something does not work, or will soon stop working.
+    /// A finding of medium severity: some feature does not work, or will soon stop working.
     Warning,
-    /// Containers cannot be run or reached.
+    /// A finding of the highest severity: containers cannot run or cannot be reached over the network.
     Problem,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Finding {
     pub(super) found: String,
     /// The text that tells the user what the problem breaks. Empty if the check passed.
     pub(super) cost: String,
-    /// The fix, if there is one.
+    /// The text that tells the user how to fix the problem. Empty if there is no fix to suggest.
     pub(super) remedy: String,
 }
 

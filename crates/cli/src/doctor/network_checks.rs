@@ -8,12 +8,13 @@ use serde_json::Value;
 
 /// The prefix of those warnings in the `/info` response that come from skep's network daemon.
 const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
-/// The text in a network warning that separates the description of the failure from the commands that fix it.
+/// The substring of a network warning that separates the description of the failure from the suggested commands, as in
+/// `FAILURE: type COMMANDS`.
 const REMEDY_SEPARATOR: &str = ": type ";
-/// Substrings that identify warnings about a host firewall which blocks container traffic and which skep cannot
-/// reconfigure.
+/// Substrings that identify the daemon's warnings that a host firewall blocks container traffic and skep cannot
+/// reconfigure that firewall.
 const FIREWALL_REFUSES: [&str; 2] = [" refuses packets of containers", " refuses what comes for ports"];
-/// The phrase that precedes the suggested fix in the daemon's warning that another program owns an nftables table.
+/// In the daemon's warning that another program owns an nftables table, the suggested fix follows this phrase.
 const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
 pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {

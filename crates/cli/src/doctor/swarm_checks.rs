@@ -8,8 +8,8 @@ use serde_json::Value;
 
 /// Maximum clock skew between nodes. More makes the timestamps in logs and events misleading.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 5;
-/// The smallest fraction of its lifetime that a node certificate should have left. Certificates are renewed after 50%
-/// to 80% of their lifetime, so a smaller remainder means that renewal has failed.
+/// `skep doctor` reports a node certificate that has less than this fraction of its lifetime left. Certificates are
+/// renewed after 50% to 80% of their lifetime, so such a small remainder means that renewal has failed.
 const CERT_LIFETIME_LEFT_MIN: f64 = 0.15;
 /// The default lifetime of node certificates.
 const CERT_LIFETIME_SECONDS: f64 = 90.0 * 24.0 * 3600.0;

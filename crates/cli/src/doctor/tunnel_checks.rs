@@ -5,8 +5,10 @@ use serde::Deserialize;
 use serde_json::Value;
 use skep_api_types::node::TunnelProblem;
 
-/// Combines this node's current problems from `verification` with those that the other `nodes` have reported to the
-/// managers. `nodes` is empty on a worker.
+/// Returns a finding for each problem with the overlay network tunnels between nodes.
+///
+/// This node's problems come from `verification`, the response of `/skep/networks/verify`. Those of other nodes come
+/// from `nodes`, the swarm's node list, which is empty on a worker node. `own_id` is this node's ID.
 pub(super) fn run_tunnel_checks(verification: &Value, nodes: &[Value], own_id: &Value) -> Vec<Finding> {
     let others = nodes.iter().filter(|node| node["ID"] != *own_id);
     // The field is missing if there are no problems.

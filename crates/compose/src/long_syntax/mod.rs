@@ -31,8 +31,8 @@ pub(crate) struct LongSyntaxRewriter<'a> {
     pub(crate) purpose: DeploymentTarget,
     /// Whether variables have been interpolated.
     pub(crate) interpolated: bool,
-    /// Whether to leave a service's invalid values unchanged, deferring the error until the service is created
-    /// ([`validate_service_values`]).
+    /// Whether to leave a service's invalid values unchanged instead of failing. [`validate_service_values`] then
+    /// reports them when the service's containers are created.
     pub(crate) lenient: bool,
     /// Whether to leave relative paths as written. Paths of files that must be read during loading are resolved anyway.
     pub(crate) keep_paths: bool,
@@ -50,8 +50,8 @@ impl<'a> LongSyntaxRewriter<'a> {
         !self.interpolated && short.as_text().is_some_and(|text| text.contains('$'))
     }
 
-    /// Returns `long`, the result of converting a value to the long syntax. If the conversion failed and lenient mode
-    /// is on, returns the original value from `written` instead.
+    /// Returns `long`, the result of converting a value to compose's long syntax. If that is an error and the `lenient`
+    /// field is set, returns the unconverted value instead, which the callback `written` provides.
     fn keep_invalid_value_if_lenient<T>(&self, written: impl FnOnce() -> T, long: Result<T>) -> Result<T> {
         match long {
             Err(_) if self.lenient => Ok(written()),
@@ -167,8 +167,9 @@ fn rewrite_service(node: &mut Node, base: &LongSyntaxRewriter<'_>) -> Result<()>
     Ok(())
 }
 
-/// Handles duplicate entries in the service's list `key`. For `skep compose`, the later entry wins. For a stack,
-/// duplicate ports and volumes are an error, because the swarm would reject them midway through the deployment.
+/// Handles duplicate entries in one of a service's lists, such as `ports`; `key` names the list. For `skep compose`,
+/// the later entry wins. For a swarm stack, duplicate ports and volumes are an error, because the swarm would otherwise
+/// reject them midway through the deployment.
 fn drop_or_reject_duplicate_items(key: &str, value: &Node, base: &LongSyntaxRewriter<'_>) -> Result<Value> {
     match first_duplicate(key, value.list_items()) {
         Some(double) if base.purpose == DeploymentTarget::Stack && matches!(key, "ports" | "volumes") => {

@@ -16,8 +16,8 @@ use std::time::Duration;
 const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl MembershipController {
-    /// Restarts the agent and manager with a new address whenever the host loses the advertised one. Tasks keep
-    /// running.
+    /// Watches the host's IP addresses. Whenever the address that this node advertises disappears, restarts the swarm
+    /// agent and manager with a new one. Tasks keep running.
     pub(super) async fn watch_host_addresses(self: Arc<Self>) {
         loop {
             tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
@@ -167,8 +167,8 @@ fn host_lost_detected_address(settings: &SwarmSettings, interfaces: &[NetworkInt
         || gone(&settings.named.data_path, &settings.data_path_addr)
 }
 
-/// Returns whether the value `named` of a flag such as `--advertise-addr` leaves the IP address to be detected. That is
-/// the case if it is empty or an interface name rather than an IP address.
+/// Whether the IP address for a flag such as `--advertise-addr` is detected automatically. `named` is the flag's value,
+/// and the result is `true` if it is empty or an interface name rather than an IP address.
 fn is_auto_detected(named: &str) -> bool {
     !split_host_port(named, DEFAULT_PORT).is_ok_and(|(host, _)| host.parse::<IpAddr>().is_ok())
 }
@@ -198,9 +198,9 @@ fn replace_detected_addresses(
     moved
 }
 
-/// Whether the host's new address `found` looks like the result of losing the DHCP lease for `previous`, because it is
-/// link-local or of the other IP family. The node must not switch to such an address, since it would not switch back
-/// when the lease returns.
+/// Whether the host's address changed from `previous` to `found` probably because a DHCP lease was lost. This is
+/// assumed if `found` is link-local or of the other IP family. The node must not switch to such an address, since it
+/// would not switch back when the lease returns.
 fn address_suggests_lost_dhcp_lease(previous: &str, found: &str) -> bool {
     let [Ok(previous), Ok(found)] = [previous, found].map(|address| strip_port(address).parse::<IpAddr>()) else {
         return false;

@@ -12,12 +12,12 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Initial delay between attempts to notify disconnected workers. It is short because they must reconnect before their
-/// tasks are rescheduled.
+/// Initial delay between attempts to tell disconnected worker nodes the leader's new address. It is short because they
+/// must reconnect before their tasks are rescheduled.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// Controls the back-off when notifying workers of the leader's new address. The next delay is the time since the first
-/// attempt divided by this number.
+/// Controls the back-off between attempts to tell worker nodes the leader's new address. The next delay is the time
+/// since the first attempt divided by this number, clamped to the range from `PAUSE_MIN` to `PAUSE_MAX`.
 const PAUSE_DIVISOR: u32 = 30;
 const CONCURRENT_CALLS_MAX: usize = 128;
 
@@ -51,7 +51,8 @@ pub(super) async fn send_address_to_disconnected_workers(
     }
 }
 
-/// Returns the last known addresses of workers without a session. Empty unless this manager is the leader.
+/// Returns the last known addresses of the worker nodes whose agents are not connected. Empty unless this manager is
+/// the leader.
 fn disconnected_worker_addresses(control: &ControlApi) -> Vec<SocketAddr> {
     if control.leader_id().as_ref() != Some(control.node_id()) {
         return Vec::new();

@@ -110,10 +110,11 @@ impl MembershipController {
         }
     }
 
-    /// Returns this node's swarm settings for `--force-new-cluster`. The current addresses are kept unless the user
-    /// gives an address, in which case the addresses are resolved as for a new swarm.
+    /// Returns this node's swarm settings for `--force-new-cluster`. If the user gave no address, the current addresses
+    /// are kept. Otherwise all addresses are resolved as for a new swarm.
     ///
-    /// The default listen address does not count as given, because clients send it even if the user named none.
+    /// A request with the default listen address counts as giving none, because clients send that value even if the
+    /// user did not specify it.
     fn settings_for_force_new_cluster(
         &self,
         present: &SwarmSettings,

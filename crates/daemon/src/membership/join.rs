@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Time that a join request waits. A slower join continues in the background.
+/// How long a `swarm join` API request waits for the join to finish. A slower join continues in the background.
 const JOIN_WAIT_MAX: Duration = Duration::from_secs(20);
 
 impl MembershipController {
@@ -29,10 +29,11 @@ impl MembershipController {
         if wait_until_joined(&*joined?).await { Ok(()) } else { Err(Error::unavailable(JOIN_TIMEOUT)) }
     }
 
-    /// Obtains a node certificate from a manager, then starts the agent and, for a manager node, the manager.
+    /// Obtains a node certificate from an existing manager, then starts this node's agent and, if it joins as a
+    /// manager, its own manager.
     ///
-    /// The join is not undone if connecting then times out. Raft may already count this node as a voter, so withdrawing
-    /// it could cost the other managers their quorum.
+    /// If connecting to the swarm then times out, the join is not undone. Raft could already count this node as a
+    /// voter, and withdrawing it could cost the other managers their quorum.
     async fn try_join_swarm(&self, request: SwarmJoinRequest, settings: SwarmSettings) -> Result<Arc<JoinedNode>> {
         self.deps.store.save_settings(&settings)?;
         let certificates = self.certificate_store();

@@ -10,9 +10,9 @@ use std::time::Duration;
 const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETIRE_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// If this node is being demoted from manager to worker, waits until that has finished, because the node may not leave
-/// the swarm before then. A user can ask too early, since the node is listed as a worker shortly before the demotion is
-/// complete.
+/// If this node is being demoted from manager to worker, waits until that has finished, because the node is not allowed
+/// to leave the swarm before then. A user can run `swarm leave` too early, since the node is listed as a worker shortly
+/// before the demotion is complete.
 pub(super) async fn wait_for_demotion(participant: &JoinedNode) {
     let stored = participant.manager_handle().and_then(|control| control.node(participant.node_id.as_str()).ok());
     // Raft may have removed this manager before it learned of the demotion, so check the agent's session too.
@@ -25,7 +25,7 @@ pub(super) async fn wait_for_demotion(participant: &JoinedNode) {
 }
 
 /// Asks the other managers to remove this manager from the Raft group before the node leaves the swarm. If the request
-/// fails, it remains a member that they list as unreachable.
+/// fails, this manager stays in the group and is listed there as unreachable.
 pub(super) async fn leave_raft(participant: &JoinedNode) {
     let Some(control) = participant.manager_handle() else { return };
     let leaving = async {

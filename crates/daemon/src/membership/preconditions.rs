@@ -42,10 +42,10 @@ pub(crate) fn not_ready_error() -> Error {
     Error::unavailable(format!("{NOT_A_MANAGER} Manager is being prepared or has trouble connecting to the cluster."))
 }
 
-/// Checks whether this node may leave the swarm. A manager may leave only with `force`.
+/// Checks that this node is allowed to leave the swarm. A manager needs `force`.
 ///
 /// `has_manager` says whether the node has manager state on disk. Such a node needs `force` even if its manager is not
-/// running, because it may hold the last copy of the swarm's state.
+/// running, because it could hold the last copy of the swarm's state.
 pub(crate) fn check_may_leave(state: &MembershipState, has_manager: bool, force: bool) -> Result<()> {
     match state {
         MembershipState::Outside => Err(Error::unavailable(NOT_IN_SWARM)),

@@ -39,7 +39,8 @@ pub(crate) struct CacheMountSpec {
     pub(crate) gid: u32,
 }
 
-/// The directory that a new cache mount is filled from, given as image layers (topmost first) and a path inside them.
+/// The initial content of a new cache mount: the layers of an image (topmost first), and the path of the directory in
+/// that image to copy.
 pub(crate) type InitialCacheContent = (Vec<PathBuf>, String);
 
 /// Metadata and size of a cache mount on disk.

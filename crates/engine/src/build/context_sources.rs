@@ -23,11 +23,12 @@ pub enum BuildContextSource {
     Address(String),
 }
 
-/// An additional build context (`--build-context NAME=...`). In `FROM` and `--from`, it takes precedence over a stage
-/// or image with the same name.
+/// An additional build context (`--build-context NAME=...`). When `FROM` or `--from` uses `NAME`, this context takes
+/// precedence over a stage or image of that name.
 pub enum NamedBuildContext {
     Image(String),
-    /// The path of a subdirectory of the main build context, which is moved out of there and used as the named context.
+    /// The named context is this subdirectory of the main build context. The subdirectory is moved out of the main
+    /// context.
     Directory(String),
     Files(BuildContextSource),
 }

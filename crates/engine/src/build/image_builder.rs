@@ -29,7 +29,7 @@ pub struct ImageBuilder {
 pub struct PruneOptions {
     /// Whether to also clear the cache of build step results, and remove the images that only that cache references.
     pub all: bool,
-    /// How many bytes of the most recently used caches to keep.
+    /// The most recently used caches are kept, up to this total size in bytes.
     pub keep_bytes: u64,
     /// Prunes only caches unused since this time.
     pub unused_since: Option<Timestamp>,
@@ -123,7 +123,7 @@ fn prune_cache_mounts(caches: &CacheMounts, options: &PruneOptions) -> Result<Pr
     Ok(pruned)
 }
 
-/// Selects the caches to prune from `records`, which are sorted least recently used first. Pure.
+/// Selects the cache mounts to prune from `records`, which must be sorted least recently used first.
 fn select_caches_to_prune<'a>(records: &'a [CacheMountInfo], options: &PruneOptions) -> Vec<&'a CacheMountInfo> {
     let mut left: u64 = records.iter().map(|record| record.size).sum();
     let mut select_for_pruning = Vec::new();
@@ -140,7 +140,8 @@ fn select_caches_to_prune<'a>(records: &'a [CacheMountInfo], options: &PruneOpti
     select_for_pruning
 }
 
-/// Clears the step cache and removes its images that are untagged and unused.
+/// Clears the cache of build step results, and removes the images that it referenced if they are untagged and unused.
+/// Images whose IDs are in `needed` are kept.
 fn prune_step_cache(builds: &ImageBuilder, needed: &BTreeSet<String>) -> Result<PruneReport> {
     let images = builds.images();
     let known = step_cache::clear_step_cache(images.root_dir()).map_err(Error::from)?;

@@ -376,8 +376,8 @@ impl LintWarnings {
     }
 }
 
-/// What the linter knows about a stage that also holds for the stages based on it: its environment variables, and
-/// whether it set `WORKDIR` and `SHELL`.
+/// The linter's knowledge of a stage that later stages inherit through `FROM`: its environment variables, and whether
+/// it set `WORKDIR` and `SHELL`.
 #[derive(Debug, Clone, Default)]
 struct InheritedStageSettings {
     /// Names of the defined environment variables; `None` if the base image is not available locally.

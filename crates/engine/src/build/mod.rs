@@ -81,7 +81,8 @@ pub enum DockerfileDialect {
     #[default]
     Classic,
     /// Behaves like BuildKit: `RUN` treats a `VOLUME` as a plain directory, `WORKDIR` creates directories owned by the
-    /// current user, `--chown=NAME` uses that user's primary group, and a `COPY` glob may match no files.
+    /// current `USER`, `--chown=NAME` uses that user's primary group, and a `COPY` glob that matches no files is not an
+    /// error.
     BuildKit,
 }
 
@@ -129,7 +130,8 @@ pub struct BuiltImages {
     pub images: Vec<String>,
 }
 
-/// Runs a build and sends Docker's step lines or build events to `progress`.
+/// Runs a build and sends its output to `progress`, either as the text lines of Docker's classic builder or as
+/// structured build events.
 ///
 /// Dropping the progress receiver cancels the build, which then cleans up.
 ///

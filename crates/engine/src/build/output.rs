@@ -20,11 +20,11 @@ const SHORT_ID_LENGTH: usize = 12;
 const QUIET_BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Capacity of a stage's output channel.
 const STAGE_QUEUE_MAX: usize = 256;
-/// Maximum bytes of a stage's output to buffer while earlier stages are still printing. Further output is dropped
-/// rather than blocking the stage, because a blocked stage could hold a cache lock that an earlier stage needs.
+/// Maximum bytes of a stage's output to buffer while earlier stages are still printing. Any further output is dropped.
+/// Blocking the stage instead could deadlock, because it could hold a cache mount's lock that an earlier stage needs.
 const STAGE_BUFFER_BYTES_MAX: usize = 64 << 20;
-/// Warnings are reported as extra build steps, numbered upwards from this value. It is high so that they cannot collide
-/// with the numbers of the Dockerfile's steps.
+/// Each build warning is reported to the client as an extra step, and this is the step number of the first warning. It
+/// is high so that it cannot collide with the numbers of the Dockerfile's steps.
 const FIRST_WARNING: u32 = 1 << 21;
 /// Capacity of the queue of image pull progress reports that wait to be converted to build events.
 const PULL_REPORTS_MAX: usize = 16;
@@ -50,7 +50,7 @@ pub(crate) struct ProgressPrinter {
     warnings: u32,
     /// Number of steps reported so far.
     steps: Arc<AtomicU32>,
-    /// The current platform of a multi-platform build.
+    /// The platform that is currently being built in a multi-platform build.
     platform: String,
 }
 

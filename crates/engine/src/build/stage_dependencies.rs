@@ -3,8 +3,8 @@
 use super::error::{BuildError, BuildResult};
 use super::parse::{Instruction, Stage};
 
-/// Returns the indexes of the `target` stage and the stages it depends on, in Dockerfile order. `images` holds the name
-/// in each stage's `FROM`, with variables expanded.
+/// Returns the indexes of the `--target` stage (`target`) and of the stages that it depends on, in Dockerfile order.
+/// `images` holds the base name from each stage's `FROM`, with variables expanded.
 pub(crate) fn required_stages(stages: &[Stage], images: &[String], target: &str) -> BuildResult<Vec<usize>> {
     let target = if target.is_empty() {
         stages.len() - 1

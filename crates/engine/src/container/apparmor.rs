@@ -22,8 +22,8 @@ pub(super) const UNCONFINED: &str = "unconfined";
 
 const ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 const LOADED_PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
-/// The AppArmor policy ABI that the default profiles declare, so that newer versions of `apparmor_parser` interpret
-/// their rules in the same way.
+/// The path of the AppArmor policy ABI file that the default profiles declare. Declaring an ABI makes newer versions of
+/// `apparmor_parser` interpret the rules in the same way as older ones.
 const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 const PARSER: &str = "apparmor_parser";
 const RULES: &str = include_str!("apparmor.rules");

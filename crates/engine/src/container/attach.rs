@@ -129,8 +129,8 @@ impl ContainerStdio {
     }
 }
 
-/// Connects the clients that attached to a container before its start to the container's shim. This happens before the
-/// process runs, so that they miss no output.
+/// Clients can attach to a container before it starts. This connects such waiting clients to the container's shim, the
+/// helper process that owns its stdio. Called before the container's process runs, so that they miss no output.
 pub(crate) async fn attach_waiting_clients(container: &Arc<Container>, run_dir: &Path) -> Result<()> {
     for pending in container.take_pending_stdio_clients() {
         if pending.output.is_closed() {

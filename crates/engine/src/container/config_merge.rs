@@ -61,9 +61,10 @@ fn env_entry_name(entry: &str) -> &str {
     entry.split_once('=').map_or(entry, |(key, _)| key)
 }
 
-/// Returns the user's environment variables, followed by those of the image that the user did not set. A bare `NAME`
-/// without `=` means "unset". It stays in the list so that it can later also unset one of the engine's default
-/// variables.
+/// Returns the user's environment variables, followed by those of the image that the user did not set.
+///
+/// A bare `NAME` without `=` means "unset this variable". Such an entry is kept in the result, so that it can later
+/// also remove a default that the engine adds, such as `PATH`.
 fn merge_env(user: &[String], image: &[String]) -> Vec<String> {
     let inherited = image.iter().filter(|entry| !user.iter().any(|own| env_entry_name(own) == env_entry_name(entry)));
     user.iter().chain(inherited).cloned().collect()

@@ -23,8 +23,8 @@ pub(crate) struct ContainerStateSnapshot {
     pub(crate) removed: bool,
 }
 
-/// The engine's in-memory handle to one container. Operations must hold [`Container::lock`], whereas
-/// [`Container::info`] reads its state at any time.
+/// The engine's in-memory handle to one container. An operation that changes the container must hold
+/// [`Container::lock`]. Reading its state with [`Container::info`] needs no lock.
 #[derive(Debug)]
 pub(crate) struct Container {
     snapshot: watch::Sender<ContainerStateSnapshot>,
@@ -40,13 +40,13 @@ pub(crate) struct Container {
     pub(crate) shipping: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The files, such as secrets, that are mounted into a container from memory. They are never written to disk, so they
-/// are lost when the engine exits.
+/// The state of a container's injected files, such as secrets, which are mounted into it from memory. They are never
+/// written to disk, so they are lost when the engine exits.
 #[derive(Debug)]
 enum InMemoryFileMountState {
     Here(Vec<InjectedFile>),
-    /// The files were dropped from memory when the container exited, because secrets must not be kept longer than the
-    /// process they were provided for.
+    /// The injected files, such as secrets, were dropped from memory when the container exited. Secrets must not
+    /// outlive the process that they were provided for.
     Forgotten,
 }
 
@@ -80,7 +80,7 @@ impl Container {
     /// Returns the files, such as secrets, to inject into the container.
     ///
     /// # Errors
-    /// The files are no longer in memory, because the run that they were provided for has ended.
+    /// The files are no longer in memory, because the container has exited since they were provided.
     pub(crate) fn injected_files(&self) -> Result<Vec<InjectedFile>> {
         match &*lock_ignoring_poison(&self.files) {
             InMemoryFileMountState::Here(files) => Ok(files.clone()),
@@ -252,7 +252,7 @@ impl ContainerIndex {
         self.list_all().iter().map(|container| container.info()).collect()
     }
 
-    /// Returns the current state of all containers except those of plugins, newest first.
+    /// Returns the current state of all containers, newest first, except the containers that run plugins.
     pub(crate) fn list_excluding_plugins(&self) -> Vec<Arc<ContainerInfo>> {
         self.list_container_infos().into_iter().filter(|info| info.plugin.is_empty()).collect()
     }

@@ -13,7 +13,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 const DIRECTORY: &str = "files";
-/// The directory that a container with `--ipc shareable` mounts at `/dev/shm`.
+/// The name of the subdirectory of a container's run directory that backs `/dev/shm` if the container uses `--ipc
+/// shareable`.
 pub(crate) const SHARED_MEMORY: &str = "shm";
 
 /// Writes `files` below `run_dir` and returns their bind mounts.
@@ -60,7 +61,7 @@ pub(crate) fn mount_shared_memory(run_dir: &Path, bytes: u64) -> Result<PathBuf>
     Ok(dir)
 }
 
-/// Unmounts everything that may be mounted in a container's directory below the exec root.
+/// Unmounts any mounts in `run_dir`, a container's directory of runtime files below the exec root.
 pub(crate) fn unmount_run_dir_mounts(run_dir: &Path) {
     let own = [DIRECTORY, SHARED_MEMORY, "rootfs"].map(|name| run_dir.join(name));
     // The shim's mounts propagate to the host if the container shares a directory above the exec root (`rshared`).

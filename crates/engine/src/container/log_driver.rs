@@ -80,8 +80,8 @@ pub(crate) fn rotation_limits(config: &LogConfig) -> Result<(u64, u32)> {
 
 /// Returns the `--log-opt` keys specific to the syslog, gelf or fluentd driver.
 ///
-/// They include Docker's options for retrying. Whatever their values, an unreachable log service never blocks the
-/// container, because the missed lines are sent later.
+/// The keys include Docker's retry options. Regardless of how those are set, an unreachable log server never blocks the
+/// container, because missed lines are sent later.
 fn supported_driver_options(driver: &str) -> &'static [&'static str] {
     match driver {
         "syslog" => &[

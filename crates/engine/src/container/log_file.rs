@@ -129,8 +129,9 @@ fn binary_search_timestamp(file: &mut File, end: u64, since: Timestamp) -> std::
     Ok(low)
 }
 
-/// Finds where `--tail` output starts: the position of the last `count` log lines that match `options`, but no earlier
-/// than `first`. Searches the rotated `files` and the first `end` bytes of the `current` file.
+/// Returns the position at which `--tail` output starts. This is the first of the last `count` log lines that match
+/// `options`, or `first` if that is later. Searches the rotated `files` and the first `end` bytes of the `current`
+/// file.
 fn find_tail_start(
     files: &[PathBuf],
     current: &mut File,
@@ -234,10 +235,11 @@ fn send_lines_from_offset(
     Ok(Some(LogReadCursor { file: reader.into_inner().into_inner(), rest }))
 }
 
-/// Sends log lines to a client, optionally up to a limit.
+/// Sends log lines to a client, either blocking when its channel is full or stopping at that point.
 struct LogLineSender<'a> {
     sender: &'a mpsc::Sender<LogLine>,
-    /// How many more lines can be sent without blocking; `None` allows blocking.
+    /// The number of free places left in the client's channel; sending stops when it reaches 0. `None` means that
+    /// sending blocks on a full channel instead.
     room: Option<usize>,
 }
 
@@ -254,7 +256,7 @@ enum LogStreamEndReason {
     All,
     /// The client's channel is full.
     Full,
-    /// The client disconnected, or a line is newer than the `until` option.
+    /// No more lines are wanted: the client disconnected, or a line is newer than the `until` option.
     Enough,
 }
 

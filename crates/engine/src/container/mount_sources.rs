@@ -32,8 +32,8 @@ pub(super) async fn ensure_bind_sources_exist(mount_requests: &[MountRequest]) -
     Ok(())
 }
 
-/// Checks that the sources of a container's mounts still exist. Doing this before they are mounted gives the user an
-/// error that names the missing path.
+/// Checks that the sources of a container's mounts still exist. This is checked before mounting, so that the user gets
+/// an error that names the missing path.
 pub(super) async fn check_mount_sources_exist(points: &[MountPoint], subpaths: &VolumeSubpathMounts) -> Result<()> {
     for (index, point) in points.iter().enumerate() {
         if point.kind.has_host_path() && !subpaths.is_subpath_mount(index) && !host_path_exists(&point.source).await? {

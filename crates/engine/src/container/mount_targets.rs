@@ -5,8 +5,8 @@ use skep_model::container::{ContainerInfo, MountKind};
 use skep_model::{Error, Result};
 use std::path::Path;
 
-/// Files in `/proc` that may be mounted over. Tools such as lxcfs replace them to show the container's resources
-/// instead of the host's.
+/// The files in `/proc` over which a container is allowed to mount. Tools such as lxcfs replace them to show the
+/// container's resources instead of the host's.
 const OVERRIDABLE_PROC_FILES: [&str; 11] = [
     "/proc/cpuinfo",
     "/proc/diskstats",

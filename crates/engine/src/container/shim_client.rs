@@ -23,11 +23,12 @@ const STARTED_RECORD: &str = "started.json";
 const STDERR_FILE: &str = "shim.err";
 /// Maximum length of one message from a shim.
 const LINE_LENGTH_MAX: u64 = 256 * 1024;
-/// The exit code reported for a container whose shim died without recording one. It is 128 + SIGKILL, because the
-/// engine then kills the container.
+/// The exit code reported for a container whose supervisor process (its shim) died without recording one. It is 128 +
+/// SIGKILL, because the engine then kills the container.
 const EXIT_CODE_LOST: i32 = 137;
 
-/// A shim that is ready but has not been told to start its process. Dropping this makes the shim exit.
+/// A shim, the helper process that launches and supervises a container or exec, that is ready but has not yet been told
+/// to launch it. Dropping this makes the shim exit.
 pub(crate) struct ShimAwaitingStart {
     pub(crate) pid: u32,
     channel: BufReader<UnixStream>,
@@ -45,7 +46,8 @@ pub(crate) fn warm_up_cgroup_migration_lock() {
     tokio::task::spawn_blocking(skep_cgroup::warm_up_migration_lock);
 }
 
-/// Writes the configuration and spawns a shim in `run_dir`; returns when it is ready.
+/// Writes `config` to `run_dir` and spawns a shim there, the helper process that launches and supervises a container or
+/// exec. Returns when the shim is ready.
 pub(crate) async fn spawn_shim(program: &ShimBinary, run_dir: &Path, config: &ShimConfig) -> Result<ShimAwaitingStart> {
     write_json_atomically(&run_dir.join("shim.json"), config)?;
     let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
@@ -144,8 +146,9 @@ pub(crate) async fn attach(
     }
 }
 
-/// Waits for a container or exec process to exit, and returns the exit status that its shim recorded. If the shim was
-/// killed, no status can be obtained, so this kills the process too and returns `None`.
+/// Waits for a container or exec process to exit, and returns the exit status that its supervisor process (the shim)
+/// recorded. If the shim was killed, the status can no longer be obtained, so this kills the container or exec process
+/// too and returns `None`.
 pub(crate) async fn wait_for_exit(run_dir: &Path, started: &ProcessStartRecord) -> Option<ExitRecord> {
     if let Ok(ShimReply::Exited(record)) = send_shim_request(run_dir, &ShimRequest::Wait).await {
         return Some(record);

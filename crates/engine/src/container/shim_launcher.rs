@@ -27,11 +27,11 @@ use std::sync::Arc;
 /// The name of the file in a container's run directory that stores the addresses and ports reserved for it until it
 /// exits.
 const PLAN: &str = "network.json";
-/// The subdirectory of the exec root where a shim mounts a container's files under `userns-remap`, so that the remapped
-/// users can reach them. It looks empty outside that shim's mount namespace.
+/// With `userns-remap`, a container's shim process mounts the container's files in this subdirectory of the exec root,
+/// so that the remapped UIDs can reach them. The mounts are visible only in that shim's mount namespace.
 const USERS_DIR: &str = "users";
 
-/// Launches the shims of containers and execs.
+/// Launches shims: the helper processes that each start and supervise one container or exec.
 pub(crate) struct ShimLauncher {
     program: ShimBinary,
     apparmor: Arc<AppArmorProfiles>,

@@ -13,8 +13,9 @@ pub(crate) const ACKNOWLEDGED: &str = "container.json.acknowledged";
 
 /// Writes a container's state file atomically, and syncs it to disk if `durable` is set.
 ///
-/// Set `durable` when a container is created or changed. Starts and exits do not need it, because the shim records them
-/// too. If a power cut leaves an unsynced file empty, the last synced version is loaded instead.
+/// Set `durable` when a container is created or its settings change. It is not needed when the container starts or
+/// exits, because its shim process records those events too. If a power cut leaves an unsynced file empty, the last
+/// synced version is loaded instead.
 pub(crate) fn save_container_record(dir: &Path, info: &ContainerInfo, durable: bool) -> Result<()> {
     let bytes = serde_json::to_vec(info).map_err(|e| Error::internal(e.to_string()))?;
     let path = dir.join(RECORD);

@@ -22,8 +22,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The source of a volume mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct VolumeMountSource {
-    /// The volume's root directory on the host. It is safe to open by path, because no container can replace it with a
-    /// symlink.
+    /// The volume's root directory on the host. Unlike the subpath, it is safe to open by path, because no container
+    /// can replace it with a symlink.
     pub(crate) root: PathBuf,
     /// The path within the volume; empty for the whole volume.
     pub(crate) subpath: PathBuf,

@@ -137,8 +137,8 @@ impl Engine {
         container::wait_for_container(&self.registry, name, condition)
     }
 
-    /// Attaches to a container's standard streams. A client that attaches before the start is connected before the
-    /// process runs.
+    /// Attaches to a container's standard streams. If the container has not started yet, the client is connected just
+    /// before its process runs, so it misses no output.
     pub async fn attach_to_container(&self, name: &str, options: AttachOptions) -> Result<AttachedStreams> {
         self.stdio.attach(name, options).await
     }

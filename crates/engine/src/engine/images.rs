@@ -12,14 +12,15 @@ use skep_model::image::ImageInfo;
 use std::collections::BTreeSet;
 use std::sync::Weak;
 
-/// Keeps a prune from removing images that the swarm still needs, even though no container on this host uses them.
+/// A policy that stops `image prune` from removing images that the swarm still needs, even though no container on this
+/// host uses them.
 #[async_trait]
 pub trait ImageRetentionPolicy: Send + Sync {
     /// Returns the IDs of the `images` that a prune must keep.
     async fn images_to_keep(&self, images: &[ImageInfo]) -> BTreeSet<String>;
 
-    /// Whether another node is known to keep this image with its tags. If this returns `true`, the caller must remove
-    /// the local copy, because the swarm then stops counting this node as having the image.
+    /// Whether another node is known to keep this image with its tags. A result of `true` obliges the caller to remove
+    /// the local copy, because this call also makes the swarm stop counting this node as a holder of the image.
     async fn is_kept_on_another_node(&self, id: &str) -> bool;
 }
 

@@ -60,8 +60,8 @@ pub struct Engine {
 
 impl Engine {
     /// Starts the engine from the state in the data root. This resumes monitoring the running containers, records exits
-    /// that happened while the daemon was down, sends the local networks to [`Netd`], removes orphaned data and applies
-    /// restart policies.
+    /// that happened while the daemon was down, sends the local networks to the network daemon ([`Netd`]), removes
+    /// orphaned data and applies restart policies.
     ///
     /// All later container operations run on the Tokio runtime that made this call, whichever runtime they are called
     /// from.
@@ -89,8 +89,8 @@ impl Engine {
         self.containers.begin_host_shutdown();
     }
 
-    /// Stops the selected containers concurrently, including those of plugins. Each gets its own signal and timeout,
-    /// and its restart policy applies at the next boot.
+    /// Stops the containers for which `is_selected` returns `true` concurrently, including those that run plugins. Each
+    /// gets its own stop signal and timeout, and its restart policy applies again at the next boot.
     pub async fn stop_for_host_shutdown(&self, is_selected: impl Fn(&ContainerInfo) -> bool) {
         self.containers.stop_for_host_shutdown(is_selected).await;
     }

@@ -49,7 +49,7 @@ impl Engine {
     }
 
     /// Registers a swarm network, so that containers can join it with addresses that the managers assigned. This does
-    /// not create the network in the kernel, because the swarm agent has netd do that.
+    /// not create the network in the kernel; the swarm agent asks the network daemon (netd) to do that.
     pub fn register_swarm_network(&self, info: NetworkInfo) {
         self.networks.register_swarm_network(info);
     }

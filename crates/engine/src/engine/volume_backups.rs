@@ -27,19 +27,19 @@ use tokio_util::sync::CancellationToken;
 /// backups.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const COMMAND_OUTPUT_MAX: usize = 1024;
-/// How many times the size of its volumes a backup needs in free disk space in order to be buffered in a temporary file
-/// before it is sent. With less space, it is streamed directly.
+/// A backup is buffered in a temporary file before it is sent only if the free disk space is at least this multiple of
+/// the size of its volumes. With less space, it is streamed directly.
 const SPOOL_ROOM_FACTOR: u64 = 2;
 
 /// Specifies which volumes to back up, and how to keep their data consistent while they are read.
 #[derive(Debug, Clone, Default)]
 pub struct BackupRequest {
     pub volumes: Vec<String>,
-    /// A shell command, such as a database dump, to run with `sh -c` before the backup in one container that uses the
-    /// volumes.
+    /// A shell command, such as a database dump, to run before the backup. It runs with `sh -c` in one container that
+    /// uses the volumes.
     ///
-    /// The command is trusted to leave consistent data, so no container is paused. If it is empty or no such container
-    /// is running, writes to the volumes are blocked during the backup instead.
+    /// The command is trusted to leave consistent data, so no container is paused. If the command is empty or no such
+    /// container is running, writes to the volumes are blocked during the backup instead.
     pub command: String,
     /// The pre-backup `command` runs only in a container whose name starts with this prefix.
     pub container_prefix: String,
@@ -50,8 +50,8 @@ struct RunningBackup {
     sources: Vec<VolumeToBackUp>,
     /// Signalled on each write to the archive, so that the task that watches the backup can detect a stall.
     progress: watch::Sender<()>,
-    /// Tokens that are cancelled if the volumes may have changed during the backup, which makes it inconsistent. Each
-    /// is paired with an error message that gives the cause.
+    /// Cancellation tokens for the events that could change the volumes during the backup and so make it inconsistent.
+    /// Each is paired with the error message to report if it is cancelled.
     hazards: Vec<(CancellationToken, String)>,
 }
 
@@ -160,8 +160,8 @@ impl Engine {
         Ok(None)
     }
 
-    /// Waits until the container `user` is no longer paused by another backup. Returns whether the container is running
-    /// afterwards.
+    /// Waits until `user`, a container that uses the volumes, is no longer paused by another backup. Returns whether
+    /// the container is running afterwards.
     async fn wait_for_backup_pause_to_end(&self, user: &ContainerInfo) -> bool {
         let Ok(container) = self.registry.find(user.id.as_str()) else { return false };
         let mut changes = container.subscribe();
@@ -237,8 +237,8 @@ impl Engine {
 
     /// Waits for a volume backup to end, then resumes the paused containers and unlocks the volumes.
     ///
-    /// A stalled backup must not hold up others. If it stops writing while containers are paused or other operations
-    /// wait for the volumes, it is therefore aborted by cancelling `stalled`.
+    /// If the backup stops writing while containers are paused or other operations wait for the volumes, this aborts it
+    /// by cancelling the token `stalled`.
     async fn unpause_and_unlock_after_backup(
         self,
         lock: VolumeLock,
@@ -335,8 +335,8 @@ impl RunningBackup {
     }
 }
 
-/// A writer for a volume's backup archive that reports progress, and fails as soon as the volume may have changed. The
-/// archive's last write comes after the last read of the volume, so an archive that completes is consistent.
+/// A writer for a volume's backup archive that reports progress, and fails as soon as the volume could have changed. An
+/// archive that completes is therefore consistent, because its last write comes after the last read of the volume.
 struct FailOnVolumeChangeWriter<'a, W> {
     out: W,
     backup: &'a RunningBackup,
@@ -372,7 +372,7 @@ impl<W: Write> Write for FailOnVolumeChangeWriter<'_, W> {
     }
 }
 
-/// A file writer that fails before the disk's free space falls below a safety margin.
+/// A file writer that returns an error rather than let the disk's free space fall below a safety margin.
 struct FreeSpaceCheckingWriter<'a> {
     file: &'a File,
     reserve: Option<FreeSpaceGuard>,

@@ -19,18 +19,18 @@ use tokio::io::AsyncRead;
 use tokio::runtime::Handle;
 
 /// The label on a volume that was moved here from another node. It holds the ID of that move, so that a retry of the
-/// same move may overwrite the volume.
+/// same move is allowed to overwrite the volume.
 const MOVE_LABEL: &str = "skep.moved-by";
-/// The label on a volume that was created to keep the data which a restore replaced. Its value is the name of the
-/// restored volume.
+/// When a restore overwrites a volume, the old data is kept in a new volume with this label. The label's value is the
+/// name of the restored volume.
 const REPLACED_LABEL: &str = "skep.replaced";
 
-/// Decides whether a restore, or a move from another node, may overwrite an existing volume of the same name.
+/// Decides whether a restore, or a move from another node, is allowed to overwrite an existing volume of the same name.
 #[derive(Clone, Copy)]
 enum VolumeOverwritePolicy<'a> {
     EmptyVolume,
     Anything,
-    /// Only a volume that an earlier attempt of the same move created may be replaced. Holds the move's ID.
+    /// An existing volume is overwritten only if an earlier attempt of the same move created it. Holds the move's ID.
     SameMove(&'a str),
 }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 
 /// A listener for changes to named volumes. It is called before the API responds to the request that made the change,
-/// so that the swarm's managers already know of it if the client queries them next.
+/// so that the swarm's managers already know of the change if the client queries them next.
 #[async_trait]
 pub trait VolumeWatcher: Send + Sync {
     async fn on_volumes_changed(&self);
@@ -84,9 +84,9 @@ impl Engine {
         self.volumes.find_on_this_host(name)
     }
 
-    /// Marks the local volume as outdated by setting [`VolumeInfo::stale_since`], because services now use the volume
-    /// of that name on another node. The volume's creation time must equal `created`, so that a recreated volume is not
-    /// marked by mistake.
+    /// Marks this node's volume `name` as outdated by setting [`VolumeInfo::stale_since`] to `since`. This is done when
+    /// services have switched to the volume of that name on another node. The volume's creation time must equal
+    /// `created`, so that a recreated volume is not marked by mistake.
     pub async fn mark_volume_copy_stale(&self, name: &str, created: Timestamp, since: Timestamp) -> Result<()> {
         let volume = self.volumes.update_record(name, created, |volume| volume.stale_since = since)?;
         self.notify_volume_watcher(&volume).await;

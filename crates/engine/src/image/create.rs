@@ -79,8 +79,8 @@ pub(crate) fn commit_image(store: &Arc<ContentStore>, change: &NewImage) -> Imag
     Ok(id.to_string())
 }
 
-/// Finds the stored layer with `diff_id` on top of the image `parent`, and protects it from garbage collection until
-/// [`commit_image`] uses it.
+/// Finds the stored layer that has `diff_id` and lies directly on top of the layers of the image `parent`. The layer is
+/// protected from garbage collection until [`commit_image`] uses it.
 pub(crate) fn find_layer_and_protect_from_gc(
     store: &Arc<ContentStore>,
     parent: Option<&str>,

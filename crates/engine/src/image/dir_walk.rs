@@ -125,8 +125,8 @@ pub(crate) fn read_entry_names(directory: &OwnedFd) -> rustix::io::Result<Vec<Os
 
 /// Removes `name` in `parent` recursively. A missing name is not an error.
 ///
-/// Nested directories are first moved next to the tree and then emptied one by one, so neither the stack nor the number
-/// of open files grows with the tree's depth.
+/// Instead of recursing, this moves each nested directory up out of the tree and then empties these directories one by
+/// one. Neither the stack nor the number of open files therefore grows with the tree's depth.
 pub(crate) fn remove_tree(parent: BorrowedFd<'_>, name: &OsStr) -> rustix::io::Result<()> {
     match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),

@@ -22,8 +22,8 @@ pub(crate) struct LayerRecord {
     pub(crate) size: u64,
     /// Size of the uncompressed tar, in bytes.
     pub(crate) tar_size: u64,
-    /// The blob that holds the layer's compressed tar; `None` if the tar can be rebuilt from the unpacked files
-    /// instead.
+    /// The blob that holds the layer's compressed tar. `None` if no such blob is stored, because the tar can be rebuilt
+    /// from the unpacked files.
     pub(crate) blob: Option<BlobRecord>,
     /// Whether the layer has a tar-split file, which holds the headers needed to rebuild its original tar from the
     /// unpacked files.
@@ -46,14 +46,14 @@ pub(crate) struct ImageRecord {
     /// The image a build step or commit started from.
     pub(crate) parent: Option<Digest>,
     pub(crate) last_tag_time: Timestamp,
-    /// When each of the image's tags was added, by short name such as `nginx:latest`. The newest tags may be missing
-    /// here, because their time is `last_tag_time`.
+    /// When each of the image's tags was added, by short name such as `nginx:latest`. The most recently added tags can
+    /// be absent from this map, in which case their time is `last_tag_time`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) tagged_at: BTreeMap<String, Timestamp>,
     /// When the image was last pulled, loaded, imported or committed, with or without a tag.
     pub(crate) added_at: Timestamp,
-    /// The digests of the manifests that the image was pulled with. They are kept so that a node which copies the image
-    /// from here can verify it against its registry digest.
+    /// The digests of the manifests that the image was pulled with. The manifests are kept so that another node that
+    /// copies the image from this one can verify the copy against the registry digest.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) manifests: BTreeSet<Digest>,
 }

@@ -19,7 +19,7 @@ const PIPE_BUFFER_BYTES: usize = 64 * 1024;
 
 /// How a layer's original tar is preserved alongside its unpacked content.
 pub(crate) enum OriginalTarStorageMode {
-    /// Store nothing extra: repacking the directory gives the same tar.
+    /// Nothing but the unpacked directory is stored, because packing it again reproduces the original tar.
     Directory,
     /// The compressed tar is already in the blob store.
     Blob(BlobRecord),
@@ -46,7 +46,8 @@ enum StoredOriginalTar {
     Split,
     /// A blob in the store.
     Blob(BlobRecord),
-    /// A compressed copy of the whole tar, which has not yet been moved from the layer's directory to the blob store.
+    /// A compressed copy of the whole tar. It is still in the layer's directory and has yet to be moved to the blob
+    /// store.
     Whole(BlobRecord),
 }
 

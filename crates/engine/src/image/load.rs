@@ -202,7 +202,8 @@ impl ExtractedArchive {
         }))
     }
 
-    /// Follows indexes to the manifest for the host's platform. Returns `None` if that is not an image.
+    /// Resolves `descriptor` through any nested OCI indexes to the manifest for the host's platform. Returns `None` if
+    /// that manifest does not describe an image.
     fn resolve_oci_manifest(&self, descriptor: &Descriptor) -> ImageResult<Option<Manifest>> {
         let mut at = descriptor.clone();
         for _ in 0..NESTING_MAX {
@@ -257,10 +258,10 @@ fn normalize_entry_name(name: &Path) -> ImageResult<PathBuf> {
     Ok(clean)
 }
 
-/// Returns the stored layer whose diff ID matches the archive entry's name (`blobs/sha256/<hex>`), so that the entry
-/// need not be unpacked.
+/// If an archive entry is named `blobs/sha256/<hex>` and the store already has a layer with that diff ID, returns the
+/// layer, so that the entry need not be unpacked.
 ///
-/// The entry's content is not checked. If it does not match the name, the stored layer is used all the same.
+/// Only the name is compared. The stored layer is used even if the entry's content has a different digest.
 fn find_already_stored_layer(store: &Arc<ContentStore>, name: &Path) -> Option<ArchiveEntryContent> {
     let hex = name.strip_prefix(BLOBS).ok()?.to_str()?;
     let diff_id = Digest::parse(&format!("sha256:{hex}")).ok()?;

@@ -68,7 +68,8 @@ pub(crate) use tar_packer::is_opaque_dir;
 use tokio::io::AsyncRead;
 use tokio_util::io::SyncIoBridge;
 
-/// The image comment that marks a managed plugin's root file system. Such images are not for user containers.
+/// The value of an image's `comment` field that marks it as the root file system of a managed plugin. Such images are
+/// not meant for users' containers.
 pub(crate) const PLUGIN_COMMENT: &str = "root filesystem of a managed plugin";
 
 /// One result of removing an image: an untagged name or a deleted ID.
@@ -210,8 +211,8 @@ impl ImageStore {
         self.pull_with_options(reference, platform, true, None, auth, progress).await
     }
 
-    /// Pulls an image, first fetching what layers it can from `nearer`, a source such as another node. Only the rest
-    /// are downloaded from the registry.
+    /// Pulls an image. As many layers as possible are fetched from `nearer`, a source such as another swarm node, and
+    /// only the rest are downloaded from the registry.
     pub async fn pull_preferring_peer_layers(
         &self,
         reference: &str,
@@ -222,9 +223,9 @@ impl ImageStore {
         self.pull_with_options(reference, None, true, nearer, auth, progress).await
     }
 
-    /// Pulls an image; the other pull methods are shorthands for this one. If `is_named` is false, the pulled image is
-    /// not tagged as `reference`, so any local image with that tag keeps it. `nearer` is a source of layers to try
-    /// before the registry.
+    /// Pulls an image; the other pull methods are shorthands for this one. `nearer` is a source of layers to try before
+    /// the registry. If `is_named` is false, the pulled image is not tagged as `reference`, and a local image that
+    /// already has this tag keeps it.
     pub(crate) async fn pull_with_options(
         &self,
         reference: &str,

@@ -62,8 +62,8 @@ impl ContentStore {
         (unreadable, complete)
     }
 
-    /// Loads the images from the index file into `index`. Returns `false` if that file was damaged and had to be
-    /// rebuilt, either now or at an earlier daemon start.
+    /// Loads the images from the index file into `index`. Returns `false` if the list of images could be incomplete,
+    /// because the file was damaged and had to be rebuilt, either now or at an earlier daemon start.
     fn load_images(&self, index: &mut ImageIndex) -> ImageResult<bool> {
         let path = self.index_path();
         let parse = |bytes: Vec<u8>| match IndexFile::parse(&bytes) {
@@ -151,9 +151,9 @@ impl ContentStore {
         images.map(|id| (id.clone(), take_field_or_default(&mut known, &id.to_string()))).collect()
     }
 
-    /// Rebuilds the unreadable `layer.json` in each of the layer `directories` that an image uses. The other layers
-    /// were never finished, so they are removed, provided that the list of images is known to be complete
-    /// (`is_certain`).
+    /// Repairs the layers in `directories`, whose `layer.json` is unreadable. If an image uses the layer, that file is
+    /// rebuilt. Otherwise the layer was never finished and is removed, but only if `is_certain` says that the list of
+    /// images is complete.
     fn repair_layers(&self, index: &mut ImageIndex, directories: Vec<PathBuf>, is_certain: bool) {
         for path in directories {
             let used = digest_from_file_name(&path)

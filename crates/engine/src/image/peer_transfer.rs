@@ -31,8 +31,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// a typical layer.
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 256 * 1024;
-/// Maximum number of manifests sent with one image. This is ample, because each name that an image was pulled by adds
-/// only a manifest list and a manifest.
+/// Maximum number of manifests sent with one image. This is ample, because each reference by which the image was pulled
+/// adds at most two: a manifest list and a manifest.
 const MANIFESTS_MAX: usize = 16;
 /// How long a node that receives an image waits for more data. The timeout is short because the sending node only has
 /// to read its own disk.
@@ -47,8 +47,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerConnection for T {}
 #[derive(Debug, Clone)]
 pub struct ImageOfferedByPeer {
     pub id: String,
-    /// The image reference that this node asked for. If it contains a digest, the manifests from the sending node must
-    /// prove that the digest refers to the received image, unless `is_trusted` is set.
+    /// The image reference that this node asked for. If it contains a digest and `is_trusted` is not set, the manifests
+    /// from the sending node must prove that the digest refers to the received image.
     pub name: String,
     pub is_trusted: bool,
 }
@@ -79,7 +79,7 @@ pub trait PeerLayerSource: Send + Sync {
 }
 
 impl ImageStore {
-    /// Lists the abbreviated chain IDs of all stored layers, including those of pulls in progress.
+    /// Lists the chain IDs of all stored layers, each shortened to a prefix. Layers of pulls in progress are included.
     pub fn list_short_layer_chain_ids(&self) -> Vec<ChainIdPrefix> {
         self.store.index().chain_ids().map(abbreviate_chain_id).collect()
     }
@@ -130,9 +130,9 @@ impl ImageStore {
         .await
     }
 
-    /// Receives an image from another node, which runs [`ImageStore::send_to_peer`]. If the transfer fails, the
-    /// complete layers are kept until [`ImageStore::remove_unused_layers`] runs, so that a retry from a different node
-    /// can skip them.
+    /// Receives an image from another node, which runs [`ImageStore::send_to_peer`]. If the transfer fails, the fully
+    /// received layers are kept until [`ImageStore::remove_unused_layers`] runs, so that a retry with a different
+    /// sender can skip them.
     pub async fn receive_from_peer(&self, offered: ImageOfferedByPeer, stream: Box<dyn PeerConnection>) -> Result<()> {
         let store = Arc::clone(&self.store);
         let mut stream = BlockingTimeoutStream::new(stream);
@@ -214,8 +214,8 @@ fn read_config_and_manifests(stream: &mut impl Read) -> ImageResult<(Vec<u8>, Ve
 }
 
 /// Checks that the registry digest `digest` belongs to the image with this `config`, by finding it among the digests of
-/// `manifests`. This is sound only if they come from [`read_config_and_manifests`], which drops the manifests of other
-/// images.
+/// `manifests`. This is sound only if `manifests` comes from [`read_config_and_manifests`], which drops the manifests
+/// of other images.
 fn verify_manifest_digest(digest: &Digest, config: &[u8], manifests: &[Vec<u8>]) -> ImageResult<()> {
     if manifests.iter().any(|body| Digest::compute(body) == *digest) {
         return Ok(());
@@ -356,9 +356,10 @@ fn manifest_resolves_to_image(manifests: &[Vec<u8>], top: &Digest, id: &Digest) 
     matches!(document, Some(ManifestOrList::Image(manifest)) if manifest.config.digest == *id)
 }
 
-/// Gives the tag `name` to an image copied from another node, unless an image that was built, loaded or pulled here
-/// already has that tag. The time of tagging is not recorded, because a missing time is how the swarm tells a copied
-/// image from an original.
+/// Gives the tag `name` to an image copied from another node, unless an image that was built, loaded or pulled on this
+/// node already has that tag.
+///
+/// No tagging time is recorded. The swarm relies on the absence of this time to tell a copied image from an original.
 fn tag_image_received_from_peer(index: &mut ImageIndex, id: &Digest, name: ImageReference) {
     let name = normalize_reference(name);
     let holder = index.image_id_for_reference(&name).and_then(|holder| index.image(holder));

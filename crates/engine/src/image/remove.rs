@@ -151,8 +151,9 @@ impl ImageRemovalTransaction<'_> {
         self.done.push(UntaggedOrDeletedImage::Untagged(reference.to_familiar_string()));
     }
 
-    /// Deletes an image and its unused parents. If `quiet` is set, an image that is still in use is kept without an
-    /// error. Callers set it after removing one of the image's names, because the request has then succeeded already.
+    /// Deletes an image and its unused parents. If `quiet` is set and the image is still in use, the image is kept and
+    /// no error is returned. Callers set `quiet` after removing one of the image's tags, because that alone makes the
+    /// request a success.
     fn delete_image_and_parents(&mut self, image: &Arc<StoredImage>, force: bool, quiet: bool) -> Result<()> {
         let Some(current) = self.index.image(&image.id).cloned() else { return Ok(()) };
         if let Err(conflict) = self.check_conflicts(&current, RemovalConflictChecks { names: !force, stopped: !force })

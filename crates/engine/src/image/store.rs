@@ -29,8 +29,8 @@ pub(super) const LAYER_FILE: &str = "layer.json";
 pub(crate) struct ContentStore {
     root: PathBuf,
     index: RwLock<Arc<ImageIndex>>,
-    /// Serializes updates of the image index, from writing it to disk until it is made current. Code that also locks
-    /// `pins` must take this lock first.
+    /// Serializes updates of the image index. It is held from writing the new index to disk until the in-memory index
+    /// has been replaced. Code that also locks `pins` must take this lock first.
     changing: Mutex<()>,
     /// Reference counts of the layers (by chain ID) and blobs that work in progress is protecting from garbage
     /// collection.
@@ -38,8 +38,8 @@ pub(crate) struct ContentStore {
     /// A lock for each digest, so that the same layer or blob is not downloaded or unpacked twice at the same time.
     work_lock: Mutex<HashMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     temporary: AtomicU64,
-    /// The number of layers and large blobs written so far. The field `synced` holds this number as of the last flush
-    /// to disk, so a difference means that another flush is needed.
+    /// The number of layers and large blobs written so far. The field `synced` holds this counter's value at the last
+    /// flush to disk, so another flush is needed whenever the two differ.
     written: AtomicU64,
     synced: Mutex<u64>,
 }
@@ -216,8 +216,8 @@ impl ContentStore {
         Ok(ids)
     }
 
-    /// Stores the manifests that an image was pulled with. The callback `name` sets the image's references, as part of
-    /// the same index update. Blocking.
+    /// Stores the manifests that an image was pulled with. The callback `name` runs within the same index update, so
+    /// that it can set the image's tag and digest references. Blocking.
     pub(crate) fn store_manifests(
         self: &Arc<Self>,
         id: &Digest,

@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 pub(super) struct ExactSizeReader {
     pub(super) file: File,
     pub(super) left: u64,
-    /// Whether to pad a file that has shrunk with zeros instead of failing.
+    /// If the file has become shorter than its tar header says, whether to pad the data with zeros instead of failing.
     pub(super) may_shrink: bool,
 }
 

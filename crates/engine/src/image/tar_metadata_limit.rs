@@ -19,9 +19,10 @@ const BLOCK: usize = 512;
 pub(crate) struct TarHeaderCaptureState {
     /// Bytes read so far.
     position: Cell<u64>,
-    /// The offset in the tar stream at which the recorded metadata starts.
+    /// The offset in the tar stream at which the header bytes captured in `metadata` start.
     start: Cell<u64>,
-    /// The metadata recorded so far; `None` while file content is being read.
+    /// The bytes of the current tar entry's headers that have been captured so far; `None` while file content is being
+    /// read.
     metadata: RefCell<Option<Vec<u8>>>,
 }
 
@@ -33,7 +34,8 @@ impl TarHeaderCaptureState {
         self.metadata.replace(Some(Vec::new()));
     }
 
-    /// Marks the start of an entry's content. Returns the pax records of that entry.
+    /// Signals that a tar entry's headers have ended and its content comes next. Returns the pax records found in those
+    /// headers.
     pub(crate) fn begin_entry_content(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let metadata = self.metadata.take().unwrap_or_default();
         // Bytes before the first block boundary are the previous entry's padding.

@@ -51,8 +51,8 @@ type ShouldSkipEntryFn = Box<dyn FnMut(&Path, &Stat) -> bool>;
 
 /// How a volume is packed.
 pub(crate) struct VolumePackOptions {
-    /// A callback that returns `true` to leave a file out of the archive. It is called before reading each regular file
-    /// that has no other hard links.
+    /// A callback that returns `true` to leave a file out of the archive. It is called before each regular file is
+    /// read, except for files with multiple hard links.
     pub(crate) skip: ShouldSkipEntryFn,
     /// The limit on the total size of the files written as sparse tar entries. Once it is reached, the holes of further
     /// files are written as zeros.
@@ -379,7 +379,7 @@ impl<W: Write> TarPacker<W> {
         Ok(true)
     }
 
-    /// Whether the directory may be modified while it is packed.
+    /// Whether files in the source directory can change while it is being packed.
     fn may_files_change_while_packing(&self) -> bool {
         !matches!(self.content, SourceDirectoryKind::Layer { .. })
     }
@@ -388,11 +388,12 @@ impl<W: Write> TarPacker<W> {
         matches!(self.content, SourceDirectoryKind::Container(_))
     }
 
-    /// Opens a directory entry for reading. Returns `None` if it has disappeared, or if it is a container's file that
-    /// cannot be read, since a file system such as FUSE may refuse even root.
+    /// Opens a directory entry for reading. Returns `None` if the entry has disappeared. Also returns `None` for a
+    /// container's file that cannot be read, which happens because file systems such as FUSE can deny access even to
+    /// root.
     ///
-    /// With `OFlags::PATH`, the entry is first checked to still be a regular file and only then reopened for reading,
-    /// because a device or pipe may have replaced it.
+    /// If `flags` contains `OFlags::PATH`, the entry is opened with `O_PATH` first, and reopened for reading only if it
+    /// is still a regular file. This guards against a device or pipe having replaced it.
     fn open_entry(&self, node: &WalkEntry<'_>, flags: OFlags) -> ImageResult<Option<OwnedFd>> {
         let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let opened = rustix::fs::openat(node.parent, node.name, flags, Mode::empty());

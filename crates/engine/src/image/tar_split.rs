@@ -21,7 +21,8 @@ const FILE_NAME: &str = "tar-split.zst";
 /// The file name of the compressed tar, which stays in the layer's directory until it is moved to the blob store.
 pub(crate) const WHOLE_FILE_NAME: &str = "tar.gz";
 const ZSTD_LEVEL: i32 = 1;
-/// Maximum length of a file name in tar-split data. It equals the size limit of a tar entry's metadata.
+/// Maximum length of a file name in tar-split data, the saved headers from which a layer's tar is rebuilt. It equals
+/// the size limit for one tar entry's headers.
 const NAME_BYTES_MAX: u32 = 1024 * 1024;
 
 /// Saves a tar's headers and padding while it is unpacked as a layer, so that the exact tar can be rebuilt from the
@@ -35,8 +36,11 @@ pub(crate) struct OriginalTarRecorder {
     whole: RefCell<Option<GzipBlobWriter>>,
 }
 
-/// Writes tar-split records. Each starts with a name length, a data length and a name. If the name is empty, the data
-/// follows as raw tar bytes. Otherwise the data is the content of the unpacked file with that name.
+/// Writes tar-split records, from which a layer's tar can be rebuilt. Each record starts with a name length, a data
+/// length and a name.
+///
+/// A record with an empty name is followed by raw tar bytes, such as headers. A record with a name has no data of its
+/// own, and stands for the content of the unpacked file with that name.
 struct TarSplitWriter {
     out: zstd::stream::write::Encoder<'static, BufWriter<File>>,
     /// How many more bytes of the tar stream are the current file's content. They are skipped, because the unpacked
@@ -79,8 +83,9 @@ impl OriginalTarRecorder {
         }
     }
 
-    /// Switches from saving only the tar's headers to saving a compressed copy of the whole tar. Call this before an
-    /// unpacked file is removed, because the part of the tar read so far is rebuilt from those files.
+    /// Switches from saving only the tar's headers to saving a compressed copy of the whole tar. Call this before
+    /// removing any unpacked file, because the switch needs the unpacked files to rebuild the part of the tar that was
+    /// already read.
     pub(crate) fn switch_to_compressing_whole_tar(&self) -> io::Result<()> {
         let Some(split) = self.split.take() else { return Ok(()) };
         split.finish()?;

@@ -226,8 +226,8 @@ impl<'a> TarUnpacker<'a> {
         set_opaque_xattr(self.parent_dir_fd()?)
     }
 
-    /// Creates an overlayfs whiteout that hides the file `hidden` of lower layers. If this layer already has an entry
-    /// with that name, the entry is kept instead, and made opaque if it is a directory.
+    /// Creates an overlayfs whiteout that hides the file named `hidden` in lower layers. If this layer already has an
+    /// entry with that name, no whiteout is created. The entry is kept, and is marked opaque if it is a directory.
     fn create_whiteout(&self, hidden: &OsStr) -> io::Result<()> {
         let parent = self.parent_dir_fd()?;
         match stat_if_exists(parent, hidden)? {

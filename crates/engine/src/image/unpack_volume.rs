@@ -80,8 +80,8 @@ impl SparseFileWriter<'_> {
 }
 
 impl Write for SparseFileWriter<'_> {
-    /// Writes the leading blocks of `data` that are either all zeros, which become a hole, or all non-zero. Returns the
-    /// number of bytes consumed.
+    /// Consumes the first run of blocks in `data` that are either all zero blocks or all data blocks. Zero blocks
+    /// become a hole, and data blocks are written. Returns the number of bytes consumed.
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let is_hole = data.chunks(DISK_BLOCK_BYTES).next().is_some_and(is_all_zeros);
         let run = data.chunks(DISK_BLOCK_BYTES).take_while(|block| is_all_zeros(block) == is_hole);

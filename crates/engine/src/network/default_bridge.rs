@@ -138,7 +138,8 @@ fn choose_subnet(state: &NetworkTable, config: &EngineConfig) -> Result<IpamConf
     Ok(ipam_config_for_subnet(chosen))
 }
 
-/// Whether any container may have kept running while the daemon was down.
+/// Whether any container could still be running from before this daemon started, judging by the run directories in
+/// `exec_root`.
 fn may_have_running_containers(exec_root: &Path) -> bool {
     let runs = std::fs::read_dir(exec_root.join("c")).into_iter().flatten().flatten().map(|entry| entry.path());
     runs.into_iter().any(|run| run.join("started.json").exists() && !run.join("exit.json").exists())

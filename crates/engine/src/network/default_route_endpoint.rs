@@ -26,7 +26,8 @@ pub(super) fn select_default_route_endpoint<'a>(
 }
 
 /// Whether a container with these endpoints can reach external networks. An endpoint on `docker_gwbridge` does not
-/// count if all the container's other networks are internal, because the firewall then lets only replies out.
+/// count if all the container's other networks are internal, because the firewall then allows only reply packets to
+/// leave through that bridge.
 pub(super) fn has_external_connectivity(state: &NetworkTable, endpoints: &EndpointMap) -> bool {
     let network = |endpoint: &EndpointInfo| state.records.get(&endpoint.network_id);
     let mut others =
@@ -52,8 +53,8 @@ fn is_externally_connected(network: &NetworkInfo) -> bool {
     network.scope == NetworkScope::Local && !network.spec.internal && network.spec.driver != "null"
 }
 
-/// Returns a container's network names in the order of its interfaces. The network that its network mode names comes
-/// first, then the others sorted by name, and `docker_gwbridge` last.
+/// Returns the names of a container's networks in the order of its interfaces: first the network named by
+/// `HostConfig.NetworkMode`, then the others sorted by name, and `docker_gwbridge` last.
 pub(super) fn endpoints_in_interface_order<'a>(info: &ContainerInfo, endpoints: &'a EndpointMap) -> Vec<&'a str> {
     let mut names: Vec<&str> = endpoints.keys().map(String::as_str).collect();
     let mode = info.host.network_mode.as_str();

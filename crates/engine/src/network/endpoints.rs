@@ -22,8 +22,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Once;
 
-/// The network setup for one run of a container: its reserved addresses and host ports, and the contents of its `hosts`
-/// and `resolv.conf`.
+/// The network setup of a container, valid from its start until it exits: its reserved addresses and host ports, and
+/// the contents of its `hosts` and `resolv.conf`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct ContainerNetworkSetup {
     pub(crate) new_namespace: bool,
@@ -162,8 +162,8 @@ impl NetworkManager {
         etc_files::render_etc_hosts(&extra, &own, &info.config.hostname, &info.config.domainname)
     }
 
-    /// Creates the endpoints reserved in `plan` inside the container's network namespace, which is that of the shim
-    /// process `shim_pid`.
+    /// Creates the endpoints reserved in `plan` inside the container's network namespace. The namespace is found
+    /// through `shim_pid`, the PID of the helper process that launches the container and shares that namespace.
     pub(crate) async fn connect_container(
         &self,
         info: &ContainerInfo,

@@ -88,8 +88,8 @@ pub(crate) fn resolv_conf_for_host_dns(
     render_resolv_conf(&servers, &search_domains(host_file, settings), options)
 }
 
-/// Whether a container falls back to public DNS servers because it can reach none of the host's. All its queries then
-/// go there, including those for internal names.
+/// Whether a container falls back to public DNS servers because it cannot reach any of the host's DNS servers. All its
+/// queries, including those for internal names, then go to the public servers.
 pub(crate) fn falls_back_to_public_dns(host_file: &ResolvConf, settings: &DnsSettings, from: UpstreamDnsNetns) -> bool {
     // On the host's network, a file without servers works the same as it does for the host.
     from != UpstreamDnsNetns::Host

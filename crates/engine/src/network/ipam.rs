@@ -15,8 +15,8 @@ pub(crate) struct AddressAllocator {
     /// The part of the subnet `net` from which addresses are allocated.
     range: IpNet,
     used: BTreeSet<IpAddr>,
-    /// The last allocated address. The next search starts after it, so that a released address is not reused while
-    /// other containers may still have the old MAC address in their ARP caches.
+    /// The last allocated address. The next search starts after it, which delays the reuse of a released address. Other
+    /// containers could still have that address's old MAC address in their ARP caches.
     last: Option<IpAddr>,
 }
 

@@ -46,7 +46,8 @@ pub(crate) fn env_for_all_links(find: FindContainerFn<'_>, info: &ContainerInfo)
     links.filter_map(of_link).flatten().collect()
 }
 
-/// Returns the variables that describe `other` to the container `name`, which links to it as `alias`. Pure.
+/// Returns the `--link` environment variables that describe the container `other`, whose IP address is `address`. They
+/// are for the container `name`, which links to `other` under the name `alias`.
 fn env_for_link(name: &str, alias: &str, other: &ContainerInfo, address: IpAddr) -> Vec<String> {
     let prefix = alias.to_uppercase().replace('-', "_");
     let mut out = vec![format!("{prefix}_NAME=/{name}/{alias}")];

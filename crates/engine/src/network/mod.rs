@@ -140,8 +140,8 @@ impl NetworkManager {
         state.records.keys().filter_map(|id| state.network_with_endpoints(id)).collect()
     }
 
-    /// Waits until the engine knows the swarm networks that a container is connected to. They are not stored locally,
-    /// so after a daemon restart they are unknown until the managers send them again.
+    /// Waits until the engine knows all swarm networks that a container is connected to. Swarm networks are not stored
+    /// on this node's disk, so after a daemon restart they are unknown until a manager sends them again.
     pub(crate) async fn wait_for_swarm_networks(&self, info: &ContainerInfo) {
         let endpoints = || info.endpoints.values().filter(|endpoint| !endpoint.config.attachment.is_empty());
         let mut adopted = self.adopted.subscribe();
@@ -265,8 +265,8 @@ fn predefined_network(name: &str) -> NetworkInfo {
     NetworkInfo { id: NetworkId(generate_id()), created: now(), spec, ..NetworkInfo::default() }
 }
 
-/// Converts a network to the description from which the network daemon sets it up. Returns `None` if the engine has
-/// nothing to set up for this network.
+/// Converts a network to the description from which the network daemon sets it up. Returns `None` unless it is a local
+/// bridge, macvlan or ipvlan network, because the engine has nothing to set up for the others.
 pub(crate) fn desired_network(info: &NetworkInfo) -> Option<DesiredNetwork> {
     let option = |key: &str| info.spec.options.get(key).map(String::as_str);
     let enabled = |key: &str| !matches!(option(key), Some("false" | "0"));

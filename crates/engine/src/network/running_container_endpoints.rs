@@ -12,8 +12,8 @@ use std::path::Path;
 
 impl NetworkManager {
     /// Connects a running container to the network `name`. Returns the new endpoint and the container's published
-    /// ports. These ports can change, because they are bound only once the container has a network with external
-    /// connectivity.
+    /// ports. Connecting can change the published ports, because they are bound only once the container has a network
+    /// with external connectivity.
     pub(crate) async fn connect_running_container(
         &self,
         info: &ContainerInfo,

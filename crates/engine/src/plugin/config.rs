@@ -200,8 +200,9 @@ impl PluginConfig {
         }
     }
 
-    /// Returns the settings for a plugin that is upgraded to this config. They are this config's defaults, except that
-    /// environment variables which are still settable keep their values from `other`, the previous settings.
+    /// Returns the settings for a plugin that is being upgraded to this config. `other` holds the settings before the
+    /// upgrade. The result has this config's defaults, except that each environment variable that is still settable
+    /// keeps its value from `other`.
     pub(crate) fn settings_after_upgrade(&self, other: &PluginSettings) -> PluginSettings {
         let known = |settings: PluginSettings, line: &String| {
             self.apply_setting_changes(&settings, std::slice::from_ref(line)).unwrap_or(settings)

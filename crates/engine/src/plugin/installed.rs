@@ -82,7 +82,7 @@ impl InstalledPlugins {
         Ok(Self { root, table: Mutex::new(table), unreadable: Mutex::new(unreadable), paths })
     }
 
-    /// Whether this ID or ID prefix may belong to a plugin whose `plugin.json` cannot be read.
+    /// Whether `id`, a full ID or a prefix, could belong to a plugin whose `plugin.json` cannot be read.
     pub(crate) fn has_unreadable_state_file(&self, id: &str) -> bool {
         lock_ignoring_poison(&self.unreadable).iter().any(|known| known.is_empty() || known.starts_with(id))
     }

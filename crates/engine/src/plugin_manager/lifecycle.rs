@@ -217,8 +217,8 @@ impl PluginManager {
         }
     }
 
-    /// Starts the enabled plugins at engine startup. Cancels the token `ready` once all have responded or timed out, as
-    /// the signal to start the containers that may need their volumes.
+    /// Starts the enabled plugins at engine startup. Cancels the token `ready` once all of them have responded or timed
+    /// out. That is the signal to start containers, which can depend on plugin volumes.
     pub(crate) fn start_enabled_plugins(self: &Arc<Self>, ready: CancellationToken) {
         let enabled: Vec<PluginInfo> = self.installed.list().into_iter().filter(|plugin| plugin.enabled).collect();
         if enabled.is_empty() {

@@ -78,7 +78,7 @@ enum LayerLookupResult {
     /// The path exists in this layer. `merges` is set if it is a directory whose content is merged with that of lower
     /// layers.
     Here { merges: bool },
-    /// The layer does not have the path, so check the next one.
+    /// The layer does not have the path, so the lookup continues in the next lower layer.
     No,
     /// The layer hides the path in all lower layers.
     Hidden,

@@ -28,8 +28,8 @@ pub struct OverlayDirs {
     pub upper: PathBuf,
     /// The overlayfs work directory.
     pub work: PathBuf,
-    /// The directory on which the engine briefly mounts the overlay to access its files. It is empty at all other
-    /// times.
+    /// The mount point that the engine uses when it briefly mounts the container's overlayfs to access the files. The
+    /// directory is empty at all other times.
     pub merged: PathBuf,
 }
 

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 /// Mount points that every container has, children before their parents.
 const STANDARD_MOUNT_POINTS: [&str; 7] = ["proc", "sys", "dev", "etc/hosts", "etc/hostname", "etc/resolv.conf", "etc"];
 
-/// Finds the empty files and directories that the runtime created as mount points in the writable layer `upper`, and
-/// returns their relative paths. `layers` are the image's layers, topmost first. `mounts` are the absolute mount
-/// targets to check besides standard ones such as `/proc`.
+/// Finds the empty files and directories that the container runtime created as mount points in the writable layer
+/// `upper`, and returns their relative paths. `layers` are the image's layers, topmost first. `mounts` are the
+/// container's absolute mount targets; standard ones such as `/proc` are always checked.
 pub(crate) fn find_runtime_created_mount_points(
     upper: &Path,
     layers: &[PathBuf],

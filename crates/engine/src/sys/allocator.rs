@@ -1,11 +1,14 @@
 //! Settings of the C library's memory allocator.
 
-/// From now on, makes the allocator return large blocks to the kernel when they are freed.
+/// Makes glibc's allocator keep returning large freed blocks to the kernel, by fixing its mmap and trim thresholds at
+/// their defaults.
 ///
-/// glibc does so at first, but raises its thresholds to the largest block freed so far. Closing a sled database frees
-/// a page table of 4 MiB, after which each thread's arena keeps up to 8 MiB, and the mostly unused page tables of later
-/// databases become resident. Fixed thresholds cost page faults for large buffers, so only a process that reopens
-/// databases should call this.
+/// By default, glibc raises these thresholds to the largest block freed so far. Closing a sled database frees its 4 MiB
+/// page table. After that, each thread's arena keeps up to 8 MiB of free memory, and the mostly unused page tables of
+/// databases opened later become resident.
+///
+/// Fixed thresholds cause more page faults for large buffers, so only a process that reopens sled databases should call
+/// this.
 pub fn disable_dynamic_malloc_thresholds() {
     #[cfg(target_env = "gnu")]
     for parameter in [libc::M_MMAP_THRESHOLD, libc::M_TRIM_THRESHOLD] {

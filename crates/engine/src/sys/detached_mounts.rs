@@ -102,8 +102,8 @@ impl RootfsHandle {
 
 /// Reopens an `O_PATH` descriptor for reading, or returns `None` if it is not a regular file.
 ///
-/// The check is needed because a container can create any device node, and the daemon is not bound by the container's
-/// device rules. Merely opening a watchdog device would restart the host.
+/// The check is needed because a container can create any device node, and the container's device cgroup rules do not
+/// apply to the daemon. For example, merely opening a watchdog device would reboot the host.
 pub(crate) fn reopen_if_regular_file(found: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
     if !FileType::from_raw_mode(rustix::fs::fstat(found)?.st_mode).is_file() {
         return Ok(None);
@@ -129,8 +129,8 @@ pub(crate) fn read_regular_file(file: std::fs::File) -> std::io::Result<String> 
 }
 
 /// Whether the entry `name` of `parent` (or `parent` itself, if `name` is empty) is a mount point. Check this before
-/// removing an entry, because the kernel allows removing another namespace's mount point and silently detaches the
-/// mount.
+/// removing an entry: if it is a mount point only in another mount namespace, the kernel allows the removal and
+/// silently detaches that mount.
 pub(crate) fn is_mount_point(parent: BorrowedFd<'_>, name: &Path) -> std::io::Result<bool> {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::EMPTY_PATH;
     let found = rustix::fs::statx(parent, name, flags, StatxFlags::TYPE)?;

@@ -13,7 +13,7 @@ const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 pub struct KernelFeatures {
     /// The capabilities that can be granted to a container, as `CAP_...` names.
     pub capabilities: BTreeSet<String>,
-    /// Whether the daemon has `CAP_SYS_RESOURCE` and so may raise hard limits and lower OOM scores.
+    /// Whether the daemon has `CAP_SYS_RESOURCE`, which permits raising hard rlimits and lowering `oom_score_adj`.
     pub sys_resource: bool,
     /// The daemon's hard rlimits by name (such as `nofile`); `u64::MAX` means unlimited.
     pub hard_limits: Vec<(String, u64)>,
@@ -83,7 +83,7 @@ impl KernelFeatures {
         }
     }
 
-    /// Returns the highest value that the named rlimit may be set to.
+    /// Returns the highest value that the daemon is permitted to set for the named rlimit.
     pub fn hard_rlimit(&self, name: &str) -> u64 {
         if self.sys_resource {
             return u64::MAX;
@@ -114,8 +114,8 @@ impl KernelFeatures {
     }
 }
 
-/// Whether cgroup v2 supports swap limits. The root cgroup does not reveal this, so its children are checked. If no
-/// child has the memory controller, support is assumed, because it is standard since Linux 6.1.
+/// Whether cgroup v2 supports swap limits on this host. The root cgroup has no swap control files, so its children are
+/// checked. If no child has the memory controller, support is assumed, because it is standard since Linux 6.1.
 fn supports_swap_limit(root: &Path) -> bool {
     let groups = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut limited = groups.filter(|group| group.join("memory.max").exists()).peekable();

@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::OnceLock;
 
-/// A handle to skep's executable, from which shims are spawned.
+/// A handle to skep's executable, from which the engine spawns shims, the helper processes that launch containers.
 ///
-/// Until a container's first process executes the container's own program, it still runs this executable, and others in
-/// the container can open that through `/proc/1/exe`. The executable is therefore run from a detached read-only mount,
-/// so that they cannot overwrite it.
+/// A container's first process is forked from a shim, so it runs this executable until it calls `execve`. Meanwhile,
+/// other processes in the container can open the executable through `/proc/1/exe`. It is therefore run from a detached
+/// read-only mount, so that they cannot overwrite it.
 pub(crate) struct ShimBinary {
     path: PathBuf,
     readonly: Option<OwnedFd>,
     monitor_bytes: &'static [u8],
-    /// A memfd with the monitor executable, which each shim executes once its container runs. It is created on first
-    /// use and shared, so that all shims use the same memory pages.
+    /// A memfd with the monitor, the small supervisor program that each shim process executes once its container runs.
+    /// The memfd is created on first use and shared, so that all monitors use the same memory pages.
     monitor: OnceLock<Option<fs::File>>,
 }
 
@@ -34,8 +34,9 @@ impl ShimBinary {
         Self { path: path.to_owned(), readonly, monitor_bytes, monitor: OnceLock::new() }
     }
 
-    /// Returns a memfd with the monitor program, which is handed to a new shim as its stdout. If the memfd cannot be
-    /// created, returns `/dev/null`, and the shim then supervises its container without switching to the monitor.
+    /// Returns a memfd with the monitor, the small supervisor program that a shim process executes once its container
+    /// runs. The memfd is passed to a new shim as its stdout. If it cannot be created, this returns `/dev/null`, and
+    /// the shim then supervises the container itself.
     pub(crate) fn monitor_binary_as_stdio(&self) -> std::io::Result<Stdio> {
         let file = self.monitor.get_or_init(|| {
             skep_os::create_executable_memfd(c"skep-monitor", self.monitor_bytes)

@@ -23,12 +23,13 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// The directory, next to the volumes, into which restored or moved content is unpacked first. Its name cannot collide
-/// with a volume's, because no volume name starts with a dot.
+/// The name of the staging directory into which the content of a restored or moved volume is unpacked first. It is a
+/// sibling of the volume directories, and cannot collide with them because no volume name starts with a dot.
 const INCOMING: &str = ".incoming";
 const ZSTD_LEVEL: i32 = 1;
 const BUFFER_BYTES: usize = 128 * 1024;
-/// Maximum size of the header, and of each file path, sent before the tar when a volume moves to another node.
+/// Maximum size in bytes of one metadata frame in the stream that moves a volume to another node. These frames precede
+/// the tar archive, and each holds either the stream's header or one file path.
 const FRAME_BYTES_MAX: u64 = 1 << 20;
 /// The margin in seconds when using ctime to detect changed files. It is needed because some file systems store only
 /// whole seconds.
@@ -60,8 +61,9 @@ pub(crate) struct VolumeMoveHeader {
 /// The state of volume restores and moves in progress.
 pub(crate) struct VolumeTransfers {
     incoming: PathBuf,
-    /// What the first copy pass sent of each volume that is moving away: the move's ID, and each file's inode and
-    /// ctime. The second pass uses this to skip unchanged files, and sends everything again if the entry is missing.
+    /// For each volume that is moving to another node, what the first of the move's two copy passes sent: the move's
+    /// ID, and each file's inode and ctime. The second pass uses this to skip unchanged files. If a volume has no
+    /// entry, the second pass sends everything again.
     sent: Mutex<BTreeMap<String, (String, InodeAndCtimeByPath)>>,
     /// Volumes whose content is being received.
     receiving: Mutex<BTreeSet<String>>,

@@ -24,8 +24,8 @@ pub(crate) enum VolumeDriver {
 pub(crate) struct VolumeRequest {
     /// The volume's name; empty to generate one.
     pub(crate) name: String,
-    /// The name of the volume driver. If it is empty, an existing volume may have any driver, and a new volume uses
-    /// `local`.
+    /// The name of the volume driver. If it is empty, an existing volume matches whatever its driver is, and a new
+    /// volume uses `local`.
     pub(crate) driver: String,
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) labels: BTreeMap<String, String>,

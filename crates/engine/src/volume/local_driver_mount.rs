@@ -16,8 +16,8 @@ pub(crate) struct FilesystemMount {
     pub(crate) data: Vec<String>,
 }
 
-/// The words in the volume option `o` (as in `-o o=ro`) that map to mount flags, as (word, flag, whether it sets the
-/// flag).
+/// The mount options that can appear in the `local` driver's `o` option (as in `volume create --opt o=ro`) and that map
+/// to mount(2) flags. Each entry is (option, flag, `true` to set the flag or `false` to clear it).
 const FLAGS: [(&str, MsFlags, bool); 22] = [
     ("defaults", MsFlags::empty(), true),
     ("ro", MsFlags::MS_RDONLY, true),

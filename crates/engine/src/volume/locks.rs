@@ -11,12 +11,12 @@ use tokio::sync::watch;
 pub(crate) enum LockPurpose {
     /// A container that mounts the volumes is starting.
     Start,
-    /// A backup reads the volumes, and nothing may write to them meanwhile.
+    /// A backup is reading the volumes, and all writes to them must wait.
     Snapshot,
-    /// A backup runs a dump command that writes to the volumes, and then reads them while their containers keep
-    /// running.
+    /// A backup runs a user's command, such as a database dump, that writes to the volumes. The backup then reads the
+    /// volumes while their containers keep running.
     Dump,
-    /// The volumes' content is replaced.
+    /// The volumes' content is being replaced, for example by a restore.
     Replace,
 }
 

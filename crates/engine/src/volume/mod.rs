@@ -32,8 +32,8 @@ const DIRECTORY: &str = "volumes";
 
 /// Looks up the containers that prevent a volume from being removed.
 pub(crate) trait VolumeUsageLookup {
-    /// Returns the IDs of the containers that mount the volume `name`, including any for which that cannot be ruled
-    /// out.
+    /// Returns the IDs of the containers that mount the volume `name`. A container is also included if it cannot be
+    /// determined whether it does.
     fn containers_using_volume(&self, name: &str) -> Vec<String>;
 }
 

@@ -15,9 +15,9 @@ pub struct VolumeBackupSeries {
     pub volume: String,
     /// The name that the backup files start with, made of the service, replica number and volume, such as `db.1.data`.
     pub name: String,
-    /// The time at which this series begins. Earlier backups with the same name hold a previous volume's data, so they
-    /// are neither deleted nor counted towards the number to keep. A backup from the same second counts as earlier,
-    /// because file names record only whole seconds.
+    /// The time at which this series of backups begins. Older backup files with the same name prefix hold a previous
+    /// volume's data, so they are neither deleted nor counted towards the number to keep. File names record only whole
+    /// seconds, so a backup from the same second as `since` counts as older.
     pub since: Timestamp,
 }
 

@@ -8,8 +8,9 @@ use skep_model::service::Service;
 use skep_model::task::Task;
 use std::sync::Arc;
 
-/// Whether switching `service` to the image `found` would be a downgrade, because `found` received the tag `image`
-/// before the service's current image did. `tagged` lists the images that now have this tag on each node.
+/// Whether switching `service` to the image `found` would be a downgrade. `image` is the tag that the service uses. It
+/// is a downgrade if `found` was given this tag earlier than the service's current image was. `tagged` lists the images
+/// that now have the tag on each node.
 pub(super) async fn is_downgrade(
     control: &ControlApi,
     service: &Service,
@@ -42,8 +43,8 @@ pub(super) async fn is_downgrade(
     }
 }
 
-/// Returns the exact image that `service` currently runs, provided that the service uses the tag `image` and its build
-/// differs from the newly `found` one.
+/// Returns the exact image that `service` currently runs. Returns `None` unless the service uses the tag `image` and
+/// its current image differs from `found`, the newly found build.
 fn current_image_pin_if_different<'a>(
     service: &'a Service,
     image: &str,

@@ -173,11 +173,11 @@ pub(super) async fn stream_logs_until_exit(
     Ok(())
 }
 
-/// Stops the project's remaining containers after one has exited with the code `first`. `asked` is the exit code of the
-/// `--exit-code-from` service, if it is already known.
+/// Stops the project's remaining containers after one has exited, and chooses the command's exit code.
 ///
-/// The command then exits with `first` if `--abort-on-container-failure` was given, and otherwise with that service's
-/// code, if any.
+/// With `--abort-on-container-failure`, the exit code is `first`, the code of the container that exited. Otherwise it
+/// is the code of the `--exit-code-from` service, if that flag was given. `asked` holds that service's code if it is
+/// already known.
 async fn stop_containers_and_exit(
     context: &ProjectContext<'_>,
     follow: &AttachedModeOptions,

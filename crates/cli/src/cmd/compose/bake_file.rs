@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 use skep_compose::{BuildSpec, LocalService};
 
-/// Builds the bake file, with one target per service.
+/// Builds a `docker buildx bake` definition that has one bake target for each service.
 pub(super) fn services_to_bake_file(services: &[&LocalService]) -> Value {
     let built = || services.iter().filter_map(|service| Some((&service.key, service.build.as_ref()?)));
     let names: Vec<&String> = built().map(|(key, _)| key).collect();

@@ -67,8 +67,8 @@ impl<'a> ServiceImageBuilder<'a> {
     }
 }
 
-/// Returns the services to build for the service `key`: first those whose images it builds on, then the service itself.
-/// `asking` holds the services that the recursion is already visiting, to detect cycles.
+/// Returns the services to build for the service `key`, in build order: the services whose images its build uses, then
+/// `key` itself. `asking` holds the services on the current recursion path, to detect cycles.
 fn resolve_build_order<'a>(
     services: &'a [LocalService],
     key: &str,

@@ -22,10 +22,10 @@ pub(super) enum RecreatePolicy {
 pub(super) enum NetworkPlan {
     /// The network exists, with this ID.
     Present(String),
-    /// The network does not exist and must be created. If a container still lists a network of this name, that network
-    /// has been deleted.
+    /// The network does not exist and must be created. An existing container can still list a network of this name, but
+    /// that entry refers to a deleted network.
     Missing,
-    /// The network is recreated, and its containers are reconnected.
+    /// The network will be removed and created again, and its containers will be reconnected.
     Renewed,
     /// The network was renamed in the compose files, so it is created and the containers move to it. Holds the old
     /// name.
@@ -40,11 +40,11 @@ pub(super) struct DesiredService {
     /// The separator between the parts of a container's name.
     pub(super) separator: char,
     pub(super) container_name: Option<String>,
-    /// The hash of the service's definition, in the current format and in that of skep's first releases. A container
-    /// labelled with either hash is up to date.
+    /// Two hashes of the service's definition: one in the current format, and one in the format of skep's first
+    /// releases. A container labelled with either hash is up to date.
     pub(super) hashes: [String; 2],
-    /// The ID of the service's image. Containers with a different image are replaced, unless the ID is unknown and this
-    /// is empty.
+    /// The ID of the service's image, or empty if unknown. If it is known, containers that have a different image are
+    /// replaced.
     pub(super) image_id: String,
     pub(super) scale: u64,
     pub(super) recreate: RecreatePolicy,
@@ -56,7 +56,8 @@ pub(super) struct DesiredService {
     pub(super) renewed_volumes: BTreeSet<String>,
     /// The other services whose namespaces or volumes this service's containers use.
     pub(super) shares: BTreeSet<String>,
-    /// Dependencies that cause this service to restart when their containers are replaced.
+    /// The services that this service links to or depends on with `restart: true`. When their containers are replaced,
+    /// this service's containers are restarted.
     pub(super) follows: BTreeSet<String>,
 }
 
@@ -72,7 +73,8 @@ pub(super) enum RecreateOrRestartReason {
     Shared(String),
     /// The container uses the namespaces or volumes of another container that no longer exists.
     Gone,
-    /// The named dependency gets new containers, and this service links to it or depends on it with `restart: true`.
+    /// The named service gets new containers, and this container's service links to it or depends on it with `restart:
+    /// true`.
     Follows(String),
     /// The container uses the namespaces of the named service, which is being restarted.
     SharedRestart(String),
@@ -119,7 +121,8 @@ pub(super) enum PlannedContainerStep {
         from: String,
         to: String,
     },
-    /// Stops the container before its dependency is replaced. It is started again with the other containers.
+    /// Restarts a container in two stages: it is stopped before the network or service that it depends on is changed,
+    /// and is started later together with the other containers.
     Restart {
         id: String,
         name: String,

@@ -137,10 +137,10 @@ pub(super) fn named_volumes(body: &Value) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Edits the create request `body` so that the new container reuses the anonymous volumes of the container that it
-/// replaces. A volume is reused if the request or the image still declares an anonymous volume at the same path.
+/// Edits the create request `body` so that a replacement container reuses the anonymous volumes of the old container. A
+/// volume is reused if the request or the image still declares an anonymous volume at the same path.
 ///
-/// `old` is the replaced container's `inspect` output, and `of_image` is the image's `Volumes` object.
+/// `old` is the old container's `inspect` output, and `of_image` is the `Volumes` object of the new container's image.
 pub(super) fn inherit_anonymous_volumes(body: &mut Value, old: &Value, of_image: &Value) {
     let host = &body["HostConfig"];
     let of_bind = |bind: String| bind.split(':').nth(1).unwrap_or_default().to_owned();

@@ -52,7 +52,8 @@ pub(super) fn container_dependencies(seen: &[ProjectContainer]) -> DependencyGra
 }
 
 /// Sorts services into groups, so that each service depends only on services in earlier groups. Services in a
-/// dependency cycle are put into one last group; a cycle can only come from container labels that other tools set.
+/// dependency cycle go into one final group. Compose files with cycles are rejected, so a cycle can only come from
+/// container labels that other tools set.
 pub(super) fn group_by_dependency_depth(needs: &DependencyGraph) -> Vec<Vec<String>> {
     let mut left: BTreeMap<&String, BTreeSet<&String>> = needs
         .iter()

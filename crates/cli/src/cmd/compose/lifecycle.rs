@@ -81,8 +81,8 @@ pub(super) async fn kill_services(context: &ProjectContext<'_>, flags: &KillFlag
     .map(drop)
 }
 
-/// Applies an API action without parameters, such as `pause`, to every running container of the `named` services.
-/// `words` holds the status to show while the action runs and the status to show when it is done.
+/// Applies a parameterless API action, such as `pause`, to every running container of the services in `named`. `words`
+/// holds the two progress labels, such as `Pausing` and `Paused`.
 pub(super) async fn post_action_to_running_containers(
     context: &ProjectContext<'_>,
     named: &[String],

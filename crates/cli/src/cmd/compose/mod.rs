@@ -209,7 +209,8 @@ fn supports_dry_run(verb: &ComposeCommand) -> bool {
 }
 
 /// Returns the services named on a subcommand's command line, and whether the subcommand needs the compose files or
-/// only the project name. The loader needs the services because naming a service enables it regardless of its profiles.
+/// only the project name. The service names are needed for loading the project, because a service named on the command
+/// line is enabled regardless of its profiles.
 fn subcommand_project_requirements(verb: &ComposeCommand) -> (Vec<String>, ProjectLoadScope) {
     let scaled = |numbers: &[String]| numbers.iter().filter_map(|n| Some(n.split_once('=')?.0.to_owned())).collect();
     let first = |words: &[String]| words.first().cloned().into_iter().collect();

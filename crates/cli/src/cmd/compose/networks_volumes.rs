@@ -73,10 +73,10 @@ impl NetworkAndVolumePlan<'_> {
 /// Decides which networks and volumes to create or recreate so that they match the compose files.
 ///
 /// A network or volume whose definition has changed is not recreated while containers outside the `chosen` services use
-/// it. Recreating a volume loses its data, so it also needs the user's consent, which `yes` gives in advance.
+/// it. Recreating a volume loses its data, so the user is asked first unless `yes` is set.
 ///
 /// # Errors
-/// An external object is missing, or the daemon returns an error.
+/// An external network or volume is missing, or the daemon returns an error.
 pub(super) async fn plan_networks_and_volumes<'a>(
     context: &'a ProjectContext<'_>,
     seen: &[ProjectContainer],

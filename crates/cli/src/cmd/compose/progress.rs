@@ -44,7 +44,8 @@ struct ProgressReporter {
     colors: ColorMode,
     verb: &'static str,
     is_dry: bool,
-    /// The live terminal display. It exists from the first update until other output needs the terminal.
+    /// The terminal display whose progress lines update in place. It is created at the first status update, and set to
+    /// `None` when other output needs the terminal.
     live: Option<LiveDisplay>,
 }
 

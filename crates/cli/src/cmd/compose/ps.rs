@@ -64,7 +64,8 @@ pub(super) async fn list_containers(context: &ProjectContext<'_>, flags: &PsFlag
     PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
 }
 
-/// Builds a container's row for `compose ps`: the columns of `skep ps` plus the compose-specific ones.
+/// Builds a container's row for `compose ps`: the columns of `skep ps` plus the compose-specific ones. If `whole` is
+/// set, values are not truncated.
 fn container_row(project: &str, one: &ProjectContainer, whole: bool) -> Value {
     let status = &one.row.status;
     let health = ["healthy", "unhealthy", "starting"]

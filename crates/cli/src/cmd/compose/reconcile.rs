@@ -173,8 +173,8 @@ fn print_plan(context: &ProjectContext<'_>, objects: &NetworkAndVolumePlan<'_>, 
     }
 }
 
-/// Warns if a container is being replaced while a running service outside `chosen` uses its namespaces or volumes,
-/// because that service keeps using those of the old container.
+/// Warns about each running service that is not in `chosen` (the services being updated) but uses the namespaces or
+/// volumes of a container that is being replaced. Such a service keeps using those of the old container.
 fn warn_about_stale_dependents(
     chosen: &BTreeSet<String>,
     works: &[ServiceContainerPlan],

@@ -45,8 +45,9 @@ pub(super) async fn stop_and_remove(
     Ok(())
 }
 
-/// Removes a container's anonymous volumes one by one. Removing the container is not enough: volumes taken over from a
-/// replaced container are mounted by name, so the daemon keeps them as it does named volumes.
+/// Removes a container's anonymous volumes one by one. Asking the daemon to remove them with the container is not
+/// enough: an anonymous volume inherited from a replaced container is mounted by name, so the daemon treats it as a
+/// named volume and keeps it.
 async fn remove_anonymous_volumes(context: &ProjectContext<'_>, one: &ProjectContainer) -> CommandResult {
     for mount in &one.row.mounts {
         let name = &mount.name;

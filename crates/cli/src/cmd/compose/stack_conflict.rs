@@ -12,7 +12,7 @@ use skep_model::task::SERVICE_ID_LABEL;
 
 /// A deployed stack with the project's name, as seen from this node.
 pub(super) enum SameNamedStack {
-    /// The stack's services, as seen by a manager.
+    /// This node is a swarm manager, so it can list the stack's services. Holds those services.
     Services(Vec<Service>),
     /// This node is a worker, so it knows of the stack only from the task containers that it runs.
     Tasks,
@@ -40,7 +40,8 @@ impl SameNamedStack {
         Ok((!tasks.is_empty()).then_some(Self::Tasks))
     }
 
-    /// Whether the stack may keep data in a volume.
+    /// Whether one of the stack's services might mount the volume named `volume`. Always `true` on a worker node, which
+    /// cannot see the service specs.
     pub(super) fn may_use_volume(&self, volume: &str) -> bool {
         let Self::Services(services) = self else { return true };
         let containers = services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
@@ -56,7 +57,8 @@ fn mount_source_may_match_volume(source: &str, volume: &str) -> bool {
     source.split_once("{{").map_or(source == volume, |(fixed, _)| volume.starts_with(fixed))
 }
 
-/// Refuses a command that creates or starts containers while a stack has the project's name.
+/// Rejects a compose subcommand that creates or starts containers if a swarm stack with the same name as the project is
+/// deployed.
 pub(super) async fn check_no_stack_conflict(client: &Client, verb: &ComposeCommand, name: &str) -> CommandResult {
     let starts_containers = matches!(
         verb,

@@ -285,7 +285,8 @@ fn parse_network(text: &str) -> Result<(String, Value)> {
     Ok((name, endpoint))
 }
 
-/// Applies the health flags to the current health check; `None` if no flag was given.
+/// Applies the `--health-*` and `--no-healthcheck` flags to the health check `current`, and returns the result. Returns
+/// `None` if none of these flags was given.
 pub(crate) fn apply_health_flags(flags: &HealthFlags, mut current: Value) -> Result<Option<Value>> {
     let durations = [
         ("Interval", &flags.health_interval),

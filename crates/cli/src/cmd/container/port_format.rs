@@ -2,8 +2,8 @@
 
 use skep_api_types::container::PortSummary;
 
-/// Consecutive container ports that `ps` shows as one range. They are either all unpublished, or each published on the
-/// host port with the same number.
+/// Consecutive container ports that `ps` shows as one range. Either none of them is published, or each is published
+/// under its own number, as in `9000-9002->9000-9002`.
 struct PortRange {
     address: String,
     protocol: String,

@@ -128,8 +128,8 @@ async fn execute_step(
     }
 }
 
-/// Creates a network with the subnets that it has in Docker, or with new subnets if those are in use. They are in use
-/// if Docker runs on the same host, because its bridge still exists.
+/// Creates a network with the same subnets as in Docker. If those are in use, new subnets are allocated instead. This
+/// happens when Docker runs on the same host, because Docker's bridge for that network still exists.
 async fn import_network(client: &Client, mut body: Value) -> CommandResult {
     match client.post("/networks/create", body.clone()).await {
         Err(CommandError::Api(error)) if !body["IPAM"].is_null() => {

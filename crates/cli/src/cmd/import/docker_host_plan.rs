@@ -189,7 +189,8 @@ fn depends_on_container(container: &Value) -> bool {
         || array_items(&host["VolumesFrom"]).chain(array_items(&host["Links"])).next().is_some()
 }
 
-/// Returns the create request that reproduces a container.
+/// Returns the create request that reproduces `container`, given as Docker's `inspect` output. `names` maps container
+/// IDs to names, for rewriting references to other containers.
 fn container_create_body(container: &Value, names: &BTreeMap<String, String>) -> Value {
     let id = format_cell(&container["Id"]);
     let short = &id[..id.len().min(SHORT_ID_LENGTH)];

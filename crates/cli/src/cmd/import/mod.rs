@@ -22,7 +22,7 @@ use plan::ImportPlan;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The name of an import's temporary objects.
+/// The name given to the temporary objects, such as helper containers, that an import from Docker creates.
 const HELPER_NAME: &str = "skep-import";
 /// Exit code after SIGINT, by shell convention.
 const INTERRUPTED: i32 = 128 + 2;
@@ -76,9 +76,9 @@ fn ensure_no_failed_steps(failed: usize) -> CommandResult {
     }
 }
 
-/// Runs `make` to create temporary objects, then `work`, and finally `undo` to remove the objects, even after SIGINT,
-/// SIGTERM or SIGHUP. Signals are deferred until `make` has finished, so that an object cannot be created after its
-/// cleanup.
+/// Runs `make` to create temporary objects, then `work`, and finally `undo` to remove the objects. SIGINT, SIGTERM and
+/// SIGHUP interrupt only `work`, and `undo` still runs. `make` is never interrupted, because the daemon could otherwise
+/// finish creating an object after `undo` has run.
 async fn run_with_cleanup<T>(
     make: impl Future<Output = CommandResult>,
     work: impl Future<Output = CommandResult<T>>,

@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum size of a secret that is read. Docker's own limit is 500 KiB.
 const SECRET_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the secrets' data through a task in Docker's swarm, and returns it by name.
+/// Reads the content of Docker's secrets, which its API never returns, by mounting them in a temporary task in Docker's
+/// swarm. `secrets` holds (ID, name) pairs, and the task runs `image` on `node`. Returns the contents by secret name.
 ///
 /// # Errors
 /// The task does not start on the Docker daemon's own node, or cannot print a secret.

@@ -40,7 +40,8 @@ pub(crate) async fn import_docker_swarm(client: &Client, flags: &ImportFlags) ->
     Ok(())
 }
 
-/// Returns the node ID of the Docker daemon, after checking that both daemons are managers of different swarms.
+/// Checks that the Docker daemon and the skep daemon are both swarm managers, and not of the same swarm. Returns the
+/// Docker daemon's node ID.
 async fn require_daemons_manage_different_swarms(
     docker: &Client,
     own: &SwarmInfo,

@@ -130,7 +130,7 @@ pub(crate) async fn pin_image_digest(client: &Client, spec: &mut Value) -> Comma
 }
 
 /// Asks the daemon whether the tag `image` refers to an image that was built on a swarm node, and returns that image's
-/// ID and the worker that built it. The result is empty if the daemon lacks this endpoint, as Docker does.
+/// ID and the worker node that built it. The result is empty for a daemon without this endpoint, such as Docker's.
 ///
 /// If `service` names an existing service, the daemon chooses the image that an update of that service would use.
 pub(crate) async fn find_swarm_built_image(client: &Client, image: &str, service: &str) -> CommandResult<BuiltImage> {
@@ -144,8 +144,9 @@ pub(crate) async fn find_swarm_built_image(client: &Client, image: &str, service
     }
 }
 
-/// Returns the platforms that an image supports, which restrict the nodes that its tasks can run on. As in Docker, the
-/// architecture `arm` is left empty so that it matches any node, because nodes name ARM variants inconsistently.
+/// Returns the platforms that an image supports, for restricting which nodes its tasks can run on. As in Docker, the
+/// architecture `arm` is replaced by an empty string, which matches any node, because nodes name ARM variants
+/// inconsistently.
 fn image_platforms(distribution: &DistributionInspect) -> Vec<Value> {
     let to_json = |platform: &ImagePlatform| {
         let architecture = if platform.architecture == "arm" { "" } else { &platform.architecture };
@@ -250,8 +251,9 @@ fn format_ingress_ports(list: &[PortConfig]) -> String {
         target: (u64, u64),
     }
     impl PortRange {
-        /// Whether a port mapping can be appended to this range. It must have the same protocol and the next published
-        /// port. The target ports must either be consecutive too, or all be the same port.
+        /// Whether the mapping from the port `published` to the container port `target` extends this range. It must
+        /// have the same protocol and the next published port. The container ports must either be consecutive too
+        /// (`8080-8081->80-81`) or all be the same (`8080-8081->80`).
         fn is_next_port_in_range(&self, protocol: &str, published: u64, target: u64) -> bool {
             let moves_along = target == self.target.1 + 1 && target - self.target.0 == published - self.published.0;
             let stays = self.target == (target, target);

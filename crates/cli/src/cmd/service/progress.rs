@@ -25,17 +25,19 @@ pub(crate) struct ServiceProgress {
     /// number of nodes that have a task.
     pub(crate) wanted: usize,
     pub(crate) running: usize,
-    /// The number of slots whose task completed successfully and will not be restarted.
+    /// The number of task slots (replicas, or nodes for a global service) whose task completed successfully and will
+    /// not be restarted.
     pub(crate) over: usize,
-    /// The number of slots in which a task completed successfully, even if it is restarted.
+    /// The number of task slots (replicas, or nodes for a global service) in which a task completed successfully,
+    /// whether or not it is then restarted.
     pub(crate) completed: usize,
-    /// For each task slot, the position of its progress bar and the text next to the bar, which is the task's error or
-    /// state.
+    /// The progress bar of each task slot (a replica, or a node for a global service): how far the bar is filled, and
+    /// the text next to it, which is the task's error or state.
     slots: BTreeMap<String, (u64, String)>,
     pub(crate) is_job: bool,
     /// Whether an update or rollback is in progress.
     pub(crate) updating: bool,
-    /// Whether the number of tasks to wait for may still grow, because it is not yet known which nodes get a task.
+    /// Whether the number of tasks to wait for can still grow, because it is not yet known which nodes get a task.
     pub(crate) partial: bool,
     /// The newest error of any task.
     pub(crate) error: Option<String>,
@@ -242,8 +244,8 @@ fn is_desired_state_active(task: &Task) -> bool {
     matches!(task.desired_state.as_str(), "running" | "ready" | "accepted" | "complete")
 }
 
-/// Whether a task's exit may be final: it completed successfully, or it failed under a restart policy that limits
-/// restarts. The caller must still check that no newer task has replaced it.
+/// Whether an exited task might be the last one for its replica: it completed successfully, or it failed under a
+/// restart policy that limits restarts. The caller must still check that no newer task has replaced it.
 fn is_task_exit_possibly_final(service: &Service, task: &Task) -> bool {
     let limited = service.spec.task_template.restart_policy.as_ref().is_some_and(has_restart_limit);
     match task.status.state.as_str() {

@@ -62,7 +62,8 @@ pub(crate) async fn explain_service_state(client: &Client, flags: &ExplainServic
     Ok(())
 }
 
-/// Formats a `why` response: the summary, what the service is waiting for, and each task's reason.
+/// Formats the daemon's explanation of why a service's tasks are not running: the summary, what the service is waiting
+/// for, and the reason for each task.
 fn format_explanation(why: &WhyResponse) -> Vec<String> {
     let mut lines = vec![format!("{}: {}", why.service, why.summary)];
     // Skip lines about tasks that are listed individually below.

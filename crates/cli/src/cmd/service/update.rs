@@ -70,8 +70,8 @@ pub(crate) async fn apply_update_flags(client: &Client, spec: &mut Value, flags:
     Ok(())
 }
 
-/// Applies `--publish-add` and `--publish-rm`. A target port can be published more than once, and removing it removes
-/// all its entries.
+/// Applies `--publish-add` and `--publish-rm` to a service's ports. One container port can be published several times,
+/// and `--publish-rm` removes all of its mappings.
 fn update_published_ports(list: &mut Value, flags: &ServiceUpdateFlags) -> anyhow::Result<()> {
     let target = |port: &Value| format!("{}/{}", port["TargetPort"], format_cell(&port["Protocol"]));
     let removed: Vec<String> = parse_published_ports(&flags.publish_rm)?.iter().map(target).collect();
@@ -107,8 +107,8 @@ fn update_container_spec(spec: &mut Value, flags: &ServiceUpdateFlags) -> anyhow
     update_extra_hosts(&mut spec["Hosts"], flags)
 }
 
-/// Applies `--cap-add` and `--cap-drop` to a container spec. An added capability is removed from the spec's drop list,
-/// and vice versa. A capability given to both flags is added.
+/// Applies `--cap-add` and `--cap-drop` to a container spec. Adding a capability removes it from the spec's drop list,
+/// and dropping one removes it from the add list. If both flags name the same capability, `--cap-add` wins.
 fn update_capabilities(spec: &mut Value, flags: &ServiceUpdateFlags) {
     let name = |given: &str| {
         let name = given.to_ascii_uppercase();

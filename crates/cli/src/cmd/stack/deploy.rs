@@ -161,9 +161,9 @@ async fn deploy_services(client: &Client, flags: &DeployFlags, name: &str, stack
     Ok(())
 }
 
-/// Whether a service must be updated even though its spec is unchanged. This is needed to resume a paused or
-/// rolled-back update, or to send fresh registry credentials. Credentials alone never cause a job to be updated,
-/// because that would run it again.
+/// Whether the service `stored` must be updated even though its spec is unchanged. That is the case if its last update
+/// was paused or rolled back, or if there are fresh registry credentials to send. New credentials alone do not count
+/// for a job, because updating a job runs it again.
 fn needs_forced_update(stored: &ApiService, has_credentials: bool) -> bool {
     paused_or_rolled_back_message(stored).is_some() || (has_credentials && stored.job_status.is_none())
 }
@@ -200,8 +200,8 @@ async fn deploy_service(
     Ok(())
 }
 
-/// Updates a service, retrying on version conflicts. These occur because a rolling update writes its progress to the
-/// service. Each retry sends the compose file's spec again, which overrides any concurrent change.
+/// Updates a service, retrying on version conflicts. Conflicts occur because a rolling update in progress keeps writing
+/// its status to the service. Each retry sends the compose file's spec again, which overrides any concurrent change.
 async fn update_service_with_retry(
     client: &Client,
     old: &ApiService,

@@ -62,8 +62,8 @@ async fn resolve_image(
 /// Checks whether a service's image tag has been rebuilt on a swarm node since the last deployment, and returns the new
 /// image's ID if so.
 ///
-/// If the stored service `old` does not yet record an image ID, an ID is returned only for an image built on a worker,
-/// because tasks cannot fetch such an image by name.
+/// If the deployed service `old` is not yet pinned to an image ID, the result is `None` unless the image was built on a
+/// worker node. Tasks can fetch a manager's image by name, but need the ID for a worker's image.
 pub(super) async fn find_newer_build_of_service_image(
     client: &Client,
     flags: &DeployFlags,

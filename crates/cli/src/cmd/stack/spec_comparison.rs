@@ -53,8 +53,9 @@ pub(crate) fn without_empty_fields(value: &Value) -> Value {
     }
 }
 
-/// Whether a JSON key is a user-defined name, such as a label, option or sysctl, for which an empty value is
-/// meaningful. A key counts as user-defined unless it starts with a capital letter, as all API fields do.
+/// Whether a JSON key is a user-defined name, such as that of a label, option or sysctl, rather than an API field. An
+/// empty value is significant for such keys. API fields always start with a capital letter, so any key that does not
+/// counts as user-defined.
 fn is_user_defined_key(name: &str) -> bool {
     !name.starts_with(|c: char| c.is_ascii_uppercase())
 }

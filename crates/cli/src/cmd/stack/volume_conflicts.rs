@@ -62,8 +62,8 @@ fn decode_spec(service: &StackService) -> Option<ServiceSpec> {
 }
 
 /// Returns a named volume that both services mount read-write at the same path, provided that they run the same image
-/// repository and command. Returns `None` if the old service is scaled to zero, or if either service allows sharing its
-/// volumes.
+/// repository and command. Returns `None` if the old service is scaled to zero, or if either service's `skep.volumes`
+/// label declares its volumes as `shared`.
 fn find_shared_writable_volume(old: &ServiceSpec, new: &ServiceSpec) -> Option<String> {
     let before = old.task_template.container_spec.as_ref()?;
     let after = new.task_template.container_spec.as_ref()?;

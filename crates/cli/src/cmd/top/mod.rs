@@ -150,8 +150,9 @@ impl DashboardView {
         self.tables[self.tab].rows.iter().position(|row| row.id == self.chosen).unwrap_or(0)
     }
 
-    /// Handles a key press in the dashboard. Returns `None` to quit. Otherwise returns the CLI arguments that open the
-    /// selected row's logs or shell, or an empty list if the key runs no command.
+    /// Handles a key press in the dashboard. Returns `None` to quit. Otherwise returns the arguments of the CLI command
+    /// to run, which shows the selected row's logs or opens a shell in it. The list is empty if the key runs no
+    /// command.
     fn handle_key_press(&mut self, key: char) -> Option<Vec<String>> {
         let at = self.selected_row_index();
         let rows = &self.tables[self.tab].rows;

@@ -183,8 +183,8 @@ fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, R
     }
 }
 
-/// Returns the error message to show in a service's dashboard row. This is the first that exists of: the reason why its
-/// update is paused, the error of a background job such as a backup, and the error of one of its tasks.
+/// Returns the error message to show in a service's dashboard row. In order of preference, this is the reason why the
+/// service's update is paused, the error of a background job such as a backup, or the error of one of its tasks.
 fn service_problem_message<'a>(service: &'a Service, tasks: &[&'a Task]) -> Option<&'a str> {
     if service.update_state().ends_with("paused") {
         return Some(service.update_message());

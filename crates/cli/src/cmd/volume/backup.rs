@@ -32,8 +32,9 @@ struct VolumeLocation {
 }
 
 impl VolumeLocation {
-    /// Selects which node's copy of a volume to use. In order of preference: the copy on `node`, the copy that services
-    /// use, the copy on this node, or the only copy in the swarm.
+    /// Selects which node's copy of a volume to back up or restore. In order of preference: the copy on the user's
+    /// `--node` (`node`), the copy that services use, the copy on the node that the CLI is connected to, or the only
+    /// copy in the swarm.
     async fn find(client: &Client, volume: &str, node: Option<&String>) -> CommandResult<Self> {
         let own_id = client.fetch_system_info().await?.swarm.node_id;
         let swarm = try_list_volume_copies(client).await?;
@@ -240,8 +241,8 @@ pub(super) async fn restore(client: &Client, flags: &VolumeRestoreFlags) -> Comm
     Ok(())
 }
 
-/// After a restore, switches services to the restored volume if their previous volume is lost. If they still use a
-/// volume of that name on another node, only prints a warning.
+/// After a restore, makes services use the restored copy of a volume if the copy that they used before is lost
+/// (missing, unreachable or abandoned). If they still use an intact copy on another node, only prints a warning.
 async fn make_restored_copy_current(
     client: &Client,
     place: &VolumeLocation,

@@ -50,8 +50,8 @@ fn format_data_loss_warning(lost: &[(String, String)]) -> String {
     )
 }
 
-/// Lists the volumes on this node that no container uses but that may hold a service's latest data. Returns each
-/// volume's name and a description for the warning.
+/// Lists the volumes on this node that no container uses but that could hold a service's latest data. Returns each
+/// volume's name and a description for the `volume prune` warning.
 async fn list_unused_service_volumes(client: &Client, labels: &[String]) -> CommandResult<Vec<(String, String)>> {
     let given = [labels, &["dangling=true".to_owned()]].concat();
     let unused: VolumeList = client

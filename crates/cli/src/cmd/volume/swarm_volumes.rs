@@ -33,7 +33,8 @@ impl VolumeCopyRow {
         self.0.node_id.clone()
     }
 
-    /// Returns the ID of the managers' record of this volume copy, or `None` if they have no record of it.
+    /// Returns the ID under which the swarm managers track this node's copy of the volume, or `None` if they do not
+    /// track it.
     pub(super) fn record_id(&self) -> Option<&str> {
         self.0.record_id.as_deref()
     }
@@ -47,8 +48,8 @@ impl VolumeCopyRow {
         self.0.state == "stale"
     }
 
-    /// Whether this node's copy of the volume may hold a service's newest data, because services use it or its state is
-    /// unknown.
+    /// Whether this node's copy of the volume could hold a service's newest data: either services use this copy, or its
+    /// state is unknown.
     pub(super) fn may_hold_newest_data(&self) -> bool {
         self.is_current() || self.0.state == "unknown"
     }
@@ -63,8 +64,8 @@ impl VolumeCopyRow {
         self.0.state == "new" && self.node_id().is_empty()
     }
 
-    /// Whether the volume's data is fully present on this copy's node: it is not missing, yet to be created, still
-    /// being transferred or being removed.
+    /// Whether this copy of the volume is complete on its node. Returns `false` if the copy is missing, not yet
+    /// created, still being transferred or being removed.
     pub(super) fn exists(&self) -> bool {
         !matches!(self.0.state.as_str(), "missing" | "new" | "arriving")
             && self.0.moving.as_ref().is_none_or(|moving| moving.phase != "removing")
@@ -149,8 +150,8 @@ pub(super) async fn list_swarm_volumes(client: &Client, flags: &ListFlags) -> Co
     PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
 }
 
-/// After a node is set to drain, warns about each volume that cannot be moved to another node, because the tasks that
-/// use it keep running on the drained node.
+/// Called after `node` is set to drain. Warns about each of its volumes that cannot be moved to another node: the tasks
+/// that use such a volume keep running on the drained node.
 pub(crate) async fn warn_of_blocked_drain(client: &Client, node: &str) -> CommandResult {
     let all = try_list_volume_copies(client).await?.unwrap_or_default();
     let mut blocked = all.iter().filter_map(|copy| Some((copy, copy.0.drain_obstacle.as_ref()?))).peekable();
@@ -167,7 +168,7 @@ pub(crate) async fn warn_of_blocked_drain(client: &Client, node: &str) -> Comman
     Ok(())
 }
 
-/// Warns if a previous stack with the compose project's name left its volumes on another node.
+/// Warns if another node holds volumes left by an earlier swarm stack that had the same name as the compose `project`.
 pub(crate) async fn warn_of_volumes_on_other_nodes(client: &Client, project: &str) -> CommandResult {
     // A proxy in front of the daemon may reject this path, which must not stop the project.
     let Ok(mut all) = list_volume_copies(client).await else { return Ok(()) };
@@ -225,8 +226,9 @@ pub(super) async fn abandon_volumes(client: &Client, flags: &VolumeAbandonFlags)
     .await
 }
 
-/// Lists the copies of `volume` that hold its latest data according to the managers' records, including copies that
-/// have since disappeared from their nodes. If services use some of these copies, only those are returned.
+/// Lists the copies of `volume` (one per node) that hold its latest data according to the managers' records, even if a
+/// copy has since disappeared from its node. If there are several, copies that services use are preferred, and among
+/// those the ones that tie tasks to their node.
 pub(super) fn current_volume_copies<'a>(all: &'a [VolumeCopyRow], volume: &str) -> Vec<&'a VolumeCopyRow> {
     let mut found: Vec<&VolumeCopyRow> =
         all.iter().filter(|copy| copy.name() == volume && (copy.is_current() || copy.is_missing())).collect();
@@ -311,10 +313,10 @@ async fn show_move_progress(client: &Client, volume: &str, started: &MoveStarted
     }
 }
 
-/// Checks that a volume exists on the target node after its move has ended.
+/// Checks that a volume exists on the destination node after its move has ended.
 ///
-/// The end of a move does not prove success: a move also disappears from the volume list if its node is removed, or if
-/// it failed and a node drain replaced it with another move.
+/// A move counts as ended when the volume list no longer shows it, but that does not prove success. A move also
+/// disappears if its node is removed, or if it failed and a node drain started another move in its place.
 fn check_move_completed(all: &[VolumeCopyRow], volume: &str, started: &MoveStarted) -> CommandResult {
     // A manager of version 0.3 does not name the target.
     let Some(target) = started.to_node_id.as_deref() else { return Ok(()) };

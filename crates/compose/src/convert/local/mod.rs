@@ -72,8 +72,9 @@ pub struct LocalService {
     pub scale: u64,
     /// The fixed name of the service's single container, if the file sets one.
     pub container_name: Option<String>,
-    /// The body of `/containers/create`, without the compose project labels. Its namespace modes (`service:NAME`) and
-    /// `VolumesFrom` still name other services, so the caller must replace those names with container IDs.
+    /// The body of `POST /containers/create`, without the compose project labels. Its namespace modes (`service:NAME`)
+    /// and `VolumesFrom` still refer to other services by name, and the caller must replace those names with container
+    /// IDs.
     pub body: Json,
     pub depends_on: Vec<Dependency>,
     pub has_health_check: bool,
@@ -283,7 +284,8 @@ fn serialize_for_config_hash(node: &Node) -> String {
     per_container_settings_json(&node).to_string()
 }
 
-/// Returns the name of a network or volume: its explicit name, or else `PROJECT_KEY`.
+/// Returns the name of a network or volume: its explicit `name`, or else the project name and the compose file key
+/// joined as `PROJECT_KEY`.
 fn network_or_volume_name(project: &Project, node: Option<&Node>, key: &str) -> String {
     let given = node.map(|node| node.get_string_or_empty("name")).unwrap_or_default();
     if given.is_empty() { format!("{}_{key}", project.name()) } else { given }

@@ -12,7 +12,8 @@ pub(super) const DEFAULT: &str = "default";
 /// The default network driver.
 const DRIVER: &str = "bridge";
 
-/// Converts the network `key`, which the service `user` joins.
+/// Converts the top-level network named `key`. `user` is the YAML node that refers to the network, whose position is
+/// shown in errors.
 ///
 /// # Errors
 /// The network is undefined, or a value is invalid.

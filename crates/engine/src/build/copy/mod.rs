@@ -99,8 +99,9 @@ pub(crate) enum CopyOutcome<T> {
     Copied { digest: String },
 }
 
-/// Executes a `COPY` or `ADD` unless its result is cached. The callback `known` looks up the sources' content digest in
-/// the build cache, and `make_dirs` creates the step's working directories if they are needed.
+/// Executes a `COPY` or `ADD` unless its result is cached. The callback `known` takes the content digest of the sources
+/// and looks it up in the build cache. The callback `make_dirs` creates the step's working directories, and is called
+/// only if they are needed.
 pub(crate) fn copy_unless_cached<T>(
     space: &mut MountNamespace,
     request: &CopyRequest,

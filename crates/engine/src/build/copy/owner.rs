@@ -13,13 +13,14 @@ pub(crate) struct FileOwner {
 
 pub(crate) const ROOT: FileOwner = FileOwner { uid: 0, gid: 0 };
 
-/// The index of the UID field in an `/etc/passwd` line, counted from 0 after the name field. The same index gives the
-/// GID in an `/etc/group` line.
+/// The index of the UID among the fields that follow the name in an `/etc/passwd` line. In an `/etc/group` line, the
+/// GID has the same index.
 const USER_ID: usize = 1;
 const GROUP_ID: usize = 2;
 
-/// Resolves a `--chown` value, `user[:group]`, to numeric IDs. If the group is omitted, `user` is also taken as the
-/// group, except that BuildKit semantics give a user name its primary group.
+/// Resolves a `--chown` value, `user[:group]`, to numeric IDs. If the group is omitted, `user` is also used as the
+/// group. The exception is a user given by name when `rules` selects BuildKit's behaviour: the group is then that
+/// user's primary group.
 ///
 /// The calling thread must be chrooted into the image, because this reads `/etc/passwd` and `/etc/group`.
 pub(crate) fn resolve_chown(chown: &str, rules: DockerfileDialect) -> BuildResult<FileOwner> {

@@ -275,8 +275,8 @@ pub(crate) fn resolve_sources(tree: &SourceTree, request: &CopyRequest) -> Build
     apply_excludes(items, &request.excludes)
 }
 
-/// Drops the sources that match the `--exclude` patterns. Files inside a source directory are matched by their relative
-/// path, and a source that is itself a file by its name.
+/// Drops the sources that match the `--exclude` patterns. If a source is a directory, each file in it is matched by its
+/// path relative to that directory. If a source is a file, its name is matched.
 fn apply_excludes(items: Vec<ResolvedCopySource>, patterns: &[String]) -> BuildResult<Vec<ResolvedCopySource>> {
     if patterns.is_empty() {
         return Ok(items);
@@ -334,9 +334,11 @@ fn expand_glob(tree: &SourceTree, text: &str) -> BuildResult<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Resolves a source of `COPY --parents`: returns the files that the path or glob `text` matches, together with their
-/// parent directories. The parents start at the root of `tree`, or after `/./` if `text` contains that. `**` matches
-/// any number of directories.
+/// Resolves a source of `COPY --parents`. Returns the files that the path or glob `text` matches, together with their
+/// parent directories.
+///
+/// If `text` contains `/./`, only the parents after it are included, so `a/./b/c` yields `b/c`. `**` matches any number
+/// of directories.
 fn resolve_copy_parents_source(tree: &SourceTree, text: &str) -> BuildResult<Option<ResolvedCopySource>> {
     let (base, rest) = text.split_once("/./").unwrap_or(("", text));
     let base = if base.is_empty() { PathBuf::new() } else { PathBuf::from(clean_path_lexically(base)) };

@@ -4,7 +4,8 @@ use super::StageImageAndConfig;
 use super::stage::StageBuilder;
 use crate::build::error::BuildResult;
 
-/// A possible cache hit: the next step of a `--cache-from` image whose history matches the steps built so far.
+/// A possible cache hit from a `--cache-from` image. The image's history starts with the steps built so far, and this
+/// is the step that follows them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CacheFromCandidate {
     pub(super) created_by: String,
@@ -16,8 +17,9 @@ impl StageBuilder<'_> {
     /// Looks up a build step in the cache by its `key`. On a hit, makes the cached image the stage's current image and
     /// returns `true`.
     ///
-    /// If `created_by`, the step's image history entry, is given, a `--cache-from` image with the same entry also
-    /// counts as a hit. It must therefore be given only if that text fully determines the step's result.
+    /// `created_by` is the step's text in the image history. If it is given, a `--cache-from` image whose next step has
+    /// the same text also counts as a hit. Callers must therefore pass it only if that text fully determines the step's
+    /// result.
     pub(super) async fn try_use_cached_step(
         &mut self,
         state: &mut StageImageAndConfig,
@@ -110,7 +112,7 @@ struct ImageHistoryEntry {
 
 /// Returns the next step of a `--cache-from` image, provided that the image begins with the steps that the stage has
 /// already built. `so_far` and `layers` are the stage's history and layers; `source` and `source_layers` are the
-/// image's. Pure.
+/// image's.
 fn find_next_cache_from_step(
     so_far: &[ImageHistoryEntry],
     layers: &[String],

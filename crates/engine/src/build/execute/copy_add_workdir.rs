@@ -16,7 +16,8 @@ use crate::build::{
 use skep_model::dockerignore;
 use std::path::PathBuf;
 
-/// The resolved source of a `--from` option.
+/// The files that the `--from` option of a `COPY` or `RUN --mount` refers to: those of a build context, an earlier
+/// stage or an image.
 pub(super) struct CopyFromSource {
     pub(super) origin: CopySourceFilesystem,
     /// The source image's ID, for the cache key. Empty for a build context.
@@ -303,8 +304,8 @@ impl StageBuilder<'_> {
     }
 }
 
-/// The image history entry of a `COPY` or `ADD`. It lacks the content digest of the sources, which is added once they
-/// have been hashed.
+/// The text of a `COPY` or `ADD` in the image history, except for the content digest of the sources. The digest is
+/// inserted later, once the sources have been hashed.
 #[derive(Debug, Clone)]
 struct CopyHistoryEntry {
     /// The keyword and flags, such as `COPY --chown=x `.

@@ -3,8 +3,9 @@
 use crate::build::build_args::BuildArgs;
 use std::collections::BTreeMap;
 
-/// Formats the history entry of a step that runs no command, such as `/bin/sh -c #(nop) WORKDIR /x`. `comment` is the
-/// text after `#(nop)`. To match Docker, callers start it with an extra space if the step changes only the config.
+/// Formats the image history entry of a step that runs no command, such as `/bin/sh -c #(nop) WORKDIR /x`. `comment` is
+/// the text after `#(nop)`. To match Docker, callers add a leading space to `comment` if the step changes only the
+/// image config.
 pub(super) fn format_nop_history_entry(shell: &[String], comment: &str) -> String {
     format!("{} #(nop) {comment}", shell.join(" "))
 }

@@ -90,7 +90,8 @@ struct StageImageAndConfig {
     platform: String,
     config: ContainerConfig,
     author: String,
-    /// Whether this stage set `CMD`, in which case `ENTRYPOINT` does not reset it.
+    /// Whether this stage has its own `CMD` instruction. `ENTRYPOINT` clears a command inherited from the base image,
+    /// but not one set in the same stage.
     has_own_cmd: bool,
 }
 

@@ -109,7 +109,8 @@ impl StepMounts {
 }
 
 impl StageBuilder<'_> {
-    /// Resolves a `RUN` step's mounts. Also returns their contribution to the cache key.
+    /// Resolves the `--mount` options of a `RUN` step. Also returns the text that the mounts add to the step's cache
+    /// key.
     pub(super) async fn resolve_mounts(
         &mut self,
         state: &StageImageAndConfig,
@@ -374,8 +375,9 @@ async fn prepare_bind_mount(step_mounts: &mut StepMounts, resolved: ResolvedMoun
     Ok(())
 }
 
-/// Whether the kernel version and the path lengths allow the container runtime to mount the layers `lower` as an
-/// overlay, with its upper directory in `own`. If not, the caller copies the layers instead.
+/// Whether the container runtime can mount the layer directories `lower` as an overlayfs whose upper directory is
+/// inside `own`. This depends on the kernel version and on the lengths of the paths. If it cannot, the caller copies
+/// the layers instead.
 fn can_mount_overlay(lower: &[PathBuf], own: &Path) -> bool {
     let release = rustix::system::uname();
     let is_short = |path: &Path| path.as_os_str().len() <= OPTION_LENGTH_MAX;

@@ -380,8 +380,8 @@ fn parse_health_duration(name: &str, value: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
-/// Returns the shell command of a `RUN` with here-documents. If the command is nothing but `<<NAME`, that
-/// here-document's body is the command. Otherwise the bodies are appended to the command for the shell to read.
+/// Returns the shell command of a `RUN` that has here-documents. If `command` consists only of `<<NAME`, the result is
+/// that here-document's body. Otherwise the result is `command` followed by the bodies, for the shell to read.
 pub(crate) fn inline_heredocs_into_command(command: &str, heredocs: &[Heredoc]) -> String {
     let alone = !command.contains(char::is_whitespace) && command.starts_with("<<");
     match heredocs {

@@ -13,7 +13,8 @@ pub(crate) struct LogicalLine {
     pub(crate) number: usize,
     pub(crate) text: String,
     pub(crate) heredocs: Vec<Heredoc>,
-    /// The line number of the instruction's first empty continuation line, if it has one.
+    /// The number of the first empty line inside this multi-line instruction (an empty line after a `\` continuation),
+    /// if there is one.
     pub(crate) blank: Option<usize>,
 }
 

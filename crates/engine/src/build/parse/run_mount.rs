@@ -20,7 +20,7 @@ pub(crate) struct RunMount {
     pub(crate) read_only: bool,
     /// Whether the step fails if the client does not provide the requested secret or SSH agent.
     pub(crate) required: bool,
-    /// Size of a tmpfs in bytes; 0 means half of the memory.
+    /// Size of a tmpfs in bytes; 0 means half of the host's memory.
     pub(crate) size: u64,
     pub(crate) sharing: CacheSharing,
     /// Permission bits; `None` uses the mount type's default.

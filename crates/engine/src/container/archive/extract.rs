@@ -23,7 +23,8 @@ use std::path::{Component, Path, PathBuf};
 pub struct ExtractOptions {
     /// Whether to refuse replacing a file with a directory or vice versa.
     pub keep_kinds: bool,
-    /// Whether the container's user owns all files, regardless of the archive's owners.
+    /// Whether to make the container's configured user the owner of all extracted files, instead of the owners recorded
+    /// in the archive.
     pub as_user: bool,
 }
 

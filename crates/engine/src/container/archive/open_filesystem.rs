@@ -26,15 +26,16 @@ pub(crate) struct OpenContainerFilesystem {
     pub(crate) tree: RootfsHandle,
     /// The user namespace range, if file owners must be translated between host and container IDs.
     pub(crate) users: Option<UserNamespaceIdRange>,
-    /// The container's lock, held so that the container cannot start while its files are open. A start would mount the
-    /// writable layer a second time, and the two mounts would not see each other's changes.
+    /// The container's lock, held so that the container cannot start while its files are open. Starting it would mount
+    /// the writable layer a second time, and the two mounts would not see each other's changes.
     _lock: Option<OwnedMutexGuard<LockedContainerState>>,
 }
 
 impl ContainerFileOperations {
-    /// Opens a container's file system, including its mounts. A mount whose source is missing is skipped, unless the
-    /// caller intends to write (`to_write`). In that case it is an error, because the mount would later hide the
-    /// written files.
+    /// Opens a container's file system, including its volume and bind mounts.
+    ///
+    /// If the source of a mount is missing, that mount is skipped for reading. For writing (`to_write`) it is an error,
+    /// because files written below the mount point would be hidden once the mount works again.
     pub(super) async fn open_filesystem(
         &self,
         container: &Container,

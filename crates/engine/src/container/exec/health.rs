@@ -55,8 +55,9 @@ pub(crate) fn health_probe_from_config(config: &ContainerConfig) -> Option<Healt
     })
 }
 
-/// Returns a container's new health status and its number of consecutive failures (`streak`) after a probe. `ok` is
-/// whether the probe succeeded, and `starting` whether it ran within the start period.
+/// Returns a container's new health status and its new count of consecutive failures after a probe. `streak` is the
+/// count before the probe, `ok` is whether the probe succeeded, and `starting` is whether it ran within the start
+/// period.
 pub(crate) fn next_health_status(
     before: HealthStatus,
     streak: u32,

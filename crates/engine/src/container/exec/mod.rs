@@ -66,7 +66,8 @@ impl ExecTable {
         self.find(id)
     }
 
-    /// Marks an exec as finished. The most recent ones are kept so that clients can read their exit codes.
+    /// Marks an exec as finished. The most recently finished execs stay in the table, so that clients can read their
+    /// exit codes.
     fn mark_finished(&self, id: &str) {
         let mut ended = lock_ignoring_poison(&self.ended);
         ended.push_back(id.to_owned());

@@ -13,8 +13,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The timeout for remounting the API socket in a container. It is needed because the container's other bind mount
-/// sources are inspected too, and one may be on an unresponsive remote host.
+/// The timeout for remounting the daemon's API socket in a container. Remounting also inspects the sources of the
+/// container's other bind mounts, which can hang if one is on an unresponsive remote host.
 const REMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ContainerLifecycle {

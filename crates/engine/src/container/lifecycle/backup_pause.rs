@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 const MARKER_DIR: &str = "paused-for-backup";
 
 /// The containers that are paused for volume backups, each with the number of backups that need the pause. A
-/// container's entry may be changed only while holding that container's lock.
+/// container's entry must be changed only while holding that container's lock.
 pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseRefCount>>;
 
 pub(super) struct PauseRefCount {
@@ -33,13 +33,15 @@ pub(super) struct PauseRefCount {
 /// [`ContainerLifecycle::end_backup_pause`].
 pub(crate) struct BackupPauseHandle {
     container: Arc<Container>,
-    /// Cancelled if the container is about to resume before its backups have finished.
+    /// Cancelled if the container is about to be unpaused while this backup is still running, which makes the backup
+    /// fail.
     pub(crate) interrupted: CancellationToken,
 }
 
 impl ContainerLifecycle {
-    /// Locks a container's volumes for its start, waiting for any backup or restore of them to finish. Call this before
-    /// locking the container, because a backup takes the two locks in that order and the reverse could deadlock.
+    /// Locks a container's volumes before the container starts, waiting for any backup or restore of them to finish.
+    /// Call this before taking the container's lock: a backup also locks the volumes first, and the opposite order
+    /// could deadlock.
     pub(super) async fn lock_volumes_for_start(&self, info: &ContainerInfo) -> VolumeLock {
         let names = info.mounts.iter().map(|mount| mount.name.clone());
         let names: BTreeSet<String> = names.filter(|name| !name.is_empty()).collect();
@@ -106,7 +108,7 @@ impl ContainerLifecycle {
         self.remove_backup_pause_marker(id.as_str());
     }
 
-    /// Whether a container is paused for no other reason than a backup.
+    /// Whether a container is paused only because of a volume backup, and not also by the user.
     pub(crate) fn is_paused_for_backup(&self, id: &ContainerId) -> bool {
         lock_ignoring_poison(&self.backup_pauses).get(id).is_some_and(|count| !count.is_paused_by_user)
     }

@@ -362,8 +362,8 @@ async fn resolve_volume_subpath(volume: &str, root: &str, wanted: &str) -> Resul
 }
 
 /// Creates a container's overlayfs directories. The upper directory gets mode 0755, which becomes the mode of the
-/// container's `/`. The image's own mode for `/` is ignored, because image archives often carry the mode of a temporary
-/// directory there.
+/// container's `/`. The mode of `/` in the image is ignored, because it is often just that of the temporary directory
+/// from which the image was packed.
 fn make_overlay_dirs(overlay: &Path) -> Result<()> {
     let upper = overlay.join("diff");
     for dir in [&upper, &overlay.join("work"), &overlay.join("merged")] {

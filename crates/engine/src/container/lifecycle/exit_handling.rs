@@ -28,8 +28,8 @@ pub(super) fn should_restart(info: &ContainerInfo, exit_code: i32) -> bool {
     }
 }
 
-/// Returns the delay before a container's next automatic restart. The delay doubles each time, and starts over once the
-/// container has run (`ran`) for `STABLE_RUN`.
+/// Returns the delay before a container's next automatic restart. The delay doubles each time. It is reset if `ran`,
+/// the duration of the container's last run, is at least `STABLE_RUN`.
 fn next_restart_delay(backoff: &mut Option<Backoff>, ran: Duration) -> Duration {
     if ran >= STABLE_RUN {
         *backoff = None;

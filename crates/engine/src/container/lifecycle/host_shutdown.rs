@@ -19,8 +19,8 @@ impl ContainerLifecycle {
         self.host_shutdown.load(Ordering::SeqCst)
     }
 
-    /// Fails if the host is shutting down. Call this with the container's lock held, so that a start cannot race with
-    /// the stop.
+    /// Fails if the host is shutting down. Call this with the container's lock held, so that a container start cannot
+    /// race with the shutdown's stopping of all containers.
     pub(super) fn reject_if_host_shutting_down(&self) -> Result<()> {
         if self.is_host_shutting_down() {
             return Err(Error::unavailable("cannot start a container: the host is shutting down"));

@@ -81,11 +81,11 @@ fn remove_orphaned_dirs(root: &Path, known: &BTreeSet<&str>) -> Vec<String> {
     swept
 }
 
-/// Renames a shim's run directory that belongs to no known container, and returns its new path.
+/// Renames a run directory that belongs to no known container, and returns its new path.
 ///
-/// The rename keeps a leftover shim from starting a container unnoticed. A shim must record the start in its run
-/// directory, and kills the container if it cannot, as happens after the rename. If the shim recorded the start before
-/// the rename, the caller can find the container through that record.
+/// A leftover shim (the helper process that launches a container) could still be about to start that container. After
+/// the rename, the shim cannot write its start record to the directory, and therefore kills the container. If it wrote
+/// the record before the rename, the caller can use the record to find the container.
 fn move_orphaned_run_dir_aside(run_dir: &Path) -> PathBuf {
     let aside = run_dir.with_extension("aside");
     match std::fs::rename(run_dir, &aside) {

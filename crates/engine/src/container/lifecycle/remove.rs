@@ -107,7 +107,7 @@ impl ContainerLifecycle {
         Ok(())
     }
 
-    /// Marks the anonymous volumes of a container that is being removed as still wanted, so that crash recovery does
+    /// Marks the anonymous volumes of a container that is being removed as volumes to keep, so that crash recovery does
     /// not delete them as orphans. Does nothing if `remove` is set, which means that the user asked to delete them (`rm
     /// -v`).
     fn preserve_anonymous_volumes(&self, info: &ContainerInfo, remove: bool) -> Result<()> {

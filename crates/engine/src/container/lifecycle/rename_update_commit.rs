@@ -295,8 +295,8 @@ fn plan_memory_limit_writes(before: &Resources, after: &Resources, v2: bool) -> 
     if grows { vec![swap, memory] } else { vec![memory, swap] }
 }
 
-/// Converts cgroup v1 CPU shares to a v2 weight with the OCI runtimes' formula, which libcontainer also uses at start.
-/// It maps the default 1024 to the default 100.
+/// Converts cgroup v1 CPU shares to a cgroup v2 weight. The default of 1024 shares maps to the default weight of 100.
+/// The formula is that of the OCI runtimes, which libcontainer also uses when it starts a container.
 fn cpu_shares_to_weight(shares: i64) -> i64 {
     const SHARES_MIN: i64 = 2;
     const SHARES_MAX: i64 = 262_144;

@@ -128,8 +128,8 @@ impl ContainerLifecycle {
         self.watch_for_oom_kills(container, &owned.run_ended);
     }
 
-    /// At engine startup, removes exited `--rm` containers and starts those whose restart policy requires it. The
-    /// starts wait for volume plugins, whose readiness the caller signals by cancelling `plugins_ready`.
+    /// At engine startup, removes exited `--rm` containers, and starts the containers whose restart policy requires it.
+    /// Starting waits until volume plugins are ready, which the caller signals by cancelling the token `plugins_ready`.
     pub(crate) async fn apply_restart_and_autoremove(self: &Arc<Self>, plugins_ready: CancellationToken) {
         let mut removals = Vec::new();
         let mut starts = Vec::new();
@@ -153,8 +153,8 @@ impl ContainerLifecycle {
         let _ = tokio::time::timeout(REMOVALS_TIMEOUT, join_all(removals)).await;
     }
 
-    /// Starts containers concurrently, each after the containers whose namespaces it joins. The waits cannot form a
-    /// cycle, because a container can only join one that was created before it.
+    /// Starts containers concurrently, except that each waits for the containers whose namespaces it joins. This cannot
+    /// deadlock, because a container can only join the namespaces of one that was created before it.
     fn start_in_dependency_order(self: &Arc<Self>, starts: Vec<Arc<ContainerInfo>>, plugins_ready: &CancellationToken) {
         let attempted: BTreeMap<&str, CancellationToken> =
             starts.iter().map(|info| (info.id.as_str(), CancellationToken::new())).collect();

@@ -21,8 +21,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a start waits for the shim process of the container's previous run to exit, because it keeps the root file
-/// system mounted until then.
+/// How long starting a container waits for the shim (supervisor process) of its previous run to exit. That shim keeps
+/// the root file system mounted until it exits.
 const PREVIOUS_SHIM_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_CODE_NOT_STARTED: i32 = 128;
 
@@ -96,8 +96,8 @@ impl ContainerLifecycle {
         Ok(())
     }
 
-    /// Marks a container as started, using the shim's start record. Needed when the previous daemon died after starting
-    /// the container but before saving that fact.
+    /// Marks a container as started, using `started`, the record that its shim process wrote. This is needed when the
+    /// previous daemon died after starting the container but before updating the container's state file.
     pub(super) fn recover_start_after_crash(&self, container: &Container, started: &ProcessStartRecord) {
         let info = container.info();
         if info.state.started_at == started.at {

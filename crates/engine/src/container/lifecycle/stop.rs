@@ -77,7 +77,8 @@ impl ContainerLifecycle {
         self.signal_and_wait_for_exit(container, timeout_s, signal).await
     }
 
-    /// Sends the stop signal, then SIGKILL after the timeout. `None` uses the container's configured signal or timeout.
+    /// Sends the stop signal to a container, then SIGKILL after the timeout. If the signal or the timeout argument is
+    /// `None`, the container's configured value is used.
     pub(super) async fn signal_and_wait_for_exit(
         &self,
         container: &Container,

@@ -36,7 +36,8 @@ pub(super) fn is_interrupted_create(directory: &Path, overlay: &Path) -> bool {
 }
 
 /// Rebuilds a container's state from the intact fields of its damaged state file. Labels and similar fields are left
-/// out, so that tools which select containers by them do not replace or remove this one automatically.
+/// out on purpose. Tools such as compose select containers by label, and could otherwise replace or remove this one
+/// automatically.
 fn recover_damaged_state_file(id: &ContainerId, error: &UnreadableFileError) -> ContainerInfo {
     let mut fields = state_file::recover_json_object_fields(&error.bytes);
     let mut config: Map<String, Value> = take_field_or_default(&mut fields, "config");

@@ -43,7 +43,7 @@ impl fmt::Display for LogServerAddress {
 
 impl LogDestination {
     /// Returns the external log server to which the engine must send a container's log. Returns `None` if the log
-    /// driver uses no server, or if the container's shim sends the lines itself as datagrams.
+    /// driver uses no server, or if the container's supervisor process (its shim) sends the lines itself as datagrams.
     ///
     /// # Errors
     /// An option is invalid, or a certificate cannot be read.

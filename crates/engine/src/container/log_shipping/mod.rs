@@ -33,8 +33,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The file in a container's directory that records the last log line sent to the external log service.
 const POSITION_FILE: &str = "shipped.json";
 
-/// Identifies the last log line that was sent to the external log service. Several lines can share a timestamp, so this
-/// holds both the timestamp and how many lines with it were sent.
+/// Identifies the last log line that was sent to the external log service. Several lines can have the same timestamp,
+/// so this holds both that line's timestamp and the number of lines sent with that timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct LogShippingPosition {
     at: Timestamp,

@@ -41,8 +41,8 @@ pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/p
 pub(crate) enum NamespaceSource {
     /// A new namespace.
     Own,
-    /// The container inherits the namespace of its shim process. That is the host's namespace, unless the shim created
-    /// a network namespace for the container.
+    /// The container inherits the namespace of the shim, the helper process that launches it. That is the host's
+    /// namespace, except for a network namespace that the shim created for the container.
     Inherited,
     /// Another container's namespace, given by its path.
     Of(String),
@@ -204,8 +204,8 @@ pub(crate) fn oci_process_for_exec(
     Ok(process)
 }
 
-/// Returns the `user` object of an OCI process. The primary group is also listed as a supplementary group, so that the
-/// process cannot shed it to get around file permissions that deny access to that group.
+/// Returns the `user` object of an OCI process. The primary group is also listed as a supplementary group. Otherwise
+/// the process could drop that group and so bypass file permissions that deny access to it.
 fn oci_user(user: &ProcessUser) -> Value {
     let mut groups = vec![user.gid];
     groups.extend(user.groups.iter().filter(|&&gid| gid != user.gid));

@@ -166,8 +166,8 @@ fn cgroup_v2_swap_and_io_overrides(
     (kernel.cgroup_v2 && !files.is_empty()).then_some(Value::Object(files))
 }
 
-/// Converts Docker's block I/O `weight` (10 to 1000, or 0 if unset) to a value for each cgroup weight file that `files`
-/// lists. For `io.weight`, whose range is 1 to 10000, it uses runc's formula.
+/// Converts Docker's block I/O `weight` (10 to 1000, or 0 if unset) to the value to write to each of the cgroup weight
+/// files in `files`. The value for `io.weight`, whose range is 1 to 10000, is scaled with runc's formula.
 pub(crate) fn io_weight_cgroup_values(
     weight: u16,
     files: impl FnOnce() -> Vec<&'static str>,
@@ -258,11 +258,13 @@ const OPEN_FILES: &str = "nofile";
 /// The upper bound for a container's default `nofile` limit, equal to the kernel's default `fs.nr_open`.
 ///
 /// The bound is needed because the daemon's own limit can be 2^30 under systemd's `LimitNOFILE=infinity`. With such a
-/// limit, programs that size a table by it use gigabytes, and programs that close every descriptor hang. The soft limit
-/// equals the hard limit, since many servers need more than 1024 files and never raise it.
+/// limit, programs that allocate a table entry per descriptor use gigabytes, and programs that close every descriptor
+/// hang. A container's default soft limit equals its hard limit, since many servers need more than 1024 files and never
+/// raise it.
 const OPEN_FILES_DEFAULT_MAX: u64 = 1 << 20;
 
-/// Returns the OCI `process.rlimits`, clamped to what the daemon may set, with a warning for each clamped limit.
+/// Returns the OCI `process.rlimits`, clamped to the values that the daemon is permitted to set, with a warning for
+/// each clamped limit.
 ///
 /// # Errors
 /// A limit's name is unknown, or its soft value exceeds its hard value.
@@ -304,7 +306,8 @@ pub(crate) fn oci_rlimits(ulimits: &[Ulimit], kernel: &KernelFeatures) -> Result
     Ok((out, warnings))
 }
 
-/// Returns the OOM score adjustment, raised with a warning if the daemon may not set it that low.
+/// Returns the `oom_score_adj` to use for a container. If the daemon is not permitted to set a value as low as
+/// `wanted`, returns the lowest permitted value and a warning.
 pub(crate) fn clamp_oom_score_adj(wanted: i32, kernel: &KernelFeatures) -> (i32, Option<String>) {
     if wanted >= kernel.oom_score_adj || kernel.sys_resource {
         return (wanted, None);

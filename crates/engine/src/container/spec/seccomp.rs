@@ -10,17 +10,18 @@ const ENOSYS: u32 = 38;
 
 /// The `clone` flags that create namespaces.
 const CLONE_NAMESPACES: u64 = 0x7E02_0000;
-/// Containers may use the socket address families numbered below this value, plus those in `FAMILIES`. That excludes
-/// [`ABSENT_FAMILIES`] and vsock, which reaches a VM's host.
+/// Containers are allowed to use the socket address families numbered below this value, plus those in `FAMILIES`. This
+/// leaves out [`ABSENT_FAMILIES`] and vsock, through which a VM can reach its host.
 ///
-/// The profile lists allowed rather than forbidden families, because seccomp compares all 64 bits of an argument while
-/// the kernel uses only 32. A program could thus evade a denylist by setting a high bit.
+/// The seccomp profile is an allowlist because a denylist could be evaded: seccomp compares all 64 bits of an argument
+/// while the kernel uses only 32, so a program could set a high bit.
 const FAMILIES_BELOW: u64 = 12;
 const FAMILIES: [u64; 25] =
     [13, 14, 15, 16, 17, 18, 21, 22, 24, 26, 27, 28, 29, 30, 31, 32, 33, 35, 36, 39, 41, 42, 43, 44, 45];
-/// Socket address families that fail with `EAFNOSUPPORT` in a container, so that programs carry on without them. Most
-/// are obsolete and unmaintained (DECnet, Econet, ATM, IrDA, WANPIPE, ISDN, CAIF). The last is the kernel crypto API
-/// (ALG), through which a container could modify files of shared images.
+/// Socket address families for which `socket` fails with `EAFNOSUPPORT` in a container, so that programs carry on
+/// without them. Most are obsolete and unmaintained (DECnet, Econet, ATM, IrDA, WANPIPE, ISDN, CAIF). The last is the
+/// kernel crypto API (`AF_ALG`), through which a container could modify image files that it shares with other
+/// containers.
 const ABSENT_FAMILIES: [u64; 8] = [12, 19, 20, 23, 25, 34, 37, 38];
 const EAFNOSUPPORT: u32 = 97;
 /// Allowed `personality` arguments: Linux, 32-bit Linux, no address randomisation, and query.

@@ -81,8 +81,8 @@ fn remove_half_created_volume(directory: &Path) {
     let _ = std::fs::remove_dir(directory);
 }
 
-/// Rebuilds a local volume's damaged metadata file. If the volume's content may be on a remote server or in a plugin,
-/// the file is left untouched, and the result serves only to list the volume.
+/// Rebuilds a local volume's damaged metadata file. If the volume's content could be on a remote server or in a plugin,
+/// the file is left untouched, and the returned record is used only to show the volume in listings.
 fn rebuild_damaged_record(directory: &Path, name: &str, error: &UnreadableFileError) -> StoredVolume {
     let data = directory.join(DATA);
     let mut fields = state_file::recover_json_object_fields(&error.bytes);

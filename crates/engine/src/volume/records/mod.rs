@@ -47,8 +47,8 @@ struct StoredVolume {
     /// The volume's metadata, with passwords masked.
     #[serde(flatten)]
     info: VolumeInfo,
-    /// An encrypted copy of the volume's driver options, including passwords. It is set only if `info` has masked
-    /// options.
+    /// An encrypted copy of the volume's driver options, including passwords. It is set only if some options in `info`
+    /// had to be masked.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     sealed_options: String,
 }

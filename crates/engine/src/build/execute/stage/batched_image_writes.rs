@@ -8,8 +8,8 @@ use crate::build::output::short_id;
 use crate::build::step_cache;
 use crate::image::NewImage;
 
-/// A chain of intermediate images that a stage has not yet written to the image store, and the build output that is
-/// held back until their IDs are known.
+/// The intermediate images of consecutive config-only steps, such as `ENV`, that a build stage has not yet written to
+/// the image store. Also holds the build output that must wait until the IDs of these images are known.
 #[derive(Debug, Default)]
 pub(in crate::build::execute) struct UnsavedImageChain {
     images: Vec<NewImage>,
@@ -19,7 +19,8 @@ pub(in crate::build::execute) struct UnsavedImageChain {
 #[derive(Debug)]
 enum DeferredBuildOutput {
     Text(String),
-    /// A placeholder for the line that prints an image's ID. Holds the image's index among those waiting to be stored.
+    /// A placeholder for the output line that shows an image's ID, which is not known until the image is stored. Holds
+    /// the image's index in the list of unsaved images.
     Image(usize),
 }
 

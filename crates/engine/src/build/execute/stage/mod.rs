@@ -136,8 +136,8 @@ impl<'b> StageBuilder<'b> {
         result
     }
 
-    /// Returns the stage's initial state, from the base that its `FROM` names: `scratch`, an image, or an earlier
-    /// stage, whose final state is then passed as `parent`.
+    /// Returns a stage's initial image and config, taken from the base that its `FROM` names: `scratch`, an image or an
+    /// earlier stage. In the last case, `parent` holds that stage's final state.
     async fn resolve_base_image(
         &mut self,
         name: &str,
