@@ -145,7 +145,11 @@ impl RaftNode {
             let settled = match claim {
                 RaftReportedLeader::Us { .. } if self.is_leader() => alone,
                 RaftReportedLeader::Us { .. } => {
-                    let applied = self.wait_until_commits_applied().await;
+                    let applied = tokio::select! {
+                        applied = self.wait_until_commits_applied() => applied,
+                        // A leader that is deposed meanwhile would wait for the timeout, and overlook its successor.
+                        Ok(()) = metrics.changed() => continue,
+                    };
                     if let Err(error) = &applied
                         && troubles.record_failure(error, std::time::Instant::now()).is_some()
                     {

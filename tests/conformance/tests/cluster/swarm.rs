@@ -114,6 +114,8 @@ pub(crate) fn all_ready(lab: &Lab, managers: usize) -> Result<()> {
         let ready = rows.iter().filter(|row| row.contains(" Ready ")).count();
         let up = rows.iter().filter(|row| row.ends_with(" Leader") || row.ends_with(" Reachable")).count();
         ensure!(ready == lab.nodes().len() && rows.len() == ready && up == managers, "{rows:?}");
+        // Without a leader, the nodes' states are those from before the outage.
+        ensure!(rows.iter().any(|row| row.ends_with(" Leader")), "{rows:?}");
         Ok(())
     })
 }
