@@ -20,7 +20,10 @@ pub use background_job_writes::{put_internal_secret, update_registry_credentials
 pub use cluster_settings::{SwarmInitParams, bootstrap_swarm, update_cluster, validate_cluster_spec};
 pub use network::{create_network, remove_network};
 pub use network_attachments::replace_node_attachments;
-pub use node::{admit_manager_to_raft, demote_other_managers, has_quorum, remove_node, update_node};
+pub use node::{
+    LOSS_OF_QUORUM, admit_manager_to_raft, demote_other_managers, has_quorum, remaining_voters, remove_node,
+    update_node,
+};
 pub use node_blocklist::{blocklist_removed_node, is_node_blocklisted};
 pub use node_reports::{add_joining_node, mark_node_ready, record_peer_problems, record_task_statuses, set_node_state};
 pub use secret::{create_config, create_secret, remove_config, remove_secret};

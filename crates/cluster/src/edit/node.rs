@@ -9,7 +9,8 @@ use skep_model::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
 use skep_model::stored::UnknownFields;
 use std::sync::Arc;
 
-const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
+/// Docker's message for a demotion or removal after which too few managers would be reachable.
+pub const LOSS_OF_QUORUM: &str = "can't remove member from the raft: this would result in a loss of quorum";
 
 /// Changes a node's name, labels, availability or role. A new role takes effect later, when the node's certificate is
 /// reissued.
@@ -131,7 +132,7 @@ fn writes_asserting_voters_unchanged(store: &Store, leaving: &Node) -> Vec<Write
 }
 
 /// Iterates over the voters that remain once `leaving` and the managers that are already demoted have left Raft.
-fn remaining_voters<'a>(store: &'a Store, leaving: &'a Node) -> impl Iterator<Item = &'a Arc<Node>> {
+pub fn remaining_voters<'a>(store: &'a Store, leaving: &'a Node) -> impl Iterator<Item = &'a Arc<Node>> {
     store.managers().filter(|node| {
         node.id != leaving.id && node.spec.role == Role::Manager && manager_status_if_voter(node).is_some()
     })

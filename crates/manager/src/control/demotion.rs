@@ -1,10 +1,11 @@
-//! Orders a demotion after the promotions in progress, so that replacing a manager never leaves fewer voters than the
-//! operator expects.
+//! Guards the quorum during a demotion. The demotion waits for promotions in progress, is refused if too few of the
+//! remaining managers respond, and returns once the node no longer votes.
 
 use super::ControlApi;
 use crate::node_name::node_name_by_id;
 use crate::raft::manager_status::refresh_manager_status;
-use skep_cluster::Store;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use skep_cluster::{Store, edit};
 use skep_model::id::NodeId;
 use skep_model::node::{Node, NodeSpec, NodeState, Role};
 use skep_model::{Error, Result};
@@ -26,6 +27,45 @@ impl ControlApi {
         // After a timeout, the demotion is refused with the reason.
         let _ = tokio::time::timeout(PROMOTION_TIMEOUT, promoted).await;
         refresh_manager_status(&self.replicator).await;
+    }
+
+    /// Connects to the voters that remain without `leaving`, and fails unless a majority of them responds. A manager
+    /// that died in the last seconds is still recorded as reachable, and a demotion that counted on it would take
+    /// effect only when it returns.
+    pub(super) async fn require_remaining_voters_respond(&self, leaving: &NodeId) -> Result<()> {
+        let store = self.store_snapshot();
+        let Some(leaving) = store.node(leaving.as_str()).filter(|node| is_voter(node)) else { return Ok(()) };
+        let voters: Vec<_> = edit::remaining_voters(&store, leaving).collect();
+        let mut checks = FuturesUnordered::new();
+        for node in &voters {
+            let Some(status) = node.manager_status.as_ref().filter(|status| status.reachable) else { continue };
+            checks.push(async move {
+                let responds =
+                    node.id == *self.node_id() || self.replicator.is_manager_reachable(&status.address).await;
+                (&node.id, responds)
+            });
+        }
+        // The recorded statuses are enough to refuse the demotion.
+        if !edit::has_quorum(voters.len(), checks.len()) {
+            return Ok(());
+        }
+        let mut responding = 0;
+        let mut silent = Vec::new();
+        while let Some((id, responds)) = checks.next().await {
+            if !responds {
+                silent.push(node_name_by_id(&store, id));
+                continue;
+            }
+            responding += 1;
+            if edit::has_quorum(voters.len(), responding) {
+                return Ok(());
+            }
+        }
+        Err(Error::unavailable(format!(
+            "{}: there is no response from {}. Start or demote the unreachable managers first",
+            edit::LOSS_OF_QUORUM,
+            silent.join(", ")
+        )))
     }
 
     /// Waits until the demoted node `id` has left Raft, after which it is safe to switch that node off. If this manager
@@ -80,4 +120,26 @@ pub(super) fn require_no_pending_promotion(store: &Store, leaving: &NodeId) -> R
 
 fn is_voter(node: &Node) -> bool {
     node.manager_status.as_ref().is_some_and(|status| !status.learner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition_tests::three;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_demotion_does_not_count_on_a_manager_that_has_just_died() {
+        let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+        let (first, mut others) = three(&dirs).await;
+        let control = first.control_api();
+        others.pop().unwrap().shutdown().await;
+        let second = control.node("second").unwrap();
+        let spec = NodeSpec { role: Role::Worker, ..second.spec.clone() };
+        let refused = control.update_node("second", second.meta.version, spec).await.unwrap_err();
+        assert!(refused.message.contains(edit::LOSS_OF_QUORUM), "{refused}");
+        assert_eq!(control.node("second").unwrap().spec.role, Role::Manager);
+        for manager in others.into_iter().chain([first]) {
+            manager.shutdown().await;
+        }
+    }
 }

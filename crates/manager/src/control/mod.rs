@@ -144,6 +144,7 @@ impl ControlApi {
             .map(|node| node.id.clone());
         if let Some(id) = &demoted {
             Box::pin(self.wait_for_pending_promotions(id)).await;
+            Box::pin(self.require_remaining_voters_respond(id)).await?;
         }
         self.commit_user_request(|store, _, _| {
             let node = self.find_node(store, name)?;

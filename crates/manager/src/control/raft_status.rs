@@ -16,6 +16,9 @@ use std::sync::Arc;
 pub(super) struct LiveRaftStatus {
     leader: Option<NodeId>,
     reachable: Option<BTreeSet<u64>>,
+    /// The Raft ids of the voters in this manager's log. A new voter counts for the quorum as soon as it is in the log,
+    /// and if it is lost then, no leader is left to record its vote in the store.
+    voters: BTreeSet<u64>,
 }
 
 impl LiveRaftStatus {
@@ -24,7 +27,8 @@ impl LiveRaftStatus {
         let Some(stored) = &node.manager_status else { return node.clone() };
         let leader = self.leader.as_ref() == Some(&node.id);
         let responds = self.reachable.as_ref().map_or(stored.reachable, |seen| seen.contains(&stored.raft_id));
-        let status = ManagerStatus { leader, reachable: leader || (responds && !stored.learner), ..stored.clone() };
+        let learner = stored.learner && (self.leader.is_some() || !self.voters.contains(&stored.raft_id));
+        let status = ManagerStatus { leader, learner, reachable: leader || (responds && !learner), ..stored.clone() };
         if status == *stored {
             return node.clone();
         }
@@ -91,6 +95,25 @@ impl ControlApi {
 
     pub(super) fn live_raft_status(&self) -> LiveRaftStatus {
         let leader = self.replicator.leader().map(|leader| leader.node_id);
-        LiveRaftStatus { leader, reachable: self.replicator.reachable_members() }
+        let voters = self.replicator.members().voters.into_keys().collect();
+        LiveRaftStatus { leader, reachable: self.replicator.reachable_members(), voters }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_that_was_lost_before_its_vote_was_recorded_is_unreachable() {
+        let stored = ManagerStatus { raft_id: 2, learner: true, ..ManagerStatus::default() };
+        let node = Arc::new(Node { manager_status: Some(stored), ..Node::default() });
+        let status = |voters: &[u64]| {
+            let voters = voters.iter().copied().collect();
+            let live = LiveRaftStatus { leader: None, reachable: Some([1].into()), voters };
+            live.update_manager_status(&node).manager_status.as_ref().map(|status| (status.learner, status.reachable))
+        };
+        assert_eq!(status(&[1]), Some((true, false)));
+        assert_eq!(status(&[1, 2]), Some((false, false)));
     }
 }

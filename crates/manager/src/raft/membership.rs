@@ -76,6 +76,12 @@ impl RaftNode {
         known.map_or(ANY_MEMBER, |(id, _)| *id)
     }
 
+    /// Whether a manager of this swarm completes a TLS handshake at `address`.
+    pub(crate) async fn is_manager_reachable(&self, address: &str) -> bool {
+        let connected = self.network.verify_reachable(address).await;
+        connected.inspect_err(|error| tracing::debug!(address, %error, "a manager does not respond")).is_ok()
+    }
+
     /// Updates the addresses used for calls to the members.
     pub(crate) fn update_member_addresses(&self, members: &RaftMembers) {
         self.network.sync_with_membership(members);
@@ -359,9 +365,9 @@ impl RaftNode {
         map_membership_result(tokio::time::timeout(CHANGE_TIMEOUT, made).await.map_err(|_| membership_timeout_error())?)
     }
 
-    /// Waits until a majority of the voters that would remain after the membership `change` has acknowledged a new
-    /// heartbeat. Call this before proposing the change, because Raft needs that majority as soon as the change is in
-    /// the log. The recorded reachability is not enough, since it can include a manager that has just died.
+    /// Before a membership `change`, waits until every new voter and a majority of the resulting voters have
+    /// acknowledged a fresh heartbeat. Raft needs that majority as soon as the change is in the log, and the recorded
+    /// reachability may still include a manager that has just died.
     async fn confirm_quorum_after_change(
         &self,
         change: &ChangeMembers<u64, RaftMember>,
@@ -378,11 +384,12 @@ impl RaftNode {
         loop {
             metrics.borrow_and_update();
             let responding = self.members_responding_within(begin.elapsed());
-            if edit::has_quorum(voters.len(), voters.intersection(&responding).count()) {
+            let new_voters_respond = voters.difference(&present).all(|id| responding.contains(id));
+            if new_voters_respond && edit::has_quorum(voters.len(), voters.intersection(&responding).count()) {
                 return Ok(());
             }
             if !matches!(tokio::time::timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
-                return Err(membership_refused_error("too few managers respond to have a quorum after the change"));
+                return Err(membership_refused_error("a manager that the new quorum depends on does not respond"));
             }
         }
     }
@@ -424,4 +431,26 @@ fn map_membership_result(result: MembershipChangeResult) -> Result<(), Membershi
 fn membership_refused_error(reason: &str) -> MembershipError {
     tracing::debug!(reason, "the membership change failed");
     MembershipError::Refused(Status::unavailable(reason))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition_tests::three;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_learner_that_is_lost_after_catching_up_gets_no_vote() {
+        let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+        let (first, others) = three(&dirs).await;
+        let leader = first.replicator();
+        let lost = others[1].replicator();
+        let ids = BTreeSet::from([lost.raft_id()]);
+        assert!(leader.change_membership(ChangeMembers::RemoveVoters(ids.clone()), true).await.is_ok());
+        lost.simulate_partition(true);
+        assert!(leader.change_membership(ChangeMembers::AddVoterIds(ids), true).await.is_err());
+        assert!(leader.members().learners.contains_key(&lost.raft_id()));
+        for manager in others.into_iter().chain([first]) {
+            manager.shutdown().await;
+        }
+    }
 }
