@@ -96,7 +96,12 @@ impl ProxySupervisor {
             self.status.send_replace(Some(ProxyStatus::default()));
             if let Err(error) = kept {
                 if troubles.record_failure(&error, Instant::now()).is_some() {
-                    tracing::error!(%error, "this node's HTTPS proxy is not running; restarting it");
+                    // The table holds private keys, so only the managers store it.
+                    let next = match *self.wanted.borrow() {
+                        Some(_) => "restarting it",
+                        None => "it is restarted once a leader has sent its routes and certificates",
+                    };
+                    tracing::error!(%error, "this node's HTTPS proxy is not running; {next}");
                 }
                 if began.elapsed() > START_MAX {
                     backoff.reset();
