@@ -113,12 +113,12 @@ fn route_to_overlay_backend(
     }
     // Use the kernel's entries, because a missing or wrong entry is what the trace should reveal.
     let entries = || facts.seen.namespaces.get(netns).into_iter().flat_map(|seen| &seen.forwarding);
-    let station = entries().find_map(|entry| match entry {
+    let backend_mac = entries().find_map(|entry| match entry {
         ForwardingEntry::Neighbour { address: known, mac, .. } if *known == address => Some(*mac),
         _ => None,
     });
     let node = entries().find_map(|entry| match entry {
-        ForwardingEntry::Tunnel { mac, node, .. } if Some(*mac) == station => Some(*node),
+        ForwardingEntry::Tunnel { mac, node, .. } if Some(*mac) == backend_mac => Some(*node),
         _ => None,
     });
     node.map_or(RouteToBackend::Nowhere, |node| RouteToBackend::Tunnel { node })

@@ -13,7 +13,7 @@ use skep_model::network_state::Subnet;
 use skep_model::packet_path_trace::RouteToBackend;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 
 #[test]
 #[ignore = "is netd itself, started by the laboratory"]
@@ -34,11 +34,17 @@ fn entries(host: &Lab) -> (BTreeSet<String>, BTreeSet<String>) {
     (lines(fdb), lines(neighbours))
 }
 
-fn packets_sent(host: &Lab) -> u64 {
-    host.run_in_overlay(&overlay_id(), "cat /sys/class/net/vxlan0/statistics/tx_packets 2>/dev/null || ip -s link show vxlan0 | tail -1 | awk '{print $2}'")
-        .trim()
-        .parse()
-        .unwrap()
+/// Counts the ARP frames, and the IPv4 packets to `address`, that `host` sends into its tunnels while `action` runs.
+/// The link's own counters would include netd's probes.
+fn count_tunnel_frames(host: &Lab, address: Ipv4Addr, action: impl FnOnce()) -> u64 {
+    // The offsets are those of the inner EtherType and destination address, in bits from the outer UDP header.
+    let arp = "udp dport 4789 @th,224,16 0x0806 counter name sent";
+    let ipv4 = format!("udp dport 4789 @th,224,16 0x0800 @th,368,32 {} counter name sent", address.to_bits());
+    let chain = format!("chain output {{ type filter hook output priority 0; {arp}; {ipv4}; }}");
+    host.host.run(&format!("nft 'table ip frames {{ counter sent {{ }}; {chain}; }}'"));
+    action();
+    let counter = host.host.run("nft list counter ip frames sent && nft delete table ip frames");
+    counter.split_whitespace().skip_while(|word| *word != "packets").nth(1).unwrap().parse().unwrap()
 }
 
 #[tokio::test]
@@ -60,21 +66,23 @@ async fn tasks_on_three_hosts_share_an_overlay() {
         assert!(tunnel.contains(part), "{part} in {tunnel}");
     }
     // Exactly two tasks and two balancers, nothing learned.
-    let (stations, neighbours) = entries(first);
-    let station = |last: u8, host: u8| format!("02:42:0a:00:01:{last:02x} 10.99.0.{host}");
-    assert_eq!(stations, BTreeSet::from([station(12, 2), station(13, 3), station(202, 2), station(203, 3)]));
+    let (mac_entries, neighbours) = entries(first);
+    let mac_entry = |last: u8, host: u8| format!("02:42:0a:00:01:{last:02x} 10.99.0.{host}");
+    assert_eq!(mac_entries, BTreeSet::from([mac_entry(12, 2), mac_entry(13, 3), mac_entry(202, 2), mac_entry(203, 3)]));
     let neighbour = |last: u8| format!("10.0.1.{last} 02:42:0a:00:01:{last:02x}");
     assert_eq!(neighbours, [12, 13, 202, 203].map(neighbour).into());
-    // No query is sent for an unassigned address.
-    let before = packets_sent(first);
-    assert!(cluster.tasks[&10].get("10.0.1.99", 80).is_err());
-    assert_eq!(packets_sent(first), before, "frames for unknown stations go nowhere");
+    let frames_to = |address: &str, is_assigned: bool| {
+        let request = || assert_eq!(cluster.tasks[&10].get(address, 80).is_ok(), is_assigned);
+        count_tunnel_frames(first, address.parse().unwrap(), request)
+    };
+    assert!(frames_to("10.0.1.12", true) > 0);
+    assert_eq!(frames_to("10.0.1.99", false), 0, "nothing is sent for an unassigned address");
 
     // A removed task's entries go, and its VIP no longer leads there.
     let rest = [task(10, 1), task(11, 1), task(13, 3)];
     cluster.tell(&rest).await;
-    let (stations, neighbours) = entries(cluster.host(1));
-    assert_eq!(stations, BTreeSet::from([station(13, 3), station(202, 2), station(203, 3)]));
+    let (mac_entries, neighbours) = entries(cluster.host(1));
+    assert_eq!(mac_entries, BTreeSet::from([mac_entry(13, 3), mac_entry(202, 2), mac_entry(203, 3)]));
     assert_eq!(neighbours, [13, 202, 203].map(neighbour).into());
     assert!(cluster.tasks[&10].get("10.0.1.12", 80).is_err());
     assert_eq!(spread((0..9).map(|_| cluster.tasks[&10].get(VIP, 80).unwrap())), even(&rest, 3));

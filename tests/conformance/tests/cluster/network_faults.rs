@@ -90,11 +90,11 @@ fn forges_addresses(lab: &Lab, store: &Store) -> Result<()> {
     let container = node.ok(&["ps", "-q", "--filter", "name=hostile."])?;
     let before = forged(node)?;
     for victim in &victims {
-        let station = mac_of(victim);
+        let victim_mac = mac_of(victim);
         let script = format!(
             "old=$(cat /sys/class/net/eth0/address); ip address add {victim}/24 dev eth0; \
              arping -U -c 3 -I eth0 -s {victim} {victim}; ping -c 3 -W 1 -I {victim} {other}; \
-             ip link set eth0 address {station}; ping -c 3 -W 1 -I {victim} {other}; \
+             ip link set eth0 address {victim_mac}; ping -c 3 -W 1 -I {victim} {other}; \
              ip link set eth0 address $old; ip address delete {victim}/24 dev eth0; true"
         );
         node.ok(&["exec", &container, "sh", "-c", &script])?;
