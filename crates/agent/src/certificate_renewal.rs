@@ -2,7 +2,7 @@
 
 use crate::backoff::JitteredBackoff;
 use crate::join;
-use crate::swarm_view::SwarmView;
+use crate::last_known_swarm_state::LastKnownSwarmState;
 use skep_identity::{CertStore, Identity, choose_renewal_time};
 use skep_model::{Error, Result, Timestamp};
 use skep_recurring::LogLimiter;
@@ -18,7 +18,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 pub(crate) async fn run_renewal_loop(
     identity: Identity,
     store: CertStore,
-    mut view: watch::Receiver<SwarmView>,
+    mut view: watch::Receiver<LastKnownSwarmState>,
     stop: CancellationToken,
 ) {
     let mut backoff = JitteredBackoff::default();
@@ -74,7 +74,7 @@ enum RenewalAction {
 }
 
 /// Decides the next action. `random` selects the renewal time within the certificate's lifetime.
-fn next_renewal_action(identity: &Identity, view: &SwarmView, now: Timestamp, random: u64) -> RenewalAction {
+fn next_renewal_action(identity: &Identity, view: &LastKnownSwarmState, now: Timestamp, random: u64) -> RenewalAction {
     let roots = &view.trust_root_pem;
     if !roots.is_empty() && **roots != *identity.root_pem() {
         return RenewalAction::Trust(roots.clone());
@@ -88,13 +88,17 @@ fn next_renewal_action(identity: &Identity, view: &SwarmView, now: Timestamp, ra
     }
 }
 
-async fn wait_for_swarm_view_change(view: &mut watch::Receiver<SwarmView>) {
+async fn wait_for_swarm_view_change(view: &mut watch::Receiver<LastKnownSwarmState>) {
     if view.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-async fn renew_via_managers(identity: &Identity, store: &CertStore, view: &watch::Receiver<SwarmView>) -> Result<()> {
+async fn renew_via_managers(
+    identity: &Identity,
+    store: &CertStore,
+    view: &watch::Receiver<LastKnownSwarmState>,
+) -> Result<()> {
     let managers = view.borrow().managers.clone();
     let mut failure = Error::unavailable("no manager is known");
     for (_, address) in managers {
@@ -129,14 +133,14 @@ mod tests {
     #[test]
     fn what_is_to_be_done_next() {
         let identity = identity();
-        let check = |view: &SwarmView, hours: u32, random: u64, expect: RenewalAction| {
+        let check = |view: &LastKnownSwarmState, hours: u32, random: u64, expect: RenewalAction| {
             assert_eq!(
                 next_renewal_action(&identity, view, NOW.saturating_add(HOUR * hours), random),
                 expect,
                 "after {hours} hours"
             );
         };
-        let quiet = SwarmView::default();
+        let quiet = LastKnownSwarmState::default();
         // The certificate lives for 100 hours, the first of which is in the past.
         check(&quiet, 0, 0, RenewalAction::Wait(HOUR));
         check(&quiet, 48, 0, RenewalAction::Wait(HOUR));
@@ -149,12 +153,16 @@ mod tests {
         let view = |change: fn(&mut Node)| {
             let mut node = Node::default();
             change(&mut node);
-            SwarmView { node: Some(node), trust_root_pem: identity.root_pem().to_string(), ..SwarmView::default() }
+            LastKnownSwarmState {
+                node: Some(node),
+                trust_root_pem: identity.root_pem().to_string(),
+                ..LastKnownSwarmState::default()
+            }
         };
         check(&view(|_| {}), 0, 0, RenewalAction::Wait(HOUR));
         check(&view(|node| node.role = Role::Manager), 0, 0, RenewalAction::Renew);
         check(&view(|node| node.certificate.renewal_due = true), 0, 0, RenewalAction::Renew);
-        let other = SwarmView { trust_root_pem: "other roots".into(), ..SwarmView::default() };
+        let other = LastKnownSwarmState { trust_root_pem: "other roots".into(), ..LastKnownSwarmState::default() };
         check(&other, 0, 0, RenewalAction::Trust("other roots".into()));
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::container_spec::{TASK_ID_LABEL, TASK_LABEL, build_container_spec, needs_gateway_bridge};
 use crate::image_sharing::{ImageSharing, verify_volumes_match_assignment};
+use crate::last_known_swarm_state::LastKnownSwarmState;
 use crate::network_inspect::describe_overlay_network;
 use crate::proxy_supervisor::{ProxyCommand, ProxySupervisor};
-use crate::swarm_view::SwarmView;
 use crate::task_images::TaskImageFetcher;
 use crate::task_readiness;
 use crate::task_state_machine::StartedContainer;
@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use skep_engine::Engine;
 use skep_engine::container::{RemoveOptions, WaitCondition};
 use skep_engine::events::Event;
-use skep_engine::image::PeerFetchPermission;
+use skep_engine::image::ContentAllowedForPeer;
 use skep_engine::network::{GATEWAY_NETWORK, dns_names};
 use skep_identity::Identity;
 use skep_model::container::{ContainerInfo, ContainerStatus, EndpointInfo, HealthStatus, InjectedFile, MountKind};
@@ -94,10 +94,10 @@ pub trait Executor: Send + Sync + 'static {
     fn set_proxy_table(&self, _table: &Arc<ProxyRoutingTable>) {}
 
     /// Sends an image to the node at the other end of a tunnel. The leader has already authorised the transfer.
-    async fn send_image(&self, _granted: PeerFetchPermission<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
+    async fn send_image(&self, _granted: ContentAllowedForPeer<'_>, _receiver: NodeId, _tunnel: DuplexStream) {}
 
     /// Runs the executor's background work until the future is dropped.
-    async fn run_background_work(&self, _view: watch::Receiver<SwarmView>) {}
+    async fn run_background_work(&self, _view: watch::Receiver<LastKnownSwarmState>) {}
 
     /// Returns one request for each connection that a standalone (non-task) container on this node has to a swarm
     /// network.
@@ -401,13 +401,13 @@ impl Executor for EngineExecutor {
         self.proxy.set_desired_table(table);
     }
 
-    async fn send_image(&self, granted: PeerFetchPermission<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    async fn send_image(&self, granted: ContentAllowedForPeer<'_>, receiver: NodeId, tunnel: DuplexStream) {
         if let Some(sharing) = &self.images.sharing {
             sharing.send_image(granted, receiver, tunnel).await;
         }
     }
 
-    async fn run_background_work(&self, view: watch::Receiver<SwarmView>) {
+    async fn run_background_work(&self, view: watch::Receiver<LastKnownSwarmState>) {
         if let Some(sharing) = &self.images.sharing {
             tokio::join!(
                 Box::pin(sharing.run_inventory_report_loop(view)),

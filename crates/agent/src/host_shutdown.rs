@@ -12,7 +12,7 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Handle for draining and stopping this node's tasks when the host shuts down. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct HostShutdown {
+pub struct HostShutdownHandle {
     requested: CancellationToken,
     draining: TaskTracker,
     stopping: TaskTracker,
@@ -25,7 +25,7 @@ pub(crate) struct ShutdownPhaseTokens {
     pub(crate) stopping: TaskTrackerToken,
 }
 
-impl HostShutdown {
+impl HostShutdownHandle {
     /// Begins the shutdown, and returns when no balancer sends new connections to this node's tasks, or after
     /// a timeout.
     pub async fn drain_tasks(&self) {
@@ -37,7 +37,7 @@ impl HostShutdown {
         }
     }
 
-    /// Returns when all tasks have stopped, after [`HostShutdown::drain_tasks`].
+    /// Returns when all tasks have stopped, after [`HostShutdownHandle::drain_tasks`].
     pub async fn wait_until_tasks_stopped(&self) {
         self.stopping.wait().await;
     }

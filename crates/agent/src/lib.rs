@@ -12,6 +12,7 @@ mod executor;
 mod host_shutdown;
 mod image_sharing;
 mod join;
+mod last_known_swarm_state;
 mod manager_addresses;
 mod manager_announcements;
 mod manager_dialer;
@@ -27,7 +28,6 @@ mod secret_config_files;
 mod session;
 mod status_queue;
 mod stopping_tasks;
-mod swarm_view;
 mod task_db;
 mod task_images;
 mod task_loop;
@@ -40,12 +40,12 @@ mod testing;
 
 pub use container_spec::{TASK_ID_LABEL, TASK_LABEL};
 pub use executor::{ContainerWaitCondition, ContainerWaitOutcome, EngineExecutor, Executor};
-pub use host_shutdown::HostShutdown;
+pub use host_shutdown::HostShutdownHandle;
 pub use join::join_swarm;
+pub use last_known_swarm_state::LastKnownSwarmState;
 pub use network_attachments::{NetworkAttachmentGuard, NetworkAttachments};
 pub use proxy_supervisor::ProxyCommand;
 pub use reverse_tunnel::TunnelApiServer;
-pub use swarm_view::SwarmView;
 pub use task_state_machine::StartedContainer;
 pub use template::NodeTemplateFields;
 
@@ -108,9 +108,9 @@ pub struct Agent {
     network: Arc<NetworkReconciler>,
     executor: Arc<dyn Executor>,
     db: TaskDb,
-    view: watch::Receiver<SwarmView>,
+    view: watch::Receiver<LastKnownSwarmState>,
     attachments: NetworkAttachments,
-    host_shutdown: HostShutdown,
+    host_shutdown: HostShutdownHandle,
 }
 
 impl Agent {
@@ -142,7 +142,7 @@ impl Agent {
         let reporter = Arc::new(StatusQueue::default());
         let network = Arc::new(NetworkReconciler::new());
         let contents = SecretConfigFetcher::default();
-        let host_shutdown = HostShutdown::default();
+        let host_shutdown = HostShutdownHandle::default();
         let shared = Arc::new(TaskLoopSharedResources {
             stopping: Default::default(),
             executor: config.executor.clone(),
@@ -157,7 +157,7 @@ impl Agent {
         });
         let worker = TaskSupervisor::resume_recorded_tasks(shared)?;
         let (sender, receiver) = mpsc::channel(WORKER_QUEUE);
-        let (view_sender, view) = watch::channel(SwarmView::default());
+        let (view_sender, view) = watch::channel(LastKnownSwarmState::default());
         let stop = CancellationToken::new();
         let loops = TaskTracker::new();
         let tunnels = TunnelOpener::new(
@@ -213,12 +213,12 @@ impl Agent {
     }
 
     /// Returns the agent's current view of the swarm.
-    pub fn swarm_view(&self) -> SwarmView {
+    pub fn last_known_swarm_state(&self) -> LastKnownSwarmState {
         self.view.borrow().clone()
     }
 
     /// Subscribes to the agent's view of the swarm.
-    pub fn watch_swarm_view(&self) -> watch::Receiver<SwarmView> {
+    pub fn watch_swarm_view(&self) -> watch::Receiver<LastKnownSwarmState> {
         self.view.clone()
     }
 
@@ -228,7 +228,7 @@ impl Agent {
     }
 
     /// Returns the handle that stops this node's tasks when the host goes down.
-    pub fn host_shutdown_handle(&self) -> HostShutdown {
+    pub fn host_shutdown_handle(&self) -> HostShutdownHandle {
         self.host_shutdown.clone()
     }
 

@@ -1,7 +1,7 @@
 //! Listens for a manager to announce its new address while this worker is disconnected. Without this, a worker could
 //! not find the swarm again after its only manager has changed address.
 
-use crate::swarm_view::SwarmView;
+use crate::last_known_swarm_state::LastKnownSwarmState;
 use skep_identity::tokio_or_simulated_tcp::TcpListener;
 use skep_identity::{Identity, address_announcement};
 use skep_model::node::Role;
@@ -23,7 +23,7 @@ const CALLERS_MAX: usize = 16;
 pub(crate) async fn listen_while_disconnected(
     identity: Identity,
     address: SocketAddr,
-    mut view: watch::Receiver<SwarmView>,
+    mut view: watch::Receiver<LastKnownSwarmState>,
     heard: mpsc::Sender<String>,
 ) {
     while view.wait_for(|view| !view.connected).await.is_ok() {

@@ -1,7 +1,7 @@
 //! Reconciles the node's network with the swarm's desired state, and lets tasks wait for the networks they need.
 
 use crate::executor::Executor;
-use crate::swarm_view::SwarmView;
+use crate::last_known_swarm_state::LastKnownSwarmState;
 use crate::task_readiness::drain_timeout;
 use skep_model::id::NetworkId;
 use skep_model::network_state::ClusterNetState;
@@ -140,7 +140,7 @@ impl NetworkReconciler {
     pub(crate) async fn report_manager_outages_to_dns(
         &self,
         executor: &dyn Executor,
-        mut view: watch::Receiver<SwarmView>,
+        mut view: watch::Receiver<LastKnownSwarmState>,
         max: Duration,
     ) {
         let note = async |are_silent| {
@@ -310,8 +310,9 @@ mod tests {
     async fn name_servers_know_when_managers_are_silent_until_the_next_assignments() {
         let executor = FakeExecutor::default();
         let reconciler = NetworkReconciler::new();
-        let session = watch::Sender::new(SwarmView::default());
-        let connect = |connected| drop(session.send_replace(SwarmView { connected, ..SwarmView::default() }));
+        let session = watch::Sender::new(LastKnownSwarmState::default());
+        let connect =
+            |connected| drop(session.send_replace(LastKnownSwarmState { connected, ..LastKnownSwarmState::default() }));
         let test = async {
             let mut reported = executor.silences.subscribe();
             reported.wait_for(|reported| *reported == [true]).await.unwrap();

@@ -1,7 +1,7 @@
 //! The node's current assignments, and how assignment messages update them.
 
 use crate::secret_config_cache::{SecretAndConfigVersions, SecretOrConfigKind};
-use crate::secret_config_files::TaskDependencies;
+use crate::secret_config_files::TaskSecretsAndConfigs;
 use skep_model::https_routing::ProxyRoutingTable;
 use skep_model::network_state::ClusterNetState;
 use skep_model::secret::{Config, Secret};
@@ -36,7 +36,7 @@ pub(crate) struct NodeAssignments {
     /// Whether a message with the node's complete assignments, rather than only changes, has arrived since startup.
     complete: bool,
     pub(crate) tasks: BTreeMap<String, Arc<Task>>,
-    pub(crate) dependencies: TaskDependencies,
+    pub(crate) dependencies: TaskSecretsAndConfigs,
     /// Secrets and configs that are assigned by id and version only; their content is fetched separately.
     pub(crate) named: SecretAndConfigVersions,
     pub(crate) network: Option<ClusterNetState>,

@@ -4,7 +4,7 @@
 use crate::executor::Executor;
 use crate::manager_dialer::ManagerDialer;
 use async_trait::async_trait;
-use skep_engine::image::PeerFetchPermission;
+use skep_engine::image::ContentAllowedForPeer;
 use skep_model::Error;
 use skep_proto::dispatcher::dispatcher_client::DispatcherClient;
 use skep_proto::dispatcher::{TunnelPiece, TunnelRequest};
@@ -98,8 +98,8 @@ async fn serve_tunnel(
     // A tunnel that ends at another node never carries this node's HTTP.
     let serving = match (request.receiver.as_str(), request.layers_of.as_str()) {
         ("", _) => api.serve(served),
-        (receiver, "") => executor.send_image(PeerFetchPermission::Image(&request.image_id), receiver.into(), served),
-        (receiver, digest) => executor.send_image(PeerFetchPermission::LayersOf(digest), receiver.into(), served),
+        (receiver, "") => executor.send_image(ContentAllowedForPeer::Image(&request.image_id), receiver.into(), served),
+        (receiver, digest) => executor.send_image(ContentAllowedForPeer::LayersOf(digest), receiver.into(), served),
     };
     let (relayed, ()) = tokio::join!(relay_over_grpc(tunnels, incoming, outgoing, |piece| piece), serving);
     relayed.map_err(Error::from)

@@ -1,7 +1,7 @@
 //! Fetches large secrets and configs, which assignments reference by id only. Missing ones are downloaded in chunks in
 //! the background and cached across sessions.
 
-use crate::secret_config_files::TaskDependencies;
+use crate::secret_config_files::TaskSecretsAndConfigs;
 use skep_model::secret::{Config, Secret};
 use skep_model::task::Task;
 use skep_proto::codec::{DecodeError, decode};
@@ -119,7 +119,7 @@ impl SecretConfigFetcher {
 
     /// Adds the separately fetched secrets and configs to `dependencies`, which holds those that the assignments
     /// messages carried in full.
-    pub(crate) fn add_fetched_secrets_and_configs(&self, dependencies: &mut TaskDependencies) {
+    pub(crate) fn add_fetched_secrets_and_configs(&self, dependencies: &mut TaskSecretsAndConfigs) {
         let known = self.known.borrow();
         for (key, version) in &known.named {
             match known.objects.get(key).filter(|object| object.version() >= *version) {
@@ -291,7 +291,7 @@ mod tests {
         contents.set_required_secrets_and_configs(&[(key("c"), 4), (key("d"), 1)].into());
         assert_eq!(missing(), Some(key("d")));
         assert!(contents.known.borrow().has_task_secrets_and_configs(&task));
-        let mut dependencies = TaskDependencies::default();
+        let mut dependencies = TaskSecretsAndConfigs::default();
         contents.add_fetched_secrets_and_configs(&mut dependencies);
         assert!(dependencies.configs.contains_key("c") && dependencies.configs.len() == 1);
 

@@ -1,6 +1,6 @@
 //! Turns the secrets and configs of this node's tasks, which are held only in memory, into container files.
 
-use crate::template::{NodeTemplateFields, TemplateSource, TemplateValues, expand_file_template, expand_spec_template};
+use crate::template::{NodeTemplateFields, TemplateOrigin, TemplateValues, expand_file_template, expand_spec_template};
 use skep_model::container::InjectedFile;
 use skep_model::id::TaskId;
 use skep_model::secret::{Config, Secret};
@@ -15,7 +15,7 @@ const FILE_MODE: u32 = 0o444;
 
 /// Secrets, configs and registry credentials that the manager handed to this node, by id.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct TaskDependencies {
+pub(crate) struct TaskSecretsAndConfigs {
     pub(crate) secrets: BTreeMap<String, Arc<Secret>>,
     pub(crate) configs: BTreeMap<String, Arc<Config>>,
     /// Registry credentials by task id. They are kept apart from the tasks because tasks are written to disk, and
@@ -23,7 +23,7 @@ pub(crate) struct TaskDependencies {
     pub(crate) pull_auth: BTreeMap<TaskId, PullCredentials>,
 }
 
-impl TaskDependencies {
+impl TaskSecretsAndConfigs {
     /// Builds the secret and config files for `task` on `node`.
     ///
     /// # Errors
@@ -45,13 +45,13 @@ impl TaskDependencies {
         for (reference, secret) in secrets {
             let name = &reference.secret_name;
             let data =
-                content("secret", TemplateSource::Secret, name, &secret.spec.template_driver, &secret.spec.data)?;
+                content("secret", TemplateOrigin::Secret, name, &secret.spec.template_driver, &secret.spec.data)?;
             files.push(build_injected_file(&reference.file, name, SECRETS_DIRECTORY, data)?);
         }
         for (reference, config) in configs {
             let name = &reference.config_name;
             let data =
-                content("config", TemplateSource::Config, name, &config.spec.template_driver, &config.spec.data)?;
+                content("config", TemplateOrigin::Config, name, &config.spec.template_driver, &config.spec.data)?;
             files.push(build_injected_file(&reference.file, name, "", data)?);
         }
         Ok(files)
@@ -138,7 +138,7 @@ mod tests {
     use skep_model::ErrorKind;
     use skep_model::secret::{ConfigSpec, SecretSpec};
 
-    fn dependencies() -> TaskDependencies {
+    fn dependencies() -> TaskSecretsAndConfigs {
         let secret = Secret {
             id: "s1".into(),
             spec: SecretSpec { data: b"hush".to_vec(), ..SecretSpec::default() },
@@ -149,10 +149,10 @@ mod tests {
             spec: ConfigSpec { data: b"text".to_vec(), ..ConfigSpec::default() },
             ..Config::default()
         };
-        TaskDependencies {
+        TaskSecretsAndConfigs {
             secrets: [("s1".to_owned(), Arc::new(secret))].into(),
             configs: [("c1".to_owned(), Arc::new(config))].into(),
-            ..TaskDependencies::default()
+            ..TaskSecretsAndConfigs::default()
         }
     }
 
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn what_has_not_arrived_may_come_later() {
-        let error = TaskDependencies::default()
+        let error = TaskSecretsAndConfigs::default()
             .build_task_files(
                 &task(SecretOrConfigTarget::default(), SecretOrConfigTarget::default()),
                 &NodeTemplateFields::default(),

@@ -2,6 +2,7 @@
 
 use crate::backoff::JitteredBackoff;
 use crate::executor::Executor;
+use crate::last_known_swarm_state::LastKnownSwarmState;
 use crate::manager_addresses::ManagerAddresses;
 use crate::manager_dialer::ManagerDialer;
 use crate::network_attachments::NetworkAttachments;
@@ -11,7 +12,6 @@ use crate::peer_problem_reports::report_peer_problems;
 use crate::reverse_tunnel::TunnelOpener;
 use crate::secret_config_cache::{FetchError, SecretConfigFetcher};
 use crate::status_queue::StatusQueue;
-use crate::swarm_view::SwarmView;
 use crate::task_db::TaskDb;
 use skep_identity::root_cause_message;
 use skep_model::node::{GrantedAttachments, Node, NodeDescription, Role};
@@ -107,7 +107,7 @@ pub(crate) struct SessionLoop {
     pub(crate) network: Arc<NetworkReconciler>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) db: TaskDb,
-    pub(crate) view: watch::Sender<SwarmView>,
+    pub(crate) view: watch::Sender<LastKnownSwarmState>,
     pub(crate) tunnels: Arc<TunnelOpener>,
     pub(crate) attachments: NetworkAttachments,
     pub(crate) contents: SecretConfigFetcher,

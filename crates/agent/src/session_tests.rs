@@ -1,6 +1,6 @@
 use super::*;
 use crate::secret_config_cache::{SecretConfigFetcher, SecretOrConfigKind};
-use crate::secret_config_files::TaskDependencies;
+use crate::secret_config_files::TaskSecretsAndConfigs;
 use crate::testing::{FakeExecutor, assignment_updating_task, assignments_message, new_assigned_task, overlay_network};
 use crate::{Agent, AgentConfig};
 use async_trait::async_trait;
@@ -307,7 +307,7 @@ async fn runs_what_is_assigned_and_reports_it() {
     let executor = Arc::new(FakeExecutor::default());
     let agent = agent(directory.path(), executor.clone(), address).await;
     manager.hears("t1", TaskState::Running).await;
-    let view = agent.swarm_view();
+    let view = agent.last_known_swarm_state();
     assert!(view.connected);
     assert_eq!(view.node.unwrap().id.as_str(), "n1");
     assert_eq!(view.managers, [("m1".into(), "manager:2377".to_owned())]);
@@ -347,7 +347,7 @@ async fn a_node_resends_its_description_when_it_changes() {
         let heard = descriptions.wait_for(|description| description.memory_bytes == memory_bytes);
         tokio::time::timeout(Duration::from_secs(10), heard).await.expect("never told").unwrap();
     }
-    assert!(agent.swarm_view().error.is_empty(), "no session was lost");
+    assert!(agent.last_known_swarm_state().error.is_empty(), "no session was lost");
     agent.shutdown().await;
 }
 
@@ -529,7 +529,7 @@ async fn what_assignments_name_comes_piece_by_piece() {
         () = contents.wait_until_fetched(&task) => {}
         () = tokio::time::sleep(Duration::from_secs(10)) => panic!("it never came"),
     }
-    let mut dependencies = TaskDependencies::default();
+    let mut dependencies = TaskSecretsAndConfigs::default();
     contents.add_fetched_secrets_and_configs(&mut dependencies);
     assert_eq!(*dependencies.configs["large"], large_config());
     assert_eq!(dependencies.configs.len(), 1);

@@ -1,15 +1,17 @@
 //! The per-task loop: asks [`crate::task_state_machine`] for the next action, performs it and records the outcome.
 
 use crate::executor::{ContainerWaitCondition, ContainerWaitOutcome, Executor};
-use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdown, ShutdownPhaseTokens};
+use crate::host_shutdown::{DRAIN_TIMEOUT, HostShutdownHandle, ShutdownPhaseTokens};
 use crate::network_reconciler::{NetworkReconciler, is_load_balanced};
 use crate::secret_config_cache::SecretConfigFetcher;
-use crate::secret_config_files::TaskDependencies;
+use crate::secret_config_files::TaskSecretsAndConfigs;
 use crate::status_queue::StatusQueue;
 use crate::stopping_tasks::StoppingTasks;
 use crate::task_db::TaskDb;
 use crate::task_readiness::drain_timeout;
-use crate::task_state_machine::{ActionOutcome, TaskAction, TransitionInput, next_transition, task_status_to_report};
+use crate::task_state_machine::{
+    ActionOutcome, TaskAction, TaskStateMachineInput, next_transition, task_status_to_report,
+};
 use futures_util::FutureExt;
 use skep_model::task::{Task, TaskState, TaskStatus};
 use skep_model::{Error, ErrorKind, Result};
@@ -28,7 +30,7 @@ pub(crate) struct TaskLoopSharedResources {
     pub(crate) db: TaskDb,
     pub(crate) reporter: Arc<StatusQueue>,
     pub(crate) network: Arc<NetworkReconciler>,
-    pub(crate) dependencies: RwLock<TaskDependencies>,
+    pub(crate) dependencies: RwLock<TaskSecretsAndConfigs>,
     pub(crate) contents: SecretConfigFetcher,
     /// Whether assignments have been received from a manager since startup. Until then no task is prepared or started,
     /// since the managers might have replaced it on another node in the meantime.
@@ -36,7 +38,7 @@ pub(crate) struct TaskLoopSharedResources {
     /// Rate-limits the logging of task database errors. All tasks share one limiter, because with a full disk every
     /// state change of every task would log an error.
     pub(crate) troubles: LogLimiter,
-    pub(crate) host_shutdown: HostShutdown,
+    pub(crate) host_shutdown: HostShutdownHandle,
     pub(crate) stopping: StoppingTasks,
 }
 
@@ -101,7 +103,7 @@ impl TaskLoop {
         let mut outcome = None;
         loop {
             let wanted = self.wanted.borrow_and_update().clone();
-            let next = next_transition(&TransitionInput {
+            let next = next_transition(&TaskStateMachineInput {
                 status: &self.task.status,
                 desired: wanted.desired,
                 failures: self.failures,
@@ -146,7 +148,7 @@ impl TaskLoop {
     async fn stop_for_host_shutdown(mut self, ShutdownPhaseTokens { draining, stopping }: ShutdownPhaseTokens) {
         if matches!(self.task.status.state, TaskState::Starting | TaskState::Running) {
             let outcome = self.drain_and_stop(draining).await;
-            let next = next_transition(&TransitionInput {
+            let next = next_transition(&TaskStateMachineInput {
                 status: &self.task.status,
                 desired: TaskState::Shutdown,
                 failures: 0,
@@ -170,7 +172,7 @@ impl TaskLoop {
             return ActionOutcome::Exited { container, cause };
         }
         self.record_and_report_status(TaskStatus { draining: true, ..self.task.status.clone() }).await;
-        // After the timeout the task is stopped all the same, and `HostShutdown::drain_tasks` logs that.
+        // After the timeout the task is stopped all the same, and `HostShutdownHandle::drain_tasks` logs that.
         let _elapsed = tokio::time::timeout(DRAIN_TIMEOUT, self.drain_from_balancers()).await;
         drop(draining);
         self.stop_container().await.map_or_else(error_to_action_outcome, ActionOutcome::Stopped)

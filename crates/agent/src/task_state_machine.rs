@@ -88,7 +88,7 @@ pub struct StartedContainer {
 
 /// The input to the task state machine.
 #[derive(Debug, Clone)]
-pub(crate) struct TransitionInput<'a> {
+pub(crate) struct TaskStateMachineInput<'a> {
     pub(crate) status: &'a TaskStatus,
     pub(crate) desired: TaskState,
     pub(crate) outcome: Option<ActionOutcome>,
@@ -107,20 +107,20 @@ pub(crate) struct TaskTransition {
 }
 
 /// Decides what happens next to a task.
-pub(crate) fn next_transition(situation: &TransitionInput<'_>) -> TaskTransition {
-    let status = match &situation.outcome {
-        Some(outcome) => match status_after_outcome(situation, outcome) {
+pub(crate) fn next_transition(input: &TaskStateMachineInput<'_>) -> TaskTransition {
+    let status = match &input.outcome {
+        Some(outcome) => match status_after_outcome(input, outcome) {
             Ok(status) => status,
             Err(step) => return step,
         },
-        None => situation.status.clone(),
+        None => input.status.clone(),
     };
-    if status.state != situation.status.state {
+    if status.state != input.status.state {
         return TaskTransition { status, action: TaskAction::Again };
     }
-    let action = next_action(situation, &status);
+    let action = next_action(input, &status);
     match action {
-        TaskAction::Again => TaskTransition { status: advance_one_state(situation, &status), action },
+        TaskAction::Again => TaskTransition { status: advance_one_state(input, &status), action },
         action => TaskTransition { status, action },
     }
 }
@@ -136,11 +136,11 @@ pub(crate) fn task_status_to_report(status: &TaskStatus) -> TaskStatus {
 /// Returns the task's status after an action's `outcome`. If the outcome also dictates the next action, returns the
 /// whole transition as `Err`.
 fn status_after_outcome(
-    situation: &TransitionInput<'_>,
+    input: &TaskStateMachineInput<'_>,
     outcome: &ActionOutcome,
 ) -> Result<TaskStatus, TaskTransition> {
-    let status = situation.status;
-    let now = situation.now;
+    let status = input.status;
+    let now = input.now;
     match outcome {
         ActionOutcome::Prepared => Ok(advance_to_state(status, TaskState::Ready, "prepared", now)),
         ActionOutcome::Started(started) => {
@@ -176,36 +176,36 @@ fn status_after_outcome(
             Ok(with_container_status(failed_status(status, &message, now), container.as_ref()))
         }
         ActionOutcome::Removed => Ok(status.clone()),
-        ActionOutcome::Failed { message, passing } => status_after_failure(situation, message, *passing),
+        ActionOutcome::Failed { message, passing } => status_after_failure(input, message, *passing),
     }
 }
 
 /// Handles a failed action. A failed stop is retried indefinitely, so that `SHUTDOWN` always means the process is gone.
 /// Other failures terminate the task unless they are transient.
 fn status_after_failure(
-    situation: &TransitionInput<'_>,
+    input: &TaskStateMachineInput<'_>,
     message: &str,
     passing: bool,
 ) -> Result<TaskStatus, TaskTransition> {
-    let ending = situation.desired >= TaskState::Shutdown || situation.status.draining;
-    let again = ending || (passing && situation.failures < TRANSIENT_FAILURES_MAX);
+    let ending = input.desired >= TaskState::Shutdown || input.status.draining;
+    let again = ending || (passing && input.failures < TRANSIENT_FAILURES_MAX);
     if !again {
-        return Ok(failed_status(situation.status, message, situation.now));
+        return Ok(failed_status(input.status, message, input.now));
     }
-    let mut status = situation.status.clone();
+    let mut status = input.status.clone();
     if status.err != message && !status.state.is_terminal() {
         message.clone_into(&mut status.err);
-        status.timestamp = situation.now;
+        status.timestamp = input.now;
     }
-    let until = situation.now.saturating_add(RETRY_BACKOFF.delay_after_failures(situation.failures));
+    let until = input.now.saturating_add(RETRY_BACKOFF.delay_after_failures(input.failures));
     Err(TaskTransition { status, action: TaskAction::HoldUntil(until) })
 }
 
 /// Chooses the next action for a task with this `status`. Returns `Again` if the task can move to its next state
 /// without any work on its container.
-fn next_action(situation: &TransitionInput<'_>, status: &TaskStatus) -> TaskAction {
-    if situation.desired >= TaskState::Shutdown {
-        return match (status.state.is_terminal(), situation.desired, situation.removed) {
+fn next_action(input: &TaskStateMachineInput<'_>, status: &TaskStatus) -> TaskAction {
+    if input.desired >= TaskState::Shutdown {
+        return match (status.state.is_terminal(), input.desired, input.removed) {
             (false, _, _) => TaskAction::Stop,
             (true, TaskState::Remove, false) => TaskAction::Remove,
             (true, _, _) => TaskAction::Hold,
@@ -215,13 +215,13 @@ fn next_action(situation: &TransitionInput<'_>, status: &TaskStatus) -> TaskActi
         TaskState::Starting | TaskState::Running if status.draining => TaskAction::StopUnhealthy,
         // Finish preparing once begun, even if the desired state is no higher.
         TaskState::Preparing => TaskAction::Prepare,
-        TaskState::Starting if status.container.is_none() || situation.outcome.is_none() => TaskAction::Start,
+        TaskState::Starting if status.container.is_none() || input.outcome.is_none() => TaskAction::Start,
         TaskState::Starting => TaskAction::AwaitHealthy,
         TaskState::Running => TaskAction::AwaitExit,
         TaskState::New | TaskState::Pending | TaskState::Assigned | TaskState::Accepted => {
-            if status.state < situation.desired { TaskAction::Again } else { TaskAction::Hold }
+            if status.state < input.desired { TaskAction::Again } else { TaskAction::Hold }
         }
-        TaskState::Ready if situation.desired <= TaskState::Ready => TaskAction::Hold,
+        TaskState::Ready if input.desired <= TaskState::Ready => TaskAction::Hold,
         TaskState::Ready => TaskAction::Again,
         TaskState::Complete
         | TaskState::Shutdown
@@ -234,13 +234,13 @@ fn next_action(situation: &TransitionInput<'_>, status: &TaskStatus) -> TaskActi
 
 /// Returns `status` advanced to the next state if that step needs no work on the container, as from ACCEPTED to
 /// PREPARING. Otherwise returns `status` unchanged.
-fn advance_one_state(situation: &TransitionInput<'_>, status: &TaskStatus) -> TaskStatus {
+fn advance_one_state(input: &TaskStateMachineInput<'_>, status: &TaskStatus) -> TaskStatus {
     match status.state {
         TaskState::New | TaskState::Pending | TaskState::Assigned => {
-            advance_to_state(status, TaskState::Accepted, "accepted", situation.now)
+            advance_to_state(status, TaskState::Accepted, "accepted", input.now)
         }
-        TaskState::Accepted => advance_to_state(status, TaskState::Preparing, "preparing", situation.now),
-        TaskState::Ready => advance_to_state(status, TaskState::Starting, "starting", situation.now),
+        TaskState::Accepted => advance_to_state(status, TaskState::Preparing, "preparing", input.now),
+        TaskState::Ready => advance_to_state(status, TaskState::Starting, "starting", input.now),
         TaskState::Preparing
         | TaskState::Starting
         | TaskState::Running

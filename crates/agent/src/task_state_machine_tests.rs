@@ -11,8 +11,8 @@ fn container(exit_code: i32) -> TaskContainerStatus {
     TaskContainerStatus { container_id: "c1".into(), exit_code, ..TaskContainerStatus::default() }
 }
 
-fn situation(status: &TaskStatus, desired: TaskState, outcome: Option<ActionOutcome>) -> TransitionInput<'_> {
-    TransitionInput { status, desired, outcome, failures: 0, removed: false, now: NOW }
+fn input(status: &TaskStatus, desired: TaskState, outcome: Option<ActionOutcome>) -> TaskStateMachineInput<'_> {
+    TaskStateMachineInput { status, desired, outcome, failures: 0, removed: false, now: NOW }
 }
 
 /// (state, desired, outcome) -> (state, message, err, action)
@@ -23,7 +23,7 @@ fn check(
     expect: (TaskState, &str, &str, TaskAction),
 ) -> TaskStatus {
     let status = status(from);
-    let step = next_transition(&situation(&status, desired, outcome.clone()));
+    let step = next_transition(&input(&status, desired, outcome.clone()));
     let got = (step.status.state, step.status.message.as_str(), step.status.err.as_str(), step.action);
     assert_eq!(got, expect, "{from:?} wanted {desired:?} after {outcome:?}");
     step.status
@@ -72,7 +72,7 @@ fn stays_starting_until_healthy() {
 #[test]
 fn a_container_that_was_started_before_is_looked_at_again_not_trusted() {
     let status = TaskStatus { container: Some(container(0)), ..status(Starting) };
-    assert_eq!(next_transition(&situation(&status, Running, None)).action, TaskAction::Start);
+    assert_eq!(next_transition(&input(&status, Running, None)).action, TaskAction::Start);
 }
 
 #[test]
@@ -81,10 +81,10 @@ fn unhealthy_containers_are_stopped_and_fail() {
         check(Running, Running, Some(ActionOutcome::Unhealthy), (Running, "before", "", TaskAction::StopUnhealthy));
     assert!(draining.draining);
     // Also after a failure, and after a restart of the daemon.
-    let stuck = next_transition(&situation(&draining, Running, failed("stuck", false)));
+    let stuck = next_transition(&input(&draining, Running, failed("stuck", false)));
     assert!(stuck.status.state == Running && matches!(stuck.action, TaskAction::HoldUntil(_)), "{stuck:?}");
-    assert_eq!(next_transition(&situation(&draining, Running, None)).action, TaskAction::StopUnhealthy);
-    assert_eq!(next_transition(&situation(&draining, Shutdown, None)).action, TaskAction::Stop);
+    assert_eq!(next_transition(&input(&draining, Running, None)).action, TaskAction::StopUnhealthy);
+    assert_eq!(next_transition(&input(&draining, Shutdown, None)).action, TaskAction::Stop);
     check(
         Running,
         Running,
@@ -120,7 +120,7 @@ fn errors_reject_before_starting_and_fail_after() {
 fn passing_errors_are_tried_again_with_growing_delay_and_a_limit() {
     let preparing = status(Preparing);
     let with_failures = |failures| {
-        next_transition(&TransitionInput { failures, ..situation(&preparing, Running, failed("netd is away", true)) })
+        next_transition(&TaskStateMachineInput { failures, ..input(&preparing, Running, failed("netd is away", true)) })
     };
     let first = with_failures(0);
     assert_eq!(first.action, TaskAction::HoldUntil(NOW.saturating_add(Duration::from_millis(100))));
@@ -151,7 +151,7 @@ fn shutdown_stops_from_any_living_state() {
 fn a_failed_stop_is_never_believed() {
     for failures in [0, 5, 1000] {
         let running = status(Running);
-        let failed = TransitionInput { failures, ..situation(&running, Shutdown, failed("stuck", false)) };
+        let failed = TaskStateMachineInput { failures, ..input(&running, Shutdown, failed("stuck", false)) };
         let step = next_transition(&failed);
         assert_eq!(step.status.state, Running);
         assert!(matches!(step.action, TaskAction::HoldUntil(_)));
@@ -170,7 +170,7 @@ fn remove_also_removes_the_container_once() {
         check(from, Remove, None, (from, "before", "", TaskAction::Remove));
         check(from, Shutdown, None, (from, "before", "", TaskAction::Hold));
         let status = status(from);
-        let done = TransitionInput { removed: true, ..situation(&status, Remove, Some(ActionOutcome::Removed)) };
+        let done = TaskStateMachineInput { removed: true, ..input(&status, Remove, Some(ActionOutcome::Removed)) };
         assert_eq!(next_transition(&done), TaskTransition { status: status.clone(), action: TaskAction::Hold });
     }
 }
@@ -202,7 +202,7 @@ fn never_goes_back() {
         for desired in [Ready, Running, Complete, Shutdown, Remove] {
             for outcome in outcomes() {
                 let status = status(from);
-                let after = next_transition(&situation(&status, desired, outcome.clone())).status;
+                let after = next_transition(&input(&status, desired, outcome.clone())).status;
                 assert!(after.state >= from, "{from:?} {desired:?} {outcome:?} -> {:?}", after.state);
                 assert!(!from.is_terminal() || after.state == from, "{from:?} is an end");
             }

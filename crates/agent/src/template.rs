@@ -50,7 +50,7 @@ pub(crate) struct TemplateValues {
 /// Where a template comes from. This decides what its error messages may quote, because they end up in the task's
 /// status and must not reveal secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TemplateSource {
+pub(crate) enum TemplateOrigin {
     /// The template is part of the task's spec. Such a template cannot read secrets.
     Spec,
     /// The template is the content of a config. Its text is public, but the values that it computes can come from
@@ -68,7 +68,7 @@ pub(crate) fn expand_spec_template(text: &str, task: &Task, node: &NodeTemplateF
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    render_template(text, TemplateSource::Spec, spec_template_functions(), &template_context(task, node))
+    render_template(text, TemplateOrigin::Spec, spec_template_functions(), &template_context(task, node))
 }
 
 /// Renders a templated secret or config.
@@ -77,7 +77,7 @@ pub(crate) fn expand_spec_template(text: &str, task: &Task, node: &NodeTemplateF
 /// As for [`expand_spec_template`]. The message never contains the content of a secret.
 pub(crate) fn expand_file_template(
     data: &[u8],
-    source: TemplateSource,
+    source: TemplateOrigin,
     task: &Task,
     node: &NodeTemplateFields,
     template_values: &TemplateValues,
@@ -87,7 +87,7 @@ pub(crate) fn expand_file_template(
     render_template(text, source, functions, &template_context(task, node)).map(String::into_bytes)
 }
 
-fn render_template(text: &str, source: TemplateSource, functions: FunctionRegistry, context: &Value) -> Result<String> {
+fn render_template(text: &str, source: TemplateOrigin, functions: FunctionRegistry, context: &Value) -> Result<String> {
     let limits = RenderLimits { output_bytes: OUTPUT_BYTES_MAX, steps: STEPS_MAX };
     let template = Template::parse(text, functions).map_err(|error| redact_template_error(&error, source))?;
     let rendered =
@@ -99,10 +99,10 @@ fn render_template(text: &str, source: TemplateSource, functions: FunctionRegist
 }
 
 /// Converts a template's error, leaving out the parts that could reveal a secret.
-fn redact_template_error(error: &TemplateError, source: TemplateSource) -> Error {
+fn redact_template_error(error: &TemplateError, source: TemplateOrigin) -> Error {
     let (stage, line, reason, may_reveal_secret) = match error {
-        TemplateError::Parse { line, why } => ("parsing", line, why, source == TemplateSource::Secret),
-        TemplateError::Execute { line, why, .. } => ("execution", line, why, source != TemplateSource::Spec),
+        TemplateError::Parse { line, why } => ("parsing", line, why, source == TemplateOrigin::Secret),
+        TemplateError::Execute { line, why, .. } => ("execution", line, why, source != TemplateOrigin::Spec),
     };
     let details = if !may_reveal_secret {
         error.to_string()
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(expand_spec_template(text, &task(), &node()).ok().as_deref(), expect, "{text}");
     }
 
-    fn render_file(text: &str, source: TemplateSource) -> Result<Vec<u8>> {
+    fn render_file(text: &str, source: TemplateOrigin) -> Result<Vec<u8>> {
         let template_values = TemplateValues {
             env: [("PORT".to_owned(), "80".to_owned())].into(),
             secrets: [("pw".to_owned(), b"hush".to_vec()), ("bin".to_owned(), vec![0xff])].into(),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     fn check_file(text: &str, expect: Result<&str, &str>) {
-        match (render_file(text, TemplateSource::Config), expect) {
+        match (render_file(text, TemplateOrigin::Config), expect) {
             (Ok(data), Ok(expect)) => assert_eq!(String::from_utf8(data).unwrap(), expect, "{text}"),
             (Err(error), Err(part)) => assert!(error.message.contains(part), "{text}: {error}"),
             (got, expect) => panic!("{text}: {got:?}, not {expect:?}"),
@@ -193,7 +193,7 @@ mod tests {
             let template_values = TemplateValues { secrets: [("pw".to_owned(), vec![0xff; 10])].into(), ..TemplateValues::default() };
             for template in [text, pieces.concat()] {
                 let of_spec = expand_spec_template(&template, &task(), &node());
-                let source = TemplateSource::Secret;
+                let source = TemplateOrigin::Secret;
                 let of_file = expand_file_template(template.as_bytes(), source, &task(), &node(), &template_values);
                 let lengths = [of_spec.map_or(0, |text| text.len()), of_file.map_or(0, |data| data.len())];
                 proptest::prop_assert!(lengths.iter().all(|length| *length <= OUTPUT_BYTES_MAX), "{lengths:?}");
@@ -253,11 +253,11 @@ mod tests {
     #[test]
     fn errors_never_contain_a_secret() {
         for text in ["{{range secret \"pw\"}}{{end}}", "{{secret (secret \"pw\")}}", "{{config (secret \"pw\")}}"] {
-            let error = render_file(text, TemplateSource::Config).unwrap_err();
+            let error = render_file(text, TemplateOrigin::Config).unwrap_err();
             assert!(!error.message.contains("hush"), "{error}");
         }
         for text in ["{{hush}}", "{{.Task.ID.hush}}", "{{$hush}}", "{{len \"hush\" 1}}"] {
-            let error = render_file(text, TemplateSource::Secret).unwrap_err();
+            let error = render_file(text, TemplateOrigin::Secret).unwrap_err();
             assert!(!error.message.contains("hush") && error.message.contains("line 1"), "{error}");
         }
         check_file("{{nosuch}}", Err("function \"nosuch\" not defined"));

@@ -35,9 +35,9 @@ pub(crate) struct OversizedQueryString(pub(crate) Arc<str>);
 /// Holds a query string that was taken out of a request because it is too long for hyper, until hyper has parsed the
 /// rest of the request.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OversizedQueryHolder(Arc<Mutex<Option<String>>>);
+pub(crate) struct RemovedQueryStringSlot(Arc<Mutex<Option<String>>>);
 
-impl OversizedQueryHolder {
+impl RemovedQueryStringSlot {
     /// If this holder contains a query string that was removed from the request for being too long, attaches that
     /// string to the parsed `request` as an [`OversizedQueryString`] extension.
     pub(crate) fn attach_query_to_request<B>(&self, mut request: Request<B>) -> Request<B> {
@@ -69,8 +69,8 @@ impl OversizedQueryHolder {
 /// suffices in practice, since clients send at most a version check before a request with a long URL.
 pub(crate) struct RequestHeadRewriter<S> {
     inner: S,
-    state: RequestBufferingPhase,
-    taken: OversizedQueryHolder,
+    state: RequestHeadParseState,
+    taken: RemovedQueryStringSlot,
     rewrite: Http101To200RewriteState,
 }
 
@@ -87,7 +87,7 @@ enum Http101To200RewriteState {
     Rest(Vec<u8>),
 }
 
-enum RequestBufferingPhase {
+enum RequestHeadParseState {
     /// The next byte starts a new request.
     Start,
     /// Buffering a request line that needs rewriting.
@@ -99,8 +99,8 @@ enum RequestBufferingPhase {
 }
 
 impl<S> RequestHeadRewriter<S> {
-    pub(crate) fn new(inner: S, taken: OversizedQueryHolder) -> Self {
-        Self { inner, state: RequestBufferingPhase::Start, taken, rewrite: Http101To200RewriteState::AsItIs }
+    pub(crate) fn new(inner: S, taken: RemovedQueryStringSlot) -> Self {
+        Self { inner, state: RequestHeadParseState::Start, taken, rewrite: Http101To200RewriteState::AsItIs }
     }
 }
 
@@ -147,14 +147,14 @@ fn upgrade_header_insert_offset(request: &[u8]) -> Option<usize> {
 }
 
 /// Decides from the first bytes of an HTTP request whether it must be buffered in order to be rewritten for hyper.
-fn buffering_phase_for_new_request(piece: &[u8]) -> RequestBufferingPhase {
+fn buffering_phase_for_new_request(piece: &[u8]) -> RequestHeadParseState {
     let line = piece.iter().position(|byte| *byte == b'\n');
     let is_typed =
         || find_request_target(piece).is_some_and(|address| piece[address].iter().copied().any(needs_percent_encoding));
     if line.map_or(piece.len() >= TYPED_CHUNK_BYTES_MAX, |length| length > LINE_BYTES || is_typed())
         || upgrade_header_insert_offset(piece).is_some()
     {
-        return RequestBufferingPhase::Line(piece.to_vec());
+        return RequestHeadParseState::Line(piece.to_vec());
     }
     let is_whole = piece.ends_with(b"\r\n\r\n") && (piece.starts_with(b"GET ") || piece.starts_with(b"HEAD "));
     let goes_on = || {
@@ -162,7 +162,7 @@ fn buffering_phase_for_new_request(piece: &[u8]) -> RequestBufferingPhase {
             .into_iter()
             .any(|name| has_header(piece, name))
     };
-    if is_whole && !goes_on() { RequestBufferingPhase::Start } else { RequestBufferingPhase::Passing }
+    if is_whole && !goes_on() { RequestHeadParseState::Start } else { RequestHeadParseState::Passing }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
@@ -174,25 +174,25 @@ impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
         let Self { inner, state, taken, rewrite } = &mut *self;
         loop {
             match state {
-                RequestBufferingPhase::Passing => return Pin::new(inner).poll_read(context, buffer),
-                RequestBufferingPhase::Start => {
+                RequestHeadParseState::Passing => return Pin::new(inner).poll_read(context, buffer),
+                RequestHeadParseState::Start => {
                     let before = buffer.filled().len();
                     ready!(Pin::new(&mut *inner).poll_read(context, buffer))?;
                     *state = buffering_phase_for_new_request(&buffer.filled()[before..]);
-                    if !matches!(state, RequestBufferingPhase::Line(_)) {
+                    if !matches!(state, RequestHeadParseState::Line(_)) {
                         return Poll::Ready(Ok(()));
                     }
                     buffer.set_filled(before);
                 }
-                RequestBufferingPhase::Line(line) if line.contains(&b'\n') || line.len() > LINE_BYTES_MAX => {
+                RequestHeadParseState::Line(line) if line.contains(&b'\n') || line.len() > LINE_BYTES_MAX => {
                     let mut request = taken.escape_and_shorten_url(std::mem::take(line));
                     if let Some(at) = upgrade_header_insert_offset(&request) {
                         request.splice(at..at, *UPGRADE);
                         *rewrite = Http101To200RewriteState::WithoutUpgrade;
                     }
-                    *state = RequestBufferingPhase::Rest(request, 0);
+                    *state = RequestHeadParseState::Rest(request, 0);
                 }
-                RequestBufferingPhase::Line(line) => {
+                RequestHeadParseState::Line(line) => {
                     let length = line.len();
                     line.resize(length + READ_BYTES, 0);
                     let mut piece = ReadBuf::new(&mut line[length..]);
@@ -201,15 +201,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for RequestHeadRewriter<S> {
                     line.truncate(length + count);
                     ready!(read)?;
                     if count == 0 {
-                        *state = RequestBufferingPhase::Rest(std::mem::take(line), 0);
+                        *state = RequestHeadParseState::Rest(std::mem::take(line), 0);
                     }
                 }
-                RequestBufferingPhase::Rest(bytes, from) => {
+                RequestHeadParseState::Rest(bytes, from) => {
                     let count = buffer.remaining().min(bytes.len() - *from);
                     buffer.put_slice(&bytes[*from..*from + count]);
                     *from += count;
                     if *from == bytes.len() {
-                        *state = RequestBufferingPhase::Passing;
+                        *state = RequestHeadParseState::Passing;
                     }
                     return Poll::Ready(Ok(()));
                 }
@@ -287,7 +287,7 @@ mod tests {
     /// Returns the bytes that hyper would read from these chunks, and the removed query string.
     async fn read(pieces: Vec<Vec<u8>>) -> (Vec<u8>, Option<String>) {
         let (mut client, ours) = tokio::io::duplex(4 << 20);
-        let taken = OversizedQueryHolder::default();
+        let taken = RemovedQueryStringSlot::default();
         let mut ours = RequestHeadRewriter::new(ours, taken.clone());
         let mut found = Vec::new();
         let mut buffer = vec![0; 8192];
@@ -330,7 +330,7 @@ mod tests {
     #[tokio::test]
     async fn a_conversation_without_an_upgrade_is_one_all_the_same() {
         let (mut client, ours) = tokio::io::duplex(1 << 10);
-        let mut ours = RequestHeadRewriter::new(ours, OversizedQueryHolder::default());
+        let mut ours = RequestHeadRewriter::new(ours, RemovedQueryStringSlot::default());
         client.write_all(b"POST /v1.41/containers/a/attach?stdin=1 HTTP/1.1\r\nHost: x\r\n\r\nhello").await.unwrap();
         let mut buffer = vec![0; 1 << 10];
         let count = ours.read(&mut buffer).await.unwrap();

@@ -7,9 +7,9 @@ use crate::read_freshness::sync_with_leader_before_read;
 use crate::request_log::log_request;
 use crate::route::{
     build, buildkit, container_files_and_stats, container_streams, containers, disk_usage, events, exec, images,
-    manager_api_extensions, networks, nodes_health, packet_trace, plugins, rebalance_and_diagnose_tasks,
-    resource_usage_and_change_feed, secrets, service_backups, service_logs, services, swarm, swarm_backup, system,
-    verify_kernel_network_state, volume_backup_and_move, volumes,
+    networks, node_clocks_and_certificates, packet_trace, plugins, rebalance_and_diagnose_tasks,
+    resource_usage_and_change_feed, secrets, service_backups, service_logs, services, swarm, swarm_backup,
+    swarm_images_and_node_requests, system, verify_kernel_network_state, volume_backup_and_move, volumes,
 };
 use crate::version::{VersionMiddleware, page_not_found_response};
 use axum::extract::DefaultBodyLimit;
@@ -163,10 +163,10 @@ fn swarm_routes() -> Router<ApiBackend> {
         .route("/swarm/restore", post(swarm_backup::restore))
         .route("/swarm/unlock", post(swarm::unlock))
         .route("/swarm/unlockkey", get(swarm::get_unlock_key))
-        .route(nodes_health::PATH, get(nodes_health::get_nodes_health))
-        .route("/skep/nodes/{name}/{*rest}", any(manager_api_extensions::forward_to_node))
-        .route("/skep/images", get(manager_api_extensions::list_images_on_all_nodes))
-        .route("/skep/images/pin", get(manager_api_extensions::preview_service_image_id))
+        .route(node_clocks_and_certificates::PATH, get(node_clocks_and_certificates::get_nodes_health))
+        .route("/skep/nodes/{name}/{*rest}", any(swarm_images_and_node_requests::forward_to_node))
+        .route("/skep/images", get(swarm_images_and_node_requests::list_images_on_all_nodes))
+        .route("/skep/images/pin", get(swarm_images_and_node_requests::preview_service_image_id))
         .merge(crate::route::swarm_volumes::routes())
         .route("/nodes", get(swarm::list_nodes))
         .route("/nodes/{name}", get(swarm::inspect_node).delete(swarm::remove_node))
@@ -183,7 +183,7 @@ fn service_routes() -> Router<ApiBackend> {
         .route("/services/{name}/backup", post(service_backups::run_backup_now))
         .route("/services/{name}/logs", get(service_logs::service_logs))
         .route("/services/{name}/rebalance", post(rebalance_and_diagnose_tasks::rebalance_service))
-        .route("/services/{name}/run", post(manager_api_extensions::run_job_service_now))
+        .route("/services/{name}/run", post(swarm_images_and_node_requests::run_job_service_now))
         .route("/services/{name}/why", get(rebalance_and_diagnose_tasks::explain_why_service_not_running))
         .route("/tasks", get(services::list_tasks))
         .route("/tasks/{name}", get(services::inspect_task))

@@ -2,7 +2,7 @@
 
 use crate::backend::ApiBackend;
 use crate::http_settings::http1_connection_builder;
-use crate::request_rewriting::{OversizedQueryHolder, RequestHeadRewriter};
+use crate::request_rewriting::{RemovedQueryStringSlot, RequestHeadRewriter};
 use crate::router::build_router;
 use http::Request;
 use hyper::body::Incoming;
@@ -138,7 +138,7 @@ async fn serve_connection(
     app: axum::Router,
     mut stopped: watch::Receiver<bool>,
 ) -> hyper::Result<()> {
-    let taken = OversizedQueryHolder::default();
+    let taken = RemovedQueryStringSlot::default();
     let stream = RequestHeadRewriter::new(stream, taken.clone());
     let app = app.map_request(move |request: Request<Incoming>| taken.attach_query_to_request(request));
     let connection = http1_connection_builder()

@@ -16,11 +16,11 @@ pub type UploadedContext = Box<dyn AsyncRead + Send + Unpin>;
 /// Matches uploaded build contexts with their builds, which arrive in separate requests. Whichever arrives first waits
 /// here, keyed by the build's name.
 #[derive(Default)]
-pub(crate) struct PendingContextUploads(Mutex<HashMap<String, WaitingUploadOrBuild>>);
+pub(crate) struct PendingContextUploads(Mutex<HashMap<String, ContextHandoverState>>);
 
 /// The state of handing an uploaded context to its build: either the context is waiting for the build, or the build is
 /// waiting for the context.
-enum WaitingUploadOrBuild {
+enum ContextHandoverState {
     Context(UploadedContext),
     Build(oneshot::Sender<UploadedContext>),
 }
@@ -30,12 +30,12 @@ impl PendingContextUploads {
     pub(crate) fn deliver_to_build(&self, build: &str, context: UploadedContext) -> Result<()> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match slots.remove(build) {
-            Some(WaitingUploadOrBuild::Build(waiting)) => {
+            Some(ContextHandoverState::Build(waiting)) => {
                 waiting.send(context).map_err(|_| Error::invalid("the build is no longer waiting for its context"))
             }
-            Some(WaitingUploadOrBuild::Context(_)) => Err(Error::conflict("the build already has a context")),
+            Some(ContextHandoverState::Context(_)) => Err(Error::conflict("the build already has a context")),
             None => {
-                slots.insert(build.to_owned(), WaitingUploadOrBuild::Context(context));
+                slots.insert(build.to_owned(), ContextHandoverState::Context(context));
                 Ok(())
             }
         }
@@ -49,11 +49,11 @@ impl PendingContextUploads {
     pub(crate) async fn wait_for_context(&self, build: &str) -> Result<UploadedContext> {
         let receiver = {
             let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(WaitingUploadOrBuild::Context(context)) = slots.remove(build) {
+            if let Some(ContextHandoverState::Context(context)) = slots.remove(build) {
                 return Ok(context);
             }
             let (sender, receiver) = oneshot::channel();
-            slots.insert(build.to_owned(), WaitingUploadOrBuild::Build(sender));
+            slots.insert(build.to_owned(), ContextHandoverState::Build(sender));
             receiver
         };
         match tokio::time::timeout(UPLOAD_WAIT_MAX, receiver).await {

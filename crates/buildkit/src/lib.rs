@@ -7,6 +7,7 @@
 //! instead ([`solve`] serves both). [`context_download`] converts a client directory to a tar stream, and
 //! [`status_encoder`] reports progress in BuildKit's format.
 
+mod check_and_call_requests;
 mod context_download;
 mod context_uploads;
 mod control_service;
@@ -24,12 +25,11 @@ mod shared_server_state;
 mod solve;
 pub mod status_encoder;
 mod status_log;
-mod subrequest;
 
+pub use check_and_call_requests::lint_dockerfile_to_json;
 pub use context_uploads::UploadedContext;
 pub use frontend_attributes::BuildKitRequest;
 pub use shared_server_state::{BuildKitServer, CancellableBuildGuard};
-pub use subrequest::lint_dockerfile_to_json;
 
 /// Generated protobuf messages and gRPC services.
 pub mod proto {

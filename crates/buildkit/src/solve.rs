@@ -85,7 +85,7 @@ impl BuildKitServer {
         let of_dockerfile =
             self.find_session_serving_directory(request, &request.dockerfile_directory, session).await?;
         let name = request.dockerfile_name();
-        let mut steps = InternalStepReporter { progress, number: INTERNAL_STEPS };
+        let mut steps = InternalStepProgressReporter { progress, number: INTERNAL_STEPS };
         for warning in &request.warnings {
             let number = steps.report_step_started(&format!("[internal] warning: {warning}")).await?;
             steps.report_step_finished(number, Ok(())).await?;
@@ -199,12 +199,12 @@ fn decode_utf8_lossy(content: &[u8]) -> String {
 }
 
 /// Reports the `[internal]` steps, which do not correspond to Dockerfile instructions.
-struct InternalStepReporter<'a> {
+struct InternalStepProgressReporter<'a> {
     progress: &'a ProgressSender,
     number: u32,
 }
 
-impl InternalStepReporter<'_> {
+impl InternalStepProgressReporter<'_> {
     async fn report_step_started(&mut self, name: &str) -> Result<u32> {
         self.number += 1;
         self.send_event(BuildEvent::Started { step: self.number, name: name.to_owned(), at: now() }).await?;

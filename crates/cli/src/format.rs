@@ -1,7 +1,7 @@
 //! Output formatting for lists and objects: tables, JSON and Go templates.
 
 use crate::docker_config::DockerConfig;
-use crate::raw_format::ListCommandFormatSettings;
+use crate::list_format_templates::ListCommandFormatSettings;
 use crate::table_cell::format_cell;
 use crate::template::FormatTemplate;
 use crate::{CommandError, CommandResult};

@@ -87,7 +87,7 @@ pub(crate) fn build_proxy_table(
 /// might still work, because a node also counts as down when just its daemon has stopped. Returns no tasks once the
 /// service runs on another node, since their data could then be outdated.
 fn unreplaced_tasks_on_down_nodes<'a>(store: &'a Store, service: &'a Service) -> Vec<&'a Arc<Task>> {
-    let placed = || store.tasks_of_service(service.id.as_str()).filter(|task| is_placed(task));
+    let placed = || store.tasks_of_service(service.id.as_str()).filter(|task| is_assigned_and_not_ended(task));
     let is_down =
         |task: &Task| store.node(task.node_id.as_str()).is_some_and(|node| node.status.state == NodeState::Down);
     // Two tasks in one slot mean that the first was replaced before the second one's node went down too.
@@ -128,7 +128,7 @@ pub(crate) fn can_volume_changes_affect_routes(store: &Store) -> bool {
 }
 
 /// Whether the task has been assigned to a node and is not known to have ended.
-fn is_placed(task: &Task) -> bool {
+fn is_assigned_and_not_ended(task: &Task) -> bool {
     task.status.state >= TaskState::Assigned && !task.status.state.is_terminal()
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn trigger_job_run(service: &mut Service, due: Timestamp, now: Timest
                 return;
             }
             RunOverlapPolicy::Skip | RunOverlapPolicy::Queue => {
-                return append_to_run_history(schedule, new_unstarted_run(due, ScheduledRunResult::Skipped));
+                return append_to_run_history(schedule, record_of_run_without_tasks(due, ScheduledRunResult::Skipped));
             }
             RunOverlapPolicy::Replace => (running.result, running.ended_at) = (ScheduledRunResult::Replaced, now),
         }
@@ -37,7 +37,7 @@ pub(crate) fn trigger_job_run(service: &mut Service, due: Timestamp, now: Timest
     service.restarts.clear();
 }
 
-pub(crate) fn new_unstarted_run(due: Timestamp, result: ScheduledRunResult) -> ScheduledRun {
+pub(crate) fn record_of_run_without_tasks(due: Timestamp, result: ScheduledRunResult) -> ScheduledRun {
     ScheduledRun { due, result, ..ScheduledRun::default() }
 }
 

@@ -3,7 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
-use crate::schema_types::{DeploymentTarget, KeySupport, SchemaKey, ValueShape};
+use crate::schema_types::{ComposeKeySupport, DeploymentTarget, SchemaKey, ValueShape};
 use crate::yaml_tree::{Node, Value};
 use std::collections::BTreeSet;
 
@@ -107,7 +107,7 @@ fn validate_mapping(
         path.push(key.clone());
         if known.used.is_ignored_by(found.purpose) && !entry.node.is_null() {
             found.ignored.insert(format_key_path(path));
-            if known.used != KeySupport::Unread {
+            if known.used != ComposeKeySupport::Unread {
                 // Keys nested under an ignored key are not reported separately.
                 let mut below = IgnoredKeys { purpose: found.purpose, ignored: &mut BTreeSet::new() };
                 validate_yaml_node(&entry.node, &known.shape, path, &mut below)?;

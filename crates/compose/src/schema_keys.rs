@@ -1,18 +1,18 @@
 //! The keys of the Compose Specification.
 
-use crate::schema_types::{KeySupport, ScalarType, SchemaKey, ValueShape};
+use crate::schema_types::{ComposeKeySupport, ScalarType, SchemaKey, ValueShape};
 
 const fn supported_key(name: &'static str, shape: ValueShape) -> SchemaKey {
-    SchemaKey { name, shape, used: KeySupport::Both }
+    SchemaKey { name, shape, used: ComposeKeySupport::Both }
 }
 
 /// Declares a compose file key that `skep compose` supports on a single host and that swarm stacks ignore.
 const fn key_ignored_by_stacks(name: &'static str, shape: ValueShape) -> SchemaKey {
-    SchemaKey { name, shape, used: KeySupport::Local }
+    SchemaKey { name, shape, used: ComposeKeySupport::Local }
 }
 
 const fn unsupported_key(name: &'static str, shape: ValueShape) -> SchemaKey {
-    SchemaKey { name, shape, used: KeySupport::Unsupported }
+    SchemaKey { name, shape, used: ComposeKeySupport::Unsupported }
 }
 
 const FLAG: ValueShape = ValueShape::Typed(ScalarType::Flag);
@@ -51,7 +51,7 @@ pub(crate) const SERVICE: &[SchemaKey] = &[
     SchemaKey {
         name: "build",
         shape: ValueShape::Either(&[ValueShape::Scalar, ValueShape::Table(BUILD)]),
-        used: KeySupport::Unread,
+        used: ComposeKeySupport::Unread,
     },
     supported_key("cap_add", SCALARS),
     supported_key("cap_drop", SCALARS),

@@ -37,7 +37,7 @@ pub(crate) enum ScalarType {
 
 /// Whether a compose file key is supported in swarm stacks, in single-host projects, or not at all.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum KeySupport {
+pub(crate) enum ComposeKeySupport {
     Both,
     /// The key is supported only by projects that run on one host without a swarm.
     Local,
@@ -54,7 +54,7 @@ pub(crate) enum DeploymentTarget {
     Local,
 }
 
-impl KeySupport {
+impl ComposeKeySupport {
     pub(crate) fn is_ignored_by(self, purpose: DeploymentTarget) -> bool {
         match self {
             Self::Both => false,
@@ -67,5 +67,5 @@ impl KeySupport {
 pub(crate) struct SchemaKey {
     pub(crate) name: &'static str,
     pub(crate) shape: ValueShape,
-    pub(crate) used: KeySupport,
+    pub(crate) used: ComposeKeySupport,
 }

@@ -77,7 +77,7 @@ fn replace_flow_collection_tabs(text: &str, line: usize) -> Option<String> {
 
 /// The size of a parsed YAML value with its aliases expanded. It is counted against the file's size limits.
 #[derive(Clone, Copy, Default)]
-struct SizeAfterAliasExpansion {
+struct ExpandedYamlSize {
     values: usize,
     bytes: usize,
     depth: usize,
@@ -87,7 +87,7 @@ struct SizeAfterAliasExpansion {
 struct TreeBuilder {
     file: Arc<str>,
     open: Vec<UnfinishedCollection>,
-    anchors: BTreeMap<usize, (Node, SizeAfterAliasExpansion)>,
+    anchors: BTreeMap<usize, (Node, ExpandedYamlSize)>,
     documents: Vec<Node>,
     values: usize,
     bytes: usize,
@@ -98,11 +98,11 @@ struct UnfinishedCollection {
     at: SourcePosition,
     anchor: usize,
     merge: MergeMode,
-    size: SizeAfterAliasExpansion,
-    content: CollectionContent,
+    size: ExpandedYamlSize,
+    content: PartialListOrMapping,
 }
 
-enum CollectionContent {
+enum PartialListOrMapping {
     List(Vec<Node>),
     Map { map: Map, key: Option<(String, SourcePosition)>, merged: Vec<Node> },
 }
@@ -127,14 +127,14 @@ impl TreeBuilder {
             Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let bytes = text.len();
                 let (value, merge) = parse_scalar(&text, style, tag.as_deref(), &at)?;
-                let size = SizeAfterAliasExpansion { values: 1, bytes, depth: 0 };
+                let size = ExpandedYamlSize { values: 1, bytes, depth: 0 };
                 self.add_finished_node(Node { at, value, merge }, size, anchor, true)
             }
             Event::SequenceStart { anchor_id: anchor, tag, .. } => {
-                self.open_collection(at, anchor, tag.as_deref(), CollectionContent::List(Vec::new()))
+                self.open_collection(at, anchor, tag.as_deref(), PartialListOrMapping::List(Vec::new()))
             }
             Event::MappingStart { anchor_id: anchor, tag, .. } => {
-                let content = CollectionContent::Map { map: Map::new(), key: None, merged: Vec::new() };
+                let content = PartialListOrMapping::Map { map: Map::new(), key: None, merged: Vec::new() };
                 self.open_collection(at, anchor, tag.as_deref(), content)
             }
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.close_collection(),
@@ -163,7 +163,7 @@ impl TreeBuilder {
         at: SourcePosition,
         anchor: usize,
         tag: Option<&Tag>,
-        content: CollectionContent,
+        content: PartialListOrMapping,
     ) -> Result<()> {
         if self.open.len() >= DEPTH_MAX {
             return Err(Error::at_position(&at, format!("more than {DEPTH_MAX} levels of nesting")));
@@ -177,7 +177,7 @@ impl TreeBuilder {
             at,
             anchor,
             merge,
-            size: SizeAfterAliasExpansion { values: 1, bytes: 0, depth: 1 },
+            size: ExpandedYamlSize { values: 1, bytes: 0, depth: 1 },
             content,
         });
         Ok(())
@@ -186,8 +186,8 @@ impl TreeBuilder {
     fn close_collection(&mut self) -> Result<()> {
         let Some(open) = self.open.pop() else { return Ok(()) };
         let value = match open.content {
-            CollectionContent::List(items) => Value::List(items),
-            CollectionContent::Map { mut map, merged, .. } => {
+            PartialListOrMapping::List(items) => Value::List(items),
+            PartialListOrMapping::Map { mut map, merged, .. } => {
                 for node in merged {
                     if let Value::Map(defaults) = node.value {
                         for (key, entry) in defaults {
@@ -198,19 +198,13 @@ impl TreeBuilder {
                 Value::Map(map)
             }
         };
-        self.add_size_and_check_limits(SizeAfterAliasExpansion { values: 1, bytes: 0, depth: 0 }, &open.at)?;
+        self.add_size_and_check_limits(ExpandedYamlSize { values: 1, bytes: 0, depth: 0 }, &open.at)?;
         self.add_finished_node(Node { at: open.at, value, merge: open.merge }, open.size, open.anchor, false)
     }
 
     /// Adds a fully parsed value to the list or mapping that contains it. A top-level value is stored as a complete
     /// YAML document.
-    fn add_finished_node(
-        &mut self,
-        node: Node,
-        size: SizeAfterAliasExpansion,
-        anchor: usize,
-        count: bool,
-    ) -> Result<()> {
+    fn add_finished_node(&mut self, node: Node, size: ExpandedYamlSize, anchor: usize, count: bool) -> Result<()> {
         if count {
             self.add_size_and_check_limits(size, &node.at)?;
         }
@@ -231,8 +225,8 @@ impl TreeBuilder {
         }
         let open = self.open.last_mut().expect("it was there above");
         match &mut open.content {
-            CollectionContent::List(items) => items.push(node),
-            CollectionContent::Map { map, key, merged } => match key.take() {
+            PartialListOrMapping::List(items) => items.push(node),
+            PartialListOrMapping::Map { map, key, merged } => match key.take() {
                 None => *key = Some(parse_mapping_key(&node)?),
                 Some((name, _)) if name == "<<" => merged.extend(resolve_merge_key(node)?),
                 Some((name, key_at)) => insert_entry(map, name, key_at, node)?,
@@ -241,7 +235,7 @@ impl TreeBuilder {
         Ok(())
     }
 
-    fn add_size_and_check_limits(&mut self, size: SizeAfterAliasExpansion, at: &SourcePosition) -> Result<()> {
+    fn add_size_and_check_limits(&mut self, size: ExpandedYamlSize, at: &SourcePosition) -> Result<()> {
         self.values += size.values;
         self.bytes += size.bytes;
         if self.values > VALUES_MAX {

@@ -4,7 +4,7 @@ mod api_listeners;
 mod container_defaults;
 mod skep_specific_options;
 
-use crate::options::{self, OPTIONS, OptionValues, SupportLevel};
+use crate::options::{self, OPTIONS, OptionSupportLevel, OptionValues};
 use anyhow::{Context, Result, anyhow, bail};
 pub(crate) use api_listeners::{ApiListenAddress, ApiTlsSettings};
 use ipnet::IpNet;
@@ -240,18 +240,21 @@ fn check_unsupported_options(values: &OptionValues) -> Result<Vec<String>> {
     for option in OPTIONS.iter().filter(|option| values.contains_key(option.name)) {
         let is_off = values[option.name].iter().all(|value| value == "false");
         match option.support {
-            SupportLevel::Full => {}
-            SupportLevel::Given(known) if values[option.name].iter().all(|value| known.contains(&value.as_str())) => {}
+            OptionSupportLevel::Full => {}
+            OptionSupportLevel::Given(known)
+                if values[option.name].iter().all(|value| known.contains(&value.as_str())) => {}
             // Disabling a feature that is never enabled is harmless.
-            SupportLevel::Refused if is_off => {}
-            SupportLevel::Refused => {
+            OptionSupportLevel::Refused if is_off => {}
+            OptionSupportLevel::Refused => {
                 bail!("--{} is not supported yet, and starting without it would be unsafe", option.name)
             }
-            SupportLevel::Given(_) => {
+            OptionSupportLevel::Given(_) => {
                 let value = values[option.name].join(", ");
                 warnings.push(format!("--{} {value} is not supported yet and has no effect", option.name));
             }
-            SupportLevel::None => warnings.push(format!("--{} is not supported yet and has no effect", option.name)),
+            OptionSupportLevel::None => {
+                warnings.push(format!("--{} is not supported yet and has no effect", option.name))
+            }
         }
     }
     let of_file = options::FILE_KEYS.iter().filter(|key| values.contains_key(*key));

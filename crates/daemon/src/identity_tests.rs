@@ -123,7 +123,7 @@ async fn a_refused_client_gets_the_reason() {
         let agent = agent(&dir.path().join(name), identity, &address, Arc::default()).await;
         let mut view = agent.watch_swarm_view();
         let reported = tokio::time::timeout(Duration::from_secs(20), view.wait_for(|view| view.error.contains(expect)));
-        assert!(reported.await.is_ok(), "{:?}", agent.swarm_view());
+        assert!(reported.await.is_ok(), "{:?}", agent.last_known_swarm_state());
         agent.shutdown().await;
     }
     manager.shutdown().await;

@@ -3,7 +3,7 @@
 
 use crate::advertise_address::source_ip_towards_managers;
 use futures_util::FutureExt;
-use skep_agent::SwarmView;
+use skep_agent::LastKnownSwarmState;
 use skep_engine::Engine;
 use skep_engine::sys::allocator::disable_dynamic_malloc_thresholds;
 use skep_identity::Identity;
@@ -39,7 +39,7 @@ pub(crate) struct ManagerStartParams {
     pub(crate) identity: Identity,
     /// What this node's agent knows about the swarm, including the existing managers through which a new manager can
     /// join Raft.
-    pub(crate) view: watch::Receiver<SwarmView>,
+    pub(crate) view: watch::Receiver<LastKnownSwarmState>,
     /// The addresses of managers to contact until the agent has connected to the swarm and learned the current ones.
     pub(crate) managers: Vec<String>,
 }

@@ -20,8 +20,8 @@ use ipnet::IpNet;
 use leave_raft::{leave_raft, wait_for_demotion};
 use preconditions::check_may_leave;
 use skep_agent::{
-    Agent, AgentConfig, EngineExecutor, Executor, HostShutdown, NetworkAttachments, NodeTemplateFields, ProxyCommand,
-    SwarmView,
+    Agent, AgentConfig, EngineExecutor, Executor, HostShutdownHandle, LastKnownSwarmState, NetworkAttachments,
+    NodeTemplateFields, ProxyCommand,
 };
 use skep_api::backend::SystemInfo;
 use skep_engine::Engine;
@@ -98,7 +98,7 @@ pub(crate) enum MembershipState {
 pub(crate) struct JoinedNode {
     pub(crate) settings: SwarmSettings,
     pub(crate) node_id: NodeId,
-    pub(crate) view: watch::Receiver<SwarmView>,
+    pub(crate) view: watch::Receiver<LastKnownSwarmState>,
     pub(crate) manager: watch::Receiver<LocalManagerStatus>,
     pub(crate) attachments: NetworkAttachments,
     /// The running agent and manager. Set to `None` when they are stopped.
@@ -166,7 +166,7 @@ impl SwarmMembership {
     /// Prepares this swarm node for a host shutdown. Waits, with a timeout, until a manager has recorded that the node
     /// is shutting down, after which the node gets no new tasks. Returns a handle for stopping the node's tasks, or
     /// `None` if no agent is running.
-    pub(crate) async fn announce_host_shutdown(&self) -> Option<HostShutdown> {
+    pub(crate) async fn announce_host_shutdown(&self) -> Option<HostShutdownHandle> {
         let mut state = self.shared.state.subscribe();
         // A daemon that has just started may still be starting its agent.
         let settled = state.wait_for(|state| !matches!(state, MembershipState::Pending));

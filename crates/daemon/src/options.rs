@@ -17,7 +17,7 @@ pub(crate) enum OptionValueType {
 
 /// The extent to which skep supports an option.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SupportLevel {
+pub(crate) enum OptionSupportLevel {
     Full,
     /// A dockerd option whose behaviour is fixed in skep. The listed values match that behaviour and are accepted
     /// silently. Any other value is ignored with a warning.
@@ -34,16 +34,16 @@ pub(crate) struct OptionSpec {
     /// The key in the configuration file, if it differs from the option's name.
     key: Option<&'static str>,
     pub(crate) shape: OptionValueType,
-    pub(crate) support: SupportLevel,
+    pub(crate) support: OptionSupportLevel,
     help: &'static str,
 }
 
 const fn supported_option(name: &'static str, shape: OptionValueType, help: &'static str) -> OptionSpec {
-    OptionSpec { name, short: None, key: None, shape, support: SupportLevel::Full, help }
+    OptionSpec { name, short: None, key: None, shape, support: OptionSupportLevel::Full, help }
 }
 
 const fn unsupported_option(name: &'static str, shape: OptionValueType) -> OptionSpec {
-    OptionSpec { name, short: None, key: None, shape, support: SupportLevel::None, help: "" }
+    OptionSpec { name, short: None, key: None, shape, support: OptionSupportLevel::None, help: "" }
 }
 
 const fn option_with_fixed_values(
@@ -51,11 +51,11 @@ const fn option_with_fixed_values(
     shape: OptionValueType,
     values: &'static [&'static str],
 ) -> OptionSpec {
-    OptionSpec { support: SupportLevel::Given(values), ..unsupported_option(name, shape) }
+    OptionSpec { support: OptionSupportLevel::Given(values), ..unsupported_option(name, shape) }
 }
 
 const fn rejected_option(name: &'static str, shape: OptionValueType) -> OptionSpec {
-    OptionSpec { support: SupportLevel::Refused, ..unsupported_option(name, shape) }
+    OptionSpec { support: OptionSupportLevel::Refused, ..unsupported_option(name, shape) }
 }
 
 impl OptionSpec {
@@ -341,7 +341,8 @@ pub(crate) fn build_clap_command() -> Command {
 }
 
 fn option_to_clap_arg(option: &'static OptionSpec) -> Arg {
-    let arg = Arg::new(option.name).long(option.name).help(option.help).hide(option.support != SupportLevel::Full);
+    let arg =
+        Arg::new(option.name).long(option.name).help(option.help).hide(option.support != OptionSupportLevel::Full);
     let arg = match option.short {
         Some(short) => arg.short(short),
         None => arg,
@@ -436,7 +437,7 @@ mod tests {
     #[test]
     fn the_manual_lists_every_option() {
         let rows = include_str!("../../../docs/settings.md").lines().filter(|line| line.starts_with("| `--"));
-        let options: Vec<_> = OPTIONS.iter().filter(|option| option.support == SupportLevel::Full).collect();
+        let options: Vec<_> = OPTIONS.iter().filter(|option| option.support == OptionSupportLevel::Full).collect();
         assert_eq!(rows.clone().count(), options.len());
         for (row, option) in rows.zip(options) {
             assert!(

@@ -19,7 +19,6 @@
 
 pub mod binfmt_emulators;
 pub mod build;
-mod common_dependencies;
 pub mod config;
 pub mod container;
 mod data_dir_permissions;
@@ -39,6 +38,7 @@ pub mod plugin;
 mod plugin_manager;
 pub mod progress;
 pub mod rootfs;
+mod shared_engine_context;
 mod state_file;
 pub mod sys;
 mod tag_and_remove_images;

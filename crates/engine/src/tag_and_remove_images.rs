@@ -1,9 +1,9 @@
 //! Tags and removes images, taking into account the containers that use them, and emits the events for these changes.
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::ContainerIndex;
 use crate::events::EventBus;
 use crate::image::{ContainersUsingImageFn, ImageStore, UntaggedOrDeletedImage};
+use crate::shared_engine_context::SharedEngineContext;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;
 use skep_model::image::ImageInfo;

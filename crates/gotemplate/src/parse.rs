@@ -70,7 +70,7 @@ pub(crate) enum OperandKind {
 }
 
 /// The token that ends a list of nodes.
-enum BlockEnd {
+enum BlockTerminator {
     Text,
     End,
     Else(Option<&'static str>),
@@ -99,9 +99,9 @@ pub(crate) fn parse(tokens: &[Token], length: usize, is_function: &dyn Fn(&str) 
         Parser { tokens, next: 0, length, is_function, variables, named: BTreeMap::new(), nesting: 0, loops: 0 };
     let (main, end) = parser.parse_nodes()?;
     match end {
-        BlockEnd::Text => Ok(SyntaxTree { main, named: parser.named }),
-        BlockEnd::End => Err((parser.next_token_offset(), "unexpected {{end}}".into())),
-        BlockEnd::Else(_) => Err((parser.next_token_offset(), "unexpected {{else}}".into())),
+        BlockTerminator::Text => Ok(SyntaxTree { main, named: parser.named }),
+        BlockTerminator::End => Err((parser.next_token_offset(), "unexpected {{end}}".into())),
+        BlockTerminator::Else(_) => Err((parser.next_token_offset(), "unexpected {{else}}".into())),
     }
 }
 
@@ -147,11 +147,11 @@ impl Parser<'_> {
     }
 
     /// Reads nodes up to `{{end}}`, `{{else}}` or the end of the text.
-    fn parse_nodes(&mut self) -> ParseResult<(Vec<SyntaxNode>, BlockEnd)> {
+    fn parse_nodes(&mut self) -> ParseResult<(Vec<SyntaxNode>, BlockTerminator)> {
         let mut nodes = Vec::new();
         loop {
             match self.next_token() {
-                None => return Ok((nodes, BlockEnd::Text)),
+                None => return Ok((nodes, BlockTerminator::Text)),
                 Some(TokenKind::Text(text)) => nodes.push(SyntaxNode::Text(text)),
                 Some(_) => {
                     self.skip_space();
@@ -163,7 +163,7 @@ impl Parser<'_> {
         }
     }
 
-    fn parse_action(&mut self, nodes: &mut Vec<SyntaxNode>) -> ParseResult<Option<BlockEnd>> {
+    fn parse_action(&mut self, nodes: &mut Vec<SyntaxNode>) -> ParseResult<Option<BlockTerminator>> {
         let word = match self.peek() {
             Some(TokenKind::Word(word)) => word.clone(),
             _ => String::new(),
@@ -185,7 +185,7 @@ impl Parser<'_> {
             "template" => nodes.push(self.parse_template_call()?),
             "end" => {
                 self.expect_closing_braces("end")?;
-                return Ok(Some(BlockEnd::End));
+                return Ok(Some(BlockTerminator::End));
             }
             "else" => return self.parse_else().map(Some),
             "break" | "continue" => {
@@ -214,18 +214,18 @@ impl Parser<'_> {
         }
     }
 
-    fn parse_else(&mut self) -> ParseResult<BlockEnd> {
+    fn parse_else(&mut self) -> ParseResult<BlockTerminator> {
         let next = match self.peek() {
             Some(TokenKind::Word(word)) if word == "if" => "if",
             Some(TokenKind::Word(word)) if word == "with" => "with",
             _ => {
                 self.expect_closing_braces("else")?;
-                return Ok(BlockEnd::Else(None));
+                return Ok(BlockTerminator::Else(None));
             }
         };
         self.next += 1;
         self.skip_space();
-        Ok(BlockEnd::Else(Some(next)))
+        Ok(BlockTerminator::Else(Some(next)))
     }
 
     /// Parses an `if`, `with` or `range` block up to its `{{end}}`.
@@ -239,18 +239,20 @@ impl Parser<'_> {
             parser.loops -= is_loop;
             let (then, end) = then?;
             let otherwise = match end {
-                BlockEnd::End => Vec::new(),
-                BlockEnd::Else(None) => match parser.parse_nodes()? {
-                    (nodes, BlockEnd::End) => nodes,
-                    (_, BlockEnd::Else(_)) => return parser.syntax_error("expected end; found {{else}}"),
-                    (_, BlockEnd::Text) => return parser.syntax_error("unexpected EOF"),
+                BlockTerminator::End => Vec::new(),
+                BlockTerminator::Else(None) => match parser.parse_nodes()? {
+                    (nodes, BlockTerminator::End) => nodes,
+                    (_, BlockTerminator::Else(_)) => return parser.syntax_error("expected end; found {{else}}"),
+                    (_, BlockTerminator::Text) => return parser.syntax_error("unexpected EOF"),
                 },
-                BlockEnd::Else(Some(next)) if next == keyword => {
+                BlockTerminator::Else(Some(next)) if next == keyword => {
                     let inner = parser.parse_branch(next)?;
                     vec![if next == "if" { SyntaxNode::If(inner) } else { SyntaxNode::With(inner) }]
                 }
-                BlockEnd::Else(Some(next)) => return parser.syntax_error(format!("unexpected <{next}> in else")),
-                BlockEnd::Text => return parser.syntax_error("unexpected EOF"),
+                BlockTerminator::Else(Some(next)) => {
+                    return parser.syntax_error(format!("unexpected <{next}> in else"));
+                }
+                BlockTerminator::Text => return parser.syntax_error("unexpected EOF"),
             };
             Ok(BranchNode { pipe, then, otherwise })
         })?;
@@ -278,12 +280,12 @@ impl Parser<'_> {
         self.variables = variables;
         self.loops = loops;
         match end {
-            BlockEnd::End => {
+            BlockTerminator::End => {
                 self.named.insert(name.to_owned(), nodes);
                 Ok(())
             }
-            BlockEnd::Else(_) => self.syntax_error("unexpected {{else}} in define clause"),
-            BlockEnd::Text => self.syntax_error("unexpected EOF"),
+            BlockTerminator::Else(_) => self.syntax_error("unexpected {{else}} in define clause"),
+            BlockTerminator::Text => self.syntax_error("unexpected EOF"),
         }
     }
 

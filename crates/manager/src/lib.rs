@@ -6,13 +6,13 @@
 //! the raft module proposes commands, and only committed commands change the store. This crate never touches containers
 //! or the network of this node.
 
+mod adaptive_chunk_size;
 mod admission_control;
 mod autolock;
 mod blocking_work;
 #[cfg(skep_simulated)]
 mod bug_injection;
 mod ca;
-mod chunk_size;
 mod config;
 pub mod control;
 mod dispatcher;

@@ -24,7 +24,7 @@ pub type TemplateFunctionResult = Result<Value, String>;
 /// Returns the functions for templates in a task's spec.
 pub fn spec_template_functions() -> FunctionRegistry {
     let mut functions = FunctionRegistry::go_builtins();
-    functions.add("join", join_strings);
+    functions.add("join", template_join);
     functions.add("eq", template_eq);
     functions.add("ne", template_ne);
     functions.add("urlquery", url_query_escape);
@@ -66,7 +66,7 @@ pub fn string_argument<'a>(function: &str, arguments: &'a [Value]) -> Result<&'a
 }
 
 /// Joins strings with the first argument, as in `join "-" .Service.Name .Task.Slot`.
-fn join_strings(arguments: &[Value]) -> TemplateFunctionResult {
+fn template_join(arguments: &[Value]) -> TemplateFunctionResult {
     let strings: Option<Vec<&str>> = arguments.iter().map(as_string).collect();
     let Some([separator, words @ ..]) = strings.as_deref() else {
         return Err("join requires a separator and strings".into());

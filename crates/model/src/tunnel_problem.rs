@@ -14,12 +14,12 @@ const NETWORK_NAME_LENGTH_MAX: usize = 64;
 /// available, its node object. On a worker node the object is not available, since it knows only its own name and the
 /// peer's address.
 #[derive(Debug, Clone)]
-pub struct TunnelEnd<'a> {
+pub struct TunnelEndpointNode<'a> {
     name: String,
     node: Option<&'a Node>,
 }
 
-impl<'a> TunnelEnd<'a> {
+impl<'a> TunnelEndpointNode<'a> {
     pub fn from_name(name: &str) -> Self {
         Self { name: name.to_owned(), node: None }
     }
@@ -48,7 +48,11 @@ impl<'a> TunnelEnd<'a> {
 }
 
 /// Explains a `problem` that the node `own` has with `peer`.
-pub fn explain_peer_problem(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> TunnelProblem {
+pub fn explain_peer_problem(
+    problem: &PeerProblem,
+    own: &TunnelEndpointNode<'_>,
+    peer: &TunnelEndpointNode<'_>,
+) -> TunnelProblem {
     let blocks_traffic = problem.kind != PeerProblemKind::Mtu;
     let verb = if blocks_traffic { "reach" } else { "send full-size packets to" };
     let (cause, remedy) = if blocks_traffic {
@@ -67,7 +71,11 @@ pub fn explain_peer_problem(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &T
     }
 }
 
-fn diagnose_unresponsive_peer(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
+fn diagnose_unresponsive_peer(
+    problem: &PeerProblem,
+    own: &TunnelEndpointNode<'_>,
+    peer: &TunnelEndpointNode<'_>,
+) -> (String, String) {
     let port = format!("{}/udp", problem.port);
     let own_name = &own.name;
     let peer_name = &peer.name;
@@ -82,7 +90,7 @@ fn diagnose_unresponsive_peer(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: 
             "check that both daemons run and reach a manager, then: skep network verify --all-nodes".to_owned(),
         );
     }
-    let mut behind_nat = [peer, own].into_iter().filter_map(TunnelEnd::node_behind_nat);
+    let mut behind_nat = [peer, own].into_iter().filter_map(TunnelEndpointNode::node_behind_nat);
     if let Some(node) = behind_nat.clone().find(|node| node.data_path_address != node.status.address) {
         let name = &node.description.hostname;
         let public = &node.status.address;
@@ -112,7 +120,11 @@ fn diagnose_unresponsive_peer(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: 
     }
 }
 
-fn diagnose_tunnel_mtu_problem(problem: &PeerProblem, own: &TunnelEnd<'_>, peer: &TunnelEnd<'_>) -> (String, String) {
+fn diagnose_tunnel_mtu_problem(
+    problem: &PeerProblem,
+    own: &TunnelEndpointNode<'_>,
+    peer: &TunnelEndpointNode<'_>,
+) -> (String, String) {
     let mtu = problem.mtu;
     match problem.peer_mtu.filter(|peer_mtu| *peer_mtu < mtu) {
         Some(peer_mtu) => (
@@ -162,8 +174,8 @@ mod tests {
             peer_mtu: None,
         };
         change(&mut problem);
-        let peer = TunnelEnd::from_address(peer, [&node].into_iter());
-        explain_peer_problem(&problem, &TunnelEnd::from_name("a"), &peer).description
+        let peer = TunnelEndpointNode::from_address(peer, [&node].into_iter());
+        explain_peer_problem(&problem, &TunnelEndpointNode::from_name("a"), &peer).description
     }
 
     #[test]

@@ -106,16 +106,16 @@ impl UnderlayLink {
 }
 
 /// Computes the desired kernel state of all network namespaces on this node.
-pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>) -> DesiredKernelState {
+pub fn compute_kernel_state(desired: &DesiredState, host_properties: &HostNetworkProperties<'_>) -> DesiredKernelState {
     let mut wanted = DesiredKernelState::default();
     for network in desired.networks() {
         match &network.kind {
-            NetworkKind::Bridge { bridge, .. } => add_bridge(network, bridge, circumstances, &mut wanted),
+            NetworkKind::Bridge { bridge, .. } => add_bridge(network, bridge, host_properties, &mut wanted),
             NetworkKind::Overlay { vni, vxlan_port } => overlay_namespace::add_overlay_namespace(
                 desired,
                 network,
                 (*vni, *vxlan_port),
-                circumstances,
+                host_properties,
                 &mut wanted,
             ),
             NetworkKind::Direct { parent, .. } => {
@@ -130,7 +130,7 @@ pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkP
     }
     for endpoint in &desired.local.endpoints {
         match desired.network(&endpoint.network) {
-            Some(network) => add_endpoint(desired, endpoint, network, circumstances, &mut wanted),
+            Some(network) => add_endpoint(desired, endpoint, network, host_properties, &mut wanted),
             // A swarm network was added or removed out of order with its tasks.
             None => wanted.impossible.push(format!("endpoint {}: no network {}", endpoint.id, endpoint.network)),
         }
@@ -144,12 +144,12 @@ pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkP
     }
     let mesh = RoutingMesh::from_desired_state(desired);
     if let Some(mesh) = &mesh {
-        mesh_tunnel::add_mesh_tunnel(mesh, circumstances, &mut wanted);
+        mesh_tunnel::add_mesh_tunnel(mesh, host_properties, &mut wanted);
     }
     let ingress = ingress_targets::compute_ingress_ports(
         desired,
         mesh.as_ref(),
-        circumstances.foreign_ports,
+        host_properties.foreign_ports,
         &mut wanted.impossible,
     );
     let live = |port: &'_ IngressPort| {
@@ -161,19 +161,19 @@ pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkP
     let published =
         endpoints_with_published_ports(desired).flat_map(|endpoint| endpoint.addresses.iter().map(IpNet::addr));
     wanted.backends.extend(published.map(|address| (NamespaceId::Host, address, None)));
-    add_ipsec_state(desired, circumstances, &mut wanted);
+    add_ipsec_state(desired, host_properties, &mut wanted);
     let HostNftAndIpvsRules { table, guard, balanced, udp_destinations } =
-        build_host_nft_and_ipvs_rules(desired, mesh.as_ref(), &ingress, circumstances);
+        build_host_nft_and_ipvs_rules(desired, mesh.as_ref(), &ingress, host_properties);
     wanted.udp_destinations.extend(udp_destinations);
     if let Some(table) = table {
         let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
         host.table = Some(table);
         host.guard = guard;
-        if !ingress.is_empty() && !circumstances.has_custom_half_closed_timeout {
+        if !ingress.is_empty() && !host_properties.has_custom_half_closed_timeout {
             host.optional_sysctls.insert(HALF_CLOSED_TIMEOUT_KEY.into(), HALF_CLOSED_TIMEOUT_S.into());
         }
         if balanced.is_some() {
-            let settings = circumstances.balancer.required_sysctls().iter();
+            let settings = host_properties.balancer.required_sysctls().iter();
             host.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
         }
         host.balanced = balanced;
@@ -182,15 +182,19 @@ pub fn compute_kernel_state(desired: &DesiredState, circumstances: &HostNetworkP
 }
 
 /// Adds the IPsec state between tunnel endpoints, shared by all encrypted networks.
-fn add_ipsec_state(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>, wanted: &mut DesiredKernelState) {
+fn add_ipsec_state(
+    desired: &DesiredState,
+    host_properties: &HostNetworkProperties<'_>,
+    wanted: &mut DesiredKernelState,
+) {
     let mut encrypted = desired.cluster.networks.iter().filter(|network| network.encrypted);
     let port = encrypted.find_map(|network| match network.kind {
         NetworkKind::Overlay { vxlan_port, .. } => Some(vxlan_port),
         NetworkKind::Bridge { .. } | NetworkKind::Direct { .. } | NetworkKind::Mesh { .. } => None,
     });
-    let Some(port) = port.filter(|_| circumstances.encrypts) else { return };
+    let Some(port) = port.filter(|_| host_properties.encrypts) else { return };
     let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
-    host.encryption = match (desired.cluster.data_path_address, circumstances.source, &desired.keys) {
+    host.encryption = match (desired.cluster.data_path_address, host_properties.source, &desired.keys) {
         (Some(own), Some(source), Some(keys)) => {
             DesiredIpsec::This(ipsec::ipsec_state_for_peers(own, source, port, keys))
         }
@@ -211,39 +215,39 @@ pub struct HostNftAndIpvsRules {
 }
 
 /// Computes only the nftables tables and IPVS services that the host's namespace should have.
-pub fn compute_host_rules(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>) -> HostNftAndIpvsRules {
+pub fn compute_host_rules(desired: &DesiredState, host_properties: &HostNetworkProperties<'_>) -> HostNftAndIpvsRules {
     let mesh = RoutingMesh::from_desired_state(desired);
     let ingress =
-        ingress_targets::compute_ingress_ports(desired, mesh.as_ref(), circumstances.foreign_ports, &mut Vec::new());
-    build_host_nft_and_ipvs_rules(desired, mesh.as_ref(), &ingress, circumstances)
+        ingress_targets::compute_ingress_ports(desired, mesh.as_ref(), host_properties.foreign_ports, &mut Vec::new());
+    build_host_nft_and_ipvs_rules(desired, mesh.as_ref(), &ingress, host_properties)
 }
 
 fn build_host_nft_and_ipvs_rules(
     desired: &DesiredState,
     mesh: Option<&RoutingMesh<'_>>,
     ingress: &[IngressPort],
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
 ) -> HostNftAndIpvsRules {
     let hops = mesh.map(RoutingMesh::peer_mesh_addresses).unwrap_or_default();
     // Without a published port, netd leaves the host's IPVS alone for other programs.
     let balanced = if ingress.is_empty() {
         None
     } else {
-        circumstances.balancer.routing_mesh_ipvs_services(ingress, &hops, circumstances.enabled_ip_families())
+        host_properties.balancer.routing_mesh_ipvs_services(ingress, &hops, host_properties.enabled_ip_families())
     };
     let balanced = balanced.map(|services| desired.health.without_suspended_destinations(&NamespaceId::Host, services));
     let confined = internal_network_isolation::egress_blocked_endpoints(desired);
     let facts = rules::host_table::HostTableInputs {
         ingress,
         mesh,
-        tunnels: local_vxlan_endpoint(desired, circumstances),
+        tunnels: local_vxlan_endpoint(desired, host_properties),
         encrypted: desired.cluster.networks.iter().filter_map(tunnel_id_if_encrypted).collect(),
         marked: balanced.is_some(),
         routed: [IpFamily::V4, IpFamily::V6].map(|family| desired.links_with_preexisting_forwarding(family)),
         confined: &confined,
-        prepares_downgrade: circumstances.prepares_downgrade,
+        prepares_downgrade: host_properties.prepares_downgrade,
         asymmetric_routes: asymmetric_routing::find_asymmetric_routes(desired),
-        relays_loopback_ipv6: circumstances.bridges_are_filtered,
+        relays_loopback_ipv6: host_properties.bridges_are_filtered,
     };
     let table =
         rules::host_table::build_host_table(desired.networks(), endpoints_with_published_ports(desired), &facts);
@@ -271,16 +275,16 @@ fn forwarded_udp_ports(desired: &DesiredState, ingress: &[IngressPort]) -> FlowD
 /// Returns this node's tunnel endpoint, or `None` if there are no tunnels or its address is not known yet.
 pub(crate) fn local_vxlan_endpoint(
     desired: &DesiredState,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
 ) -> Option<VxlanEndpoint> {
     let ids: Vec<TunnelId> = desired.cluster.networks.iter().filter_map(network_tunnel_id).collect();
-    let address = circumstances.source.or(desired.cluster.data_path_address)?;
+    let address = host_properties.source.or(desired.cluster.data_path_address)?;
     // If another VXLAN link on the host uses the same VNI, the kernel rejects skep's link, and the other link must keep
     // working.
-    let own = ids.iter().filter(|id| !circumstances.foreign_tunnels.values().any(|foreign| foreign == *id));
+    let own = ids.iter().filter(|id| !host_properties.foreign_tunnels.values().any(|foreign| foreign == *id));
     (!ids.is_empty()).then(|| VxlanEndpoint {
         address,
-        is_translated: circumstances.underlay.is_none(),
+        is_translated: host_properties.underlay.is_none(),
         ports: ids.iter().map(|id| id.port).collect(),
         vnis: own.map(|id| id.vni).collect(),
         peers: desired.tunnel_peers(),
@@ -314,13 +318,13 @@ fn endpoints_with_published_ports(desired: &DesiredState) -> impl Iterator<Item 
 /// them. The nftables rules of other namespaces are not included.
 pub fn compute_container_kernel_state(
     desired: &DesiredState,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     namespaces: &BTreeSet<PathBuf>,
 ) -> DesiredKernelState {
     let mut wanted = DesiredKernelState::default();
     for endpoint in desired.local.endpoints.iter().filter(|endpoint| namespaces.contains(&endpoint.netns)) {
         if let Some(network) = desired.network(&endpoint.network) {
-            add_endpoint(desired, endpoint, network, circumstances, &mut wanted);
+            add_endpoint(desired, endpoint, network, host_properties, &mut wanted);
         }
     }
     remove_isolated_default_routes(desired, &mut wanted);
@@ -341,11 +345,11 @@ fn remove_isolated_default_routes(desired: &DesiredState, wanted: &mut DesiredKe
 fn add_bridge(
     network: &DesiredNetwork,
     bridge: &str,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
     let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
-    host.links.insert(bridge.to_owned(), bridge_link_config(network, circumstances));
+    host.links.insert(bridge.to_owned(), bridge_link_config(network, host_properties));
     for address in gateway_addresses(network) {
         host.addresses.insert((bridge.to_owned(), address));
         match IpFamily::from_address(address.addr()) {
@@ -389,23 +393,23 @@ fn add_link_ipv6_sysctls(link: &str, netns: &mut DesiredNamespace) {
     }
 }
 
-fn bridge_link_config(network: &DesiredNetwork, circumstances: &HostNetworkProperties<'_>) -> LinkConfig {
+fn bridge_link_config(network: &DesiredNetwork, host_properties: &HostNetworkProperties<'_>) -> LinkConfig {
     let gateway = network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = gateway.map_or([0x02, 0x42, 0, 0, 0, 1], mac_from_ip);
     LinkConfig {
         kind: LinkKind::Bridge { mac },
-        mtu: network_mtu(network, circumstances),
+        mtu: network_mtu(network, host_properties),
         alias: link_alias("network", network.id.as_str()),
         port: None,
     }
 }
 
-fn network_mtu(network: &DesiredNetwork, circumstances: &HostNetworkProperties<'_>) -> u32 {
+fn network_mtu(network: &DesiredNetwork, host_properties: &HostNetworkProperties<'_>) -> u32 {
     match (network.mtu, &network.kind) {
         (0, NetworkKind::Bridge { .. }) => BRIDGE_MTU,
         // Inherit the parent link's MTU.
         (0, NetworkKind::Direct { .. }) => 0,
-        (_, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => tunnel_mtu(network, circumstances.underlay),
+        (_, NetworkKind::Overlay { .. } | NetworkKind::Mesh { .. }) => tunnel_mtu(network, host_properties.underlay),
         (mtu, _) => mtu,
     }
 }
@@ -443,12 +447,12 @@ fn add_endpoint(
     desired: &DesiredState,
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
     // With `br_netfilter`, skep's rules already isolate containers. Isolating the bridge ports too would block one
     // container from another's published port, because the kernel bridges that traffic directly.
-    let isolate = !circumstances.bridges_are_filtered;
+    let isolate = !host_properties.bridges_are_filtered;
     let (netns, bridge, isolated) = match &network.kind {
         NetworkKind::Bridge { bridge, inter_container, .. } => {
             (NamespaceId::Host, bridge.clone(), !inter_container && isolate)
@@ -457,7 +461,7 @@ fn add_endpoint(
         NetworkKind::Direct { parent, mode } => {
             let container = wanted.namespaces.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
             let kind = LinkKind::Direct { parent: parent.clone(), mode: *mode, mac: endpoint.mac };
-            add_container_link(desired, endpoint, network, kind, circumstances, container);
+            add_container_link(desired, endpoint, network, kind, host_properties, container);
             return;
         }
         NetworkKind::Mesh { .. } => {
@@ -469,14 +473,21 @@ fn add_endpoint(
         VethPeerConfig { namespace: endpoint.netns.clone(), interface: endpoint.interface.clone(), mac: endpoint.mac };
     let link = LinkConfig {
         kind: LinkKind::Port(port),
-        mtu: network_mtu(network, circumstances),
+        mtu: network_mtu(network, host_properties),
         alias: link_alias("endpoint", endpoint.id.as_str()),
         // Hairpin mode, because a published port may lead a container back to itself.
         port: Some(BridgePort { bridge, hairpin: true, isolated, learning: true }),
     };
     wanted.namespaces.entry(netns).or_default().links.insert(host_veth_name(endpoint), link);
     let container = wanted.namespaces.entry(NamespaceId::Container(endpoint.netns.clone())).or_default();
-    add_container_link(desired, endpoint, network, LinkKind::VethPeer { mac: endpoint.mac }, circumstances, container);
+    add_container_link(
+        desired,
+        endpoint,
+        network,
+        LinkKind::VethPeer { mac: endpoint.mac },
+        host_properties,
+        container,
+    );
 }
 
 fn add_container_link(
@@ -484,11 +495,11 @@ fn add_container_link(
     endpoint: &DesiredEndpoint,
     network: &DesiredNetwork,
     kind: LinkKind,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     container: &mut DesiredNamespace,
 ) {
     container.links.insert(LOOPBACK.into(), preexisting_link_config());
-    let attachment = LinkConfig { kind, mtu: network_mtu(network, circumstances), alias: String::new(), port: None };
+    let attachment = LinkConfig { kind, mtu: network_mtu(network, host_properties), alias: String::new(), port: None };
     container.links.insert(endpoint.interface.clone(), attachment);
     container.addresses.extend(endpoint.addresses.iter().map(|address| (endpoint.interface.clone(), *address)));
     if first_address_in_family(&endpoint.addresses, IpFamily::V6).is_some() {

@@ -20,28 +20,28 @@ const PAIRS_MAX: usize = 8;
 
 pub(crate) fn diagnose_host_network(
     desired: &DesiredState,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     host: &ObservedNamespace,
     ruleset: &HostRuleset,
 ) -> Vec<HostNetworkConflict> {
     let mut found = Vec::new();
-    found.extend(diagnose_vxlan_port(desired, circumstances, host, ruleset));
+    found.extend(diagnose_vxlan_port(desired, host_properties, host, ruleset));
     let mut families =
-        [IpFamily::V4, IpFamily::V6].into_iter().filter(|family| *family == IpFamily::V4 || circumstances.has_ipv6);
+        [IpFamily::V4, IpFamily::V6].into_iter().filter(|family| *family == IpFamily::V4 || host_properties.has_ipv6);
     // A rule that drops both families is reported once.
     found.extend(families.find_map(|family| diagnose_blocked_mesh_traffic(desired, family, host, ruleset)));
-    found.extend(find_vni_conflicts(desired, circumstances));
+    found.extend(find_vni_conflicts(desired, host_properties));
     found.extend(diagnose_blocked_forwarding(desired, host));
     found
 }
 
 fn diagnose_vxlan_port(
     desired: &DesiredState,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     host: &ObservedNamespace,
     ruleset: &HostRuleset,
 ) -> Option<HostNetworkConflict> {
-    let tunnels = desired_kernel_state::local_vxlan_endpoint(desired, circumstances)?;
+    let tunnels = desired_kernel_state::local_vxlan_endpoint(desired, host_properties)?;
     let own = tunnels.address;
     let port = *tunnels.ports.first()?;
     let link = find_host_link(host, &host.addresses.iter().find(|(_, address)| address.addr() == own)?.0)?;
@@ -145,10 +145,10 @@ fn diagnose_blocked_mesh_traffic(
     })
 }
 
-fn find_vni_conflicts(desired: &DesiredState, circumstances: &HostNetworkProperties<'_>) -> Vec<HostNetworkConflict> {
+fn find_vni_conflicts(desired: &DesiredState, host_properties: &HostNetworkProperties<'_>) -> Vec<HostNetworkConflict> {
     let conflicts = desired.cluster.networks.iter().filter_map(|network| {
         let id = desired_kernel_state::network_tunnel_id(network)?;
-        let (link, _) = circumstances.foreign_tunnels.iter().find(|(_, foreign)| **foreign == id)?;
+        let (link, _) = host_properties.foreign_tunnels.iter().find(|(_, foreign)| **foreign == id)?;
         Some(HostNetworkConflict {
             subject: format!("network {}", network.name),
             severity: ConflictSeverity::Problem,

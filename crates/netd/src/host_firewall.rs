@@ -15,7 +15,7 @@ use crate::kernel_state::MESH_TUNNEL;
 use crate::nft::expression::{Rule, Verdict};
 use crate::nft::rule_comparison::dump_matches_sent_rule;
 use crate::nft::table::{BaseChainHook, HOOK_FORWARD, HOOK_INPUT};
-use rule_classifier::{FilterVerdict, RuleMatchScope};
+use rule_classifier::{FilterVerdict, PacketsMatchedByRule};
 use skep_model::network_state::{DesiredNetwork, NetworkKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,15 +24,15 @@ use std::fmt;
 const USER_RULES: &str = "DOCKER-USER";
 /// The chains that skep adds to the host's firewall tables for the forward and input hooks. Their rules use only
 /// constructs that iptables understands, so that the iptables tool can still list those tables.
-const GATES: [SkepChainsForHook; 2] = [
-    SkepChainsForHook { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
-    SkepChainsForHook { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
+const GATES: [FirewallChainsForHook; 2] = [
+    FirewallChainsForHook { hook: HOOK_FORWARD, user: "SKEP-USER", accept: "SKEP-FORWARD" },
+    FirewallChainsForHook { hook: HOOK_INPUT, user: "SKEP-INPUT-USER", accept: "SKEP-INPUT" },
 ];
 /// Maximum depth of nested jumps between nftables chains that the kernel allows.
 const JUMPS_MAX: usize = 16;
 
 /// The chains that skep adds to a host's table for one netfilter hook.
-struct SkepChainsForHook {
+struct FirewallChainsForHook {
     hook: u32,
     /// Name of the chain that passes container traffic to the operator's `DOCKER-USER` chain ([`USER_RULES`]).
     user: &'static str,
@@ -178,7 +178,7 @@ struct JumpToSkepChain {
     rules: Vec<Rule>,
 }
 
-impl SkepChainsForHook {
+impl FirewallChainsForHook {
     fn desired_jumps(
         &self,
         passage: &TrafficToAllow,
@@ -271,7 +271,7 @@ impl FilterTableAnalyser<'_> {
     fn find_accept_rule_position(&self, rules: &[&Rule], drops: bool) -> Option<usize> {
         let refuses = |rule: &&Rule| {
             let (scope, act) = rule_classifier::classify_rule(rule);
-            scope == RuleMatchScope::All && self.rejects_all_packets(&act, 0)
+            scope == PacketsMatchedByRule::All && self.rejects_all_packets(&act, 0)
         };
         let end = rules.iter().position(refuses).or_else(|| drops.then_some(rules.len()))?;
         let idle =
@@ -289,13 +289,13 @@ impl FilterTableAnalyser<'_> {
         }
         for (_, rule) in self.0.get(target).into_iter().flat_map(|chain| &chain.rules) {
             match rule_classifier::classify_rule(rule) {
-                (RuleMatchScope::Protocol | RuleMatchScope::Some, _) | (_, FilterVerdict::Nothing) => {}
-                (RuleMatchScope::All, FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other) => {
+                (PacketsMatchedByRule::Protocol | PacketsMatchedByRule::Some, _) | (_, FilterVerdict::Nothing) => {}
+                (PacketsMatchedByRule::All, FilterVerdict::Accept | FilterVerdict::Return | FilterVerdict::Other) => {
                     return false;
                 }
-                (RuleMatchScope::All, act) if self.rejects_all_packets(&act, depth + 1) => return true,
-                (RuleMatchScope::All, FilterVerdict::Goto(_)) => return false,
-                (RuleMatchScope::All, _) => {}
+                (PacketsMatchedByRule::All, act) if self.rejects_all_packets(&act, depth + 1) => return true,
+                (PacketsMatchedByRule::All, FilterVerdict::Goto(_)) => return false,
+                (PacketsMatchedByRule::All, _) => {}
             }
         }
         false
@@ -305,7 +305,7 @@ impl FilterTableAnalyser<'_> {
     /// rejects all packets of one protocol counts as a catch-all.
     fn rule_filters_only_specific_packets(&self, rule: &Rule, depth: usize) -> bool {
         match rule_classifier::classify_rule(rule) {
-            (_, FilterVerdict::Nothing) | (RuleMatchScope::Protocol, FilterVerdict::Refuse) => false,
+            (_, FilterVerdict::Nothing) | (PacketsMatchedByRule::Protocol, FilterVerdict::Refuse) => false,
             (_, FilterVerdict::Return) => depth == 0,
             (_, FilterVerdict::Jump(target) | FilterVerdict::Goto(target)) => {
                 let rules = self.0.get(&target).into_iter().flat_map(|chain| &chain.rules);

@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 
 const BACKLOG: i32 = 1024;
 
-enum Ipv6Access {
+enum TaskIpv6Reachability {
     /// The task listens on IPv6 itself.
     Direct,
     Relayed {
@@ -36,7 +36,7 @@ pub(crate) struct Ipv6Relays {
     runtime: Handle,
     /// How IPv6 clients reach each container port that is published. A port has no entry while the container does not
     /// listen on it.
-    access: BTreeMap<(ContainerId, Protocol, u16), Ipv6Access>,
+    access: BTreeMap<(ContainerId, Protocol, u16), TaskIpv6Reachability>,
 }
 
 impl Ipv6Relays {
@@ -80,7 +80,7 @@ impl Ipv6Relays {
     pub(crate) fn ports(&self) -> Vec<Ipv6RelayPort> {
         let mut ports = Vec::new();
         for ((container, protocol, published_port), access) in &self.access {
-            if let Ipv6Access::Relayed { port, .. } = access {
+            if let TaskIpv6Reachability::Relayed { port, .. } = access {
                 let container = container.clone();
                 ports.push(Ipv6RelayPort {
                     container,
@@ -99,7 +99,7 @@ impl Ipv6Relays {
         container: &ContainerId,
         port: &DesiredIngressPort,
         target_port: u16,
-    ) -> io::Result<Option<Ipv6Access>> {
+    ) -> io::Result<Option<TaskIpv6Reachability>> {
         let Some(endpoint) = desired.gateway_bridge_endpoint(container) else { return Ok(None) };
         let addresses = [IpFamily::V4, IpFamily::V6].map(|family| first_address_in_family(&endpoint.addresses, family));
         let [Some(ipv4), Some(ipv6)] = addresses else { return Ok(None) };
@@ -109,7 +109,7 @@ impl Ipv6Relays {
             namespace.run_inside_netns(|| Ok(has_listener_in_current_namespace(protocol, family, target_port)))
         };
         if listens(IpFamily::V6)? {
-            return Ok(Some(Ipv6Access::Direct));
+            return Ok(Some(TaskIpv6Reachability::Direct));
         }
         if !listens(IpFamily::V4)? {
             return Ok(None);
@@ -122,6 +122,6 @@ impl Ipv6Relays {
         let socket = namespace.run_inside_netns(|| bind(previous).or_else(|_in_use| bind(0)))?;
         let port = getsockname::<SockaddrIn6>(socket.as_raw_fd())?.port();
         let proxy = UserlandProxy::start(&self.runtime, protocol, socket, SocketAddr::new(ipv4, target_port))?;
-        Ok(Some(Ipv6Access::Relayed { port, _proxy: proxy }))
+        Ok(Some(TaskIpv6Reachability::Relayed { port, _proxy: proxy }))
     }
 }

@@ -33,13 +33,13 @@ pub mod peer_probes;
 pub mod port_reservations;
 pub mod probe_frames;
 mod reconcile_failures;
+pub mod reconciler_messages;
 pub mod routing_mesh;
 pub mod rules;
 pub mod server;
 pub mod socket_helpers;
 pub mod userland_proxy;
 pub mod worker;
-pub mod worker_command;
 
 use skep_model::error::{Error, Result};
 use std::mem::ManuallyDrop;

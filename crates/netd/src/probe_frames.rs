@@ -4,7 +4,7 @@
 //! number repeats the probe's acknowledgement number (RFC 9293, 3.10.7.1). Unlike a ping, this has no rate limit,
 //! creates no conntrack entry, and is answered on the routing mesh by versions before 0.4 too.
 //!
-//! A [`PeerNotice`] goes from netd to netd. It has its own EtherType, which tasks may not send and routed clients
+//! A [`PeerStatusMessage`] goes from netd to netd. It has its own EtherType, which tasks may not send and routed clients
 //! cannot.
 
 use etherparse::{EtherType, Ethernet2Header, PacketBuilder, SlicedPacket, TransportSlice};
@@ -16,7 +16,7 @@ use std::net::Ipv4Addr;
 
 /// The source port of probes. No real connection uses port 0.
 pub const PROBE_SOURCE_PORT: u16 = 0;
-/// The EtherType of [`PeerNotice`] frames: IEEE 802's Local Experimental EtherType 1.
+/// The EtherType of [`PeerStatusMessage`] frames: IEEE 802's Local Experimental EtherType 1.
 pub const NOTICE_ETHER_TYPE: u16 = 0x88b5;
 /// Length at which received frames are cut off.
 pub const FRAME_BYTES_MAX: usize = 2048;
@@ -54,7 +54,7 @@ pub struct FrameAddresses {
 /// A status message that netd sends through a tunnel to another node's netd, with the sender's MTU and ended tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PeerNotice {
+pub struct PeerStatusMessage {
     /// The sender's MTU on this network.
     pub mtu: u32,
     /// Number of nodes that might be probing the sender. The higher it is, the less often each of them probes the
@@ -73,7 +73,7 @@ pub struct PeerNotice {
 pub enum ReceivedFrame {
     /// The kernel's response to the probe with this token.
     ProbeResponse(u32),
-    Notice(PeerNotice),
+    Notice(PeerStatusMessage),
 }
 
 /// Builds a probe that carries `token`, padded to an IP packet of `packet_bytes`.
@@ -89,7 +89,7 @@ pub fn encode_probe(addresses: &FrameAddresses, token: u32, packet_bytes: u32) -
     frame
 }
 
-pub fn encode_notice(addresses: &FrameAddresses, notice: &PeerNotice) -> Vec<u8> {
+pub fn encode_notice(addresses: &FrameAddresses, notice: &PeerStatusMessage) -> Vec<u8> {
     let ether_type = EtherType(NOTICE_ETHER_TYPE);
     let header = Ethernet2Header { source: addresses.own_mac, destination: addresses.peer_mac, ether_type };
     [&header.to_bytes()[..], &codec::encode(notice)].concat()
@@ -134,7 +134,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_notice_is_decoded_whole_or_not_at_all(mtu: u32, task in "[a-z0-9]{25}", cut: prop::sample::Index) {
-            let notice = PeerNotice { mtu, ended_tasks: vec![task.into()], ..PeerNotice::default() };
+            let notice = PeerStatusMessage { mtu, ended_tasks: vec![task.into()], ..PeerStatusMessage::default() };
             let frame = encode_notice(&ADDRESSES, &notice);
             prop_assert_eq!(decode_frame(&frame), Some((ADDRESSES.own_mac, ReceivedFrame::Notice(notice))));
             prop_assert_eq!(decode_frame(&frame[..cut.index(frame.len())]), None);

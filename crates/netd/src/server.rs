@@ -3,8 +3,8 @@
 use crate::client::{MESSAGE_BYTES_MAX, error_to_status};
 use crate::kernel::thread_priority::raise_thread_priority;
 use crate::peer_probes::PeerProber;
+use crate::reconciler_messages::{ReconcilerCommand, ReconcilerEvent};
 use crate::worker::ReconcileWorker;
-use crate::worker_command::{WorkerCommand, WorkerEvent};
 use crate::{NetdConfig, kernel};
 use skep_model::error::{Error, Result};
 use skep_proto::codec;
@@ -89,7 +89,7 @@ fn bind_unix_socket(path: &Path) -> Result<UnixListener> {
 
 /// Starts the thread that probes other nodes. The returned channel closes when the thread exits or panics. netd must
 /// then restart, because nodes marked as unreachable would otherwise stay so forever.
-fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<WorkerEvent>) -> Result<oneshot::Receiver<()>> {
+fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<ReconcilerEvent>) -> Result<oneshot::Receiver<()>> {
     let (running, ended) = oneshot::channel();
     std::thread::Builder::new().name("probes".into()).spawn(move || {
         raise_thread_priority();
@@ -101,7 +101,7 @@ fn spawn_prober(prober: PeerProber, worker: mpsc::Sender<WorkerEvent>) -> Result
 
 /// Starts a thread that tells netd's worker thread when the kernel's network state has changed. At most one
 /// notification is pending at a time.
-fn spawn_netlink_watcher(inputs: mpsc::Sender<WorkerEvent>, changed: Arc<AtomicBool>) -> Result<()> {
+fn spawn_netlink_watcher(inputs: mpsc::Sender<ReconcilerEvent>, changed: Arc<AtomicBool>) -> Result<()> {
     let watch = kernel::netlink_watcher::NetlinkWatcher::open()?;
     let run = move || {
         loop {
@@ -109,7 +109,7 @@ fn spawn_netlink_watcher(inputs: mpsc::Sender<WorkerEvent>, changed: Arc<AtomicB
                 tracing::warn!(%error, "cannot receive kernel notifications any more; periodic checks continue");
                 return;
             }
-            if !changed.swap(true, Ordering::AcqRel) && inputs.blocking_send(WorkerEvent::KernelChanged).is_err() {
+            if !changed.swap(true, Ordering::AcqRel) && inputs.blocking_send(ReconcilerEvent::KernelChanged).is_err() {
                 return;
             }
         }
@@ -119,17 +119,17 @@ fn spawn_netlink_watcher(inputs: mpsc::Sender<WorkerEvent>, changed: Arc<AtomicB
 }
 
 struct NetdGrpcService {
-    inputs: mpsc::Sender<WorkerEvent>,
+    inputs: mpsc::Sender<ReconcilerEvent>,
 }
 
 impl NetdGrpcService {
     async fn send_command<T>(
         &self,
-        command: impl FnOnce(oneshot::Sender<Result<T>>) -> WorkerCommand,
+        command: impl FnOnce(oneshot::Sender<Result<T>>) -> ReconcilerCommand,
     ) -> Result<T, Status> {
         let (sender, receiver) = oneshot::channel();
         let gone = || error_to_status(&Error::unavailable("the network daemon is stopping"));
-        self.inputs.send(WorkerEvent::Command(Box::new(command(sender)))).await.map_err(|_| gone())?;
+        self.inputs.send(ReconcilerEvent::Command(Box::new(command(sender)))).await.map_err(|_| gone())?;
         receiver.await.map_err(|_| gone())?.map_err(|error| error_to_status(&error))
     }
 }
@@ -138,72 +138,72 @@ impl NetdGrpcService {
 impl Netd for NetdGrpcService {
     async fn sync_local(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let state = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| WorkerCommand::SyncLocal(state, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::SyncLocal(state, reply)).await.map(ack_response)
     }
 
     async fn put_network(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let network = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| WorkerCommand::PutNetwork(network, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::PutNetwork(network, reply)).await.map(ack_response)
     }
 
     async fn remove_network(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.send_command(|reply| WorkerCommand::RemoveNetwork(id, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::RemoveNetwork(id, reply)).await.map(ack_response)
     }
 
     async fn attach(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let endpoints = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| WorkerCommand::Connect(endpoints, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::Connect(endpoints, reply)).await.map(ack_response)
     }
 
     async fn detach(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.send_command(|reply| WorkerCommand::Disconnect(id, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::Disconnect(id, reply)).await.map(ack_response)
     }
 
     async fn detach_endpoint(&self, request: Request<ObjectId>) -> Result<Response<Ack>, Status> {
         let id = request.into_inner().id.into();
-        self.send_command(|reply| WorkerCommand::DisconnectEndpoint(id, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::DisconnectEndpoint(id, reply)).await.map(ack_response)
     }
 
     async fn rename_endpoints(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let names = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| WorkerCommand::RenameEndpoints(names, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::RenameEndpoints(names, reply)).await.map(ack_response)
     }
 
     async fn set_cluster(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let state = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| WorkerCommand::SetCluster(state, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::SetCluster(state, reply)).await.map(ack_response)
     }
 
     async fn change_cluster(&self, request: Request<State>) -> Result<Response<Ack>, Status> {
         let change = codec::decode(&request.into_inner().body)?;
-        self.send_command(|reply| WorkerCommand::ChangeCluster(change, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::ChangeCluster(change, reply)).await.map(ack_response)
     }
 
     async fn clear_cluster(&self, _: Request<Empty>) -> Result<Response<Ack>, Status> {
-        self.send_command(WorkerCommand::ClearCluster).await.map(ack_response)
+        self.send_command(ReconcilerCommand::ClearCluster).await.map(ack_response)
     }
 
     async fn set_silence(&self, request: Request<Silence>) -> Result<Response<Ack>, Status> {
         let is_silent = request.into_inner().managers_are_silent;
-        self.send_command(|reply| WorkerCommand::SetManagersUnreachable(is_silent, reply)).await.map(ack_response)
+        self.send_command(|reply| ReconcilerCommand::SetManagersUnreachable(is_silent, reply)).await.map(ack_response)
     }
 
     async fn status(&self, request: Request<Caller>) -> Result<Response<State>, Status> {
         let is_for_old_daemon = request.into_inner().version.is_empty();
-        let status = self.send_command(|reply| WorkerCommand::Status { is_for_old_daemon, reply }).await?;
+        let status = self.send_command(|reply| ReconcilerCommand::Status { is_for_old_daemon, reply }).await?;
         Ok(Response::new(State { body: codec::encode(&status) }))
     }
 
     async fn verify(&self, _: Request<Empty>) -> Result<Response<Differences>, Status> {
-        let lines = self.send_command(WorkerCommand::Verify).await?;
+        let lines = self.send_command(ReconcilerCommand::Verify).await?;
         Ok(Response::new(Differences { lines }))
     }
 
     async fn trace(&self, request: Request<ObjectId>) -> Result<Response<State>, Status> {
         let service = request.into_inner().id;
-        let trace = self.send_command(|reply| WorkerCommand::Trace(service, reply)).await?;
+        let trace = self.send_command(|reply| ReconcilerCommand::Trace(service, reply)).await?;
         Ok(Response::new(State { body: codec::encode(&trace) }))
     }
 }

@@ -17,8 +17,8 @@ use crate::nft::table::{Table, TableFamily};
 use crate::peer_probes::{PeerProber, ProberHandle};
 use crate::port_reservations::ReservedPorts;
 use crate::reconcile_failures::ReconcileFailures;
+use crate::reconciler_messages::{ReconcilerCommand, ReconcilerEvent, send_reply};
 use crate::rules::encrypted_tunnels::TunnelId;
-use crate::worker_command::{WorkerCommand, WorkerEvent, send_reply};
 use skep_model::error::{Error, Result};
 use skep_model::id::{EndpointId, NetworkId};
 use skep_model::network_state::{DesiredNetwork, HostNetworkConflict, LocalNetState, NetworkKind};
@@ -179,7 +179,7 @@ impl ReconcileWorker {
     }
 
     /// Runs netd's worker thread, which handles the requests and events from `inputs` until all senders are dropped.
-    pub fn run(mut self, mut inputs: mpsc::Receiver<WorkerEvent>) {
+    pub fn run(mut self, mut inputs: mpsc::Receiver<ReconcilerEvent>) {
         loop {
             let next_check = self.next_check_time();
             let wakeup = self.ipvs_suspensions.first().map_or(next_check, |(end, _)| next_check.min(*end));
@@ -187,14 +187,14 @@ impl ReconcileWorker {
             let runtime = self.runtime.clone();
             let received = runtime.block_on(async { tokio::time::timeout(wait, inputs.recv()).await });
             match received {
-                Ok(Some(WorkerEvent::Command(command))) => {
+                Ok(Some(ReconcilerEvent::Command(command))) => {
                     if self.handle_command(*command) {
                         self.postpone_drift_check();
                     }
                 }
-                Ok(Some(WorkerEvent::KernelChanged)) => self.record_kernel_change(),
-                Ok(Some(WorkerEvent::ProbeResults(results))) => self.apply_probe_results(*results),
-                Ok(Some(WorkerEvent::ContainersExited(containers))) => {
+                Ok(Some(ReconcilerEvent::KernelChanged)) => self.record_kernel_change(),
+                Ok(Some(ReconcilerEvent::ProbeResults(results))) => self.apply_probe_results(*results),
+                Ok(Some(ReconcilerEvent::ContainersExited(containers))) => {
                     if self.remove_exited_containers_from_backends(&containers) {
                         self.save_backend_health();
                     }
@@ -237,30 +237,30 @@ impl ReconcileWorker {
     }
 
     /// Executes a command and returns whether it may have changed the kernel.
-    fn handle_command(&mut self, command: WorkerCommand) -> bool {
+    fn handle_command(&mut self, command: ReconcilerCommand) -> bool {
         let _span = command.tracing_span().entered();
         match command {
-            WorkerCommand::SyncLocal(state, reply) => send_reply(reply, self.replace_local_state(state)),
-            WorkerCommand::PutNetwork(network, reply) => send_reply(reply, self.put_network(network)),
-            WorkerCommand::RemoveNetwork(id, reply) => send_reply(reply, self.remove_network(&id)),
-            WorkerCommand::Connect(request, reply) => send_reply(reply, self.connect_container(&request)),
-            WorkerCommand::Disconnect(id, reply) => {
+            ReconcilerCommand::SyncLocal(state, reply) => send_reply(reply, self.replace_local_state(state)),
+            ReconcilerCommand::PutNetwork(network, reply) => send_reply(reply, self.put_network(network)),
+            ReconcilerCommand::RemoveNetwork(id, reply) => send_reply(reply, self.remove_network(&id)),
+            ReconcilerCommand::Connect(request, reply) => send_reply(reply, self.connect_container(&request)),
+            ReconcilerCommand::Disconnect(id, reply) => {
                 self.remove_exited_containers_from_backends(&[id.clone()].into());
                 send_reply(reply, self.disconnect_endpoints_where(|endpoint| endpoint.container == id))
             }
-            WorkerCommand::RenameEndpoints(names, reply) => send_reply(reply, self.set_endpoint_dns_names(&names)),
-            WorkerCommand::DisconnectEndpoint(id, reply) => {
+            ReconcilerCommand::RenameEndpoints(names, reply) => send_reply(reply, self.set_endpoint_dns_names(&names)),
+            ReconcilerCommand::DisconnectEndpoint(id, reply) => {
                 send_reply(reply, self.disconnect_endpoints_where(|endpoint| endpoint.id == id))
             }
-            WorkerCommand::SetCluster(state, reply) => send_reply(reply, self.set_cluster_state(state)),
-            WorkerCommand::ChangeCluster(change, reply) => send_reply(reply, self.apply_cluster_delta(change)),
-            WorkerCommand::ClearCluster(reply) => send_reply(reply, self.clear_cluster_state()),
-            WorkerCommand::SetManagersUnreachable(is_silent, reply) => {
+            ReconcilerCommand::SetCluster(state, reply) => send_reply(reply, self.set_cluster_state(state)),
+            ReconcilerCommand::ChangeCluster(change, reply) => send_reply(reply, self.apply_cluster_delta(change)),
+            ReconcilerCommand::ClearCluster(reply) => send_reply(reply, self.clear_cluster_state()),
+            ReconcilerCommand::SetManagersUnreachable(is_silent, reply) => {
                 self.with_desired_state_mut(|desired| desired.managers_are_silent = is_silent);
                 send_reply(reply, self.save_local_state());
                 return false;
             }
-            WorkerCommand::Status { is_for_old_daemon, reply } => {
+            ReconcilerCommand::Status { is_for_old_daemon, reply } => {
                 // A daemon asks for the status just before it replaces a netd of another version.
                 if std::mem::replace(&mut self.prepares_downgrade, is_for_old_daemon) != is_for_old_daemon {
                     self.reconcile_kernel_state(ReconcileScope::Networks, ReconcileCause::Edit);
@@ -268,11 +268,11 @@ impl ReconcileWorker {
                 send_reply(reply, Ok(self.status()));
                 return false;
             }
-            WorkerCommand::Verify(reply) => {
+            ReconcilerCommand::Verify(reply) => {
                 send_reply(reply, self.verify_kernel_state());
                 return false;
             }
-            WorkerCommand::Trace(service, reply) => {
+            ReconcilerCommand::Trace(service, reply) => {
                 send_reply(reply, self.trace_service(&service));
                 return false;
             }

@@ -78,7 +78,7 @@ fn everything() -> DesiredState {
 #[test]
 fn every_rule_is_listed_in_a_form_that_loads_again() {
     for (balancer, address) in [(&NftablesBalancer as &dyn LoadBalancer, HOST), (&IpvsBalancer, "fd99::1")] {
-        let circumstances = HostNetworkProperties {
+        let host_properties = HostNetworkProperties {
             balancer,
             bridges_are_filtered: true,
             underlay: None,
@@ -90,7 +90,7 @@ fn every_rule_is_listed_in_a_form_that_loads_again() {
             prepares_downgrade: true,
             has_custom_half_closed_timeout: false,
         };
-        let rules = compute_host_rules(&everything(), &circumstances);
+        let rules = compute_host_rules(&everything(), &host_properties);
         let host = Namespace::new();
         let booted = Namespace::new();
         let socket =

@@ -29,7 +29,7 @@ const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason for looking up which node-built image a service should run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ImageLookupTrigger {
+pub enum ImageLookupReason {
     /// A user is creating or updating the service and will see the response.
     Request,
     /// The swarm's leader is checking in the background for a newer image, because the service is configured to update
@@ -61,7 +61,7 @@ pub async fn resolve_node_built_image(
     control: &ControlApi,
     spec: &ServiceSpec,
     present: Option<&Service>,
-    trigger: ImageLookupTrigger,
+    trigger: ImageLookupReason,
 ) -> NodeBuiltImageLookupResult {
     resolve_built_image_with_inventory(engine, control, spec, present, trigger).await.0
 }
@@ -73,7 +73,7 @@ pub async fn resolve_built_image_with_inventory(
     control: &ControlApi,
     spec: &ServiceSpec,
     present: Option<&Service>,
-    trigger: ImageLookupTrigger,
+    trigger: ImageLookupReason,
 ) -> (NodeBuiltImageLookupResult, Option<ImagesByNode>) {
     let image = spec.task.container.image.as_str();
     // A node with an older version would ignore the pin and run whatever it has under that name.
@@ -99,7 +99,7 @@ async fn choose_image_build_for_service(
     control: &ControlApi,
     spec: &ServiceSpec,
     present: Option<&Service>,
-    trigger: ImageLookupTrigger,
+    trigger: ImageLookupReason,
     images_by_node: &ImagesByNode,
 ) -> NodeBuiltImageLookupResult {
     let container = &spec.task.container;
@@ -175,7 +175,7 @@ fn is_trusted_build_node(node: &Node, spec: &ServiceSpec) -> bool {
 }
 
 /// Returns the reason why the service is not allowed to run an image built on `node`, or `None` if it is allowed.
-fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: ImageLookupTrigger) -> Option<String> {
+fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: ImageLookupReason) -> Option<String> {
     let image = &spec.task.container.image;
     let name = &node.description.hostname;
     if node.status.state == NodeState::Down {
@@ -188,7 +188,7 @@ fn reason_to_reject_image_from_node(node: &Node, spec: &ServiceSpec, trigger: Im
              push it, or build it on a manager"
         ))
     } else {
-        (trigger == ImageLookupTrigger::Following).then(|| {
+        (trigger == ImageLookupReason::Following).then(|| {
             format!(
                 "image {image} was built on worker {name}, which is not followed: roll it out with service update \
                  --force, or follow that node with --follow-tag-nodes {}",
@@ -249,7 +249,7 @@ mod tests {
 
     /// Returns the node whose build is used. `builders` built the image in the given order, and `ci` is a followed
     /// worker.
-    fn used(image: &str, builders: &[&str], trigger: ImageLookupTrigger) -> Option<String> {
+    fn used(image: &str, builders: &[&str], trigger: ImageLookupReason) -> Option<String> {
         let mut spec = ServiceSpec { followed_nodes: [("ci".into(), "ci".into())].into(), ..ServiceSpec::default() };
         spec.task.container.image = image.into();
         let build = |at| ImageOnNode {
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_workers_build_counts_only_for_a_request_without_a_host_and_without_a_managers_build() {
-        let requested = |image, builders| used(image, builders, ImageLookupTrigger::Request);
+        let requested = |image, builders| used(image, builders, ImageLookupReason::Request);
         assert_eq!(requested("web", &["worker"]).as_deref(), Some("worker"));
         assert_eq!(requested("web", &["manager", "worker"]).as_deref(), Some("manager"));
         assert_eq!(requested("web", &["manager-down", "worker"]), None);
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn only_managers_and_named_nodes_are_followed() {
-        let followed = |builders| used("web", builders, ImageLookupTrigger::Following);
+        let followed = |builders| used("web", builders, ImageLookupReason::Following);
         assert_eq!(followed(&["worker"]), None);
         assert_eq!(followed(&["manager", "ci", "worker"]).as_deref(), Some("ci"));
         assert_eq!(followed(&["ci", "manager"]).as_deref(), Some("manager"));

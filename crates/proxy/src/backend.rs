@@ -3,7 +3,7 @@
 use crate::body::RequestBody;
 use crate::peer_monitor::{PeerMonitor, RequestInFlight};
 use crate::peer_stream::PeerStream;
-use crate::process_watch::ProcessWatch;
+use crate::task_exit_watcher::TaskProcessExitWatcher;
 use crate::worker_threads;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -50,7 +50,7 @@ pub(crate) enum BackendAddress {
 
 pub(crate) struct Backend {
     pub(crate) place: BackendAddress,
-    pub(crate) process: ProcessWatch,
+    pub(crate) process: TaskProcessExitWatcher,
     /// TLS client configurations for HTTP/1.1 and HTTP/2 connections to a node.
     tls: [Arc<ClientConfig>; 2],
     in_use: BackendRefCountsByTask,
@@ -112,7 +112,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> BackendStream for T {}
 impl Backend {
     pub(crate) fn new(
         place: BackendAddress,
-        process: ProcessWatch,
+        process: TaskProcessExitWatcher,
         tls: [Arc<ClientConfig>; 2],
         in_use: BackendRefCountsByTask,
     ) -> Self {

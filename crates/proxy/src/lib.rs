@@ -15,10 +15,10 @@ mod listener;
 mod path_routing;
 mod peer_monitor;
 mod peer_stream;
-mod process_watch;
 mod proxy_state;
 mod request_counters;
 mod routing_table;
+mod task_exit_watcher;
 mod worker_threads;
 
 use nix::unistd::{Gid, Uid};

@@ -2,8 +2,8 @@
 
 use crate::backend::{Backend, BackendAddress, BackendRefCountsByTask};
 use crate::path_routing::{self, RouteError};
-use crate::process_watch::ProcessWatch;
 use crate::request_counters::RequestCounters;
+use crate::task_exit_watcher::TaskProcessExitWatcher;
 use rustls::{ClientConfig, ServerConfig};
 use siphasher::sip::SipHasher13;
 use skep_model::Result;
@@ -118,7 +118,7 @@ impl RoutingTable {
                 let new = || {
                     Arc::new(Backend::new(
                         place.clone(),
-                        ProcessWatch::for_pid(pid),
+                        TaskProcessExitWatcher::for_pid(pid),
                         peers.clients.clone(),
                         in_use.clone(),
                     ))

@@ -116,10 +116,10 @@ pub(crate) fn start_exec_process(
     // Keep the container's processes from inspecting the child before it calls `execve`.
     let _ = nix::sys::prctl::set_dumpable(false);
     let born = plan.unified_cgroup.as_ref().and_then(|place| syscalls::fork_into_cgroup(&place.directory).ok());
-    let is_placed = born.is_some();
+    let is_assigned_and_not_ended = born.is_some();
     let pid =
         match born.map_or_else(syscalls::fork_single_threaded, Ok).map_err(|error| failed("cannot fork", &error))? {
-            ForkResult::Child => exec_in_container(plan, is_placed),
+            ForkResult::Child => exec_in_container(plan, is_assigned_and_not_ended),
             ForkResult::Parent { child } => child,
         };
     drop(plan);
@@ -202,9 +202,9 @@ fn receive_pty_master(socket: &UnixStream, config: &ShimConfig) -> Result<ShimSt
 }
 
 /// Runs in the child: joins the container and calls `execve`. Never returns.
-fn exec_in_container(plan: PreparedExec<'_>, is_placed: bool) -> ! {
+fn exec_in_container(plan: PreparedExec<'_>, is_assigned_and_not_ended: bool) -> ! {
     let status = plan.status.as_raw_fd();
-    if let Err(failure) = enter_container(&plan, is_placed) {
+    if let Err(failure) = enter_container(&plan, is_assigned_and_not_ended) {
         write_launch_error(status, failure);
         syscalls::exit_without_cleanup(crate::error::EXIT_NOT_STARTED);
     }
@@ -213,10 +213,10 @@ fn exec_in_container(plan: PreparedExec<'_>, is_placed: bool) -> ! {
     syscalls::exit_without_cleanup(execve_or_report_failure(args, env, status))
 }
 
-fn enter_container(plan: &PreparedExec<'_>, is_placed: bool) -> Result<(), LaunchError> {
+fn enter_container(plan: &PreparedExec<'_>, is_assigned_and_not_ended: bool) -> Result<(), LaunchError> {
     // Fails only for a process group leader, which a new child is not.
     let _ = nix::unistd::setsid();
-    let missed = plan.unified_cgroup.as_ref().filter(|_| !is_placed).map(|place| &place.entry);
+    let missed = plan.unified_cgroup.as_ref().filter(|_| !is_assigned_and_not_ended).map(|place| &place.entry);
     for mut group in plan.groups.iter().chain(missed) {
         group.write_all(b"0").map_err(launch_error_for_step("enter control group"))?;
     }

@@ -67,7 +67,7 @@ unsafe extern "C" fn syscall(
             // SAFETY: the caller passes the attributes as the fourth argument.
             result = unsafe { defer_mount_attributes(a, c, d as *const libc::mount_attr) };
         } else if number == libc::SYS_move_mount && result == 0 && MOUNT.swap(-1, Relaxed) == a {
-            result = apply_deferred_attributes(a);
+            result = remount_with_requested_attributes(a);
         }
     }
     if (-4095..0).contains(&result) {
@@ -106,7 +106,7 @@ unsafe fn defer_mount_attributes(mount: c_long, flags: c_long, attributes: *cons
 
 /// Applies the attributes of a deferred mount_setattr(2) call to a mount that was just attached, by remounting it. The
 /// current flags are read first, because mount(2) replaces all of them.
-fn apply_deferred_attributes(mount: c_long) -> c_long {
+fn remount_with_requested_attributes(mount: c_long) -> c_long {
     // SAFETY: all zeros are valid; the kernel fills it in.
     let mut present: libc::statvfs = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is open, and `present` lives to the end of the call.

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A user-provided certificate is reported as a problem once it expires within this time.
 const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
 
-pub(crate) fn certificate_error_key(host: &str) -> String {
+pub(crate) fn status_key_for_certificate_error(host: &str) -> String {
     format!("certificate of {host}")
 }
 
@@ -87,7 +87,7 @@ pub(crate) async fn keep_certificate_renewed(context: &JobContext, host: &str) {
             .filter(|service| service_https_routes(service).iter().any(|route| route.host == host))
         {
             if service.spec.labels.get(SECRET_LABEL).is_none_or(|name| name.trim().is_empty()) {
-                context.record_job_outcome(&service.id, &certificate_error_key(host), &outcome).await;
+                context.record_job_outcome(&service.id, &status_key_for_certificate_error(host), &outcome).await;
             }
         }
         if outcome.is_ok() {

@@ -7,7 +7,7 @@ use skep_model::image::ImageReference;
 use skep_model::service::{Service, TaskContainerSpec, UpdateState};
 use skep_model::{Error, Result};
 use skep_operations::node_built_images::{
-    ImageLookupTrigger, NodeBuiltImageLookupResult, pull_credentials_to_registry_auth, resolve_node_built_image,
+    ImageLookupReason, NodeBuiltImageLookupResult, pull_credentials_to_registry_auth, resolve_node_built_image,
 };
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -63,7 +63,7 @@ async fn update_if_tag_changed(context: &JobContext, service: &Service) -> Resul
                 &context.control,
                 &service.spec,
                 Some(service),
-                ImageLookupTrigger::Following,
+                ImageLookupReason::Following,
             )
             .await
         }

@@ -87,7 +87,7 @@ async fn desired_jobs(control: &ControlApi) -> BTreeSet<UpkeepJob> {
         .filter(|service| (FeatureLevel::INVENTORIES..=FeatureLevel::OWN).contains(&service.level))
     {
         let jobs = jobs_for_service(service);
-        let topics: Vec<String> = jobs.iter().flat_map(job_error_keys).collect();
+        let topics: Vec<String> = jobs.iter().flat_map(status_keys_for_job_errors).collect();
         if !service.troubles.keys().all(|topic| topics.contains(topic)) {
             let clear = |service: &mut Service| service.troubles.retain(|topic, _| topics.contains(topic));
             if let Err(error) = control.update_service_status(&service.id, &clear).await {
@@ -124,9 +124,9 @@ fn jobs_for_service(service: &Service) -> Vec<UpkeepJob> {
 }
 
 /// Returns the keys under which a job's failures are recorded on its service.
-fn job_error_keys(job: &UpkeepJob) -> Vec<String> {
+fn status_keys_for_job_errors(job: &UpkeepJob) -> Vec<String> {
     match job {
-        UpkeepJob::Certificate { host } => vec![certificates::certificate_error_key(host)],
+        UpkeepJob::Certificate { host } => vec![certificates::status_key_for_certificate_error(host)],
         UpkeepJob::UserCertificate(_) => vec![certificates::USER_CERTIFICATE_TOPIC.into()],
         UpkeepJob::Tag(_) => vec![follow_image_tags::TOPIC.into()],
         UpkeepJob::Backups(_) => backups::TOPICS.map(str::to_owned).into(),

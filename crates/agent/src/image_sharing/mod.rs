@@ -6,12 +6,12 @@ mod fetch_image;
 mod layer_source;
 mod volume_inventory;
 
-use crate::swarm_view::SwarmView;
+use crate::last_known_swarm_state::LastKnownSwarmState;
 use async_trait::async_trait;
 use direct_connection::ImageTransferListener;
 pub(crate) use fetch_image::ImageFetchOutcome;
 pub(crate) use layer_source::SwarmLayerSource;
-use skep_engine::image::PeerFetchPermission;
+use skep_engine::image::ContentAllowedForPeer;
 use skep_engine::{Engine, ImageRetentionPolicy, VolumeWatcher};
 use skep_identity::Identity;
 use skep_model::id::NodeId;
@@ -51,7 +51,7 @@ pub(crate) struct ImageSharing {
     engine: Engine,
     identity: Identity,
     direct_listener: ImageTransferListener,
-    view: OnceLock<watch::Receiver<SwarmView>>,
+    view: OnceLock<watch::Receiver<LastKnownSwarmState>>,
     /// The last report of this node's images and volumes that the leader accepted in full, with the number of the
     /// session in which it was sent. The mutex is held while reporting, so that an older report cannot overtake a newer
     /// one.
@@ -89,7 +89,7 @@ impl ImageSharing {
     }
 
     /// Reports this node's images and volumes to the leader at the start of each session, and whenever they change.
-    pub(crate) async fn run_inventory_report_loop(&self, view: watch::Receiver<SwarmView>) {
+    pub(crate) async fn run_inventory_report_loop(&self, view: watch::Receiver<LastKnownSwarmState>) {
         let mut view = self.view.get_or_init(|| view).clone();
         let (_, mut events) = self.engine.events().subscribe(None);
         loop {
@@ -179,7 +179,7 @@ impl ImageSharing {
 
     /// Sends an image to the node `receiver`. Uses a direct connection if that node can open one, and otherwise
     /// `tunnel`, which the leader relays.
-    pub(crate) async fn send_image(&self, granted: PeerFetchPermission<'_>, receiver: NodeId, tunnel: DuplexStream) {
+    pub(crate) async fn send_image(&self, granted: ContentAllowedForPeer<'_>, receiver: NodeId, tunnel: DuplexStream) {
         let sent = match self.direct_listener.offer_direct_connection(&receiver, tunnel).await {
             // Keep the tunnel open meanwhile: the leader uses it to count this node as busy.
             Ok((Some(direct), _tunnel)) => self.engine.images().send_to_peer(granted, Box::new(direct)).await,

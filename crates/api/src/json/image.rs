@@ -9,7 +9,7 @@ use regex::Regex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_api_types::image as shared;
-use skep_engine::image::{RemoteDescriptor, UntaggedOrDeletedImage};
+use skep_engine::image::{RegistryManifestSummary, UntaggedOrDeletedImage};
 use skep_model::image::{HistoryEntry, ImageInfo, ImageReference};
 use skep_model::{Error, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -212,7 +212,7 @@ pub(crate) fn image_delete_response_json(done: &[UntaggedOrDeletedImage]) -> Vec
 }
 
 /// Builds the response of `GET /distribution/NAME/json`.
-pub(crate) fn distribution_inspect_json(remote: &RemoteDescriptor) -> Value {
+pub(crate) fn distribution_inspect_json(remote: &RegistryManifestSummary) -> Value {
     let platforms: Vec<Value> =
         remote.platforms.iter().map(|(arch, os)| json!({ "architecture": arch, "os": os })).collect();
     json!({

@@ -55,7 +55,7 @@ enum RequestDestination {
     /// The request is handled on this node, unchanged.
     Here,
     /// The request concerns the container of this swarm task, which runs either on this node or on another.
-    Task(Box<RequestedSwarmTask>),
+    Task(Box<TaskNamedInRequest>),
     /// The request is handled on this node, after replacing the container name in its path with the container ID held
     /// here.
     HereAs(String),
@@ -63,7 +63,7 @@ enum RequestDestination {
     Exec(NodeId),
 }
 
-struct RequestedSwarmTask {
+struct TaskNamedInRequest {
     control: ControlApi,
     task: Arc<Task>,
     container: String,
@@ -141,7 +141,7 @@ impl TaskRequestForwarder {
             return Err(task_has_no_container_error(name, &task));
         };
         let by_task_id = task.id.as_str().starts_with(name);
-        Ok(RequestDestination::Task(Box::new(RequestedSwarmTask { control, task, container, by_task_id })))
+        Ok(RequestDestination::Task(Box::new(TaskNamedInRequest { control, task, container, by_task_id })))
     }
 
     /// Finds the local container for `name`, which names a task or a service replica such as `web.1`. A running
@@ -161,7 +161,7 @@ impl TaskRequestForwarder {
 
     async fn serve_task_container_request(
         &self,
-        found: RequestedSwarmTask,
+        found: TaskNamedInRequest,
         verb: &str,
         request: Request,
     ) -> Result<Response, ApiError> {
@@ -230,7 +230,7 @@ fn rewrite_path_to_container_id(mut request: Request, container: &str, verb: &st
 /// `docker inspect TASK_ID` tries the container endpoint before the task endpoint. In skep the container endpoint
 /// accepts task IDs, so its response must describe the task too. The task's `ID` is left out, because clients would
 /// mistake it for the container's `Id`.
-async fn add_task_fields_to_inspect(found: &RequestedSwarmTask, response: Response) -> Result<Response, ApiError> {
+async fn add_task_fields_to_inspect(found: &TaskNamedInRequest, response: Response) -> Result<Response, ApiError> {
     let mut shown: serde_json::Map<String, serde_json::Value> =
         serde_json::from_slice(&read_body(response.into_body()).await?).map_err(|_| malformed_response_error())?;
     let service = found.control.service(found.task.service_id.as_str()).ok();

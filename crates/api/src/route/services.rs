@@ -24,7 +24,7 @@ use skep_model::stored::UnknownFields;
 use skep_model::task::Task as TaskModel;
 use skep_model::{Error, Result};
 use skep_operations::node_built_images::{
-    ImageLookupTrigger, NodeBuiltImageLookupResult, resolve_built_image_with_inventory, resolve_node_built_image,
+    ImageLookupReason, NodeBuiltImageLookupResult, resolve_built_image_with_inventory, resolve_node_built_image,
 };
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -142,7 +142,7 @@ async fn resolve_service_image_id(
     if unforced.is_some() && !should_resolve {
         return (NodeBuiltImageLookupResult::Nowhere, None);
     }
-    match resolve_built_image_with_inventory(&backend.engine, control, spec, same, ImageLookupTrigger::Request).await {
+    match resolve_built_image_with_inventory(&backend.engine, control, spec, same, ImageLookupReason::Request).await {
         // Tasks without a pin find a manager's build by themselves, and a pin would only restart them.
         (NodeBuiltImageLookupResult::To { worker: None, .. }, listed)
             if unforced.is_some_and(|same| same.task.container.image_pin.is_none()) =>
@@ -172,7 +172,7 @@ async fn image_mount_warnings(
         let image = &mount.source;
         mounted.task.container.image.clone_from(image);
         let pinned =
-            resolve_node_built_image(&backend.engine, control, &mounted, None, ImageLookupTrigger::Request).await;
+            resolve_node_built_image(&backend.engine, control, &mounted, None, ImageLookupReason::Request).await;
         let of_worker = |worker| {
             format!(
                 "image {image} was built on worker {worker}, and other nodes cannot mount it: build it on a manager, or push it."

@@ -2,7 +2,7 @@
 //! which is called a copy. The endpoints list the copies, move a volume to another node, and choose which copy services
 //! use.
 
-use super::manager_api_extensions::node_hostname;
+use super::swarm_images_and_node_requests::node_hostname;
 use crate::backend::ApiBackend;
 use crate::error::{HandlerResult, no_content_response, ok_json};
 use crate::extractors::{NameParam, QueryParams};

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use skep_manager::ControlApi;
 use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::Node;
-use skep_model::tunnel_problem::{TunnelEnd, explain_peer_problem};
+use skep_model::tunnel_problem::{TunnelEndpointNode, explain_peer_problem};
 use skep_model::{Error, Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(crate) async fn verify_network_state(state: State<ApiBackend>, query: QueryP
         // A node without problems, or of an older version, sends none.
         let Ok(problems) = Vec::<PeerProblem>::deserialize(&response["FailedProbes"]) else { continue };
         let Some(node) = nodes.iter().find(|node| response["ID"] == node.id.as_str()) else { continue };
-        response["TunnelProblems"] = explain_peer_problems(&problems, &TunnelEnd::from_node(node), &nodes);
+        response["TunnelProblems"] = explain_peer_problems(&problems, &TunnelEndpointNode::from_node(node), &nodes);
     }
     ok_json(&json!({ "Nodes": responses }))
 }
@@ -80,8 +80,8 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
     let nodes = backend.swarm.manager_handle().map_or_else(|_not_a_manager| Vec::new(), |control| control.nodes());
     let own_id = backend.swarm.status().node_id;
     let own = match nodes.iter().find(|node| node.id.as_str() == own_id.as_str()) {
-        Some(node) => TunnelEnd::from_node(node),
-        None => TunnelEnd::from_name(&backend.system.borrow().hostname),
+        Some(node) => TunnelEndpointNode::from_node(node),
+        None => TunnelEndpointNode::from_name(&backend.system.borrow().hostname),
     };
     ok_json(&json!({
         "Balancer": status.balancer,
@@ -102,9 +102,9 @@ pub(crate) async fn verify_local_network_state(State(backend): State<ApiBackend>
     }))
 }
 
-fn explain_peer_problems(problems: &[PeerProblem], own: &TunnelEnd<'_>, nodes: &[Arc<Node>]) -> Value {
+fn explain_peer_problems(problems: &[PeerProblem], own: &TunnelEndpointNode<'_>, nodes: &[Arc<Node>]) -> Value {
     let explain = |problem: &PeerProblem| {
-        let peer = TunnelEnd::from_address(problem.peer, nodes.iter().map(|node| &**node));
+        let peer = TunnelEndpointNode::from_address(problem.peer, nodes.iter().map(|node| &**node));
         json!(tunnel_problem_json(&explain_peer_problem(problem, own, &peer)))
     };
     problems.iter().map(explain).collect()

@@ -14,7 +14,7 @@ use axum::routing::{get, post};
 use http::{StatusCode, header};
 use serde_json::json;
 use skep_engine::container::RemoveOptions;
-use skep_engine::volume::VolumeMoveCopyPass;
+use skep_engine::volume::VolumeTransferOptions;
 use skep_model::Error;
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
@@ -80,8 +80,8 @@ async fn get_available_space(
     ok_json(&json!({"FreeBytes": space.free_bytes, "ReserveBytes": space.reserve_bytes}))
 }
 
-fn parse_volume_move_params(query: &QueryParams) -> VolumeMoveCopyPass {
-    VolumeMoveCopyPass {
+fn parse_volume_move_params(query: &QueryParams) -> VolumeTransferOptions {
+    VolumeTransferOptions {
         move_id: query.get("move").to_owned(),
         is_last: query.get_bool("last"),
         has_no_sparse_limit: query.get_bool("sparse"),

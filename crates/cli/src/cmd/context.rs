@@ -10,7 +10,7 @@ use crate::flags::context::{
     RmFlags, UpdateFlags,
 };
 use crate::format::{PrintableList, effective_format, print_inspect_output};
-use crate::{Client, CommandError, CommandResult, parse, raw_format, terminal};
+use crate::{Client, CommandError, CommandResult, list_format_templates, parse, terminal};
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde_json::json;
 use std::fs::{self, File, OpenOptions};
@@ -69,12 +69,13 @@ fn list(said: &ConnectionSettings, flags: &LsFlags) -> CommandResult {
         // Has no column: it only controls the `*` after the name.
         ("Current", ""),
     ];
-    let format = match effective_format(&flags.format, &raw_format::NONE, flags.quiet).as_str() {
+    let format = match effective_format(&flags.format, &list_format_templates::NONE, flags.quiet).as_str() {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
     let rows = contexts.iter().map(row).collect();
-    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&format, flags.quiet)?;
+    PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
+        .print(&format, flags.quiet)?;
     if !said.host_variable.is_empty() && said.context.is_empty() {
         eprintln!(
             "Warning: DOCKER_HOST environment variable overrides the active context. To use a context, either set \

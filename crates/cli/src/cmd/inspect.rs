@@ -16,21 +16,22 @@ pub(crate) struct ObjectKind {
 }
 
 pub(crate) const CONTAINER: ObjectKind =
-    new_object_kind("container", "/containers/{}/json", "container.InspectResponse");
-pub(crate) const IMAGE: ObjectKind = new_object_kind("image", "/images/{}/json", "image.InspectResponse");
-pub(crate) const NETWORK: ObjectKind = new_object_kind("network", "/networks/{}", "network.Inspect");
-pub(crate) const VOLUME: ObjectKind = new_object_kind("volume", "/volumes/{}", "volume.Volume");
-pub(crate) const SERVICE: ObjectKind = new_object_kind("service", "/services/{}?insertDefaults=true", "swarm.Service");
-pub(crate) const TASK: ObjectKind = new_object_kind("task", "/tasks/{}", "swarm.Task");
-pub(crate) const NODE: ObjectKind = new_object_kind("node", "/nodes/{}", "swarm.Node");
-pub(crate) const SECRET: ObjectKind = new_object_kind("secret", "/secrets/{}", "swarm.Secret");
-pub(crate) const CONFIG: ObjectKind = new_object_kind("config", "/configs/{}", "swarm.Config");
-pub(crate) const PLUGIN: ObjectKind = new_object_kind("plugin", "/plugins/{}/json", "types.Plugin");
+    inspectable_object_type("container", "/containers/{}/json", "container.InspectResponse");
+pub(crate) const IMAGE: ObjectKind = inspectable_object_type("image", "/images/{}/json", "image.InspectResponse");
+pub(crate) const NETWORK: ObjectKind = inspectable_object_type("network", "/networks/{}", "network.Inspect");
+pub(crate) const VOLUME: ObjectKind = inspectable_object_type("volume", "/volumes/{}", "volume.Volume");
+pub(crate) const SERVICE: ObjectKind =
+    inspectable_object_type("service", "/services/{}?insertDefaults=true", "swarm.Service");
+pub(crate) const TASK: ObjectKind = inspectable_object_type("task", "/tasks/{}", "swarm.Task");
+pub(crate) const NODE: ObjectKind = inspectable_object_type("node", "/nodes/{}", "swarm.Node");
+pub(crate) const SECRET: ObjectKind = inspectable_object_type("secret", "/secrets/{}", "swarm.Secret");
+pub(crate) const CONFIG: ObjectKind = inspectable_object_type("config", "/configs/{}", "swarm.Config");
+pub(crate) const PLUGIN: ObjectKind = inspectable_object_type("plugin", "/plugins/{}/json", "types.Plugin");
 
 /// All object types, in the order in which Docker looks up a name.
 const KINDS: [ObjectKind; 10] = [CONTAINER, IMAGE, NETWORK, VOLUME, SERVICE, TASK, NODE, SECRET, CONFIG, PLUGIN];
 
-const fn new_object_kind(name: &'static str, path: &'static str, shape: &'static str) -> ObjectKind {
+const fn inspectable_object_type(name: &'static str, path: &'static str, shape: &'static str) -> ObjectKind {
     ObjectKind { name, path, shape }
 }
 

@@ -9,7 +9,7 @@ use crate::flags::plugin::{InstallFlags, PluginCommand, PluginCreateFlags, PushF
 use crate::format::PrintableList;
 use crate::table_cell::format_cell;
 use crate::tar_packer::TarSource;
-use crate::{Client, CommandResult, humanize, raw_format, stream};
+use crate::{Client, CommandResult, humanize, list_format_templates, stream};
 use anyhow::{Context, anyhow};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -173,7 +173,8 @@ async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
     let mut rows: Vec<Value> = response.as_array().into_iter().flatten().map(row).collect();
     rows.sort_by_key(|row| format_cell(&row["Name"]));
     let columns = [("ID", "ID"), ("Name", "NAME"), ("Description", "DESCRIPTION"), ("Enabled", "ENABLED")];
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::PLUGINS }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: list_format_templates::PLUGINS }
+        .print(&flags.format, flags.quiet)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::docker_config::{DockerConfig, normalize_registry_address};
 use crate::flags::image::{PullFlags, PushFlags, SearchFlags};
 use crate::format::PrintableList;
 use crate::table_cell::format_cell;
-use crate::{Client, CommandResult, humanize, raw_format, stream, terminal};
+use crate::{Client, CommandResult, humanize, list_format_templates, stream, terminal};
 use anyhow::anyhow;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
@@ -94,7 +94,8 @@ pub(crate) async fn search(client: &Client, flags: &SearchFlags) -> CommandResul
     let rows = found.as_array().into_iter().flatten().map(row).collect();
     let columns =
         [("Name", "NAME"), ("Description", "DESCRIPTION"), ("StarCount", "STARS"), ("IsOfficial", "OFFICIAL")];
-    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, false)
+    PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
+        .print(&flags.format, false)
 }
 
 /// Adds `:latest` to an image name that has neither a tag nor a digest.

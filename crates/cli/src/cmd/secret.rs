@@ -8,7 +8,7 @@ use crate::flags::swarm::{
     ConfigCommand, PrettyInspectFlags, SecretCommand, SecretOrConfigCreateFlags, SecretOrConfigUpdateFlags,
 };
 use crate::format::{PrintableList, format_key_value_pairs, format_labels};
-use crate::{Client, CommandResult, humanize, parse, raw_format};
+use crate::{Client, CommandResult, humanize, list_format_templates, parse};
 use anyhow::{Context, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -112,7 +112,7 @@ async fn list(client: &Client, flags: &ListFlags, kind: &str, with_driver: bool)
     if with_driver {
         columns.insert(2, ("Driver", "DRIVER"));
     }
-    let formats = if with_driver { raw_format::SECRETS } else { raw_format::CONFIGS };
+    let formats = if with_driver { list_format_templates::SECRETS } else { list_format_templates::CONFIGS };
     PrintableList { columns: &columns, rows, id: "ID", formats }.print(&flags.format, flags.quiet)
 }
 

@@ -4,7 +4,7 @@ use super::run_for_each_name;
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
 use crate::format::{PrintableList, effective_format};
-use crate::{Client, CommandResult, humanize, raw_format};
+use crate::{Client, CommandResult, humanize, list_format_templates};
 use chrono::Utc;
 use serde_json::{Value, json};
 use skep_api_types::node::Node;
@@ -74,7 +74,7 @@ pub(crate) async fn print_tasks(
     let mut previous = String::new();
     let mut rows = Vec::new();
     // Only tables indent the names of older tasks. Templates get the plain name.
-    let format = effective_format(&flags.format, &raw_format::TASKS, false);
+    let format = effective_format(&flags.format, &list_format_templates::TASKS, false);
     let is_table = !flags.quiet && (format.is_empty() || format.starts_with("table"));
     for task in &tasks {
         let name = names.task_name(task);
@@ -82,7 +82,8 @@ pub(crate) async fn print_tasks(
         rows.push(task_row(task, &names, flags.no_trunc, indent));
         previous = name;
     }
-    PrintableList { columns: &COLUMNS, rows, id: "ID", formats: raw_format::TASKS }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &COLUMNS, rows, id: "ID", formats: list_format_templates::TASKS }
+        .print(&flags.format, flags.quiet)
 }
 
 fn task_row(task: &Task, names: &ServiceAndNodeNames, no_trunc: bool, indent: bool) -> Value {

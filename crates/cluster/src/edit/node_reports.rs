@@ -8,7 +8,7 @@ use skep_model::id::NodeId;
 use skep_model::network_state::peer_health::PeerProblem;
 use skep_model::node::{Node, NodeDescription, NodeState};
 use skep_model::task::TaskStatus;
-use skep_model::tunnel_problem::{TunnelEnd, explain_peer_problem};
+use skep_model::tunnel_problem::{TunnelEndpointNode, explain_peer_problem};
 use skep_model::{Error, Result};
 use std::sync::Arc;
 
@@ -73,9 +73,9 @@ pub fn record_peer_problems(store: &Store, id: &NodeId, problems: &[PeerProblem]
     let is_storable = reporters < NODES_WITH_TUNNEL_PROBLEMS_MAX && !has_v0_1_manager(store);
     let limit = if is_storable { TUNNEL_PROBLEMS_PER_NODE_MAX } else { 0 };
     modify_node(store, id, |node| {
-        let own = TunnelEnd::from_node(node);
+        let own = TunnelEndpointNode::from_node(node);
         let explain = |problem: &PeerProblem| {
-            explain_peer_problem(problem, &own, &TunnelEnd::from_address(problem.peer, nodes()))
+            explain_peer_problem(problem, &own, &TunnelEndpointNode::from_address(problem.peer, nodes()))
         };
         node.tunnel_problems = problems.iter().take(limit).map(explain).collect();
     })

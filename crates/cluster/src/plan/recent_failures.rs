@@ -25,7 +25,7 @@ pub(super) fn recent_failures(task: &Task, now: Timestamp) -> impl Iterator<Item
 
 /// Copies the recent failures of `exited` and its predecessors to `task`, which replaces it, so that the scheduler can
 /// avoid the nodes on which they failed.
-pub(super) fn inherit_failures(store: &Store, task: &mut Task, exited: &Task, now: Timestamp) {
+pub(super) fn copy_failure_history_to_replacement(store: &Store, task: &mut Task, exited: &Task, now: Timestamp) {
     if task.spec_version != exited.spec_version || !managers_support_task_failure_history(store) {
         return;
     }

@@ -108,7 +108,7 @@ pub(super) fn start_tasks_held_in_ready(draft: &mut DraftPlan<'_>, service: &Ser
             });
             continue;
         }
-        match start_delayed_until(draft, &slot, task) {
+        match restart_delay_end_time(draft, &slot, task) {
             None => draft.advance_desired_state(task.id.as_str(), desired_state_for_service_mode(service)),
             Some(at) => {
                 draft.schedule_replan(at);
@@ -129,7 +129,7 @@ fn is_only_active_task_in_slot(draft: &DraftPlan<'_>, slot: &SlotTasks, task: &T
 }
 
 /// Returns the time until which a task must stay in the READY state, or `None` if it may start.
-fn start_delayed_until(draft: &DraftPlan<'_>, slot: &SlotTasks, task: &Task) -> Option<skep_model::Timestamp> {
+fn restart_delay_end_time(draft: &DraftPlan<'_>, slot: &SlotTasks, task: &Task) -> Option<skep_model::Timestamp> {
     let now = draft.now;
     let delay = Some(task.start_not_before).filter(|at| *at > now);
     let wait_until = Some(task.meta.created_at.saturating_add(OLD_TASK_WAIT)).filter(|at| *at > now);

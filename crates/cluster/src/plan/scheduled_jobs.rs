@@ -4,7 +4,7 @@ use super::draft_plan::DraftPlan;
 use super::job;
 use super::task_slots::{completed_in_current_iteration, current_job_iteration, task_age_sort_key, tasks_by_slot};
 use crate::cron_schedule::CronSchedule;
-use crate::job_runs::{append_to_run_history, new_unstarted_run, trigger_job_run};
+use crate::job_runs::{append_to_run_history, record_of_run_without_tasks, trigger_job_run};
 use skep_model::Timestamp;
 use skep_model::job_schedule::{JobSchedule, ScheduledRunResult};
 use skep_model::service::Service;
@@ -51,9 +51,10 @@ pub(super) fn start_due_run(draft: &mut DraftPlan<'_>, service: &Service, schedu
             let Some(changed) = &mut service.schedule else { return };
             changed.next = after(now);
             match (is_missed, changed.skips_missed) {
-                (true, true) => {
-                    append_to_run_history(changed, new_unstarted_run(schedule.next, ScheduledRunResult::Missed))
-                }
+                (true, true) => append_to_run_history(
+                    changed,
+                    record_of_run_without_tasks(schedule.next, ScheduledRunResult::Missed),
+                ),
                 (true, false) => trigger_job_run(service, schedule.next, now),
                 (false, _) => trigger_job_run(service, recent.min(now), now),
             }

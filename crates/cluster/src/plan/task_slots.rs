@@ -2,7 +2,7 @@
 
 use super::draft_plan::DraftPlan;
 use super::placement_constraint;
-use super::recent_failures::inherit_failures;
+use super::recent_failures::copy_failure_history_to_replacement;
 use crate::secret_config_history::task_has_rollback_secrets_and_configs;
 use crate::store::Store;
 use skep_model::Timestamp;
@@ -255,7 +255,7 @@ pub(crate) fn apply_restart_delay_and_history(
     task: &mut Task,
     failed: &Task,
 ) {
-    inherit_failures(&draft.store, task, failed, draft.now);
+    copy_failure_history_to_replacement(&draft.store, task, failed, draft.now);
     let begin = failed.ended_at.max(failed.meta.created_at).max(failed.start_not_before);
     task.start_not_before = begin.saturating_add(service.spec.task.restart.delay);
     if task.start_not_before > draft.now {

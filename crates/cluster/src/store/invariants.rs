@@ -17,7 +17,7 @@ impl Store {
         match new {
             Object::Cluster(cluster) => {
                 let other = self.cluster().is_some_and(|present| present.id != cluster.id);
-                fail_if(other, || "there is a cluster object already".into())
+                report_violation_if(other, || "there is a cluster object already".into())
             }
             Object::Node(node) => {
                 self.validate_certificate_issuer(old, node)?;
@@ -28,12 +28,12 @@ impl Store {
                 let old = if let Some(Object::Service(old)) = old { Some(&**old) } else { None };
                 self.validate_service_references(old, service)?;
                 let named = self.service_by_name(&service.spec.name).filter(|_| !service.pending_delete);
-                fail_if(named.is_some_and(|named| named.id != service.id), || {
+                report_violation_if(named.is_some_and(|named| named.id != service.id), || {
                     name_conflict_message("service", &service.spec.name)
                 })?;
                 for (protocol, port) in service_ingress_ports(service) {
                     let holder = self.service_publishing_port(protocol, port).filter(|holder| *holder != id);
-                    fail_if(holder.is_some(), || format!("port {port}/{} is taken", protocol.as_str()))?;
+                    report_violation_if(holder.is_some(), || format!("port {port}/{} is taken", protocol.as_str()))?;
                 }
                 self.reject_address_conflicts(&service_vips(service), &AddressOwner::Service(id.into()))
             }
@@ -56,13 +56,13 @@ impl Store {
             }
             Object::Secret(secret) => {
                 let named = self.secret_by_name(&secret.spec.name);
-                fail_if(named.is_some_and(|named| named.id != secret.id), || {
+                report_violation_if(named.is_some_and(|named| named.id != secret.id), || {
                     name_conflict_message("secret", &secret.spec.name)
                 })
             }
             Object::Config(config) => {
                 let named = self.config_by_name(&config.spec.name);
-                fail_if(named.is_some_and(|named| named.id != config.id), || {
+                report_violation_if(named.is_some_and(|named| named.id != config.id), || {
                     name_conflict_message("config", &config.spec.name)
                 })
             }
@@ -78,12 +78,16 @@ impl Store {
             Object::Secret(secret) => {
                 let uses =
                     |service: &Service| service.spec.task.container.secrets.iter().any(|s| s.secret_id == secret.id);
-                fail_if(!self.service_names_where(uses).is_empty(), || format!("secret {} is in use", secret.spec.name))
+                report_violation_if(!self.service_names_where(uses).is_empty(), || {
+                    format!("secret {} is in use", secret.spec.name)
+                })
             }
             Object::Config(config) => {
                 let uses =
                     |service: &Service| service.spec.task.container.configs.iter().any(|c| c.config_id == config.id);
-                fail_if(!self.service_names_where(uses).is_empty(), || format!("config {} is in use", config.spec.name))
+                report_violation_if(!self.service_names_where(uses).is_empty(), || {
+                    format!("config {} is in use", config.spec.name)
+                })
             }
             Object::Network(_)
             | Object::Cluster(_)
@@ -101,7 +105,7 @@ impl Store {
         let issuer = new.certificate.issuer.as_str();
         let signing = self.cluster().map_or("", |cluster| cluster.root_ca.signing_cert_digest());
         let stale = !issuer.is_empty() && issuer != before && !signing.is_empty() && issuer != signing;
-        fail_if(stale, || "the certificate is of a root that does not sign any more".into())
+        report_violation_if(stale, || "the certificate is of a root that does not sign any more".into())
     }
 
     /// Checks that the networks, secrets and configs that a service refers to exist. The user's request was already
@@ -119,35 +123,41 @@ impl Store {
             return Err(format!("network {} not found", gone.target));
         }
         let secret = task.container.secrets.iter().find(|secret| self.secret(secret.secret_id.as_str()).is_none());
-        fail_if(secret.is_some(), || format!("secret not found: {}", secret.map_or("", |s| &s.secret_name)))?;
+        report_violation_if(secret.is_some(), || {
+            format!("secret not found: {}", secret.map_or("", |s| &s.secret_name))
+        })?;
         let config = task.container.configs.iter().find(|config| self.config(config.config_id.as_str()).is_none());
-        fail_if(config.is_some(), || format!("config not found: {}", config.map_or("", |c| &c.config_name)))
+        report_violation_if(config.is_some(), || format!("config not found: {}", config.map_or("", |c| &c.config_name)))
     }
 
     fn require_network_unused(&self, network: &ClusterNetwork) -> InvariantCheckResult {
         let id = network.id.as_str();
         let users =
             self.service_names_where(|service| service.spec.task.networks.iter().any(|config| config.target == id));
-        fail_if(!users.is_empty(), || format!("network {id} is in use by service {}", users.join(", ")))?;
+        report_violation_if(!users.is_empty(), || format!("network {id} is in use by service {}", users.join(", ")))?;
         let container = self.describe_container_on_network(id);
-        fail_if(container.is_some(), || format!("network {id} is in use by {}", container.unwrap_or_default()))
+        report_violation_if(container.is_some(), || {
+            format!("network {id} is in use by {}", container.unwrap_or_default())
+        })
     }
 
     fn require_task_stopped(&self, task: &Task) -> InvariantCheckResult {
         let state = task.status.state;
         let may_run = state >= TaskState::Assigned && !state.is_terminal();
         let reachable = self.node(task.node_id.as_str()).is_some();
-        fail_if(may_run && reachable, || format!("task {} may still run on its node", task.id))
+        report_violation_if(may_run && reachable, || format!("task {} may still run on its node", task.id))
     }
 
     fn reject_network_conflicts(&self, network: &ClusterNetwork) -> InvariantCheckResult {
         let id = network.id.as_str();
         if let Some(name) = name_reserved_by_network(network) {
             let named = self.network_by_name(name);
-            fail_if(named.is_some_and(|named| named.id != network.id), || name_conflict_message("network", name))?;
+            report_violation_if(named.is_some_and(|named| named.id != network.id), || {
+                name_conflict_message("network", name)
+            })?;
         }
         let holder = self.network_id_by_vni(network.vni).filter(|holder| *holder != id);
-        fail_if(holder.is_some(), || format!("VNI {} is taken", network.vni))
+        report_violation_if(holder.is_some(), || format!("VNI {} is taken", network.vni))
     }
 
     fn reject_address_conflicts(&self, wanted: &[(String, IpAddr)], holder: &AddressOwner) -> InvariantCheckResult {
@@ -165,16 +175,18 @@ impl Store {
 fn validate_task_change(old: &Task, new: &Task) -> InvariantCheckResult {
     let id = &old.id;
     let moved = !old.node_id.is_empty() && old.node_id != new.node_id;
-    fail_if(moved, || format!("task {id} must not change its node"))?;
+    report_violation_if(moved, || format!("task {id} must not change its node"))?;
     let other = old.service_id != new.service_id || old.slot != new.slot || old.spec_version != new.spec_version;
-    fail_if(other || old.spec != new.spec, || format!("task {id} must not change its spec"))?;
-    fail_if(new.status.state < old.status.state, || format!("task {id} must not go back in state"))?;
-    fail_if(new.desired_state < old.desired_state, || format!("task {id} must not go back in desired state"))?;
+    report_violation_if(other || old.spec != new.spec, || format!("task {id} must not change its spec"))?;
+    report_violation_if(new.status.state < old.status.state, || format!("task {id} must not go back in state"))?;
+    report_violation_if(new.desired_state < old.desired_state, || {
+        format!("task {id} must not go back in desired state")
+    })?;
     let readdressed = !old.attachments.is_empty() && old.attachments != new.attachments;
-    fail_if(readdressed, || format!("task {id} must not change its addresses"))
+    report_violation_if(readdressed, || format!("task {id} must not change its addresses"))
 }
 
-fn fail_if(broken: bool, text: impl FnOnce() -> String) -> InvariantCheckResult {
+fn report_violation_if(broken: bool, text: impl FnOnce() -> String) -> InvariantCheckResult {
     if broken { Err(text()) } else { Ok(()) }
 }
 

@@ -3,8 +3,8 @@
 use super::cache_mounts::{CacheMountInfo, CacheMounts};
 use super::step_cache;
 use crate::build::BuildStepContainers;
-use crate::common_dependencies::SharedEngineContext;
 use crate::image::ImageStore;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::tag_and_remove_images::{ImageManager, treat_images_as_in_use};
 use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::{Error, Result, Timestamp};

@@ -1,9 +1,9 @@
 //! The containers in which `RUN` steps execute.
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::{
     AttachOptions, AttachedStreams, ContainerIndex, ContainerLifecycle, ContainerStdio, RemoveOptions,
 };
+use crate::shared_engine_context::SharedEngineContext;
 use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::Result;
 use skep_model::container::ContainerSpec;

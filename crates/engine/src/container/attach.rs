@@ -1,6 +1,5 @@
 //! Attaches clients to a process's standard streams.
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::attach_channels::{PendingStdioClient, create_attach_channels};
 use crate::container::index::Container;
 use crate::container::{
@@ -10,6 +9,7 @@ use crate::container::{
 use crate::events::EventBus;
 use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use bytes::{Bytes, BytesMut};
 use skep_model::container::ContainerStatus;
 use skep_model::shim_protocol::{ShimReply, ShimRequest};

@@ -31,7 +31,7 @@ pub(crate) struct Container {
     operations: Arc<tokio::sync::Mutex<LockedContainerState>>,
     /// Clients that attached before the process started.
     pub(crate) pending: Mutex<Vec<PendingStdioClient>>,
-    files: Mutex<InMemoryFileMountState>,
+    files: Mutex<InjectedFilesAvailability>,
     /// The token that aborts a scheduled automatic restart. After it is cancelled, a fresh token takes its place.
     restart: Mutex<CancellationToken>,
     /// Whether an `oom` event was emitted since the container last started.
@@ -43,7 +43,7 @@ pub(crate) struct Container {
 /// The state of a container's injected files, such as secrets, which are mounted into it from memory. They are never
 /// written to disk, so they are lost when the engine exits.
 #[derive(Debug)]
-enum InMemoryFileMountState {
+enum InjectedFilesAvailability {
     Here(Vec<InjectedFile>),
     /// The injected files, such as secrets, were dropped from memory when the container exited. Secrets must not
     /// outlive the process that they were provided for.
@@ -70,7 +70,7 @@ impl Container {
             snapshot: watch::Sender::new(snapshot),
             operations: Arc::default(),
             pending: Mutex::default(),
-            files: Mutex::new(InMemoryFileMountState::Here(files)),
+            files: Mutex::new(InjectedFilesAvailability::Here(files)),
             restart: Mutex::default(),
             oom_reported: AtomicBool::default(),
             shipping: Arc::default(),
@@ -83,8 +83,8 @@ impl Container {
     /// The files are no longer in memory, because the container has exited since they were provided.
     pub(crate) fn injected_files(&self) -> Result<Vec<InjectedFile>> {
         match &*lock_ignoring_poison(&self.files) {
-            InMemoryFileMountState::Here(files) => Ok(files.clone()),
-            InMemoryFileMountState::Forgotten => Err(Error::conflict(
+            InjectedFilesAvailability::Here(files) => Ok(files.clone()),
+            InjectedFilesAvailability::Forgotten => Err(Error::conflict(
                 "the secrets and configs that this container was given for its one run are gone with it",
             )),
         }
@@ -94,8 +94,8 @@ impl Container {
     /// has exited and will not be restarted.
     pub(crate) fn drop_injected_files(&self) {
         let mut files = lock_ignoring_poison(&self.files);
-        if matches!(&*files, InMemoryFileMountState::Here(files) if !files.is_empty()) {
-            *files = InMemoryFileMountState::Forgotten;
+        if matches!(&*files, InjectedFilesAvailability::Here(files) if !files.is_empty()) {
+            *files = InjectedFilesAvailability::Forgotten;
         }
     }
 

@@ -1,10 +1,10 @@
 //! `logs`: streams a container's log to a client.
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::index::ContainerStateSnapshot;
 use crate::container::log_file::{LINES_MAX, follow_log, send_existing_lines};
 use crate::container::{ContainerIndex, LogLine, LogOptions};
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::task_spawner::AsyncTaskSpawner;
 use skep_model::{Error, Result};
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! A container's root file system: an overlay of its writable layer on the image's layers.
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::user::{self, ProcessUser};
 use crate::container::{image_mounts, shim_client, spec};
 use crate::image::ImageStore;
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::detached_mounts::RootfsHandle;
 use skep_model::Result;
 use skep_model::container::ContainerInfo;

@@ -1,6 +1,5 @@
 //! Prepares the run directory of a shim (OCI bundle, configuration, network files) and spawns it.
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::index::Container;
 use crate::container::spec::{self, ContainerNamespaces, HostBindMount, NamespaceSource, confinement};
@@ -13,6 +12,7 @@ use crate::data_dir_permissions;
 use crate::network::endpoints::ContainerNetworkSetup;
 use crate::network::env_for_all_links;
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::sys::process::ShimBinary;
 use skep_model::container::ContainerInfo;

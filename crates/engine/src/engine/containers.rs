@@ -1,11 +1,11 @@
 //! The engine's container operations. `name` is an ID, a unique ID prefix, or a name with or without a slash.
 
 use super::Engine;
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::{
     self, AttachOptions, AttachedStreams, ContainerResourceUsage, LogLine, LogOptions, RemoveOptions, WaitCondition,
     WaitResult,
 };
+use crate::shared_engine_context::SharedEngineContext;
 use futures_util::future::BoxFuture;
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerSpec, Resources, RestartPolicy};

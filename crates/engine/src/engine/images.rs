@@ -33,7 +33,7 @@ impl Engine {
     /// Removes an image like [`Engine::image_remove`], but keeps its untagged parents.
     pub async fn image_remove_keep_parents(&self, name: &str, force: bool) -> Result<Vec<UntaggedOrDeletedImage>> {
         let name = name.to_owned();
-        self.run_image_removal(move |images, in_use| images.remove_keep_parents(&name, force, in_use)).await
+        self.run_image_removal(move |images, in_use| images.remove_image_keeping_parents(&name, force, in_use)).await
     }
 
     /// Removes the named images in one transaction, skipping those that a container uses or the swarm still needs.

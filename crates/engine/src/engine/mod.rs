@@ -13,7 +13,6 @@ mod volume_restore_and_move;
 mod volumes;
 
 use crate::build::ImageBuilder;
-use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::{
     AppArmorProfiles, AppArmorStatus, ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader,
@@ -25,6 +24,7 @@ use crate::netd::Netd;
 use crate::network::NetworkManager;
 use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::tag_and_remove_images::ImageManager;
 use crate::volume::VolumeManager;

@@ -2,7 +2,6 @@
 
 use super::Engine;
 use crate::build::{self, BuildStepContainers, ImageBuilder};
-use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::{
     ContainerFileOperations, ContainerIndex, ContainerLifecycle, ContainerLogReader, ContainerRootfsProvider,
@@ -14,6 +13,7 @@ use crate::netd::Netd;
 use crate::network::{self, NetworkManager};
 use crate::plugin::InstalledPlugins;
 use crate::plugin_manager::PluginManager;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::tag_and_remove_images::ImageManager;
 use crate::volume::VolumeManager;
 use skep_model::Result;

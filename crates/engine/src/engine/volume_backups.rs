@@ -9,7 +9,7 @@ use crate::sys::disk_space::{DiskSpace, FreeSpaceGuard};
 use crate::timeout_stream::IDLE_TIMEOUT;
 use crate::volume::archive;
 use crate::volume::backup_stream_framing::FrameWriter;
-use crate::volume::locks::{LockPurpose, VolumeLock};
+use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, Result};
@@ -120,7 +120,7 @@ impl Engine {
         let names: BTreeSet<String> = request.volumes.iter().cloned().collect();
         let (lock, is_dumped) = match self.lock_and_run_pre_backup_command(request, &names).await? {
             Some(lock) => (lock, true),
-            None => (self.volumes.locks.acquire(LockPurpose::Snapshot, names.clone()).await, false),
+            None => (self.volumes.locks.acquire(VolumeLockPurpose::Snapshot, names.clone()).await, false),
         };
         let stalled = CancellationToken::new();
         let hazards = vec![(stalled.clone(), "the backup was not read for a minute".to_owned())];
@@ -147,7 +147,7 @@ impl Engine {
         if request.command.is_empty() {
             return Ok(None);
         }
-        let lock = self.volumes.locks.acquire(LockPurpose::Dump, names.clone()).await;
+        let lock = self.volumes.locks.acquire(VolumeLockPurpose::Dump, names.clone()).await;
         for user in self.running_containers_with_volumes(names) {
             if !user.name.trim_start_matches('/').starts_with(&request.container_prefix) {
                 continue;

@@ -6,10 +6,10 @@ use crate::dedicated_thread;
 use crate::image::archive_stream::{self, ArchiveStream};
 use crate::sys::disk_space::DiskSpace;
 use crate::timeout_stream::BlockingTimeoutStream;
-use crate::volume::archive::{VolumeMoveCopyPass, VolumeMoveHeader};
+use crate::volume::archive::{VolumeMoveHeader, VolumeTransferOptions};
 use crate::volume::disk_usage::size_on_disk;
 use crate::volume::driver::check_volume_name;
-use crate::volume::locks::LockPurpose;
+use crate::volume::locks::VolumeLockPurpose;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Error, ErrorKind, Result};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +74,7 @@ impl Engine {
         let unpacked = copies.unpack_to_staging_dir(name, &BTreeSet::new(), tar);
         let unpacked =
             unpacked.map_err(|error| Error::from(error).context(format!("volume {name} was not restored")))?;
-        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
+        let _lock = block_on(self.volumes.locks.acquire(VolumeLockPurpose::Replace, [name.to_owned()].into()));
         let restored = self.ensure_destination_volume(name, replaces, BTreeMap::new()).and_then(|data| {
             if !unpacked.has_root {
                 copies.copy_root_dir_attributes(name, &data)?;
@@ -98,7 +98,7 @@ impl Engine {
             return Ok(None);
         }
         let kept = self.generate_name_for_replaced_volume(name);
-        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [kept.clone()].into()));
+        let _lock = block_on(self.volumes.locks.acquire(VolumeLockPurpose::Replace, [kept.clone()].into()));
         let labels = [(REPLACED_LABEL.to_owned(), name.to_owned())].into();
         let replaced = block_on(self.volume_create(&kept, "local", BTreeMap::new(), labels))
             .map_err(|error| error.context(format!("cannot keep the present content of volume {name}")))?;
@@ -141,7 +141,7 @@ impl Engine {
     /// Streams the content of a volume that is moving to another node. A move has two passes: the first sends
     /// everything, and the last sends what has changed since. The last pass fails if a running container uses the
     /// volume.
-    pub async fn send_moving_volume_data(&self, name: &str, pass: VolumeMoveCopyPass) -> Result<ArchiveStream> {
+    pub async fn send_moving_volume_data(&self, name: &str, pass: VolumeTransferOptions) -> Result<ArchiveStream> {
         let VolumeInfo { name, mountpoint, labels, .. } = self.require_local_volume(name).await?;
         if pass.is_last {
             self.check_volume_not_in_use(&name)?;
@@ -162,7 +162,7 @@ impl Engine {
     pub async fn receive_moving_volume_data(
         &self,
         name: &str,
-        pass: VolumeMoveCopyPass,
+        pass: VolumeTransferOptions,
         stream: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<()> {
         check_volume_name(name)?;
@@ -178,7 +178,7 @@ impl Engine {
         .await
     }
 
-    fn unpack_moving_volume_data(&self, name: &str, pass: &VolumeMoveCopyPass, stream: impl Read) -> Result<()> {
+    fn unpack_moving_volume_data(&self, name: &str, pass: &VolumeTransferOptions, stream: impl Read) -> Result<()> {
         let copies = &self.volumes.copies;
         let replaces = VolumeOverwritePolicy::SameMove(&pass.move_id);
         self.check_volume_replaceable(name, replaces)?;
@@ -187,7 +187,7 @@ impl Engine {
             return Ok(());
         }
         labels.insert(MOVE_LABEL.to_owned(), pass.move_id.clone());
-        let _lock = block_on(self.volumes.locks.acquire(LockPurpose::Replace, [name.to_owned()].into()));
+        let _lock = block_on(self.volumes.locks.acquire(VolumeLockPurpose::Replace, [name.to_owned()].into()));
         let received = self
             .ensure_destination_volume(name, replaces, labels)
             .and_then(|data| Ok(copies.swap_in_staged_content(name, &data)?));

@@ -49,7 +49,7 @@ pub use manifest::matches_platform;
 pub(crate) use manifest::{Platform, non_host_platform_or_empty};
 pub use merged_filesystem::MountedImages;
 pub use peer_transfer::{
-    ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection, PeerFetchPermission, PeerLayerSource,
+    ContentAllowedForPeer, ImageConfigAndManifests, ImageOfferedByPeer, PeerConnection, PeerLayerSource,
 };
 pub(crate) use registry::plugin::PulledPlugin;
 pub use remove::ContainersUsingImageFn;
@@ -312,7 +312,7 @@ impl ImageStore {
         &self,
         reference: &str,
         auth: Option<RegistryAuth>,
-    ) -> Result<RemoteDescriptor> {
+    ) -> Result<RegistryManifestSummary> {
         let reference = ImageReference::parse(reference)?.with_default_tag();
         registry::fetch_remote_descriptor(&self.registry_config(), &reference, auth.as_ref()).await
     }
@@ -397,13 +397,13 @@ impl ImageStore {
     }
 
     /// Removes an image like [`ImageStore::remove`], but keeps its untagged parents.
-    pub(crate) fn remove_keep_parents(
+    pub(crate) fn remove_image_keeping_parents(
         &self,
         name: &str,
         force: bool,
         in_use: ContainersUsingImageFn<'_>,
     ) -> Result<Vec<UntaggedOrDeletedImage>> {
-        remove::remove_keep_parents(&self.store, name, force, in_use)
+        remove::remove_image_keeping_parents(&self.store, name, force, in_use)
     }
 
     /// Removes the named images, skipping those that cannot be removed.
@@ -484,7 +484,7 @@ async fn run_on_blocking_pool<T: Send + 'static>(work: impl FnOnce() -> ImageRes
 
 /// The manifest digest and platforms that a registry reports for an image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RemoteDescriptor {
+pub struct RegistryManifestSummary {
     pub media_type: String,
     pub digest: String,
     pub size: u64,

@@ -55,7 +55,7 @@ pub struct ImageOfferedByPeer {
 
 /// The content that another node is allowed to fetch from this store.
 #[derive(Debug, Clone, Copy)]
-pub enum PeerFetchPermission<'a> {
+pub enum ContentAllowedForPeer<'a> {
     /// A whole image, given by its ID.
     Image(&'a str),
     /// The layers of the image with this registry digest.
@@ -97,7 +97,7 @@ impl ImageStore {
     /// Lists the complete images in the store, in the form reported to the swarm's leader.
     pub fn image_inventory(&self) -> Vec<ImageOnNode> {
         let index = self.store.index();
-        inventory_entries(&index, index.images())
+        describe_images_for_leader(&index, index.images())
     }
 
     /// Returns when an image was last pulled, loaded, imported or committed on this node. Returns `Timestamp::NEVER`
@@ -110,16 +110,20 @@ impl ImageStore {
     /// result is empty if there is no such image.
     pub fn inventory_entries_for_image(&self, name: &str) -> Vec<ImageOnNode> {
         let index = self.store.index();
-        inventory_entries(&index, index.find_by_reference(name).into_iter())
+        describe_images_for_leader(&index, index.find_by_reference(name).into_iter())
     }
 
     /// Serves another node's requests on `stream` until that node closes it. Only the image or layers that `granted`
     /// names are served.
-    pub async fn send_to_peer(&self, granted: PeerFetchPermission<'_>, stream: Box<dyn PeerConnection>) -> Result<()> {
-        let (PeerFetchPermission::Image(digest) | PeerFetchPermission::LayersOf(digest)) = granted;
+    pub async fn send_to_peer(
+        &self,
+        granted: ContentAllowedForPeer<'_>,
+        stream: Box<dyn PeerConnection>,
+    ) -> Result<()> {
+        let (ContentAllowedForPeer::Image(digest) | ContentAllowedForPeer::LayersOf(digest)) = granted;
         let store = Arc::clone(&self.store);
         let digest = Digest::parse(digest)?;
-        let is_whole = matches!(granted, PeerFetchPermission::Image(_));
+        let is_whole = matches!(granted, ContentAllowedForPeer::Image(_));
         let pinned = is_whole.then(|| save::resolve_images_to_save(&store, &[digest.to_string()])).transpose()?;
         let mut stream = BlockingTimeoutStream::new(stream);
         let _cancel = stream.cancel.clone().drop_guard();
@@ -164,9 +168,12 @@ impl ImageStore {
     }
 }
 
-fn inventory_entries<'a>(index: &ImageIndex, images: impl Iterator<Item = &'a Arc<StoredImage>>) -> Vec<ImageOnNode> {
+fn describe_images_for_leader<'a>(
+    index: &ImageIndex,
+    images: impl Iterator<Item = &'a Arc<StoredImage>>,
+) -> Vec<ImageOnNode> {
     let images = images.filter(|image| image.config.comment != PLUGIN_COMMENT);
-    let inventory_entries = images.filter(|image| index.image_if_complete(&image.id).is_some()).map(|image| {
+    let describe_images_for_leader = images.filter(|image| index.image_if_complete(&image.id).is_some()).map(|image| {
         let config = &image.config;
         let content = serde_json::to_vec(&(&config.architecture, &config.rootfs.diff_ids, &config.config));
         ImageOnNode {
@@ -179,7 +186,7 @@ fn inventory_entries<'a>(index: &ImageIndex, images: impl Iterator<Item = &'a Ar
             size: image.chain.iter().filter_map(|id| index.layer(id)).map(|layer| layer.size).sum(),
         }
     });
-    inventory_entries.collect()
+    describe_images_for_leader.collect()
 }
 
 fn transfer_error(error: io::Error) -> ImageError {

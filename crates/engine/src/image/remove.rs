@@ -51,7 +51,7 @@ pub(crate) fn remove_image_or_tag(
 }
 
 /// Removes a name or an image like [`remove_image_or_tag`], but keeps untagged parents. Blocking.
-pub(crate) fn remove_keep_parents(
+pub(crate) fn remove_image_keeping_parents(
     store: &ContentStore,
     name: &str,
     force: bool,

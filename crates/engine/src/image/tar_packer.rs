@@ -66,7 +66,7 @@ impl Default for VolumePackOptions {
 }
 
 /// The kind of directory being packed.
-pub(crate) enum SourceDirectoryKind {
+pub(crate) enum PackedDirectoryKind {
     /// An image layer. Overlayfs whiteouts and opaque directories become `.wh.` entries.
     Layer {
         /// Paths to exclude.
@@ -101,7 +101,7 @@ pub(crate) fn pack_layer_excluding_paths<W: Write>(
     out: W,
 ) -> ImageResult<W> {
     let root = dir_walk::open_root_dir(directory)?;
-    let mut packer = TarPacker::new(SourceDirectoryKind::Layer { without }, out);
+    let mut packer = TarPacker::new(PackedDirectoryKind::Layer { without }, out);
     packer.pack_contents(root.as_fd())?;
     packer.finish()
 }
@@ -116,12 +116,12 @@ pub(crate) fn pack_container_dirs<'a, W: Write>(
     trees: impl Iterator<Item = (&'a OwnedFd, ContainerPackOptions)>,
     out: W,
 ) -> ImageResult<W> {
-    let mut packer = TarPacker::new(SourceDirectoryKind::Layer { without: BTreeSet::new() }, out);
+    let mut packer = TarPacker::new(PackedDirectoryKind::Layer { without: BTreeSet::new() }, out);
     for (directory, files) in trees {
         let stat =
             rustix::fs::fstat(directory).map_err(|e| ImageError::wrap_file_error("reading", &files.place)(e.into()))?;
         let mut name = files.name.as_os_str().to_owned();
-        packer.content = SourceDirectoryKind::Container(files);
+        packer.content = PackedDirectoryKind::Container(files);
         if !name.is_empty() {
             name.push(if name == "/" { "" } else { "/" });
             let header = header_from_stat(&stat, EntryType::Directory);
@@ -144,7 +144,7 @@ pub(crate) fn pack_volume<W: Write>(directory: &Path, options: VolumePackOptions
     let name = OsStr::new(".");
     let parent = root.as_fd();
     let stat = rustix::fs::fstat(&root).map_err(|e| ImageError::wrap_file_error("reading", directory)(e.into()))?;
-    let mut packer = TarPacker::new(SourceDirectoryKind::Volume(options), out);
+    let mut packer = TarPacker::new(PackedDirectoryKind::Volume(options), out);
     packer.pack_directory(&WalkEntry { path: Path::new(name), parent, name, stat })?;
     packer.pack_contents(parent)?;
     packer.finish()
@@ -159,20 +159,20 @@ pub(crate) fn pack_container_file<W: Write>(
 ) -> ImageResult<W> {
     let stat = rustix::fs::statat(parent, base, AtFlags::SYMLINK_NOFOLLOW);
     let stat = stat.map_err(|e| ImageError::wrap_file_error("reading", &files.place)(e.into()))?;
-    let mut packer = TarPacker::new(SourceDirectoryKind::Container(files), out);
+    let mut packer = TarPacker::new(PackedDirectoryKind::Container(files), out);
     packer.pack_entry(&WalkEntry { path: Path::new(""), parent: parent.as_fd(), name: base, stat })?;
     packer.finish()
 }
 
 struct TarPacker<W: Write> {
     builder: tar::Builder<AbortableWriter<W>>,
-    content: SourceDirectoryKind,
+    content: PackedDirectoryKind,
     /// The first archive name of each hard-linked file, by device and inode.
     seen: HashMap<(u64, u64), PathBuf>,
 }
 
 impl<W: Write> TarPacker<W> {
-    fn new(content: SourceDirectoryKind, out: W) -> Self {
+    fn new(content: PackedDirectoryKind, out: W) -> Self {
         let builder = tar::Builder::new(AbortableWriter { inner: out, is_broken: false });
         Self { builder, content, seen: HashMap::new() }
     }
@@ -199,12 +199,12 @@ impl<W: Write> TarPacker<W> {
     /// Called before descending into a directory. Returns whether to pack its content.
     fn enter_directory(&mut self, path: &Path, directory: BorrowedFd<'_>) -> ImageResult<bool> {
         match &self.content {
-            SourceDirectoryKind::Layer { .. } if is_opaque_dir(directory) => {
+            PackedDirectoryKind::Layer { .. } if is_opaque_dir(directory) => {
                 self.write_whiteout(&path.join(whiteout::OPAQUE_NAME)).map(|()| true)
             }
-            SourceDirectoryKind::Layer { .. } | SourceDirectoryKind::Volume(_) => Ok(true),
-            SourceDirectoryKind::Container(_) if path.as_os_str().is_empty() => Ok(!is_on_pseudo_filesystem(directory)),
-            SourceDirectoryKind::Container(files) => {
+            PackedDirectoryKind::Layer { .. } | PackedDirectoryKind::Volume(_) => Ok(true),
+            PackedDirectoryKind::Container(_) if path.as_os_str().is_empty() => Ok(!is_on_pseudo_filesystem(directory)),
+            PackedDirectoryKind::Container(files) => {
                 let is_covered = files.without_mounts && is_mount_point(directory, Path::new("")).unwrap_or(false);
                 Ok(!is_covered && !is_pseudo_fs_directory(&files.place.join(path), directory))
             }
@@ -212,7 +212,7 @@ impl<W: Write> TarPacker<W> {
     }
 
     fn pack_entry(&mut self, node: &WalkEntry<'_>) -> ImageResult<()> {
-        if let SourceDirectoryKind::Layer { without } = &self.content {
+        if let PackedDirectoryKind::Layer { without } = &self.content {
             if without.contains(node.path) {
                 return Ok(());
             }
@@ -225,7 +225,7 @@ impl<W: Write> TarPacker<W> {
         }
         let is_special = !matches!(node.file_type(), FileType::RegularFile | FileType::Directory | FileType::Socket);
         if is_special
-            && matches!(self.content, SourceDirectoryKind::Volume(_))
+            && matches!(self.content, PackedDirectoryKind::Volume(_))
             && self.try_pack_hard_link(node.path, &node.stat)?
         {
             return Ok(());
@@ -252,9 +252,9 @@ impl<W: Write> TarPacker<W> {
     /// Returns the name that a directory entry gets in the archive.
     fn name_in_archive(&self, node: &WalkEntry<'_>) -> PathBuf {
         match &self.content {
-            SourceDirectoryKind::Layer { .. } | SourceDirectoryKind::Volume(_) => node.path.to_owned(),
-            SourceDirectoryKind::Container(files) if node.path.as_os_str().is_empty() => files.name.clone(),
-            SourceDirectoryKind::Container(files) => files.name.join(node.path),
+            PackedDirectoryKind::Layer { .. } | PackedDirectoryKind::Volume(_) => node.path.to_owned(),
+            PackedDirectoryKind::Container(files) if node.path.as_os_str().is_empty() => files.name.clone(),
+            PackedDirectoryKind::Container(files) => files.name.join(node.path),
         }
     }
 
@@ -262,8 +262,8 @@ impl<W: Write> TarPacker<W> {
     /// image layers never get one, because a layer's tar must stay identical across skep versions.
     fn pax_mtime_records(&self, node: &WalkEntry<'_>) -> Vec<(String, Vec<u8>)> {
         match (&self.content, node.stat.st_mtime, node.stat.st_mtime_nsec) {
-            (SourceDirectoryKind::Layer { .. }, ..) => Vec::new(),
-            (SourceDirectoryKind::Volume(_), seconds @ 0.., nanos) => {
+            (PackedDirectoryKind::Layer { .. }, ..) => Vec::new(),
+            (PackedDirectoryKind::Volume(_), seconds @ 0.., nanos) => {
                 vec![("mtime".into(), format!("{seconds}.{nanos:09}").into())]
             }
             _ => pax_record_for_negative_mtime(&node.stat),
@@ -313,13 +313,13 @@ impl<W: Write> TarPacker<W> {
 
     fn pack_regular_file(&mut self, node: &WalkEntry<'_>) -> ImageResult<()> {
         let name = self.name_in_archive(node);
-        if let SourceDirectoryKind::Volume(VolumePackOptions { skip, .. }) = &mut self.content
+        if let PackedDirectoryKind::Volume(VolumePackOptions { skip, .. }) = &mut self.content
             && node.stat.st_nlink == 1
             && skip(node.path, &node.stat)
         {
             return Ok(());
         }
-        if let SourceDirectoryKind::Container(ContainerPackOptions { without_mounts: true, .. }) = &self.content
+        if let PackedDirectoryKind::Container(ContainerPackOptions { without_mounts: true, .. }) = &self.content
             && is_mount_point(node.parent, Path::new(node.name)).unwrap_or(false)
         {
             return self.write_entry(
@@ -345,7 +345,7 @@ impl<W: Write> TarPacker<W> {
         }
         let file = File::from(fd);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
-        if let SourceDirectoryKind::Volume(options) = &mut self.content
+        if let PackedDirectoryKind::Volume(options) = &mut self.content
             && size <= options.sparse_bytes_max
             && let Some(pieces) =
                 sparse_tar_writer::data_ranges_if_sparse(&file, &stat).map_err(|e| pack_error(node, e))?
@@ -381,11 +381,11 @@ impl<W: Write> TarPacker<W> {
 
     /// Whether files in the source directory can change while it is being packed.
     fn may_files_change_while_packing(&self) -> bool {
-        !matches!(self.content, SourceDirectoryKind::Layer { .. })
+        !matches!(self.content, PackedDirectoryKind::Layer { .. })
     }
 
     fn is_packing_container(&self) -> bool {
-        matches!(self.content, SourceDirectoryKind::Container(_))
+        matches!(self.content, PackedDirectoryKind::Container(_))
     }
 
     /// Opens a directory entry for reading. Returns `None` if the entry has disappeared. Also returns `None` for a
@@ -465,7 +465,7 @@ impl<W: Write> TarPacker<W> {
         xattrs: &[(String, Vec<u8>)],
         content: impl Read,
     ) -> ImageResult<()> {
-        if let SourceDirectoryKind::Container(ContainerPackOptions { users: Some(users), .. }) = &self.content {
+        if let PackedDirectoryKind::Container(ContainerPackOptions { users: Some(users), .. }) = &self.content {
             for (id, set) in [
                 (header.uid(), Header::set_uid as fn(&mut Header, u64)),
                 (header.gid(), Header::set_gid as fn(&mut Header, u64)),

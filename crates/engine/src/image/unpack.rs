@@ -287,17 +287,17 @@ impl<'a> TarUnpacker<'a> {
 
     /// Removes any existing entry named `base` from the directory being unpacked into. A subdirectory is kept if
     /// `keep_directory` is set.
-    fn remove_existing_entry(&self, base: &OsStr, keep_directory: bool) -> io::Result<ExistingEntryKind> {
+    fn remove_existing_entry(&self, base: &OsStr, keep_directory: bool) -> io::Result<ExistingFileAtTargetPath> {
         let parent = self.parent_dir_fd()?;
-        let Some(stat) = stat_if_exists(parent, base)? else { return Ok(ExistingEntryKind::Free) };
+        let Some(stat) = stat_if_exists(parent, base)? else { return Ok(ExistingFileAtTargetPath::Free) };
         let is_directory = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
         if is_directory && keep_directory {
-            return Ok(ExistingEntryKind::Directory);
+            return Ok(ExistingFileAtTargetPath::Directory);
         }
         self.recorder.map_or(Ok(()), OriginalTarRecorder::switch_to_compressing_whole_tar)?;
         dir_walk::remove_tree(parent, base)?;
         let hidden = FileType::from_raw_mode(stat.st_mode) == FileType::CharacterDevice && stat.st_rdev == 0;
-        Ok(if hidden { ExistingEntryKind::Whiteout } else { ExistingEntryKind::Free })
+        Ok(if hidden { ExistingFileAtTargetPath::Whiteout } else { ExistingFileAtTargetPath::Free })
     }
 
     fn create_directory(
@@ -305,15 +305,15 @@ impl<'a> TarUnpacker<'a> {
         path: &Path,
         base: &OsStr,
         attributes: &TarEntryAttributes,
-        room: ExistingEntryKind,
+        room: ExistingFileAtTargetPath,
     ) -> io::Result<()> {
         let parent = self.parent_dir_fd()?;
-        if room != ExistingEntryKind::Directory {
+        if room != ExistingFileAtTargetPath::Directory {
             rustix::fs::mkdirat(parent, base, IMPLIED_DIRECTORY_MODE)?;
         }
         let fd = open_nofollow(parent, base)?;
         apply_attributes(fd.as_fd(), attributes)?;
-        if room == ExistingEntryKind::Whiteout && !self.is_volume {
+        if room == ExistingFileAtTargetPath::Whiteout && !self.is_volume {
             set_opaque_xattr(fd.as_fd())?;
         }
         self.directories.push((path.to_owned(), attributes.modified, attributes.default_acl.clone()));
@@ -416,7 +416,7 @@ impl<'a> TarUnpacker<'a> {
 
 /// What is at a path before a tar entry is unpacked there: nothing, a directory or a whiteout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ExistingEntryKind {
+enum ExistingFileAtTargetPath {
     Free,
     Directory,
     Whiteout,

@@ -5,7 +5,7 @@ use crate::network::default_route_endpoint::{
     can_publish_ports, endpoints_in_interface_order, select_default_route_endpoint,
 };
 use crate::network::endpoint_config::{network_mode_has_endpoints, requested_interface_name};
-use crate::network::etc_files::{self, DnsSettings, UpstreamDnsNetns};
+use crate::network::etc_files::{self, DnsForwardingNamespace, DnsSettings};
 use crate::network::host_port_allocator::PortBindings;
 use crate::network::{
     FindContainerFn, NetworkManager, NetworkTable, OPTION_PUBLISH_ADDRESS, host_resolv_conf, legacy_links,
@@ -319,10 +319,12 @@ fn default_publish_address(
     (!address.is_unspecified()).then_some(address)
 }
 
-fn netns_for_upstream_dns(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> UpstreamDnsNetns {
+fn netns_for_upstream_dns(mode: &str, endpoints: &BTreeMap<String, EndpointInfo>) -> DnsForwardingNamespace {
     match mode {
-        "host" => UpstreamDnsNetns::Host,
-        _ => UpstreamDnsNetns::Own { ipv6: endpoints.values().any(|attachment| attachment.ipv6_address.is_some()) },
+        "host" => DnsForwardingNamespace::Host,
+        _ => {
+            DnsForwardingNamespace::Own { ipv6: endpoints.values().any(|attachment| attachment.ipv6_address.is_some()) }
+        }
     }
 }
 

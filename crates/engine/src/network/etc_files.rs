@@ -51,7 +51,7 @@ pub(crate) struct DnsSettings {
 
 /// The network namespace from which a container queries the host's DNS servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UpstreamDnsNetns {
+pub(crate) enum DnsForwardingNamespace {
     /// The host's network namespace.
     Host,
     /// The container's own network namespace, with or without IPv6.
@@ -71,7 +71,7 @@ pub(crate) fn resolv_conf_for_embedded_dns(host_file: &ResolvConf, settings: &Dn
 pub(crate) fn resolv_conf_for_host_dns(
     host_file: &ResolvConf,
     settings: &DnsSettings,
-    from: UpstreamDnsNetns,
+    from: DnsForwardingNamespace,
 ) -> String {
     let mut servers: Vec<String> = settings.servers.iter().map(IpAddr::to_string).collect();
     if falls_back_to_public_dns(host_file, settings, from) {
@@ -90,17 +90,21 @@ pub(crate) fn resolv_conf_for_host_dns(
 
 /// Whether a container falls back to public DNS servers because it cannot reach any of the host's DNS servers. All its
 /// queries, including those for internal names, then go to the public servers.
-pub(crate) fn falls_back_to_public_dns(host_file: &ResolvConf, settings: &DnsSettings, from: UpstreamDnsNetns) -> bool {
+pub(crate) fn falls_back_to_public_dns(
+    host_file: &ResolvConf,
+    settings: &DnsSettings,
+    from: DnsForwardingNamespace,
+) -> bool {
     // On the host's network, a file without servers works the same as it does for the host.
-    from != UpstreamDnsNetns::Host
+    from != DnsForwardingNamespace::Host
         && settings.servers.is_empty()
         && !host_file.servers.iter().any(|server| is_nameserver_reachable(server, from))
 }
 
-fn is_nameserver_reachable(server: &NameServer, from: UpstreamDnsNetns) -> bool {
+fn is_nameserver_reachable(server: &NameServer, from: DnsForwardingNamespace) -> bool {
     match from {
-        UpstreamDnsNetns::Host => true,
-        UpstreamDnsNetns::Own { ipv6 } => {
+        DnsForwardingNamespace::Host => true,
+        DnsForwardingNamespace::Own { ipv6 } => {
             !server.address.is_loopback() && !server.is_link_local() && (ipv6 || server.address.is_ipv4())
         }
     }
@@ -133,9 +137,9 @@ mod tests {
     use super::*;
 
     const HOST: &str = "# x\nnameserver 127.0.0.53\nnameserver 10.0.0.2\nsearch corp.example\noptions edns0\n";
-    const OWN: UpstreamDnsNetns = UpstreamDnsNetns::Own { ipv6: false };
+    const OWN: DnsForwardingNamespace = DnsForwardingNamespace::Own { ipv6: false };
 
-    fn of_host(file: &str, settings: &DnsSettings, from: UpstreamDnsNetns) -> String {
+    fn of_host(file: &str, settings: &DnsSettings, from: DnsForwardingNamespace) -> String {
         resolv_conf_for_host_dns(&ResolvConf::parse(file.as_bytes()), settings, from)
     }
 
@@ -153,7 +157,7 @@ mod tests {
         for out_of_reach in ["127.0.0.1", "::1", "fe80::1%eth0", "2001:db8::53"] {
             assert_eq!(of_host(&format!("nameserver {out_of_reach}\n"), &nothing, OWN), public, "{out_of_reach}");
         }
-        let dual = UpstreamDnsNetns::Own { ipv6: true };
+        let dual = DnsForwardingNamespace::Own { ipv6: true };
         assert_eq!(of_host("nameserver 2001:db8::53\n", &nothing, dual), "nameserver 2001:db8::53\n");
         let settings =
             DnsSettings { servers: vec!["1.1.1.1".parse().unwrap()], search: vec![".".into()], options: vec![] };
@@ -163,9 +167,12 @@ mod tests {
     #[test]
     fn the_hosts_network_has_the_hosts_servers() {
         let nothing = DnsSettings::default();
-        assert!(of_host(HOST, &nothing, UpstreamDnsNetns::Host).starts_with("nameserver 127.0.0.53\n"));
-        assert_eq!(of_host("nameserver fe80::1%eth0\n", &nothing, UpstreamDnsNetns::Host), "nameserver fe80::1%eth0\n");
-        assert_eq!(of_host("", &nothing, UpstreamDnsNetns::Host), "");
+        assert!(of_host(HOST, &nothing, DnsForwardingNamespace::Host).starts_with("nameserver 127.0.0.53\n"));
+        assert_eq!(
+            of_host("nameserver fe80::1%eth0\n", &nothing, DnsForwardingNamespace::Host),
+            "nameserver fe80::1%eth0\n"
+        );
+        assert_eq!(of_host("", &nothing, DnsForwardingNamespace::Host), "");
     }
 
     #[test]

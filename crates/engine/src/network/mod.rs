@@ -20,12 +20,12 @@ pub(crate) use legacy_links::{check_linked_containers_exist, env_for_all_links};
 pub(crate) use networks_file_repair::repair_networks_file;
 pub use skep_model::network_state::GATEWAY_NETWORK;
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::events::EventBus;
 use crate::id::generate_id;
 use crate::mutex::lock_ignoring_poison;
 use crate::netd::Netd;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::state_file;
 use host_port_allocator::HostPortTable;
 use ipam::AddressAllocator;

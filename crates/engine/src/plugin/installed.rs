@@ -4,10 +4,10 @@
 
 use super::client::{PluginAddress, PluginClient};
 use super::config::{self, PluginConfig, PluginSettings};
-use crate::common_dependencies::SharedEngineContext;
 use crate::dir_cleanup::{has_removal_suffix, list_subdirectories, remove_dir_tree};
 use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::state_file::{self, UnreadableFileError};
 use serde::{Deserialize, Serialize};
 use skep_model::id::ContainerId;

@@ -52,12 +52,12 @@ struct MountResponse {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct CapabilitiesResponse {
-    capabilities: DriverScope,
+    capabilities: VolumeDriverCapabilities,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct DriverScope {
+struct VolumeDriverCapabilities {
     scope: String,
 }
 

@@ -5,7 +5,6 @@
 
 mod lifecycle;
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::{ContainerIndex, ContainerLifecycle, ContainerLogReader, RemoveOptions};
 use crate::events::EventBus;
 use crate::id::generate_id;
@@ -13,6 +12,7 @@ use crate::image::{NewImage, PLUGIN_COMMENT, RegistryAuth, decompress, unpack};
 use crate::paths::EnginePaths;
 use crate::plugin::{InstalledPlugins, PluginConfig, PluginInfo, Privilege, config, run_dir};
 use crate::progress::ProgressSender;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::tag_and_remove_images::ImageManager;
 use crate::task_spawner::AsyncTaskSpawner;
 use crate::volume::VolumeManager;

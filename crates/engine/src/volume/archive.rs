@@ -44,7 +44,7 @@ type InodeAndCtimeByPath = BTreeMap<PathBuf, InodeAndCtime>;
 /// One of the two copy passes that move a volume to another node. The first copies everything, and the last copies what
 /// has changed since.
 #[derive(Debug, Clone)]
-pub struct VolumeMoveCopyPass {
+pub struct VolumeTransferOptions {
     pub move_id: String,
     pub is_last: bool,
     /// Whether the receiver is known to accept sparse files of any size.
@@ -95,7 +95,7 @@ impl VolumeTransfers {
         &self,
         (volume, data): (&str, &Path),
         preamble: &VolumeMoveHeader,
-        pass: &VolumeMoveCopyPass,
+        pass: &VolumeTransferOptions,
         mut out: W,
     ) -> ImageResult<W> {
         let id = &pass.move_id;

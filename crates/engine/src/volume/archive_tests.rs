@@ -30,7 +30,7 @@ fn the_second_pass_sends_only_changes_and_the_copy_is_exact() {
     }
     let copies = VolumeTransfers::new(directory.path().to_owned());
     let pass = |is_last| {
-        let pass = VolumeMoveCopyPass { move_id: "move".into(), is_last, has_no_sparse_limit: true };
+        let pass = VolumeTransferOptions { move_id: "move".into(), is_last, has_no_sparse_limit: true };
         copies.send_volume_copy_pass(("v", &from), &VolumeMoveHeader::default(), &pass, Vec::new()).unwrap()
     };
     copies.receive_volume_copy_pass("v", &pass(false)[..]).unwrap();

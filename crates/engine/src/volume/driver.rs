@@ -21,7 +21,7 @@ pub(crate) enum VolumeDriver {
 
 /// A request to find or create a volume.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct VolumeRequest {
+pub(crate) struct FindOrCreateVolumeRequest {
     /// The volume's name; empty to generate one.
     pub(crate) name: String,
     /// The name of the volume driver. If it is empty, an existing volume matches whatever its driver is, and a new
@@ -83,7 +83,7 @@ impl VolumeManager {
     /// The name belongs to another driver's volume, or the driver rejects the options.
     pub(crate) async fn find_or_create(
         &self,
-        wanted: VolumeRequest,
+        wanted: FindOrCreateVolumeRequest,
         owner: Option<&ContainerId>,
     ) -> Result<(VolumeInfo, bool)> {
         let use_for = match owner {

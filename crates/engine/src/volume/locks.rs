@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 /// The purpose of a lock on volumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LockPurpose {
+pub(crate) enum VolumeLockPurpose {
     /// A container that mounts the volumes is starting.
     Start,
     /// A backup is reading the volumes, and all writes to them must wait.
@@ -22,13 +22,13 @@ pub(crate) enum LockPurpose {
 
 #[derive(Debug)]
 struct LockRequest {
-    purpose: LockPurpose,
+    purpose: VolumeLockPurpose,
     volumes: BTreeSet<String>,
 }
 
 impl LockRequest {
     fn conflicts_with(&self, other: &Self) -> bool {
-        use LockPurpose::{Dump, Snapshot, Start};
+        use VolumeLockPurpose::{Dump, Snapshot, Start};
         let can_share =
             matches!((self.purpose, other.purpose), (Start, Start | Dump) | (Dump, Start) | (Snapshot, Snapshot));
         !can_share && !self.volumes.is_disjoint(&other.volumes)
@@ -52,7 +52,7 @@ pub(crate) struct VolumeLock {
 
 impl VolumeLockTable {
     /// Locks the volumes, waiting until all earlier conflicting requests are released.
-    pub(crate) async fn acquire(&self, purpose: LockPurpose, volumes: BTreeSet<String>) -> VolumeLock {
+    pub(crate) async fn acquire(&self, purpose: VolumeLockPurpose, volumes: BTreeSet<String>) -> VolumeLock {
         let lock = VolumeLock { queue: self.queue.clone(), request: Arc::new(LockRequest { purpose, volumes }) };
         self.queue.send_modify(|queue| queue.push(Arc::clone(&lock.request)));
         let mut changes = self.queue.subscribe();
@@ -82,11 +82,11 @@ impl Drop for VolumeLock {
 
 #[cfg(test)]
 mod tests {
-    use super::LockPurpose::{Dump, Replace, Snapshot, Start};
+    use super::VolumeLockPurpose::{Dump, Replace, Snapshot, Start};
     use super::*;
     use futures_util::FutureExt;
 
-    fn try_acquire(locks: &VolumeLockTable, purpose: LockPurpose, volumes: &[&str]) -> Option<VolumeLock> {
+    fn try_acquire(locks: &VolumeLockTable, purpose: VolumeLockPurpose, volumes: &[&str]) -> Option<VolumeLock> {
         locks.acquire(purpose, volumes.iter().map(|name| (*name).to_owned()).collect()).now_or_never()
     }
 

@@ -14,12 +14,12 @@ mod password_options;
 mod records;
 mod sshfs;
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::events::EventBus;
 use crate::plugin::{InstalledPlugins, PluginSearchPath};
+use crate::shared_engine_context::SharedEngineContext;
 use crate::task_spawner::AsyncTaskSpawner;
-pub use archive::VolumeMoveCopyPass;
-use driver::VolumeRequest;
+pub use archive::VolumeTransferOptions;
+use driver::FindOrCreateVolumeRequest;
 use records::VolumeRecordStore;
 use skep_model::volume::VolumeInfo;
 use skep_model::{Result, Timestamp};
@@ -69,7 +69,7 @@ impl VolumeManager {
         options: BTreeMap<String, String>,
         labels: BTreeMap<String, String>,
     ) -> Result<VolumeInfo> {
-        let wanted = VolumeRequest { name: name.to_owned(), driver: driver.to_owned(), options, labels };
+        let wanted = FindOrCreateVolumeRequest { name: name.to_owned(), driver: driver.to_owned(), options, labels };
         Ok(self.find_or_create(wanted, None).await?.0)
     }
 

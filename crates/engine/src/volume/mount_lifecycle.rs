@@ -28,7 +28,7 @@ const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, PartialEq, Eq)]
-enum MountState {
+enum VolumeMountHealth {
     Free,
     Mounted,
     /// The FUSE process or remote server behind the mount is gone.
@@ -132,9 +132,9 @@ impl VolumeManager {
     async fn mount_volume(&self, volume: &VolumeInfo) -> Result<()> {
         let at = self.records.mount_dirs.mount_point(&volume.name);
         match probe_mount_state(&at).await? {
-            MountState::Mounted => return Ok(()),
-            MountState::Dead => unmount_all(&at).await?,
-            MountState::Free => {}
+            VolumeMountHealth::Mounted => return Ok(()),
+            VolumeMountHealth::Dead => unmount_all(&at).await?,
+            VolumeMountHealth::Free => {}
         }
         match self.driver_for_volume(volume)? {
             VolumeDriver::Local => {
@@ -175,15 +175,15 @@ fn volume_names(info: &ContainerInfo) -> BTreeSet<&str> {
     info.mounts.iter().map(|point| point.name.as_str()).filter(|name| !name.is_empty()).collect()
 }
 
-async fn probe_mount_state(at: &Path) -> Result<MountState> {
+async fn probe_mount_state(at: &Path) -> Result<VolumeMountHealth> {
     let path = at.to_owned();
     let looked = dedicated_thread::run_with_timeout(UNMOUNT_TIMEOUT, "mount", move || {
         rustix::fs::statx(rustix::fs::CWD, &path, AtFlags::empty(), StatxFlags::TYPE)
     });
     match looked.await? {
-        Ok(found) if found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => Ok(MountState::Mounted),
-        Ok(_) | Err(rustix::io::Errno::NOENT) => Ok(MountState::Free),
-        Err(_) => Ok(MountState::Dead),
+        Ok(found) if found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) => Ok(VolumeMountHealth::Mounted),
+        Ok(_) | Err(rustix::io::Errno::NOENT) => Ok(VolumeMountHealth::Free),
+        Err(_) => Ok(VolumeMountHealth::Dead),
     }
 }
 

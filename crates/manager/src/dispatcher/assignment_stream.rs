@@ -172,12 +172,12 @@ fn diff_assignments(
         true => Item::Secret(encode(secret)),
         false => Item::SecretContent(Content { id: secret.id.0.clone(), version: secret.meta.version }),
     };
-    push_updated_objects(&before.secrets, &after.secrets, PartialEq::eq, secret_item, &mut changes);
+    append_updates_to_delta(&before.secrets, &after.secrets, PartialEq::eq, secret_item, &mut changes);
     let config_item = |config: &Config| match room.try_reserve(config.spec.data.len()) {
         true => Item::Config(encode(config)),
         false => Item::ConfigContent(Content { id: config.id.0.clone(), version: config.meta.version }),
     };
-    push_updated_objects(&before.configs, &after.configs, PartialEq::eq, config_item, &mut changes);
+    append_updates_to_delta(&before.configs, &after.configs, PartialEq::eq, config_item, &mut changes);
     changes.extend(network.map(|item| AssignmentChange { action: Action::Update.into(), item: Some(item) }));
     if before.proxy != after.proxy {
         changes.push(AssignmentChange {
@@ -185,33 +185,33 @@ fn diff_assignments(
             item: Some(Item::ProxyTable(encode(&after.proxy))),
         });
     }
-    push_updated_objects(
+    append_updates_to_delta(
         &before.tasks,
         &after.tasks,
         is_same_assignment,
         |task| Item::Task(encode(task)),
         &mut changes,
     );
-    push_removed_objects(&before.tasks, &after.tasks, |task| Item::Task(encode(task)), &mut changes);
+    append_removals_to_delta(&before.tasks, &after.tasks, |task| Item::Task(encode(task)), &mut changes);
     // The receiver needs only the id of a removed object, so a secret's data is not sent again.
     let secret_name = |secret: &Secret| {
         let mut bare = Secret { id: secret.id.clone(), ..Default::default() };
         bare.spec.name.clone_from(&secret.spec.name);
         Item::Secret(encode(&bare))
     };
-    push_removed_objects(&before.secrets, &after.secrets, secret_name, &mut changes);
+    append_removals_to_delta(&before.secrets, &after.secrets, secret_name, &mut changes);
     let config_name = |config: &Config| {
         let mut bare = Config { id: config.id.clone(), ..Default::default() };
         bare.spec.name.clone_from(&config.spec.name);
         Item::Config(encode(&bare))
     };
-    push_removed_objects(&before.configs, &after.configs, config_name, &mut changes);
+    append_removals_to_delta(&before.configs, &after.configs, config_name, &mut changes);
     changes
 }
 
 type ObjectsById<T> = BTreeMap<String, Arc<T>>;
 
-fn push_updated_objects<T>(
+fn append_updates_to_delta<T>(
     before: &ObjectsById<T>,
     after: &ObjectsById<T>,
     same: fn(&T, &T) -> bool,
@@ -226,7 +226,7 @@ fn push_updated_objects<T>(
     }
 }
 
-fn push_removed_objects<T>(
+fn append_removals_to_delta<T>(
     before: &ObjectsById<T>,
     after: &ObjectsById<T>,
     item: impl Fn(&T) -> Item,

@@ -98,7 +98,7 @@ async fn mark_silent_managers_down(replicator: &RaftNode, sessions: &SessionRegi
     responding.extend(replicator.members_reachable_from_leader());
     let mut silent = Vec::new();
     for (id, member) in replicator.members().voters {
-        if !responding.contains(&id) && sessions.remove_if_never_connected(&member.node_id) {
+        if !responding.contains(&id) && sessions.stop_waiting_if_never_connected(&member.node_id) {
             silent.push(member.node_id);
         }
     }

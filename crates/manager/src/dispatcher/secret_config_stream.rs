@@ -1,7 +1,7 @@
 //! Serves the secrets and configs that assignments only reference, in chunks, to agents that request them.
 
 use super::{DispatcherInner, Status, authenticated_caller};
-use crate::chunk_size::AdaptiveChunkSize;
+use crate::adaptive_chunk_size::AdaptiveChunkSize;
 use crate::grpc_caller::GrpcCaller;
 use futures_util::Stream;
 use skep_cluster::node_assignments::derive_assignments;

@@ -182,7 +182,7 @@ impl SessionRegistry {
 
     /// Removes the reconnection deadline of `node` if it has not opened a session with this leader. Returns whether the
     /// deadline was removed.
-    pub(crate) fn remove_if_never_connected(&self, node: &NodeId) -> bool {
+    pub(crate) fn stop_waiting_if_never_connected(&self, node: &NodeId) -> bool {
         let mut table = self.lock_table();
         table.nodes.get(node).is_some_and(|entry| entry.session.is_none()) && table.nodes.remove(node).is_some()
     }
@@ -345,6 +345,6 @@ mod tests {
         let sessions = SessionRegistry::default();
         sessions.set_reconnect_deadline(vec![node("back"), node("lost")], PERIOD, Instant::now());
         sessions.open_or_resume(&node("back"), "", PERIOD, Instant::now());
-        assert_eq!(["back", "lost"].map(|name| sessions.remove_if_never_connected(&node(name))), [false, true]);
+        assert_eq!(["back", "lost"].map(|name| sessions.stop_waiting_if_never_connected(&node(name))), [false, true]);
     }
 }

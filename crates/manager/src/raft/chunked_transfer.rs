@@ -1,6 +1,6 @@
 //! Chunked transfer of large messages to other managers. Timeouts apply to each chunk, not to the whole message.
 
-use crate::chunk_size::AdaptiveChunkSize;
+use crate::adaptive_chunk_size::AdaptiveChunkSize;
 use skep_proto::raft::raft_client::RaftClient;
 use skep_proto::raft::{CarriedPart, RaftMessage, SnapshotChunk};
 use std::time::Duration;

@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn the_difference_of_a_part_is_that_of_the_whole() {
         for balancer in [&NftablesBalancer as &dyn LoadBalancer, &IpvsBalancer] {
-            let circumstances = HostNetworkProperties {
+            let host_properties = HostNetworkProperties {
                 balancer,
                 bridges_are_filtered: false,
                 underlay: None,
@@ -316,13 +316,14 @@ mod tests {
                 let mut desired = DesiredState { local: local(), ..DesiredState::default() };
                 desired.set_cluster_state(state(round, tasks)).unwrap();
                 let change = ClusterNetDelta::between(&desired.cluster, &state(round + 1, next));
-                let whole = compute_kernel_state(&desired, &circumstances);
-                let part = compute_kernel_state(&state_affected_by_delta(&desired, &change), &circumstances);
+                let whole = compute_kernel_state(&desired, &host_properties);
+                let part = compute_kernel_state(&state_affected_by_delta(&desired, &change), &host_properties);
                 let is_incremental = can_apply_incrementally(&desired, &change, balancer);
                 desired.apply_cluster_delta(&change).unwrap();
                 if is_incremental {
-                    let whole_after = compute_kernel_state(&desired, &circumstances);
-                    let part_after = compute_kernel_state(&state_affected_by_delta(&desired, &change), &circumstances);
+                    let whole_after = compute_kernel_state(&desired, &host_properties);
+                    let part_after =
+                        compute_kernel_state(&state_affected_by_delta(&desired, &change), &host_properties);
                     assert!(part_after.impossible.is_empty(), "{:?}", part_after.impossible);
                     assert_eq!(ops(&part, &part_after), ops(&whole, &whole_after), "{tasks:#b} to {next:#b}");
                     assert_eq!(&part.backends - &part_after.backends, &whole.backends - &whole_after.backends);

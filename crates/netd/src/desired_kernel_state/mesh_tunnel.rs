@@ -25,24 +25,24 @@ const PRIORITY_END: u32 = 982;
 
 pub(super) fn add_mesh_tunnel(
     mesh: &RoutingMesh<'_>,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
-    let local = circumstances.underlay.map(|underlay| underlay.address);
+    let local = host_properties.underlay.map(|underlay| underlay.address);
     let host = wanted.namespaces.entry(NamespaceId::Host).or_default();
     let tunnel =
         VxlanConfig { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_from_ip(mesh.own)), encrypted: false };
     let link = LinkConfig {
         kind: LinkKind::Vxlan(tunnel),
-        mtu: network_mtu(mesh.network, circumstances),
+        mtu: network_mtu(mesh.network, host_properties),
         alias: link_alias("network", mesh.network.id.as_str()),
         port: None,
     };
     host.links.insert(MESH_TUNNEL.into(), link);
-    let families = circumstances.enabled_ip_families();
+    let families = host_properties.enabled_ip_families();
     host.addresses.extend(own_mesh_addresses(mesh.number, families).map(|net| (MESH_TUNNEL.to_owned(), net)));
     host.sysctls.insert(FORWARDING_IPV4.into(), "1".into());
-    if circumstances.has_ipv6 {
+    if host_properties.has_ipv6 {
         super::add_link_ipv6_sysctls(MESH_TUNNEL, host);
         host.loopback_routes.insert(MESH_TUNNEL.into());
         host.sysctls.insert(FORWARDING_IPV6.into(), "1".into());

@@ -24,10 +24,10 @@ pub(super) fn add_overlay_namespace(
     desired: &DesiredState,
     network: &DesiredNetwork,
     (vni, port): (u32, u16),
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
     wanted: &mut DesiredKernelState,
 ) {
-    if network.encrypted && !circumstances.encrypts {
+    if network.encrypted && !host_properties.encrypts {
         wanted.impossible.push(format!("network {} is encrypted, and the kernel has no IPsec (ESP)", network.name));
         return;
     }
@@ -38,17 +38,17 @@ pub(super) fn add_overlay_namespace(
     let own = desired.cluster.load_balancer_addresses.get(&network.id).copied();
     let mut netns = DesiredNamespace::default();
     netns.links.insert(LOOPBACK.into(), preexisting_link_config());
-    netns.links.insert(OVERLAY_BRIDGE.into(), overlay_bridge_config(network, own, circumstances));
-    let local = circumstances.underlay.map(|underlay| underlay.address);
+    netns.links.insert(OVERLAY_BRIDGE.into(), overlay_bridge_config(network, own, host_properties));
+    let local = host_properties.underlay.map(|underlay| underlay.address);
     let tunnel = LinkConfig {
         kind: LinkKind::Vxlan(VxlanConfig { vni, port, local, mac: None, encrypted: network.encrypted }),
-        mtu: network_mtu(network, circumstances),
+        mtu: network_mtu(network, host_properties),
         alias: link_alias("network", network.id.as_str()),
         // Remote MAC addresses are configured statically, not learned, so that they cannot be spoofed.
         port: Some(BridgePort { bridge: OVERLAY_BRIDGE.into(), hairpin: false, isolated: false, learning: false }),
     };
     netns.links.insert(OVERLAY_TUNNEL.into(), tunnel);
-    wanted.impossible.extend(circumstances.underlay.and_then(|underlay| underlay.mtu_error(network)));
+    wanted.impossible.extend(host_properties.underlay.and_then(|underlay| underlay.mtu_error(network)));
     for remote in desired.cluster.remotes.get(&network.id).into_iter().flatten() {
         add_remote_endpoint(remote, local, &mut netns, &mut wanted.impossible);
     }
@@ -66,16 +66,16 @@ pub(super) fn add_overlay_namespace(
     let per_family = [IpFamily::V4, IpFamily::V6]
         .into_iter()
         .filter_map(|family| sources.iter().copied().find(|address| IpFamily::from_address(*address) == family));
-    let mut table = circumstances.balancer.nftables_rules(&services, &per_family.collect::<Vec<_>>());
+    let mut table = host_properties.balancer.nftables_rules(&services, &per_family.collect::<Vec<_>>());
     for unreachable in balanced.iter().filter(|balanced| balanced.all_unreachable) {
         rules::overlay_vips::balance_only_new_connections(&unreachable.service, &mut table);
     }
     netns.table = Some(table);
     let endpoints = desired.local.endpoints.iter().filter(|endpoint| endpoint.network == network.id);
     netns.guard = Some(rules::anti_spoofing::build_anti_spoofing_table(endpoints));
-    let ipvs = circumstances.balancer.vip_ipvs_services(&services);
+    let ipvs = host_properties.balancer.vip_ipvs_services(&services);
     netns.balanced = ipvs.map(|services| desired.health.without_suspended_destinations(&id, services));
-    let settings = circumstances.balancer.required_sysctls().iter();
+    let settings = host_properties.balancer.required_sysctls().iter();
     netns.sysctls.extend(settings.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
     for service in services {
         let live: Vec<IpAddr> =
@@ -92,13 +92,13 @@ pub(super) fn add_overlay_namespace(
 fn overlay_bridge_config(
     network: &DesiredNetwork,
     own: Option<IpNet>,
-    circumstances: &HostNetworkProperties<'_>,
+    host_properties: &HostNetworkProperties<'_>,
 ) -> LinkConfig {
     let gateway = || network.subnets.iter().find_map(|subnet| subnet.gateway);
     let mac = own.map(|own| own.addr()).or_else(gateway).map_or(FALLBACK_MAC, mac_from_ip);
     LinkConfig {
         kind: LinkKind::Bridge { mac },
-        mtu: network_mtu(network, circumstances),
+        mtu: network_mtu(network, host_properties),
         alias: link_alias("network", network.id.as_str()),
         port: None,
     }

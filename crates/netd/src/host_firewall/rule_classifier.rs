@@ -15,7 +15,7 @@ const VERDICT_RETURN: u32 = 0xffff_fffb;
 
 /// Which packets a rule matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RuleMatchScope {
+pub(super) enum PacketsMatchedByRule {
     All,
     /// The rule matches all packets of one protocol, such as a rule that rejects all TCP packets with a reset.
     Protocol,
@@ -38,8 +38,8 @@ pub(super) enum FilterVerdict {
 }
 
 /// Classifies an nftables rule, including one written by iptables.
-pub(super) fn classify_rule(rule: &Rule) -> (RuleMatchScope, FilterVerdict) {
-    let mut scope = RuleMatchScope::All;
+pub(super) fn classify_rule(rule: &Rule) -> (PacketsMatchedByRule, FilterVerdict) {
+    let mut scope = PacketsMatchedByRule::All;
     let mut act = FilterVerdict::Nothing;
     for (_, expression) in parse_attribute_list(&rule.0) {
         let expression = parse_attribute_map(expression, 0);
@@ -61,11 +61,12 @@ pub(super) fn classify_rule(rule: &Rule) -> (RuleMatchScope, FilterVerdict) {
             "queue" | "synproxy" | "tproxy" => act = FilterVerdict::Other,
             "meta" if number(1).is_some() => {
                 let is_protocol = matches!(number(2), Some(META_PROTOCOL | META_NFPROTO | META_L4PROTO));
-                scope = scope.max(if is_protocol { RuleMatchScope::Protocol } else { RuleMatchScope::Some });
+                scope =
+                    scope.max(if is_protocol { PacketsMatchedByRule::Protocol } else { PacketsMatchedByRule::Some });
             }
             // Without a destination register, these expressions write instead of matching.
             "meta" | "ct" if number(1).is_none() => {}
-            _ => scope = RuleMatchScope::Some,
+            _ => scope = PacketsMatchedByRule::Some,
         }
     }
     (scope, act)
@@ -105,23 +106,29 @@ mod tests {
     fn rules_say_whom_they_concern_and_what_they_do() {
         let jump = Verdict::Jump("x".into());
         for (rule, expect) in [
-            (Rule::new().with_counter().with_verdict(&Verdict::Drop), (RuleMatchScope::All, FilterVerdict::Refuse)),
+            (
+                Rule::new().with_counter().with_verdict(&Verdict::Drop),
+                (PacketsMatchedByRule::All, FilterVerdict::Refuse),
+            ),
             (
                 Rule::new().protocol_is(PROTOCOL_TCP).reject_tcp_reset(),
-                (RuleMatchScope::Protocol, FilterVerdict::Refuse),
+                (PacketsMatchedByRule::Protocol, FilterVerdict::Refuse),
             ),
-            (Rule::new().iif_is("eth0").with_verdict(&jump), (RuleMatchScope::Some, FilterVerdict::Jump("x".into()))),
+            (
+                Rule::new().iif_is("eth0").with_verdict(&jump),
+                (PacketsMatchedByRule::Some, FilterVerdict::Jump("x".into())),
+            ),
             (
                 Rule::new().ct_state_any(CT_NEW).with_verdict(&Verdict::Accept),
-                (RuleMatchScope::Some, FilterVerdict::Accept),
+                (PacketsMatchedByRule::Some, FilterVerdict::Accept),
             ),
-            (Rule::new().load_immediate(0, &[1; 4]).set_mark(), (RuleMatchScope::All, FilterVerdict::Nothing)),
-            (Rule::new().load_oif_name(0).apply_verdict_map("m"), (RuleMatchScope::Some, FilterVerdict::Other)),
-            (extension("target", "REJECT"), (RuleMatchScope::All, FilterVerdict::Refuse)),
-            (extension("target", "LOG"), (RuleMatchScope::All, FilterVerdict::Nothing)),
-            (extension("match", "comment"), (RuleMatchScope::All, FilterVerdict::Nothing)),
-            (extension("match", "addrtype"), (RuleMatchScope::Some, FilterVerdict::Nothing)),
-            (Rule(vec![9; 7]), (RuleMatchScope::All, FilterVerdict::Nothing)),
+            (Rule::new().load_immediate(0, &[1; 4]).set_mark(), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
+            (Rule::new().load_oif_name(0).apply_verdict_map("m"), (PacketsMatchedByRule::Some, FilterVerdict::Other)),
+            (extension("target", "REJECT"), (PacketsMatchedByRule::All, FilterVerdict::Refuse)),
+            (extension("target", "LOG"), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
+            (extension("match", "comment"), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
+            (extension("match", "addrtype"), (PacketsMatchedByRule::Some, FilterVerdict::Nothing)),
+            (Rule(vec![9; 7]), (PacketsMatchedByRule::All, FilterVerdict::Nothing)),
         ] {
             assert_eq!(classify_rule(&rule), expect);
         }

@@ -41,7 +41,7 @@ impl DeferredCleanupQueue {
         std::thread::Builder::new()
             .name("later".into())
             .stack_size(256 * 1024)
-            .spawn(move || run_job_thread(&queue))?;
+            .spawn(move || run_cleanup_thread(&queue))?;
         Ok(Self { jobs })
     }
 
@@ -83,7 +83,7 @@ impl PendingFlowDeletions {
     }
 }
 
-fn run_job_thread(queue: &Receiver<DeferredCleanupJob>) {
+fn run_cleanup_thread(queue: &Receiver<DeferredCleanupJob>) {
     raise_thread_priority();
     let mut forgotten = PendingFlowDeletions::default();
     let mut rested_at = Instant::now();

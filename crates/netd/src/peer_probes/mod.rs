@@ -3,7 +3,7 @@
 //! One thread wakes ten times a second, reads the responses that have arrived and sends the frames that are due. It
 //! changes nothing in the kernel itself, but passes its results to the worker.
 
-mod due_queue;
+mod deadline_queue;
 mod path_state;
 mod scheduler;
 mod targets;
@@ -11,7 +11,7 @@ mod tunnel_sockets;
 
 use crate::desired_kernel_state::UnderlayLink;
 use crate::desired_state::DesiredState;
-use crate::worker_command::WorkerEvent;
+use crate::reconciler_messages::ReconcilerEvent;
 use path_state::TICKS_PER_SECOND;
 use scheduler::ProbeScheduler;
 use skep_model::id::ContainerId;
@@ -95,7 +95,7 @@ impl PeerProber {
     }
 
     /// Probes the other nodes and sends the results to netd's `worker` thread, until that thread exits.
-    pub fn run(mut self, worker: &Sender<WorkerEvent>) {
+    pub fn run(mut self, worker: &Sender<ReconcilerEvent>) {
         while self.run_probe_cycle(worker).is_ok() {
             if !self.scheduler.has_peers() && self.task_namespaces.is_empty() {
                 self.handle.wait_for_change();
@@ -103,13 +103,13 @@ impl PeerProber {
         }
     }
 
-    fn run_probe_cycle(&mut self, worker: &Sender<WorkerEvent>) -> Result<(), SendError<WorkerEvent>> {
+    fn run_probe_cycle(&mut self, worker: &Sender<ReconcilerEvent>) -> Result<(), SendError<ReconcilerEvent>> {
         self.refresh_targets();
         self.sockets.open_missing_sockets();
         self.publish_health();
         let exited = self.take_exited_containers();
         if !exited.is_empty() {
-            worker.blocking_send(WorkerEvent::ContainersExited(exited))?;
+            worker.blocking_send(ReconcilerEvent::ContainersExited(exited))?;
         }
         for _ in 0..TICKS_PER_REFRESH {
             let started = Instant::now();
@@ -118,7 +118,7 @@ impl PeerProber {
             }
             self.scheduler.tick(&mut self.sockets);
             if let Some(results) = self.scheduler.take_probe_results_if_changed() {
-                worker.blocking_send(WorkerEvent::ProbeResults(Box::new(results)))?;
+                worker.blocking_send(ReconcilerEvent::ProbeResults(Box::new(results)))?;
             }
             if !self.scheduler.has_peers() {
                 std::thread::sleep(TICK * TICKS_PER_REFRESH);

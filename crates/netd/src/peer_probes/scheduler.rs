@@ -2,11 +2,11 @@
 //!
 //! Each kind of frame has a budget per tick. With more peers than a budget covers, intervals grow instead of the cost.
 
-use super::due_queue::DeadlineQueue;
+use super::deadline_queue::DeadlineQueue;
 use super::path_state::{ProbeResponseKind, Reachability, TICKS_PER_SECOND, Ticks, TunnelProbeState};
 use super::targets::{PeersByMac, ProbeTarget};
 use crate::backend_health::{ProbeResults, TunnelPath};
-use crate::probe_frames::{PeerNotice, ReceivedFrame};
+use crate::probe_frames::{PeerStatusMessage, ReceivedFrame};
 use skep_model::id::{NetworkId, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ const FULL_RATE_PEERS: u64 = 250;
 const SLOWDOWN_MAX: u64 = 40;
 const RETRIES_PER_TICK: usize = 100;
 /// Interval of the full check that every tunnel gets, even one that leads to no load balancer backend. The check
-/// consists of an MTU-sized probe, a small probe and a status message ([`PeerNotice`]).
+/// consists of an MTU-sized probe, a small probe and a status message ([`PeerStatusMessage`]).
 const FULL_CHECK_INTERVAL: Ticks = 10 * TICKS_PER_SECOND;
 const FULL_CHECKS_PER_TICK: usize = 10;
 const ANNOUNCEMENTS_PER_TICK: usize = 50;
@@ -35,7 +35,7 @@ const ANNOUNCEMENT_REPEATS_FOR: Ticks = TICKS_PER_SECOND;
 /// How long this node keeps telling other nodes that one of its tasks has ended, after the managers have removed the
 /// task from the load balancer backends. A node that is cut off from the managers would not learn of it otherwise.
 const ENDED_TASK_RETENTION: Ticks = 30 * TICKS_PER_SECOND;
-/// Maximum number of ended tasks listed in one [`PeerNotice`], so that it fits a frame of 1,000 bytes.
+/// Maximum number of ended tasks listed in one [`PeerStatusMessage`], so that it fits a frame of 1,000 bytes.
 const TASKS_PER_NOTICE: usize = 32;
 const NOTICES_PER_ANNOUNCEMENT: usize = 8;
 /// Maximum time between a probe and its response. Later responses are ignored.
@@ -43,7 +43,7 @@ const RESPONSE_AGE_MAX: Ticks = 5 * TICKS_PER_SECOND;
 
 pub(super) enum OutgoingFrame {
     Probe { token: u32, packet_bytes: u32 },
-    Notice(PeerNotice),
+    Notice(PeerStatusMessage),
 }
 
 pub(super) trait FrameSender {
@@ -114,7 +114,7 @@ impl ProbeScheduler {
         self.peers_by_mac.clear();
         for (id, target) in targets {
             let mut state = match previous.remove(&id) {
-                Some((old, _)) if target.may_have_lost_probe_support(&old) => {
+                Some((old, _)) if target.must_reset_probe_history(&old) => {
                     TunnelProbeState::new(Reachability::Reachable, false)
                 }
                 // The node has just reconnected to the managers, so its earlier silence is outdated.
@@ -187,11 +187,11 @@ impl ProbeScheduler {
         &mut self,
         address: IpAddr,
         network: &NetworkId,
-        notice: PeerNotice,
+        notice: PeerStatusMessage,
         sender: &mut impl FrameSender,
     ) {
         let token = self.token();
-        let reply = PeerNotice { echo_reply: notice.echo_request, ..self.empty_notice() };
+        let reply = PeerStatusMessage { echo_reply: notice.echo_request, ..self.empty_notice() };
         let Some(peer) = self.peers.get_mut(&address) else { return };
         peer.peer_count = notice.peer_count;
         for task in notice.ended_tasks {
@@ -294,7 +294,7 @@ impl ProbeScheduler {
     fn retry_unanswered_probes(&mut self, address: IpAddr, sender: &mut impl FrameSender) -> usize {
         let now = self.now;
         let token = self.token();
-        let echo_request = PeerNotice { echo_request: Some(token), ..self.empty_notice() };
+        let echo_request = PeerStatusMessage { echo_request: Some(token), ..self.empty_notice() };
         let Some(peer) = self.peers.get_mut(&address) else { return 0 };
         let is_overdue =
             |path: &ProbedPath| path.state.is_waiting() && path.state.time_since_response_was_due(now).is_some();
@@ -326,7 +326,7 @@ impl ProbeScheduler {
 
     fn send_periodic_probe(&mut self, address: IpAddr, sender: &mut impl FrameSender) {
         let token = self.token();
-        let echo_request = PeerNotice { echo_request: Some(token), ..self.empty_notice() };
+        let echo_request = PeerStatusMessage { echo_request: Some(token), ..self.empty_notice() };
         let Some(peer) = self.peers.get_mut(&address) else { return };
         let interval = PROBE_INTERVAL * peer.slowdown();
         let used_paths = peer.paths.iter().filter(|path| path.has_backends()).count();
@@ -341,7 +341,7 @@ impl ProbeScheduler {
         self.regular_probes.schedule(address, self.now + interval);
     }
 
-    /// Sends a [`PeerNotice`] that lists this node's ended tasks through the tunnel `id`, or several if the list is
+    /// Sends a [`PeerStatusMessage`] that lists this node's ended tasks through the tunnel `id`, or several if the list is
     /// long. Returns the number of notices.
     fn send_notices(&mut self, id: &TunnelPath, sender: &mut impl FrameSender) -> usize {
         let token = self.token();
@@ -357,7 +357,7 @@ impl ProbeScheduler {
         let mut tasks = tasks.into_iter().map(|(task, _)| task.clone());
         for _ in 0..count {
             let ended_tasks = tasks.by_ref().take(TASKS_PER_NOTICE).collect();
-            path.send_notice(PeerNotice { ended_tasks, ..notice.clone() }, sender);
+            path.send_notice(PeerStatusMessage { ended_tasks, ..notice.clone() }, sender);
         }
         count
     }
@@ -368,8 +368,8 @@ impl ProbeScheduler {
         self.token_offset.wrapping_add((self.now * 2) as u32)
     }
 
-    fn empty_notice(&self) -> PeerNotice {
-        PeerNotice { peer_count: self.peers.len() as u64, ..PeerNotice::default() }
+    fn empty_notice(&self) -> PeerStatusMessage {
+        PeerStatusMessage { peer_count: self.peers.len() as u64, ..PeerStatusMessage::default() }
     }
 }
 
@@ -409,8 +409,8 @@ impl ProbedPath {
         is_sent
     }
 
-    fn send_notice(&self, notice: PeerNotice, sender: &mut impl FrameSender) {
-        let notice = PeerNotice { mtu: self.target.network.mtu, ..notice };
+    fn send_notice(&self, notice: PeerStatusMessage, sender: &mut impl FrameSender) {
+        let notice = PeerStatusMessage { mtu: self.target.network.mtu, ..notice };
         sender.send(&self.id, &self.target, OutgoingFrame::Notice(notice));
     }
 }

@@ -42,7 +42,7 @@ impl ProbeTarget {
     /// Whether the remote node might have stopped answering probes although it is reachable, judging by how this probe
     /// target differs from the `previous` one. The node could have been downgraded, or could run an older skep version
     /// that answers only on some ports. If so, the tunnel's probe history must be discarded.
-    pub(super) fn may_have_lost_probe_support(&self, previous: &Self) -> bool {
+    pub(super) fn must_reset_probe_history(&self, previous: &Self) -> bool {
         // The managers withdraw both the mark and the tasks of a node that is down. Its connections must still be reset.
         let was_declared_down = previous.must_respond && self.tasks.is_empty();
         let gets_first_task = previous.tasks.is_empty() && !self.tasks.is_empty();

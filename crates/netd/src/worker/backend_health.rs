@@ -24,7 +24,7 @@ const IPVS_SUSPENSION: Duration = Duration::from_millis(500);
 impl ReconcileWorker {
     pub(super) fn apply_probe_results(&mut self, results: ProbeResults) {
         let before = self.with_desired_state(|desired| desired.health.clone());
-        self.with_desired_state(|desired| log_changes(desired, &before.probes, &results));
+        self.with_desired_state(|desired| log_reachability_changes(desired, &before.probes, &results));
         let silent = &results.silent_paths - &before.probes.silent_paths;
         let lost = &results.lost_paths - &before.probes.lost_paths;
         let ended = &results.ended_tasks - &before.probes.ended_tasks;
@@ -184,7 +184,7 @@ fn overlay_addresses_of_tasks(desired: &DesiredState, tasks: &BTreeSet<TaskId>) 
     addresses
 }
 
-fn log_changes(desired: &DesiredState, before: &ProbeResults, after: &ProbeResults) {
+fn log_reachability_changes(desired: &DesiredState, before: &ProbeResults, after: &ProbeResults) {
     let name = |path: &TunnelPath| desired.network(&path.network).map(|network| network.name.as_str());
     for path in after.silent_paths.difference(&before.silent_paths) {
         tracing::info!(peer = %path.peer, network = name(path), "another node does not respond; new connections avoid it");

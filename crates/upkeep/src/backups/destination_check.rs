@@ -1,7 +1,7 @@
 //! Tests whether a service's backup directory or bucket is usable, without writing a backup.
 
-use super::slot_backup::open_bucket;
-use super::slot_volumes::list_slot_volumes;
+use super::replica_backup::open_bucket;
+use super::replica_volumes::list_replica_volumes;
 use crate::bucket::RetryBudget;
 use crate::job_context::{JobContext, path_with_query};
 use crate::node_requests;
@@ -43,7 +43,7 @@ pub(super) fn nodes_needing_backup_dir(
     if !plan.has_directory_destination() {
         return BTreeSet::new();
     }
-    let mut nodes: Vec<NodeId> = list_slot_volumes(context, service).into_iter().map(|unit| unit.node).collect();
+    let mut nodes: Vec<NodeId> = list_replica_volumes(context, service).into_iter().map(|unit| unit.node).collect();
     if nodes.is_empty() {
         nodes = context.control.candidate_nodes_for_backup(&service.spec);
     }

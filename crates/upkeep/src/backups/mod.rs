@@ -1,11 +1,12 @@
 //! Backs up a service's volumes, on a schedule or on request, to a directory on their node or to an S3 bucket.
 
 mod destination_check;
-mod slot_backup;
-mod slot_volumes;
+mod replica_backup;
+mod replica_volumes;
 mod user_requests;
 
 use crate::job_context::{JobContext, TICK};
+use replica_volumes::{list_replica_volumes, record_backup_time};
 use skep_manager::{VolumeBackupPlan, backup_plan};
 use skep_model::id::{NodeId, ServiceId};
 use skep_model::job_schedule::BackupStatus;
@@ -13,7 +14,6 @@ use skep_model::service::Service;
 use skep_model::{Error, Result, Timestamp};
 use skep_os::now;
 use skep_recurring::Backoff;
-use slot_volumes::{list_slot_volumes, record_backup_time};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 pub use user_requests::BackupRequestHandler;
@@ -84,7 +84,7 @@ pub(crate) async fn run_backup_schedule(context: &JobContext, id: &ServiceId) {
 }
 
 fn any_backup_series_starts_at(context: &JobContext, service: &Service, at: Timestamp) -> bool {
-    let units = list_slot_volumes(context, service);
+    let units = list_replica_volumes(context, service);
     units.iter().flat_map(|unit| &unit.volumes).any(|volume| volume.backups_since.as_secs() == at.as_secs())
 }
 
@@ -112,7 +112,7 @@ async fn back_up_service(
     at: Timestamp,
     backed_up: &mut BTreeSet<String>,
 ) -> Result<BTreeSet<String>> {
-    let units = list_slot_volumes(context, service);
+    let units = list_replica_volumes(context, service);
     if units.is_empty() {
         return Err(Error::not_found("no task has used a named volume on its node's disk, so nothing was backed up"));
     }
@@ -122,7 +122,7 @@ async fn back_up_service(
         if backed_up.contains(&unit.slot_name) {
             continue;
         }
-        match Box::pin(slot_backup::back_up_slot_volumes(context, service, plan, &unit, at)).await {
+        match Box::pin(replica_backup::back_up_replica_volumes(context, service, plan, &unit, at)).await {
             Ok(more) => {
                 record_backup_time(context, &unit, at).await;
                 notes.extend(more);

@@ -1,7 +1,7 @@
 //! Handles API requests to back up a service now or to test its backup destination. This runs on any manager, not only
 //! on the leader.
 
-use super::slot_volumes::{SlotVolumes, list_slot_volumes};
+use super::replica_volumes::{ReplicaVolumes, list_replica_volumes};
 use super::{FAILURE_TOPIC, NOTE_TOPIC, destination_check};
 use crate::job_context::{AcmeSettings, JobContext};
 use crate::node_requests;
@@ -34,7 +34,7 @@ impl ServiceBackupOperations for BackupRequestHandler {
     async fn run_backup_now(&self, name: &str) -> Result<BackupReport> {
         let before = self.0.control.service(name)?;
         self.check_backup_can_run(&before)?;
-        let planned = list_slot_volumes(&self.0, &before);
+        let planned = list_replica_volumes(&self.0, &before);
         let number = self.request_backup(&before.id).await?;
         let service = self.wait_for_requested_backup(&before.id, number).await?;
         let (plan, status) = backup_plan_and_status(&service)?;
@@ -43,7 +43,7 @@ impl ServiceBackupOperations for BackupRequestHandler {
             return Err(Error::internal(format!("the backup of service {} failed: {reason}", service.spec.name)));
         }
         // A slot that was added or removed in the meantime may not have been part of the run.
-        let done = list_slot_volumes(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
+        let done = list_replica_volumes(&self.0, &service).into_iter().filter(|unit| planned.contains(unit));
         let written = done.flat_map(|unit| self.backup_locations(&plan, &unit, status.succeeded_at)).collect();
         Ok(BackupReport { written, warnings: service.troubles.get(NOTE_TOPIC).cloned().into_iter().collect() })
     }
@@ -107,7 +107,7 @@ impl BackupRequestHandler {
         }
     }
 
-    fn backup_locations(&self, plan: &VolumeBackupPlan, unit: &SlotVolumes, at: Timestamp) -> Vec<String> {
+    fn backup_locations(&self, plan: &VolumeBackupPlan, unit: &ReplicaVolumes, at: Timestamp) -> Vec<String> {
         let control = &self.0.control;
         let place = plan.to.trim_end_matches('/');
         let node = node_requests::node_hostname(control, &unit.node);

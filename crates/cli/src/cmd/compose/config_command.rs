@@ -7,7 +7,7 @@ use crate::cmd::pull_push;
 use crate::flags::compose::{ConfigFlags, ProjectFlags};
 use crate::format::PrintableList;
 use crate::response::decode;
-use crate::{Client, CommandResult, raw_format};
+use crate::{Client, CommandResult, list_format_templates};
 use anyhow::{Context as _, anyhow};
 use http::Method;
 use serde_json::{Value, json};
@@ -127,7 +127,8 @@ fn render_variables(found: &ProjectFiles, format: &str) -> anyhow::Result<String
         ("DefaultValue", "DEFAULT VALUE"),
         ("PresenceValue", "ALTERNATE VALUE"),
     ];
-    Ok(PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.render_default_table())
+    Ok(PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
+        .render_default_table())
 }
 
 /// Returns a compose override file that pins the services' images to their current registry digests.

@@ -1,7 +1,7 @@
 //! `compose down`: removes a project, dependents first.
 
 use super::progress::{print_message, report_status};
-use super::stack_conflict::SameNamedStack;
+use super::stack_conflict::DeployedStackWithProjectName;
 use super::{ProjectContext, labels, shutdown};
 use crate::client::{build_query_string, encode_path_segment};
 use crate::flags::compose::DownFlags;
@@ -62,8 +62,11 @@ async fn remove_networks_or_volumes(context: &ProjectContext<'_>, section: &str)
         let networks: Vec<Network> = context.client.get_decoded(&path).await?;
         networks.into_iter().map(|network| (network.id, network.name)).collect()
     };
-    let stack =
-        if section == "volumes" { SameNamedStack::find(context.client, context.project_name()).await? } else { None };
+    let stack = if section == "volumes" {
+        DeployedStackWithProjectName::find(context.client, context.project_name()).await?
+    } else {
+        None
+    };
     let mut count = 0;
     for (id, name) in ids_and_names {
         let kind = if section == "volumes" { "Volume" } else { "Network" };

@@ -19,11 +19,11 @@ pub(super) struct NetworkAndVolumePlan<'a> {
     networks: Vec<PlannedNetworkOrVolume<'a, SingleHostNetwork>>,
     volumes: Vec<PlannedNetworkOrVolume<'a, SingleHostVolume>>,
     /// Existing networks that are obsolete because the compose files now give them a different name.
-    outdated: Vec<RenamedNetwork>,
+    outdated: Vec<NetworkRenamedInComposeFile>,
 }
 
 /// An existing project network to which the compose files now give a different name.
-struct RenamedNetwork {
+struct NetworkRenamedInComposeFile {
     id: String,
     name: String,
     /// The network's new name.
@@ -125,7 +125,7 @@ async fn compare_networks_and_volumes<'a>(
                 && label(labels::PROJECT) == context.project_name()
                 && label(labels::NETWORK) == spec.key
         });
-        outdated.extend(renamed.map(|one| RenamedNetwork {
+        outdated.extend(renamed.map(|one| NetworkRenamedInComposeFile {
             id: one.id.clone(),
             name: one.name.clone(),
             present: spec.name.clone(),
@@ -317,7 +317,7 @@ pub(super) async fn remove_renamed_networks(
     context: &ProjectContext<'_>,
     objects: &NetworkAndVolumePlan<'_>,
 ) -> CommandResult {
-    for RenamedNetwork { id, name, .. } in &objects.outdated {
+    for NetworkRenamedInComposeFile { id, name, .. } in &objects.outdated {
         match context.client.delete(&format!("/networks/{}", encode_path_segment(id))).await {
             Ok(_) => progress::report_status("Network", name, "Removed"),
             // As in `down`, keep a network that is still in use.

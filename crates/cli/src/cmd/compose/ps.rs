@@ -8,7 +8,7 @@ use crate::cmd::container;
 use crate::flags::compose::{LsFlags, PsFlags};
 use crate::format::PrintableList;
 use crate::table_cell::format_cell;
-use crate::{Client, CommandResult, raw_format};
+use crate::{Client, CommandResult, list_format_templates};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use skep_api_types::container::{ContainerSummary, PortSummary};
@@ -61,7 +61,8 @@ pub(super) async fn list_containers(context: &ProjectContext<'_>, flags: &PsFlag
         ("Status", "STATUS"),
         ("Ports", "PORTS"),
     ];
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
+    PrintableList { columns: &columns, rows, id: "ID", formats: list_format_templates::NONE }
+        .print(&flags.format, false)
 }
 
 /// Builds a container's row for `compose ps`: the columns of `skep ps` plus the compose-specific ones. If `whole` is
@@ -110,7 +111,8 @@ pub(super) async fn list_projects(client: &Client, flags: &LsFlags) -> CommandRe
         return Ok(());
     }
     let columns = [("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
-    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
+        .print(&flags.format, flags.quiet)
 }
 
 fn project_rows(containers: &[ContainerSummary], all: bool) -> Vec<Value> {

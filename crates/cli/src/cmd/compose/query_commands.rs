@@ -13,7 +13,7 @@ use crate::flags::compose::{
 use crate::flags::{container as container_flags, container_files, container_stats_and_update as tune_flags};
 use crate::format::{PrintableList, render_table};
 use crate::table_cell::format_cell;
-use crate::{CommandResult, humanize, raw_format, stream};
+use crate::{CommandResult, humanize, list_format_templates, stream};
 use anyhow::anyhow;
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 use serde_json::{Map, Value, json};
@@ -58,7 +58,8 @@ pub(super) async fn list_images(context: &ProjectContext<'_>, flags: &ImagesFlag
         ("Size", "SIZE"),
         ("Created", "CREATED"),
     ];
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NONE }.print(&flags.format, false)
+    PrintableList { columns: &columns, rows, id: "ID", formats: list_format_templates::NONE }
+        .print(&flags.format, false)
 }
 
 /// Builds the unformatted `compose images` row for a container's image.

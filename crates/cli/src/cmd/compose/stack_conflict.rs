@@ -11,14 +11,14 @@ use skep_compose::NAMESPACE_LABEL;
 use skep_model::task::SERVICE_ID_LABEL;
 
 /// A deployed stack with the project's name, as seen from this node.
-pub(super) enum SameNamedStack {
+pub(super) enum DeployedStackWithProjectName {
     /// This node is a swarm manager, so it can list the stack's services. Holds those services.
     Services(Vec<Service>),
     /// This node is a worker, so it knows of the stack only from the task containers that it runs.
     Tasks,
 }
 
-impl SameNamedStack {
+impl DeployedStackWithProjectName {
     /// Looks for a deployed swarm stack named `name`.
     pub(super) async fn find(client: &Client, name: &str) -> CommandResult<Option<Self>> {
         let of_stack = format!("label={NAMESPACE_LABEL}={name}");
@@ -74,7 +74,7 @@ pub(super) async fn check_no_stack_conflict(client: &Client, verb: &ComposeComma
     if !starts_containers {
         return Ok(());
     }
-    if SameNamedStack::find(client, name).await?.is_none() {
+    if DeployedStackWithProjectName::find(client, name).await?.is_none() {
         return crate::cmd::volume::swarm_volumes::warn_of_volumes_on_other_nodes(client, name).await;
     }
     Err(anyhow!(
@@ -95,13 +95,13 @@ mod tests {
     #[test]
     fn a_manager_knows_the_stacks_volumes_and_a_worker_assumes_all() {
         let mounts = json!([{"Source": "shop_db"}, {"Source": "shop_slot{{.Task.Slot}}"}]);
-        let stack = SameNamedStack::Services(vec![decode_test_json(
+        let stack = DeployedStackWithProjectName::Services(vec![decode_test_json(
             json!({"Spec": {"TaskTemplate": {"ContainerSpec": {"Mounts": mounts}}}}),
         )]);
         assert_eq!(
             ["shop_db", "shop_slot2", "shop_db2"].map(|volume| stack.may_use_volume(volume)),
             [true, true, false]
         );
-        assert!(SameNamedStack::Tasks.may_use_volume("shop_db2"));
+        assert!(DeployedStackWithProjectName::Tasks.may_use_volume("shop_db2"));
     }
 }

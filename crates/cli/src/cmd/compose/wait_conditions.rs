@@ -21,7 +21,7 @@ pub(super) enum AwaitedContainerState {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum WaitStatus {
+enum ContainerConditionStatus {
     Reached,
     Wait,
     Failed(String),
@@ -70,15 +70,15 @@ pub(super) async fn wait_for_container(
     loop {
         let state = client.inspect_container(&one.id).await?.state;
         match evaluate_container_wait_condition(&state, &one.name, goal) {
-            WaitStatus::Reached => break,
-            WaitStatus::Failed(reason) => {
+            ContainerConditionStatus::Reached => break,
+            ContainerConditionStatus::Failed(reason) => {
                 progress::report_status("Container", &one.name, "Error");
                 return Err(anyhow!("{reason}").into());
             }
-            WaitStatus::Wait if until.is_some_and(|until| Instant::now() >= until) => {
+            ContainerConditionStatus::Wait if until.is_some_and(|until| Instant::now() >= until) => {
                 return Err(anyhow!("timeout waiting for container {}", one.name).into());
             }
-            WaitStatus::Wait => tokio::time::sleep(POLL_INTERVAL).await,
+            ContainerConditionStatus::Wait => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
     let reached = match goal {
@@ -89,28 +89,32 @@ pub(super) async fn wait_for_container(
     Ok(())
 }
 
-fn evaluate_container_wait_condition(state: &ContainerState, name: &str, goal: AwaitedContainerState) -> WaitStatus {
+fn evaluate_container_wait_condition(
+    state: &ContainerState,
+    name: &str,
+    goal: AwaitedContainerState,
+) -> ContainerConditionStatus {
     let code = state.exit_code;
     let ended = matches!(state.status.as_str(), "exited" | "dead") && !state.restarting;
     let health = state.health.as_ref().map_or("", |health| &health.status);
     let has_health = !matches!(health, "" | "none");
     match goal {
-        AwaitedContainerState::Completed if ended && code == 0 => WaitStatus::Reached,
+        AwaitedContainerState::Completed if ended && code == 0 => ContainerConditionStatus::Reached,
         AwaitedContainerState::Completed if ended => {
-            WaitStatus::Failed(format!("container {name} didn't complete successfully: exit {code}"))
+            ContainerConditionStatus::Failed(format!("container {name} didn't complete successfully: exit {code}"))
         }
-        AwaitedContainerState::Completed => WaitStatus::Wait,
+        AwaitedContainerState::Completed => ContainerConditionStatus::Wait,
         AwaitedContainerState::Healthy | AwaitedContainerState::Ready if ended => {
-            WaitStatus::Failed(format!("container {name} exited ({code})"))
+            ContainerConditionStatus::Failed(format!("container {name} exited ({code})"))
         }
-        _ if health == "healthy" => WaitStatus::Reached,
-        _ if health == "unhealthy" => WaitStatus::Failed(format!("container {name} is unhealthy")),
-        _ if has_health => WaitStatus::Wait,
+        _ if health == "healthy" => ContainerConditionStatus::Reached,
+        _ if health == "unhealthy" => ContainerConditionStatus::Failed(format!("container {name} is unhealthy")),
+        _ if has_health => ContainerConditionStatus::Wait,
         AwaitedContainerState::Healthy if state.running => {
-            WaitStatus::Failed(format!("container {name} has no healthcheck configured"))
+            ContainerConditionStatus::Failed(format!("container {name} has no healthcheck configured"))
         }
-        AwaitedContainerState::Ready if state.running => WaitStatus::Reached,
-        AwaitedContainerState::Healthy | AwaitedContainerState::Ready => WaitStatus::Wait,
+        AwaitedContainerState::Ready if state.running => ContainerConditionStatus::Reached,
+        AwaitedContainerState::Healthy | AwaitedContainerState::Ready => ContainerConditionStatus::Wait,
     }
 }
 
@@ -122,9 +126,9 @@ mod tests {
 
     fn check(state: Value, goal: AwaitedContainerState, expect: &str) {
         let found = match evaluate_container_wait_condition(&decode_test_json(state), "c", goal) {
-            WaitStatus::Reached => "reached".into(),
-            WaitStatus::Wait => "wait".into(),
-            WaitStatus::Failed(reason) => reason,
+            ContainerConditionStatus::Reached => "reached".into(),
+            ContainerConditionStatus::Wait => "wait".into(),
+            ContainerConditionStatus::Failed(reason) => reason,
         };
         assert_eq!(found, expect, "{goal:?}");
     }

@@ -4,7 +4,7 @@ use super::dependency_order::{self, check_services_supported};
 use super::observed_containers::ProjectContainer;
 use super::progress::print_message;
 use super::reconcile::{ReconcileOptions, reconcile_project};
-use super::watch_rules::{self, ParsedWatchRule, WatchActions};
+use super::watch_rules::{self, ActionsForChangedFiles, ParsedWatchRule};
 use super::{ProjectContext, hooks, lifecycle, start_order};
 use crate::client::{RequestPayload, encode_path_segment};
 use crate::flags::compose::{ContainerCreationFlags, RestartFlags, WatchFlags};
@@ -158,7 +158,7 @@ async fn apply_watch_actions(
     context: &ProjectContext<'_>,
     flags: &WatchOptions,
     service: &str,
-    work: &WatchActions,
+    work: &ActionsForChangedFiles,
 ) -> CommandResult {
     if work.rebuild {
         print_message(&format!("Rebuilding service \"{service}\" after changes were detected..."));
@@ -186,7 +186,11 @@ async fn apply_watch_actions(
 }
 
 /// Copies changed files into a container, and removes deleted files from it.
-async fn sync_files(context: &ProjectContext<'_>, one: &ProjectContainer, work: &WatchActions) -> CommandResult {
+async fn sync_files(
+    context: &ProjectContext<'_>,
+    one: &ProjectContainer,
+    work: &ActionsForChangedFiles,
+) -> CommandResult {
     let (present, gone): (Vec<_>, Vec<_>) = work.sync.iter().partition(|(path, _)| path.symlink_metadata().is_ok());
     if !gone.is_empty() {
         let places = gone.into_iter().map(|(_, place)| place.clone());

@@ -24,7 +24,7 @@ pub(super) struct ParsedWatchRule {
 
 /// The actions that `compose watch` must take for one service after files have changed.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct WatchActions {
+pub(super) struct ActionsForChangedFiles {
     /// Maps the local path of each changed or deleted file to the container path at which it must be updated or
     /// removed.
     pub(super) sync: BTreeMap<PathBuf, String>,
@@ -74,8 +74,8 @@ impl ParsedWatchRule {
 pub(super) fn actions_for_changes(
     rules: &[ParsedWatchRule],
     changed: &BTreeSet<PathBuf>,
-) -> BTreeMap<String, WatchActions> {
-    let mut all: BTreeMap<String, WatchActions> = BTreeMap::new();
+) -> BTreeMap<String, ActionsForChangedFiles> {
+    let mut all: BTreeMap<String, ActionsForChangedFiles> = BTreeMap::new();
     for rule in rules {
         let mut is_concerned = false;
         for path in changed {

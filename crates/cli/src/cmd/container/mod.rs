@@ -17,7 +17,7 @@ use crate::flags::container::{
 };
 use crate::format::{PrintableList, effective_format, format_labels, render_table_with_min_width};
 use crate::template::FormatTemplate;
-use crate::{Client, CommandError, CommandResult, humanize, raw_format, stream};
+use crate::{Client, CommandError, CommandResult, humanize, list_format_templates, stream};
 use anyhow::anyhow;
 use chrono::Utc;
 use port_format::format_ports;
@@ -74,7 +74,8 @@ const COLUMNS: [(&str, &str); 7] = [
 ];
 
 pub(crate) async fn list(client: &Client, flags: &PsFlags) -> CommandResult {
-    let formats = if flags.size { raw_format::CONTAINERS_WITH_SIZE } else { raw_format::CONTAINERS };
+    let formats =
+        if flags.size { list_format_templates::CONTAINERS_WITH_SIZE } else { list_format_templates::CONTAINERS };
     let is_own = !matches!(flags.list.format.trim(), "" | "table" | "raw");
     let format = if flags.list.quiet && is_own {
         eprintln!("WARNING: Ignoring custom format, because both --format and --quiet are set.");

@@ -5,7 +5,7 @@ use crate::cmd::run_for_each_name;
 use crate::flags::container_stats_and_update::{StatsFlags, UpdateFlags};
 use crate::format::PrintableList;
 use crate::table_cell::format_cell;
-use crate::{Client, CommandError, CommandResult, humanize, parse, raw_format, terminal};
+use crate::{Client, CommandError, CommandResult, humanize, list_format_templates, parse, terminal};
 use anyhow::anyhow;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -51,7 +51,8 @@ pub(crate) async fn show_stats(client: &Client, flags: &StatsFlags) -> CommandRe
             print!("{CLEAR}");
         }
         let nothing = rows.is_empty();
-        PrintableList { columns: &COLUMNS, rows, id: "ID", formats: raw_format::STATS }.print(&flags.format, false)?;
+        PrintableList { columns: &COLUMNS, rows, id: "ID", formats: list_format_templates::STATS }
+            .print(&flags.format, false)?;
         if flags.no_stream {
             return Ok(());
         }

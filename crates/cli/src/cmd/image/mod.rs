@@ -12,7 +12,7 @@ use crate::flags::image::{
 use crate::format::PrintableList;
 use crate::response::decode;
 use crate::table_cell::format_cell;
-use crate::{Client, CommandResult, humanize, raw_format, stream};
+use crate::{Client, CommandResult, humanize, list_format_templates, stream};
 use anyhow::{Context, anyhow};
 use chrono::Utc;
 use hyper::Method;
@@ -72,7 +72,7 @@ pub(crate) async fn list(client: &Client, flags: &ImageListFlags) -> CommandResu
     if flags.digests {
         columns.insert(2, ("Digest", "DIGEST"));
     }
-    let formats = if flags.digests { raw_format::IMAGES_WITH_DIGEST } else { raw_format::IMAGES };
+    let formats = if flags.digests { list_format_templates::IMAGES_WITH_DIGEST } else { list_format_templates::IMAGES };
     PrintableList { columns: &columns, rows, id: "ID", formats }.print(&flags.list.format, flags.list.quiet)
 }
 
@@ -134,7 +134,7 @@ pub(crate) async fn show_history(client: &Client, flags: &HistoryFlags) -> Comma
     });
     let created = if flags.human { ("CreatedSince", "CREATED") } else { ("CreatedAt", "CREATED AT") };
     let columns = [("ID", "IMAGE"), created, ("CreatedBy", "CREATED BY"), ("Size", "SIZE"), ("Comment", "COMMENT")];
-    PrintableList { columns: &columns, rows: rows.collect(), id: "ID", formats: raw_format::NONE }
+    PrintableList { columns: &columns, rows: rows.collect(), id: "ID", formats: list_format_templates::NONE }
         .print(&flags.format, flags.quiet)
 }
 

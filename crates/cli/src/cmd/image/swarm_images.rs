@@ -3,7 +3,7 @@
 use crate::flags::image::ImageListFlags;
 use crate::format::PrintableList;
 use crate::table_cell::format_cell;
-use crate::{Client, CommandResult, humanize, raw_format};
+use crate::{Client, CommandResult, humanize, list_format_templates};
 use serde_json::{Value, json};
 use skep_api_types::image::ImageCopy;
 use skep_units::size;
@@ -25,7 +25,7 @@ pub(super) async fn list_swarm_images(client: &Client, flags: &ImageListFlags) -
         ("Nodes", "NODES"),
         ("Services", "SERVICES"),
     ];
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NONE }
+    PrintableList { columns: &columns, rows, id: "ID", formats: list_format_templates::NONE }
         .print(&flags.list.format, flags.list.quiet)
 }
 

@@ -4,7 +4,7 @@ use super::docker_host_plan::{HostInventory, plan_host_import};
 use super::plan::{ImportPlan, ImportStep};
 use super::{
     HELPER_NAME, array_items, confirm_plan, connect_to_docker, ensure_no_failed_steps, print_step_outcome,
-    run_with_cleanup,
+    run_with_temporary_objects,
 };
 use crate::client::{RequestPayload, build_query_string, encode_path_segment};
 use crate::flags::system::ImportDockerFlags;
@@ -47,7 +47,8 @@ pub(crate) async fn import_docker_host(client: &Client, flags: &ImportDockerFlag
             remove_helper_containers_and_images(both).await?;
             remove_partial_volume(client, &copying).await
         };
-        run_with_cleanup(create_helper_images(both), execute_steps(&docker, client, &plan, &copying), undo).await?
+        run_with_temporary_objects(create_helper_images(both), execute_steps(&docker, client, &plan, &copying), undo)
+            .await?
     } else {
         execute_steps(&docker, client, &plan, &copying).await?
     };

@@ -79,7 +79,7 @@ fn ensure_no_failed_steps(failed: usize) -> CommandResult {
 /// Runs `make` to create temporary objects, then `work`, and finally `undo` to remove the objects. SIGINT, SIGTERM and
 /// SIGHUP interrupt only `work`, and `undo` still runs. `make` is never interrupted, because the daemon could otherwise
 /// finish creating an object after `undo` has run.
-async fn run_with_cleanup<T>(
+async fn run_with_temporary_objects<T>(
     make: impl Future<Output = CommandResult>,
     work: impl Future<Output = CommandResult<T>>,
     undo: impl AsyncFnOnce() -> CommandResult,

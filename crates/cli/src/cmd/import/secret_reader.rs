@@ -1,7 +1,7 @@
 //! Reads the data of Docker's secrets, which its API never returns. A temporary service mounts all of them, and an exec
 //! in its task prints each one over the attached connection. The data never appears in a log, file or argument.
 
-use super::{HELPER_NAME, array_items, run_with_cleanup};
+use super::{HELPER_NAME, array_items, run_with_temporary_objects};
 use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::stream::FrameReader;
 use crate::table_cell::format_cell;
@@ -62,7 +62,7 @@ pub(super) async fn read_secrets(
         }
         Ok(found)
     };
-    run_with_cleanup(make, read, async || {
+    run_with_temporary_objects(make, read, async || {
         remove_secret_reader_services(docker).await?;
         if had_image { Ok(()) } else { remove_image(docker, image).await }
     })

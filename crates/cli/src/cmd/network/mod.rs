@@ -9,7 +9,7 @@ use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
 use crate::flags::network::{ConnectFlags, NetworkCommand, NetworkCreateFlags, NetworkVerifyFlags};
 use crate::format::{PrintableList, format_labels};
-use crate::{Client, CommandResult, humanize, parse, raw_format};
+use crate::{Client, CommandResult, humanize, list_format_templates, parse};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 use skep_api_types::network::{Network, NetworkCreated, NetworkVerifyResponse};
@@ -92,7 +92,8 @@ async fn list_networks(client: &Client, flags: &ListFlags) -> CommandResult {
     networks.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = networks.iter().map(|network| network_row(network, flags.no_trunc)).collect();
     let columns = [("ID", "NETWORK ID"), ("Name", "NAME"), ("Driver", "DRIVER"), ("Scope", "SCOPE")];
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NETWORKS }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: list_format_templates::NETWORKS }
+        .print(&flags.format, flags.quiet)
 }
 
 fn network_row(network: &Network, no_trunc: bool) -> Value {

@@ -9,7 +9,7 @@ use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::ListFlags;
 use crate::flags::swarm::{NodeCommand, NodePsFlags, NodeUpdateFlags};
 use crate::format::{PrintableList, effective_format};
-use crate::{Client, CommandResult, raw_format};
+use crate::{Client, CommandResult, list_format_templates};
 use anyhow::{Result, anyhow};
 use serde_json::{Value, json};
 use skep_api_types::node::Node;
@@ -70,11 +70,12 @@ async fn list(client: &Client, flags: &ListFlags) -> CommandResult {
         ("ManagerStatus", "MANAGER STATUS"),
         ("EngineVersion", "ENGINE VERSION"),
     ];
-    let format = match effective_format(&flags.format, &raw_format::NODES, flags.quiet).as_str() {
+    let format = match effective_format(&flags.format, &list_format_templates::NODES, flags.quiet).as_str() {
         "" | "table" if !flags.quiet => TABLE.to_owned(),
         other => other.to_owned(),
     };
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::NODES }.print(&format, flags.quiet)?;
+    PrintableList { columns: &columns, rows, id: "ID", formats: list_format_templates::NODES }
+        .print(&format, flags.quiet)?;
     if format == TABLE {
         warn_of_tunnel_problems(&nodes);
     }

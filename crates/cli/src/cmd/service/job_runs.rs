@@ -6,7 +6,7 @@ use crate::client::{build_query_string, encode_filters, encode_path_segment};
 use crate::flags::service::{JobRunsFlags, ServiceNameAndWaitFlags};
 use crate::format::PrintableList;
 use crate::output::write_stdout_or_stderr;
-use crate::{Client, CommandError, CommandResult, humanize, raw_format, stream};
+use crate::{Client, CommandError, CommandResult, humanize, list_format_templates, stream};
 use anyhow::{Context, anyhow};
 use serde_json::{Value, json};
 use skep_api_types::node::Node;
@@ -81,7 +81,7 @@ pub(super) async fn list_job_runs(client: &Client, flags: &JobRunsFlags) -> Comm
         columns: &columns,
         rows: job_runs(&service).iter().rev().map(|run| job_run_row(run, &nodes)).collect(),
         id: "Run",
-        formats: raw_format::NONE,
+        formats: list_format_templates::NONE,
     }
     .print(&flags.format, false)
 }

@@ -23,7 +23,7 @@ use crate::flags::service_update::ServiceUpdateFlags;
 use crate::format::PrintableList;
 use crate::response::decode;
 use crate::table_cell::format_cell;
-use crate::{Client, CommandError, CommandResult, humanize, raw_format};
+use crate::{Client, CommandError, CommandResult, humanize, list_format_templates};
 use api_requests::{fetch_spec, post_service_spec, service_mode_name};
 use hyper::Method;
 use progress::wait_until_converged;
@@ -208,7 +208,8 @@ pub(crate) fn print_services(mut services: Vec<Service>, flags: &ListFlags) -> C
         ("Image", "IMAGE"),
         ("Ports", "PORTS"),
     ];
-    PrintableList { columns: &columns, rows, id: "ID", formats: raw_format::SERVICES }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "ID", formats: list_format_templates::SERVICES }
+        .print(&flags.format, flags.quiet)
 }
 
 fn service_row(service: &Service, no_trunc: bool) -> Value {

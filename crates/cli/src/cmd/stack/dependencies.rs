@@ -45,12 +45,12 @@ async fn wait_for_dependency(
     loop {
         let (_, progress) = progress::fetch_progress(client, &needed.name).await?;
         let line = match evaluate_depends_on(&progress, dependency.condition) {
-            DependencyStatus::Reached => return Ok(()),
-            DependencyStatus::Failed(reason) => {
+            DependsOnConditionStatus::Reached => return Ok(()),
+            DependsOnConditionStatus::Failed(reason) => {
                 let text = format!("service {} waits for {} {goal}, which failed", service.name, needed.name);
                 return Err(anyhow!("{text}: {reason}").into());
             }
-            DependencyStatus::Wait(detail) => format!("Waiting for service {} {goal} {detail}", needed.name),
+            DependsOnConditionStatus::Wait(detail) => format!("Waiting for service {} {goal} {detail}", needed.name),
         };
         if !quiet && line != last_printed {
             println!("{line}");
@@ -61,7 +61,7 @@ async fn wait_for_dependency(
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum DependencyStatus {
+enum DependsOnConditionStatus {
     Reached,
     /// The dependency does not meet its condition yet. Holds the text to show: its task count, such as `(1/2)`, and its
     /// newest error.
@@ -71,7 +71,7 @@ enum DependencyStatus {
 
 /// Decides whether a dependency meets `condition`. Health needs no separate query, because a task with a health check
 /// only becomes RUNNING once the check passes.
-fn evaluate_depends_on(progress: &ServiceProgress, condition: DependsOnCondition) -> DependencyStatus {
+fn evaluate_depends_on(progress: &ServiceProgress, condition: DependsOnCondition) -> DependsOnConditionStatus {
     let (have, failed) = match condition {
         DependsOnCondition::Completed => (progress.completed, None),
         DependsOnCondition::Healthy if progress.over > 0 && !progress.is_job => {
@@ -80,13 +80,13 @@ fn evaluate_depends_on(progress: &ServiceProgress, condition: DependsOnCondition
         DependsOnCondition::Started | DependsOnCondition::Healthy => (progress.converged_slot_count(), None),
     };
     if let Some(reason) = progress.ended.clone().or(failed) {
-        return DependencyStatus::Failed(reason);
+        return DependsOnConditionStatus::Failed(reason);
     }
     if have >= progress.wanted && !progress.partial {
-        return DependencyStatus::Reached;
+        return DependsOnConditionStatus::Reached;
     }
     let error = progress.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-    DependencyStatus::Wait(format!("({have}/{}){error}", progress.wanted))
+    DependsOnConditionStatus::Wait(format!("({have}/{}){error}", progress.wanted))
 }
 
 #[cfg(test)]
@@ -107,7 +107,7 @@ mod tests {
         json!({"Spec": {"Mode": {"Replicated": {"Replicas": replicas}}, "TaskTemplate": task}})
     }
 
-    fn check(service: &Value, tasks: &[Value], condition: DependsOnCondition, expect: DependencyStatus) {
+    fn check(service: &Value, tasks: &[Value], condition: DependsOnCondition, expect: DependsOnConditionStatus) {
         assert_eq!(
             evaluate_depends_on(
                 &compute_progress(
@@ -121,8 +121,8 @@ mod tests {
         );
     }
 
-    fn wait(detail: &str) -> DependencyStatus {
-        DependencyStatus::Wait(detail.into())
+    fn wait(detail: &str) -> DependsOnConditionStatus {
+        DependsOnConditionStatus::Wait(detail.into())
     }
 
     #[test]
@@ -130,8 +130,8 @@ mod tests {
         let two = replicated(2, "any");
         check(&two, &[task(1, "running", ""), task(2, "starting", "")], DependsOnCondition::Healthy, wait("(1/2)"));
         let all = [task(1, "running", ""), task(2, "failed", "x"), task(2, "running", "")];
-        check(&two, &all, DependsOnCondition::Started, DependencyStatus::Reached);
-        check(&replicated(0, "any"), &[], DependsOnCondition::Started, DependencyStatus::Reached);
+        check(&two, &all, DependsOnCondition::Started, DependsOnConditionStatus::Reached);
+        check(&replicated(0, "any"), &[], DependsOnCondition::Started, DependsOnConditionStatus::Reached);
     }
 
     #[test]
@@ -142,31 +142,31 @@ mod tests {
             &replicated(1, "none"),
             &bad,
             DependsOnCondition::Completed,
-            DependencyStatus::Failed("No such image: x".into()),
+            DependsOnConditionStatus::Failed("No such image: x".into()),
         );
         let mut paused = replicated(1, "any");
         paused["UpdateStatus"] = json!({"State": "paused", "Message": "update paused"});
-        check(&paused, &[], DependsOnCondition::Started, DependencyStatus::Failed("update paused".into()));
+        check(&paused, &[], DependsOnCondition::Started, DependsOnConditionStatus::Failed("update paused".into()));
     }
 
     #[test]
     fn a_task_that_ended_was_started_and_is_not_healthy() {
         let once = replicated(1, "none");
         let ended = [task(1, "complete", "")];
-        check(&once, &ended, DependsOnCondition::Completed, DependencyStatus::Reached);
-        check(&once, &ended, DependsOnCondition::Started, DependencyStatus::Reached);
-        check(&once, &ended, DependsOnCondition::Healthy, DependencyStatus::Failed("its task ended".into()));
+        check(&once, &ended, DependsOnCondition::Completed, DependsOnConditionStatus::Reached);
+        check(&once, &ended, DependsOnCondition::Started, DependsOnConditionStatus::Reached);
+        check(&once, &ended, DependsOnCondition::Healthy, DependsOnConditionStatus::Failed("its task ended".into()));
         // The task counts as completed even if it keeps being restarted.
         let again = [task(1, "complete", ""), task(1, "ready", "")];
-        check(&replicated(1, "any"), &again, DependsOnCondition::Completed, DependencyStatus::Reached);
+        check(&replicated(1, "any"), &again, DependsOnCondition::Completed, DependsOnConditionStatus::Reached);
     }
 
     #[test]
     fn jobs_count_completions_on_every_node() {
         let job = json!({"Spec": {"Mode": {"ReplicatedJob": {"TotalCompletions": 2}}}, "JobStatus": {}});
         let tasks = [task(0, "complete", ""), task(1, "complete", "")];
-        check(&job, &tasks, DependsOnCondition::Completed, DependencyStatus::Reached);
-        check(&job, &tasks, DependsOnCondition::Started, DependencyStatus::Reached);
+        check(&job, &tasks, DependsOnCondition::Completed, DependsOnConditionStatus::Reached);
+        check(&job, &tasks, DependsOnCondition::Started, DependsOnConditionStatus::Reached);
         let everywhere = json!({"Spec": {"Mode": {"GlobalJob": {}}}, "JobStatus": {}});
         let on =
             |node: &str, state: &str| json!({"NodeID": node, "DesiredState": "complete", "Status": {"State": state}});
@@ -176,7 +176,7 @@ mod tests {
             &everywhere,
             &[on("a", "complete"), on("b", "complete")],
             DependsOnCondition::Completed,
-            DependencyStatus::Reached,
+            DependsOnConditionStatus::Reached,
         );
     }
 }

@@ -17,7 +17,7 @@ use super::{service, task_table};
 use crate::client::{build_query_string, encode_filters};
 use crate::flags::stack::{ConfigFlags, LsFlags, PsFlags, StackCommand, StackServicesFlags};
 use crate::format::PrintableList;
-use crate::{Client, CommandResult, raw_format};
+use crate::{Client, CommandResult, list_format_templates};
 use anyhow::anyhow;
 use serde_json::json;
 use skep_api_types::service::Service;
@@ -56,7 +56,8 @@ async fn list(client: &Client, flags: &LsFlags) -> CommandResult {
         |(name, count): (String, u64)| json!({"Name": name, "Services": count.to_string(), "Orchestrator": "Swarm"});
     let rows = names.into_iter().map(row).collect();
     let columns = [("Name", "NAME"), ("Services", "SERVICES")];
-    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, false)
+    PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
+        .print(&flags.format, false)
 }
 
 async fn list_tasks(client: &Client, flags: &PsFlags) -> CommandResult {

@@ -2,7 +2,7 @@
 
 use crate::flags::system::DiskUsageFlags;
 use crate::format::{PrintableList, render_table};
-use crate::{Client, CommandResult, humanize, raw_format};
+use crate::{Client, CommandResult, humanize, list_format_templates};
 use anyhow::anyhow;
 use chrono::Utc;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ pub(crate) async fn show_disk_usage(client: &Client, flags: &DiskUsageFlags) -> 
         print!("{}", format_verbose_usage(&usage));
         return Ok(());
     }
-    PrintableList { columns: &COLUMNS, rows: summary_rows(&usage), id: "Type", formats: raw_format::DISK }
+    PrintableList { columns: &COLUMNS, rows: summary_rows(&usage), id: "Type", formats: list_format_templates::DISK }
         .print(&flags.format, false)
 }
 

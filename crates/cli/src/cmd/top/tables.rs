@@ -63,7 +63,7 @@ fn percentage(part: f64, whole: f64) -> f64 {
     if whole > 0.0 { (part / whole).max(0.0) } else { 0.0 }
 }
 
-fn build_cli_args(command: &str, last: &[&str]) -> Vec<String> {
+fn skep_command_arguments(command: &str, last: &[&str]) -> Vec<String> {
     command.split(' ').chain(last.iter().copied()).map(str::to_owned).collect()
 }
 
@@ -178,8 +178,8 @@ fn service_row(service: &Service, all_tasks: &[Task], loads: &BTreeMap<String, R
         cells: vec![service.spec.name.clone(), replicas, cpu, memory, problem.to_owned()],
         has_problem: !problem.is_empty() || (status.running_tasks < status.desired_tasks && !is_job),
         cpu: sum.cpu,
-        logs: build_cli_args("service logs --follow --tail 100", &[&service.id]),
-        shell: running.map(|task| build_cli_args("exec -it", &[&task.id, "sh"])).unwrap_or_default(),
+        logs: skep_command_arguments("service logs --follow --tail 100", &[&service.id]),
+        shell: running.map(|task| skep_command_arguments("exec -it", &[&task.id, "sh"])).unwrap_or_default(),
     }
 }
 
@@ -211,8 +211,8 @@ fn task_row(task: &Task, now: &DashboardSample, loads: &BTreeMap<String, Resourc
         cells: vec![name, node, task.status.state.clone(), cpu, memory, problem.to_owned()],
         has_problem: task.status.state != "running" || !problem.is_empty(),
         cpu: load.cpu,
-        logs: build_cli_args("service logs --follow --tail 100", &[&task.id]),
-        shell: build_cli_args("exec -it", &[&task.id, "sh"]),
+        logs: skep_command_arguments("service logs --follow --tail 100", &[&task.id]),
+        shell: skep_command_arguments("exec -it", &[&task.id, "sh"]),
     }
 }
 
@@ -225,8 +225,8 @@ fn container_rows(loads: &BTreeMap<String, ResourceUsage>) -> Vec<DashboardRow> 
             cells: vec![load.name.clone(), String::new(), "running".into(), cpu, memory, trouble.into()],
             has_problem: load.is_near_limit,
             cpu: load.cpu,
-            logs: build_cli_args("logs --follow --tail 100", &[id]),
-            shell: build_cli_args("exec -it", &[id, "sh"]),
+            logs: skep_command_arguments("logs --follow --tail 100", &[id]),
+            shell: skep_command_arguments("exec -it", &[id, "sh"]),
         }
     };
     loads.iter().map(row).collect()

@@ -10,7 +10,7 @@ use crate::client::{build_query_string, encode_filters};
 use crate::flags::ListFlags;
 use crate::flags::volume::{VolumeCommand, VolumeCreateFlags};
 use crate::format::{PrintableList, format_labels};
-use crate::{Client, CommandResult, parse, raw_format};
+use crate::{Client, CommandResult, list_format_templates, parse};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use skep_api_types::volume::{Volume, VolumeList};
@@ -64,7 +64,7 @@ pub(crate) fn show_volumes(mut volumes: Vec<Volume>, format: &str, quiet: bool) 
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     let rows = volumes.iter().map(volume_row).collect();
     let columns = [("Driver", "DRIVER"), ("Name", "VOLUME NAME")];
-    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::VOLUMES }.print(format, quiet)
+    PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::VOLUMES }.print(format, quiet)
 }
 
 fn volume_row(volume: &Volume) -> Value {

@@ -6,7 +6,7 @@ use crate::cmd::run_for_each_name;
 use crate::flags::ListFlags;
 use crate::flags::volume::{VolumeAbandonFlags, VolumeMoveFlags, VolumeUseFlags};
 use crate::format::PrintableList;
-use crate::{Client, CommandError, CommandResult, humanize, raw_format};
+use crate::{Client, CommandError, CommandResult, humanize, list_format_templates};
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use skep_api_types::object_metadata::ObjectId;
@@ -147,7 +147,8 @@ pub(super) async fn list_swarm_volumes(client: &Client, flags: &ListFlags) -> Co
         ("LastBackup", "LAST BACKUP"),
         ("Status", "STATUS"),
     ];
-    PrintableList { columns: &columns, rows, id: "Name", formats: raw_format::NONE }.print(&flags.format, flags.quiet)
+    PrintableList { columns: &columns, rows, id: "Name", formats: list_format_templates::NONE }
+        .print(&flags.format, flags.quiet)
 }
 
 /// Called after `node` is set to drain. Warns about each of its volumes that cannot be moved to another node: the tasks

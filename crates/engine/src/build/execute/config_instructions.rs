@@ -65,7 +65,7 @@ impl ImageConfigEditor<'_> {
 
     /// Expands the stage's variables in one word of an instruction.
     pub(super) fn expand_variables(&self, state: &StageImageAndConfig, text: &str) -> BuildResult<String> {
-        let lookup = variable_lookup(self.args, state);
+        let lookup = env_then_arg_lookup(self.args, state);
         variable_expansion::expand_word(text, self.escape, &lookup).map_err(wrap_expansion_error(text))
     }
 
@@ -170,7 +170,7 @@ impl ImageConfigEditor<'_> {
     fn apply_expose(&self, state: &mut StageImageAndConfig, ports: &[String]) -> BuildResult<String> {
         let mut texts = Vec::new();
         for port in ports {
-            let lookup = variable_lookup(self.args, state);
+            let lookup = env_then_arg_lookup(self.args, state);
             texts.extend(
                 variable_expansion::expand_and_split_words(port, self.escape, &lookup)
                     .map_err(wrap_expansion_error(port))?,
@@ -185,7 +185,7 @@ impl ImageConfigEditor<'_> {
 }
 
 /// Returns a variable lookup function in which `ENV` takes precedence over `ARG`.
-pub(super) fn variable_lookup<'s>(
+pub(super) fn env_then_arg_lookup<'s>(
     args: &BuildArgs,
     state: &'s StageImageAndConfig,
 ) -> impl Fn(&str) -> Option<String> + 's {

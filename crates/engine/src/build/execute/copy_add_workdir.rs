@@ -147,7 +147,7 @@ impl StageBuilder<'_> {
                 }
                 CopySource::Inline(heredoc) => {
                     let content = if heredoc.expand {
-                        let lookup = self.variable_lookup(state);
+                        let lookup = self.env_then_arg_lookup(state);
                         variable_expansion::expand_heredoc(&heredoc.content, self.build.escape, &lookup)
                             .map_err(wrap_expansion_error(&heredoc.name))?
                     } else {

@@ -120,7 +120,7 @@ impl StageBuilder<'_> {
         let mut identity = String::new();
         for text in &run.mounts {
             let mount = {
-                let lookup = self.variable_lookup(state);
+                let lookup = self.env_then_arg_lookup(state);
                 let escape = self.build.escape;
                 let word = |value: &str| {
                     variable_expansion::expand_word(value, escape, &lookup).map_err(|error| error.to_string())

@@ -4,7 +4,6 @@
 mod extract;
 mod open_filesystem;
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::{ContainerIndex, ContainerRootfsProvider};
 use crate::dedicated_thread;
@@ -16,6 +15,7 @@ use crate::image::tar_packer::{
 };
 use crate::paths::normalize_absolute_path;
 use crate::rootfs::mount_points;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::detached_mounts::{RootfsHandle, is_mount_point};
 use crate::volume::VolumeManager;
 pub use extract::ExtractOptions;

@@ -2,7 +2,6 @@
 
 mod health;
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::attach::{relay_stdio, request_terminal_resize};
 use crate::container::attach_channels::{PendingStdioClient, create_attach_channels};
 use crate::container::index::{Container, ContainerStateSnapshot};
@@ -14,6 +13,7 @@ use crate::events::EventBus;
 use crate::id::generate_id;
 use crate::mutex::lock_ignoring_poison;
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::task_spawner::AsyncTaskSpawner;
 pub(super) use health::health_probe_from_config;

@@ -4,7 +4,7 @@
 use super::ContainerLifecycle;
 use crate::container::index::Container;
 use crate::mutex::lock_ignoring_poison;
-use crate::volume::locks::{LockPurpose, VolumeLock};
+use crate::volume::locks::{VolumeLock, VolumeLockPurpose};
 use skep_model::Result;
 use skep_model::container::{ContainerInfo, ContainerStatus};
 use skep_model::id::ContainerId;
@@ -20,9 +20,9 @@ const MARKER_DIR: &str = "paused-for-backup";
 
 /// The containers that are paused for volume backups, each with the number of backups that need the pause. A
 /// container's entry must be changed only while holding that container's lock.
-pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, PauseRefCount>>;
+pub(super) type BackupPauses = Mutex<BTreeMap<ContainerId, BackupPauseState>>;
 
-pub(super) struct PauseRefCount {
+pub(super) struct BackupPauseState {
     backups: usize,
     /// Whether the user also paused the container, so that it stays paused after the last backup.
     is_paused_by_user: bool,
@@ -45,7 +45,7 @@ impl ContainerLifecycle {
     pub(super) async fn lock_volumes_for_start(&self, info: &ContainerInfo) -> VolumeLock {
         let names = info.mounts.iter().map(|mount| mount.name.clone());
         let names: BTreeSet<String> = names.filter(|name| !name.is_empty()).collect();
-        self.volumes.locks.acquire(LockPurpose::Start, names).await
+        self.volumes.locks.acquire(VolumeLockPurpose::Start, names).await
     }
 
     /// Pauses a container for a volume backup, unless it is paused already. Returns a handle for ending the pause, or
@@ -59,7 +59,7 @@ impl ContainerLifecycle {
             _ => return Ok(None),
         }
         let mut pauses = lock_ignoring_poison(&self.backup_pauses);
-        let count = pauses.entry(info.id.clone()).or_insert_with(|| PauseRefCount {
+        let count = pauses.entry(info.id.clone()).or_insert_with(|| BackupPauseState {
             backups: 0,
             is_paused_by_user: info.state.status == ContainerStatus::Paused,
             interrupted: CancellationToken::new(),

@@ -16,7 +16,7 @@ use crate::id::generate_id;
 use crate::network::check_linked_containers_exist;
 use crate::network::endpoint_config::requested_endpoints;
 use crate::sys::detached_mounts::{RootfsHandle, proc_fd_path};
-use crate::volume::driver::VolumeRequest;
+use crate::volume::driver::FindOrCreateVolumeRequest;
 use skep_model::container::{
     ContainerConfig, ContainerInfo, ContainerSpec, ContainerState, HostConfig, MountKind, MountPoint, RestartMode,
 };
@@ -309,7 +309,7 @@ impl ContainerLifecycle {
         if request.kind == MountKind::Image {
             return resolve_image_mount(&self.images, request);
         }
-        let wanted = VolumeRequest {
+        let wanted = FindOrCreateVolumeRequest {
             name: request.source,
             driver: request.driver,
             options: request.options,

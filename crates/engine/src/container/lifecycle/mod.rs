@@ -17,13 +17,13 @@ mod start;
 mod stop;
 mod unreadable_state_files;
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::config::EngineConfig;
 use crate::container::{ContainerIndex, ExecRunner, LogShipper, ShimLauncher};
 use crate::events::EventBus;
 use crate::image::ImageStore;
 use crate::network::NetworkManager;
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::sys::kernel_features::KernelFeatures;
 use crate::task_spawner::AsyncTaskSpawner;
 use crate::volume::VolumeManager;

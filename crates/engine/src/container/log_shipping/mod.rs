@@ -5,10 +5,10 @@ mod connection;
 mod destination;
 mod encode;
 
-use crate::common_dependencies::SharedEngineContext;
 use crate::container::index::Container;
 use crate::container::{ContainerIndex, ContainerLogReader, LogLine, LogOptions};
 use crate::paths::EnginePaths;
+use crate::shared_engine_context::SharedEngineContext;
 use crate::state_file;
 use crate::task_spawner::AsyncTaskSpawner;
 use connection::LogServiceConnection;

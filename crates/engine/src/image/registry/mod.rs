@@ -11,7 +11,7 @@ pub(crate) use push::{push_plugin, push_tag};
 use super::config::ImageConfig;
 use super::manifest::{self, ManifestOrList};
 use super::store::ContentStore;
-use super::{ImageStore, RegistryAuth, RemoteDescriptor};
+use super::{ImageStore, RegistryAuth, RegistryManifestSummary};
 use crate::dedicated_thread;
 use crate::progress::{Progress, ProgressSender};
 use futures_util::future::BoxFuture;
@@ -50,7 +50,7 @@ pub(crate) fn fetch_remote_descriptor<'a>(
     registries: &'a RegistrySettings,
     reference: &'a ImageReference,
     auth: Option<&'a RegistryAuth>,
-) -> BoxFuture<'a, Result<RemoteDescriptor>> {
+) -> BoxFuture<'a, Result<RegistryManifestSummary>> {
     Box::pin(query_mirrors_then_registry(registries, reference, auth, |client, wanted| {
         Box::pin(query_descriptor(client, wanted))
     }))
@@ -111,7 +111,7 @@ async fn query_manifest_digest(client: RegistryClient, wanted: String) -> Regist
     }
 }
 
-async fn query_descriptor(client: RegistryClient, wanted: String) -> RegistryResult<RemoteDescriptor> {
+async fn query_descriptor(client: RegistryClient, wanted: String) -> RegistryResult<RegistryManifestSummary> {
     let found = client.fetch_manifest(&wanted).await?;
     let platforms = match manifest::parse_manifest_or_list(&found.body)? {
         ManifestOrList::List(list) => list.manifests.into_iter().filter_map(|m| m.platform).collect(),
@@ -120,7 +120,7 @@ async fn query_descriptor(client: RegistryClient, wanted: String) -> RegistryRes
             vec![manifest::Platform { architecture: config.architecture, os: config.os, ..Default::default() }]
         }
     };
-    Ok(RemoteDescriptor {
+    Ok(RegistryManifestSummary {
         media_type: found.media_type,
         digest: found.digest.to_string(),
         size: found.body.len() as u64,

@@ -36,7 +36,7 @@ impl FrameSender for SimulatedPeers {
                 OutgoingFrame::Notice(sent) => {
                     self.announced.extend(sent.ended_tasks);
                     let peer_count = self.peer_count;
-                    ReceivedFrame::Notice(PeerNotice { echo_reply: sent.echo_request, peer_count, ..notice() })
+                    ReceivedFrame::Notice(PeerStatusMessage { echo_reply: sent.echo_request, peer_count, ..notice() })
                 }
             };
             self.responses.entry(self.now + self.round_trip).or_default().push((path.clone(), response));
@@ -50,8 +50,8 @@ struct Simulation {
     peers: SimulatedPeers,
 }
 
-fn notice() -> PeerNotice {
-    PeerNotice { mtu: MTU, ..PeerNotice::default() }
+fn notice() -> PeerStatusMessage {
+    PeerStatusMessage { mtu: MTU, ..PeerStatusMessage::default() }
 }
 
 fn peer_ip(number: u32) -> Ipv4Addr {
@@ -110,7 +110,7 @@ impl Simulation {
         &self.scheduler.results
     }
 
-    fn notice_from_first_peer(&mut self, notice: PeerNotice) {
+    fn notice_from_first_peer(&mut self, notice: PeerStatusMessage) {
         for network in NETWORKS {
             let frame = ReceivedFrame::Notice(notice.clone());
             self.scheduler.receive(&network.into(), mac_from_ip(peer_ip(0).into()), frame, &mut self.peers);
@@ -196,7 +196,7 @@ fn losing_only_full_size_probes_is_reported_and_removes_nothing() {
     assert_eq!(simulation.problems(), [PeerProblemKind::Mtu]);
     simulation.run(FULL_CHECK_INTERVAL, |_, _| true);
     assert_eq!(simulation.problems(), []);
-    simulation.notice_from_first_peer(PeerNotice { mtu: 1350, ..notice() });
+    simulation.notice_from_first_peer(PeerStatusMessage { mtu: 1350, ..notice() });
     assert_eq!(simulation.problems(), [PeerProblemKind::Mtu]);
 }
 
@@ -221,7 +221,8 @@ fn a_restart_keeps_a_lost_peer_unused() {
 #[test]
 fn a_peer_can_withdraw_only_its_own_tasks() {
     let mut simulation = Simulation::new(2, true);
-    simulation.notice_from_first_peer(PeerNotice { ended_tasks: vec!["task0".into(), "task1".into()], ..notice() });
+    simulation
+        .notice_from_first_peer(PeerStatusMessage { ended_tasks: vec!["task0".into(), "task1".into()], ..notice() });
     assert_eq!(simulation.run(1, |_, _| true).ended_tasks, ["task0".into()].into());
 }
 

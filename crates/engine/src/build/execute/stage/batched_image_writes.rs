@@ -13,11 +13,11 @@ use crate::image::NewImage;
 #[derive(Debug, Default)]
 pub(in crate::build::execute) struct UnsavedImageChain {
     images: Vec<NewImage>,
-    buffered: Vec<DeferredBuildOutput>,
+    buffered: Vec<BufferedProgressLine>,
 }
 
 #[derive(Debug)]
-enum DeferredBuildOutput {
+enum BufferedProgressLine {
     Text(String),
     /// A placeholder for the output line that shows an image's ID, which is not known until the image is stored. Holds
     /// the image's index in the list of unsaved images.
@@ -41,7 +41,7 @@ impl StageBuilder<'_> {
         if self.pending.is_empty() {
             return self.output.print(text).await;
         }
-        self.pending.buffered.push(DeferredBuildOutput::Text(text));
+        self.pending.buffered.push(BufferedProgressLine::Text(text));
         Ok(())
     }
 
@@ -50,7 +50,7 @@ impl StageBuilder<'_> {
     pub(in crate::build::execute) async fn print_image_id(&mut self, state: &StageImageAndConfig) -> BuildResult<()> {
         match self.pending.images.len().checked_sub(1) {
             Some(last) => {
-                self.pending.buffered.push(DeferredBuildOutput::Image(last));
+                self.pending.buffered.push(BufferedProgressLine::Image(last));
                 Ok(())
             }
             None => self.output.print(format!(" ---> {}\n", short_id(state.image_id()))).await,
@@ -92,8 +92,8 @@ impl StageBuilder<'_> {
         }
         for buffered in pending.buffered {
             let text = match buffered {
-                DeferredBuildOutput::Text(text) => text,
-                DeferredBuildOutput::Image(index) => format!(" ---> {}\n", short_id(&ids[index])),
+                BufferedProgressLine::Text(text) => text,
+                BufferedProgressLine::Image(index) => format!(" ---> {}\n", short_id(&ids[index])),
             };
             self.output.print(text).await?;
         }

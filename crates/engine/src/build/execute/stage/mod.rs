@@ -272,11 +272,14 @@ impl<'b> StageBuilder<'b> {
 
     /// Expands the stage's variables in one word of an instruction.
     pub(super) fn expand_variables(&self, state: &StageImageAndConfig, text: &str) -> BuildResult<String> {
-        let lookup = self.variable_lookup(state);
+        let lookup = self.env_then_arg_lookup(state);
         variable_expansion::expand_word(text, self.build.escape, &lookup).map_err(wrap_expansion_error(text))
     }
 
-    pub(super) fn variable_lookup<'s>(&self, state: &'s StageImageAndConfig) -> impl Fn(&str) -> Option<String> + 's {
-        config_instructions::variable_lookup(&self.args, state)
+    pub(super) fn env_then_arg_lookup<'s>(
+        &self,
+        state: &'s StageImageAndConfig,
+    ) -> impl Fn(&str) -> Option<String> + 's {
+        config_instructions::env_then_arg_lookup(&self.args, state)
     }
 }

@@ -16,7 +16,7 @@ type ReplySender<T> = oneshot::Sender<Result<T>>;
 
 /// A request received on netd's socket, with the channel for its reply. It is passed to netd's worker thread, which
 /// configures the kernel.
-pub enum WorkerCommand {
+pub enum ReconcilerCommand {
     SyncLocal(LocalNetState, ReplySender<()>),
     PutNetwork(DesiredNetwork, ReplySender<()>),
     RemoveNetwork(NetworkId, ReplySender<()>),
@@ -39,7 +39,7 @@ pub enum WorkerCommand {
     Trace(String, ReplySender<ServicePathTrace>),
 }
 
-impl WorkerCommand {
+impl ReconcilerCommand {
     /// Returns the tracing span in which the command runs. The span identifies the object that the command acts on, but
     /// never includes the network state, because that contains encryption keys.
     pub fn tracing_span(&self) -> Span {
@@ -78,8 +78,8 @@ pub fn send_reply<T>(reply: ReplySender<T>, result: Result<T>) {
 }
 
 /// An event, other than a timer, that wakes netd's worker thread.
-pub enum WorkerEvent {
-    Command(Box<WorkerCommand>),
+pub enum ReconcilerEvent {
+    Command(Box<ReconcilerCommand>),
     KernelChanged,
     ProbeResults(Box<ProbeResults>),
     /// The network namespaces of these tasks' containers have disappeared.

@@ -1,6 +1,6 @@
 //! Backs up all volumes of one service replica together.
 
-use super::slot_volumes::SlotVolumes;
+use super::replica_volumes::ReplicaVolumes;
 use crate::bucket::{MultipartUpload, RetryBudget, S3Bucket};
 use crate::job_context::{JobContext, TICK, path_with_query};
 use crate::node_requests::{self, read_json};
@@ -23,11 +23,11 @@ use tokio_util::io::StreamReader;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Backs up all volumes of one replica of a service, then removes their oldest backups. Returns warnings for the user.
-pub(super) async fn back_up_slot_volumes(
+pub(super) async fn back_up_replica_volumes(
     context: &JobContext,
     service: &Service,
     plan: &VolumeBackupPlan,
-    unit: &SlotVolumes,
+    unit: &ReplicaVolumes,
     at: Timestamp,
 ) -> Result<Vec<String>> {
     if let Some(problem) = &unit.problem {

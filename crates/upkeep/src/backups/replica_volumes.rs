@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The volumes of one replica of a service, which are backed up together.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SlotVolumes {
+pub(super) struct ReplicaVolumes {
     /// The replica's name, such as `db.1`. The names of its containers and backups start with it.
     pub(super) slot_name: String,
     pub(super) node: NodeId,
@@ -30,7 +30,7 @@ pub(super) struct VolumeToBackUp {
     pub(super) backups_since: Timestamp,
 }
 
-impl SlotVolumes {
+impl ReplicaVolumes {
     /// Returns one [`VolumeBackupSeries`] per volume, which identifies the volume's backup files by their name prefix
     /// and the time after which they were made.
     pub(super) fn backup_series(&self) -> Vec<VolumeBackupSeries> {
@@ -46,13 +46,13 @@ impl SlotVolumes {
 }
 
 /// Lists the replicas of a service that have volumes, each with the volumes that it uses and the node that holds them.
-pub(super) fn list_slot_volumes(context: &JobContext, service: &Service) -> Vec<SlotVolumes> {
+pub(super) fn list_replica_volumes(context: &JobContext, service: &Service) -> Vec<ReplicaVolumes> {
     let volume = |record: &Arc<Volume>| VolumeToBackUp {
         name: record.name.clone(),
         id: record.id.clone(),
         backups_since: record.backups_since,
     };
-    let unit = |unit: SlotVolumesToBackUp| SlotVolumes {
+    let unit = |unit: SlotVolumesToBackUp| ReplicaVolumes {
         volumes: unit.volumes.iter().map(volume).collect(),
         slot_name: unit.slot_name,
         node: unit.node,
@@ -62,7 +62,7 @@ pub(super) fn list_slot_volumes(context: &JobContext, service: &Service) -> Vec<
 }
 
 /// Records that all volumes of one replica of a service were backed up at `at`.
-pub(super) async fn record_backup_time(context: &JobContext, unit: &SlotVolumes, at: Timestamp) {
+pub(super) async fn record_backup_time(context: &JobContext, unit: &ReplicaVolumes, at: Timestamp) {
     let ids: Vec<VolumeId> = unit.volumes.iter().map(|volume| volume.id.clone()).collect();
     if let Err(error) = context.control.record_backup_time(&ids, at).await {
         tracing::warn!(slot = unit.slot_name, %error, "cannot record the time of a backup");
@@ -80,7 +80,8 @@ mod tests {
             id: name.into(),
             backups_since: Timestamp(since),
         });
-        let slot = SlotVolumes { slot_name: "db.1".into(), node: "n1".into(), volumes: volumes.into(), problem: None };
+        let slot =
+            ReplicaVolumes { slot_name: "db.1".into(), node: "n1".into(), volumes: volumes.into(), problem: None };
         let since: Vec<Timestamp> = slot.backup_series().iter().map(|series| series.since).collect();
         assert_eq!(since, [Timestamp(9); 2]);
     }

@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A pidfd-based watch on a task's process. The default value watches nothing and never reports an exit.
 #[derive(Default)]
-pub(crate) struct ProcessWatch {
+pub(crate) struct TaskProcessExitWatcher {
     pidfd: Option<OwnedFd>,
     has_exited: AtomicBool,
 }
 
-impl ProcessWatch {
+impl TaskProcessExitWatcher {
     /// Starts watching a process. A `pid` of 0 watches nothing.
     pub(crate) fn for_pid(pid: u32) -> Self {
         let Some(raw) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Self::default() };
@@ -52,10 +52,10 @@ mod tests {
     #[test]
     fn the_end_of_a_process_is_seen_also_when_it_came_before_the_watch() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-        let process = ProcessWatch::for_pid(child.id());
+        let process = TaskProcessExitWatcher::for_pid(child.id());
         assert!(!process.check_exited());
         child.wait().unwrap();
-        assert!(process.check_exited() && ProcessWatch::for_pid(child.id()).has_exited());
-        assert!(!ProcessWatch::for_pid(0).check_exited());
+        assert!(process.check_exited() && TaskProcessExitWatcher::for_pid(child.id()).has_exited());
+        assert!(!TaskProcessExitWatcher::for_pid(0).check_exited());
     }
 }

@@ -5,7 +5,7 @@ use skep_model::node::{Node, NodeState};
 
 /// What the agent knows about the swarm from its current or most recent session with a manager.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct SwarmView {
+pub struct LastKnownSwarmState {
     /// Whether a session is established.
     pub connected: bool,
     /// `host:port` of the leader of the current or most recent session.
@@ -22,7 +22,7 @@ pub struct SwarmView {
     pub trust_root_pem: String,
 }
 
-impl SwarmView {
+impl LastKnownSwarmState {
     /// Returns the leader's warning that this node's skep version is too old or too new. Returns `None` if there is no
     /// warning or the node's state is not READY.
     pub fn version_skew_warning(&self) -> Option<String> {

@@ -12,7 +12,7 @@ use skep_model::Error;
 use skep_model::feature_level::FeatureLevel;
 use skep_model::id::NodeId;
 use skep_model::service::{ServiceSpec, TaskContainerSpec};
-use skep_operations::node_built_images::{ImageLookupTrigger, NodeBuiltImageLookupResult, resolve_node_built_image};
+use skep_operations::node_built_images::{ImageLookupReason, NodeBuiltImageLookupResult, resolve_node_built_image};
 
 pub(super) fn node_hostname(control: &ControlApi, node: &NodeId) -> String {
     control.node(node.as_str()).map_or_else(|_| node.to_string(), |node| node.description.hostname.clone())
@@ -49,8 +49,7 @@ pub(crate) async fn preview_service_image_id(State(backend): State<ApiBackend>, 
     let mut spec = ServiceSpec { followed_nodes, ..ServiceSpec::default() };
     query.get("image").clone_into(&mut spec.task.container.image);
     let pinned =
-        resolve_node_built_image(&backend.engine, &control, &spec, before.as_deref(), ImageLookupTrigger::Request)
-            .await;
+        resolve_node_built_image(&backend.engine, &control, &spec, before.as_deref(), ImageLookupReason::Request).await;
     // Responding with the current pin would make a deploy report the service as up to date.
     if let NodeBuiltImageLookupResult::Unknown { reason } = pinned {
         return Err(Error::unavailable(reason).into());
