@@ -15,7 +15,7 @@ const SEGMENT_BYTES: usize = 512 * 1024;
 /// Number of changes after which the sled database is flushed. sled can deadlock if one flush writes a whole segment
 /// (the unit in which it allocates its file) or more. A single change can already write a quarter of a segment, so
 /// every change is flushed.
-const CHANGES_A_FLUSH: usize = 1;
+const CHANGES_PER_FLUSH: usize = 1;
 const TASKS: usize = 0;
 const META: usize = 1;
 const MANAGERS: &[u8] = b"managers";
@@ -36,7 +36,7 @@ impl TaskDb {
             tables: &["tasks", "meta"],
             cache_bytes: CACHE_BYTES,
             segment_bytes: SEGMENT_BYTES,
-            changes_per_flush: CHANGES_A_FLUSH,
+            changes_per_flush: CHANGES_PER_FLUSH,
             reopens_after_errors: true,
             #[cfg(skep_simulated)]
             acknowledges_early: || false,

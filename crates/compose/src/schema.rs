@@ -3,7 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::schema_keys::ROOT;
-use crate::schema_types::{ComposeKeySupport, DeploymentTarget, SchemaKey, ValueShape};
+use crate::schema_types::{ComposeKeyDefinition, ComposeKeySupport, DeploymentTarget, ValueShape};
 use crate::yaml_tree::{Node, Value};
 use std::collections::BTreeSet;
 
@@ -96,7 +96,7 @@ fn validate_each_map_value(
 
 fn validate_mapping(
     node: &Node,
-    keys: &[SchemaKey],
+    keys: &[ComposeKeyDefinition],
     path: &mut Vec<String>,
     found: &mut IgnoredKeys<'_>,
 ) -> Result<()> {
@@ -126,10 +126,10 @@ fn format_key_path(path: &[String]) -> String {
     path.get(from..).unwrap_or_default().join(".")
 }
 
-fn unknown_key_message(key: &str, keys: &[SchemaKey], path: &[String]) -> String {
+fn unknown_key_message(key: &str, keys: &[ComposeKeyDefinition], path: &[String]) -> String {
     let within = if path.is_empty() { "(root)".to_owned() } else { path.join(".") };
     let likeness = |name: &str| strsim::jaro_winkler(&key.to_ascii_lowercase(), name);
-    let guessable: &[SchemaKey] = if key.len() <= SUGGESTION_KEY_BYTES_MAX { keys } else { &[] };
+    let guessable: &[ComposeKeyDefinition] = if key.len() <= SUGGESTION_KEY_BYTES_MAX { keys } else { &[] };
     let best = guessable.iter().map(|known| (likeness(known.name), known.name)).max_by(|a, b| a.0.total_cmp(&b.0));
     match best.filter(|(likeness, _)| *likeness >= SIMILARITY_MIN) {
         Some((_, name)) => format!("{within} Additional property {key} is not allowed; did you mean \"{name}\"?"),

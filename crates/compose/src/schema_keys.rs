@@ -1,18 +1,18 @@
 //! The keys of the Compose Specification.
 
-use crate::schema_types::{ComposeKeySupport, ScalarType, SchemaKey, ValueShape};
+use crate::schema_types::{ComposeKeyDefinition, ComposeKeySupport, ScalarType, ValueShape};
 
-const fn supported_key(name: &'static str, shape: ValueShape) -> SchemaKey {
-    SchemaKey { name, shape, used: ComposeKeySupport::Both }
+const fn supported_key(name: &'static str, shape: ValueShape) -> ComposeKeyDefinition {
+    ComposeKeyDefinition { name, shape, used: ComposeKeySupport::Both }
 }
 
 /// Declares a compose file key that `skep compose` supports on a single host and that swarm stacks ignore.
-const fn key_ignored_by_stacks(name: &'static str, shape: ValueShape) -> SchemaKey {
-    SchemaKey { name, shape, used: ComposeKeySupport::Local }
+const fn key_ignored_by_stacks(name: &'static str, shape: ValueShape) -> ComposeKeyDefinition {
+    ComposeKeyDefinition { name, shape, used: ComposeKeySupport::Local }
 }
 
-const fn unsupported_key(name: &'static str, shape: ValueShape) -> SchemaKey {
-    SchemaKey { name, shape, used: ComposeKeySupport::Unsupported }
+const fn unsupported_key(name: &'static str, shape: ValueShape) -> ComposeKeyDefinition {
+    ComposeKeyDefinition { name, shape, used: ComposeKeySupport::Unsupported }
 }
 
 const FLAG: ValueShape = ValueShape::Typed(ScalarType::Flag);
@@ -35,7 +35,7 @@ pub(crate) const ROOT: ValueShape = ValueShape::Table(&[
     unsupported_key("models", ValueShape::Any),
 ]);
 
-const INCLUDE: &[SchemaKey] = &[
+const INCLUDE: &[ComposeKeyDefinition] = &[
     supported_key("path", ValueShape::Words),
     supported_key("env_file", ValueShape::Words),
     supported_key("project_directory", ValueShape::Scalar),
@@ -44,11 +44,11 @@ const INCLUDE: &[SchemaKey] = &[
 const EXTERNAL: ValueShape =
     ValueShape::Either(&[FLAG, ValueShape::Table(&[supported_key("name", ValueShape::Scalar)])]);
 
-pub(crate) const SERVICE: &[SchemaKey] = &[
+pub(crate) const SERVICE: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("annotations", ValueShape::Pairs),
     key_ignored_by_stacks("attach", FLAG),
     key_ignored_by_stacks("blkio_config", ValueShape::Table(BLKIO)),
-    SchemaKey {
+    ComposeKeyDefinition {
         name: "build",
         shape: ValueShape::Either(&[ValueShape::Scalar, ValueShape::Table(BUILD)]),
         used: ComposeKeySupport::Unread,
@@ -161,7 +161,7 @@ pub(crate) const SERVICE: &[SchemaKey] = &[
     supported_key("working_dir", ValueShape::Scalar),
 ];
 
-const BUILD: &[SchemaKey] = &[
+const BUILD: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("additional_contexts", ValueShape::Pairs),
     key_ignored_by_stacks("args", ValueShape::Pairs),
     key_ignored_by_stacks("cache_from", SCALARS),
@@ -194,7 +194,7 @@ const BUILD: &[SchemaKey] = &[
 
 const HOOKS: ValueShape = ValueShape::List(&ValueShape::Table(HOOK));
 
-const HOOK: &[SchemaKey] = &[
+const HOOK: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("command", ValueShape::Words),
     key_ignored_by_stacks("environment", ValueShape::Pairs),
     key_ignored_by_stacks("privileged", FLAG),
@@ -202,7 +202,7 @@ const HOOK: &[SchemaKey] = &[
     key_ignored_by_stacks("working_dir", ValueShape::Scalar),
 ];
 
-const WATCH: &[SchemaKey] = &[
+const WATCH: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("action", ValueShape::Scalar),
     key_ignored_by_stacks("exec", ValueShape::Table(HOOK)),
     key_ignored_by_stacks("ignore", ValueShape::Words),
@@ -212,7 +212,7 @@ const WATCH: &[SchemaKey] = &[
     key_ignored_by_stacks("target", ValueShape::Scalar),
 ];
 
-const FILE_REFERENCE: &[SchemaKey] = &[
+const FILE_REFERENCE: &[ComposeKeyDefinition] = &[
     supported_key("source", ValueShape::Scalar),
     supported_key("target", ValueShape::Scalar),
     supported_key("uid", ValueShape::Scalar),
@@ -220,7 +220,7 @@ const FILE_REFERENCE: &[SchemaKey] = &[
     supported_key("mode", MODE),
 ];
 
-const BLKIO: &[SchemaKey] = &[
+const BLKIO: &[ComposeKeyDefinition] = &[
     key_ignored_by_stacks("device_read_bps", RATES),
     key_ignored_by_stacks("device_read_iops", RATES),
     key_ignored_by_stacks("device_write_bps", RATES),
@@ -240,22 +240,22 @@ const RATES: ValueShape = ValueShape::List(&ValueShape::Table(&[
     key_ignored_by_stacks("rate", BYTES),
 ]));
 
-const DEPENDENCY: &[SchemaKey] = &[
+const DEPENDENCY: &[ComposeKeyDefinition] = &[
     supported_key("condition", ValueShape::Scalar),
     key_ignored_by_stacks("restart", FLAG),
     supported_key("required", FLAG),
 ];
 
-const ENV_FILE: &[SchemaKey] = &[
+const ENV_FILE: &[ComposeKeyDefinition] = &[
     supported_key("path", ValueShape::Scalar),
     supported_key("required", FLAG),
     supported_key("format", ValueShape::Scalar),
 ];
 
-const EXTENDS: &[SchemaKey] =
+const EXTENDS: &[ComposeKeyDefinition] =
     &[supported_key("service", ValueShape::Scalar), supported_key("file", ValueShape::Scalar)];
 
-const HEALTHCHECK: &[SchemaKey] = &[
+const HEALTHCHECK: &[ComposeKeyDefinition] = &[
     supported_key("disable", FLAG),
     supported_key("interval", DURATION),
     supported_key("retries", INTEGER),
@@ -265,10 +265,10 @@ const HEALTHCHECK: &[SchemaKey] = &[
     supported_key("timeout", DURATION),
 ];
 
-const LOGGING: &[SchemaKey] =
+const LOGGING: &[ComposeKeyDefinition] =
     &[supported_key("driver", ValueShape::Scalar), supported_key("options", ValueShape::Names(&ValueShape::Scalar))];
 
-const SERVICE_NETWORK: &[SchemaKey] = &[
+const SERVICE_NETWORK: &[ComposeKeyDefinition] = &[
     supported_key("aliases", SCALARS),
     key_ignored_by_stacks("driver_opts", ValueShape::Names(&ValueShape::Scalar)),
     key_ignored_by_stacks("gw_priority", INTEGER),
@@ -280,7 +280,7 @@ const SERVICE_NETWORK: &[SchemaKey] = &[
     key_ignored_by_stacks("priority", INTEGER),
 ];
 
-const PORT: &[SchemaKey] = &[
+const PORT: &[ComposeKeyDefinition] = &[
     unsupported_key("app_protocol", ValueShape::Scalar),
     supported_key("host_ip", ValueShape::Scalar),
     supported_key("mode", ValueShape::Scalar),
@@ -292,9 +292,9 @@ const PORT: &[SchemaKey] = &[
 
 const ULIMITS: ValueShape = ValueShape::Names(&ValueShape::Either(&[ValueShape::Scalar, ValueShape::Table(ULIMIT)]));
 
-const ULIMIT: &[SchemaKey] = &[supported_key("hard", INTEGER), supported_key("soft", INTEGER)];
+const ULIMIT: &[ComposeKeyDefinition] = &[supported_key("hard", INTEGER), supported_key("soft", INTEGER)];
 
-const MOUNT: &[SchemaKey] = &[
+const MOUNT: &[ComposeKeyDefinition] = &[
     supported_key(
         "bind",
         ValueShape::Table(&[
@@ -321,7 +321,7 @@ const MOUNT: &[SchemaKey] = &[
     ),
 ];
 
-const DEPLOY: &[SchemaKey] = &[
+const DEPLOY: &[ComposeKeyDefinition] = &[
     supported_key("endpoint_mode", ValueShape::Scalar),
     supported_key("labels", ValueShape::Pairs),
     supported_key("mode", ValueShape::Scalar),
@@ -357,10 +357,10 @@ const DEPLOY: &[SchemaKey] = &[
     supported_key("update_config", ValueShape::Table(UPDATE)),
 ];
 
-const LIMITS: &[SchemaKey] =
+const LIMITS: &[ComposeKeyDefinition] =
     &[supported_key("cpus", NUMBER), supported_key("memory", BYTES), supported_key("pids", INTEGER)];
 
-const RESERVATIONS: &[SchemaKey] = &[
+const RESERVATIONS: &[ComposeKeyDefinition] = &[
     supported_key("cpus", NUMBER),
     key_ignored_by_stacks("devices", ValueShape::List(&ValueShape::Any)),
     supported_key(
@@ -373,7 +373,7 @@ const RESERVATIONS: &[SchemaKey] = &[
     supported_key("memory", BYTES),
 ];
 
-const UPDATE: &[SchemaKey] = &[
+const UPDATE: &[ComposeKeyDefinition] = &[
     supported_key("delay", DURATION),
     supported_key("failure_action", ValueShape::Scalar),
     supported_key("max_failure_ratio", NUMBER),
@@ -382,7 +382,7 @@ const UPDATE: &[SchemaKey] = &[
     supported_key("parallelism", INTEGER),
 ];
 
-const NETWORK: &[SchemaKey] = &[
+const NETWORK: &[ComposeKeyDefinition] = &[
     supported_key("attachable", FLAG),
     supported_key("driver", ValueShape::Scalar),
     supported_key("driver_opts", ValueShape::Names(&ValueShape::Scalar)),
@@ -410,7 +410,7 @@ const NETWORK: &[SchemaKey] = &[
     supported_key("name", ValueShape::Scalar),
 ];
 
-const VOLUME: &[SchemaKey] = &[
+const VOLUME: &[ComposeKeyDefinition] = &[
     supported_key("driver", ValueShape::Scalar),
     supported_key("driver_opts", ValueShape::Names(&ValueShape::Scalar)),
     supported_key("external", EXTERNAL),
@@ -418,7 +418,7 @@ const VOLUME: &[SchemaKey] = &[
     supported_key("name", ValueShape::Scalar),
 ];
 
-const SECRET: &[SchemaKey] = &[
+const SECRET: &[ComposeKeyDefinition] = &[
     supported_key("driver", ValueShape::Scalar),
     supported_key("driver_opts", ValueShape::Names(&ValueShape::Scalar)),
     supported_key("environment", ValueShape::Scalar),
@@ -429,7 +429,7 @@ const SECRET: &[SchemaKey] = &[
     supported_key("template_driver", ValueShape::Scalar),
 ];
 
-const CONFIG: &[SchemaKey] = &[
+const CONFIG: &[ComposeKeyDefinition] = &[
     supported_key("content", ValueShape::Scalar),
     supported_key("environment", ValueShape::Scalar),
     supported_key("external", EXTERNAL),

@@ -13,7 +13,7 @@ pub(crate) enum ValueShape {
     /// A list of `key=value` or a mapping of scalars.
     Pairs,
     /// A mapping with a fixed set of keys.
-    Table(&'static [SchemaKey]),
+    Table(&'static [ComposeKeyDefinition]),
     /// A mapping with user-defined keys.
     Names(&'static ValueShape),
     /// A value that can have any of these shapes. It is validated against the first one that matches its YAML type
@@ -64,7 +64,7 @@ impl ComposeKeySupport {
     }
 }
 
-pub(crate) struct SchemaKey {
+pub(crate) struct ComposeKeyDefinition {
     pub(crate) name: &'static str,
     pub(crate) shape: ValueShape,
     pub(crate) used: ComposeKeySupport,

@@ -17,9 +17,9 @@ mod config;
 pub mod control;
 mod dispatcher;
 mod event_log;
-mod grpc_caller;
 mod grpc_server;
 mod grpc_status;
+mod incoming_grpc_peer;
 mod leader_loop;
 mod manager;
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Time from each Raft log write until it is synced to disk.
 pub static LOG_SYNCS: DurationMetric = DurationMetric::new();
-/// Time spent in planner rounds.
+/// Time that the leader spends computing which tasks to create, schedule or stop.
 pub static PLANS: DurationMetric = DurationMetric::new();
 
 #[derive(Debug)]

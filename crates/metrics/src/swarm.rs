@@ -91,8 +91,7 @@ fn lowercase_variant_name(variant: serde_json::Value) -> String {
 
 fn add_service_metrics(page: &mut MetricsPage, control: &ControlApi, service: &Service) {
     let own = ("service", service.spec.name.as_str());
-    let (running, desired) =
-        skep_api::count_running_and_desired(service, control.tasks_of_service(&service.id).iter().map(|task| &**task));
+    let (running, desired) = skep_api::count_running_and_desired(control, service);
     page.add_integer_sample("skep_service_tasks_running", &[own], running);
     let mode = if service.spec.mode.is_job() { "job" } else { "service" };
     page.add_integer_sample("skep_service_tasks_desired", &[own, ("mode", mode)], desired);

@@ -131,7 +131,7 @@ pub struct VolumeMove {
     /// Number of earlier failed attempts to move these volumes to the same node.
     #[stored(sparse)]
     pub retries: u32,
-    /// When the planner saw that the move had failed.
+    /// When the leader noticed that moving the volumes to the other node had failed.
     #[stored(sparse)]
     pub failed_at: Timestamp,
     pub unknown: UnknownFields,

@@ -25,7 +25,7 @@ const PROBES_UNTIL_SILENT: u32 = 5;
 const PROBES_UNTIL_LOST: u32 = 26;
 const LOST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Minimum time between any two probes of this proxy, which bounds their cost however many nodes there are.
+/// Minimum time between any two probes that this proxy sends. It bounds their cost however many nodes there are.
 const PROBE_SPACING: Duration = Duration::from_millis(2);
 
 /// A lock that rate-limits probes to other nodes: each probe must first hold it for [`PROBE_SPACING`].

@@ -15,6 +15,7 @@ use skep_api_types::service::{
     Replicated, ReplicatedJob, Reservations, Resources, RestartPolicy, SecretReference, ServiceSpec, Spread, TaskSpec,
     UpdateConfig, UpdateStatus, VirtualIp,
 };
+use skep_manager::ControlApi;
 use skep_model::host_privileges::GPU_RESOURCE;
 use skep_model::job_schedule::SENT_AS_SERVICE;
 use skep_model::service as model;
@@ -48,14 +49,25 @@ impl Service {
 }
 
 /// Counts a service's running and desired tasks, as `service ls` shows them.
-pub fn count_running_and_desired<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> (u64, u64) {
-    let status = ServiceStatus::from_tasks(service, tasks);
+pub fn count_running_and_desired(control: &ControlApi, service: &model::Service) -> (u64, u64) {
+    let status = ServiceStatus::of_service(control, service);
     (status.running_tasks, status.desired_tasks)
 }
 
 impl ServiceStatus {
-    /// Counts running, desired and completed tasks. `tasks` must all belong to `service`.
-    pub(crate) fn from_tasks<'a>(service: &model::Service, tasks: impl Iterator<Item = &'a Task>) -> Self {
+    /// Counts the running, desired and completed tasks of `service` in this manager's store.
+    pub(crate) fn of_service(control: &ControlApi, service: &model::Service) -> Self {
+        let tasks = control.tasks_of_service(&service.id);
+        Self::from_tasks(service, tasks.iter().map(|task| &**task), |task| control.is_node_down(&task.node_id))
+    }
+
+    /// Counts running, desired and completed tasks. `tasks` must all belong to `service`. A task on a node that is down
+    /// keeps the state that the node last reported, but serves no request, so it does not count as running.
+    pub(super) fn from_tasks<'a>(
+        service: &model::Service,
+        tasks: impl Iterator<Item = &'a Task>,
+        is_on_down_node: impl Fn(&Task) -> bool,
+    ) -> Self {
         let mut running_tasks = 0;
         let mut wanted = 0;
         let mut completed_tasks = 0;
@@ -63,7 +75,7 @@ impl ServiceStatus {
         let iteration = service.job_status.as_ref().map(|status| status.iteration);
         for task in tasks.filter(|task| iteration.is_none() || task.job_iteration == iteration) {
             let complete = task.status.state == TaskState::Complete;
-            running_tasks += u64::from(task.status.state == TaskState::Running);
+            running_tasks += u64::from(task.status.state == TaskState::Running && !is_on_down_node(task));
             completed_tasks += u64::from(complete);
             let counts = task.desired_state == TaskState::Running
                 || (task.desired_state == TaskState::Complete && !complete)

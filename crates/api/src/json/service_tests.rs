@@ -196,12 +196,26 @@ fn tasks_are_counted_by_mode() {
     let count = |mode| {
         let mut service = model::Service::default();
         service.spec.mode = mode;
-        let status = ServiceStatus::from_tasks(&service, tasks.iter());
+        let status = ServiceStatus::from_tasks(&service, tasks.iter(), |_| false);
         (status.running_tasks, status.desired_tasks, status.completed_tasks)
     };
     assert_eq!(count(model::ServiceMode::Replicated { replicas: 5 }), (1, 5, 0));
     assert_eq!(count(model::ServiceMode::Global), (1, 2, 0));
     assert_eq!(count(model::ServiceMode::ReplicatedJob { max_concurrent: 2, total_completions: 3 }), (1, 2, 1));
+}
+
+#[test]
+fn a_task_on_a_down_node_does_not_count_as_running() {
+    let task_on = |node: &str| {
+        let mut task = Task { desired_state: TaskState::Running, node_id: node.into(), ..Task::default() };
+        task.status.state = TaskState::Running;
+        task
+    };
+    let tasks = [task_on("ready"), task_on("down")];
+    let mut service = model::Service::default();
+    service.spec.mode = model::ServiceMode::Replicated { replicas: 2 };
+    let status = ServiceStatus::from_tasks(&service, tasks.iter(), |task| task.node_id.as_str() == "down");
+    assert_eq!((status.running_tasks, status.desired_tasks), (1, 2));
 }
 
 #[test]
@@ -222,7 +236,7 @@ fn only_the_present_run_of_a_job_is_counted() {
         ..Default::default()
     };
     service.spec.mode = model::ServiceMode::GlobalJob;
-    let status = ServiceStatus::from_tasks(&service, tasks.iter());
+    let status = ServiceStatus::from_tasks(&service, tasks.iter(), |_| false);
     assert_eq!((status.running_tasks, status.desired_tasks, status.completed_tasks), (1, 2, 1));
     let wire = serde_json::to_value(Service::from_model(&service, true, None)).unwrap();
     assert_eq!(wire["JobStatus"], json!({"JobIteration": {"Index": 1}, "LastExecution": "0001-01-01T00:00:00Z"}));

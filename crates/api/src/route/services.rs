@@ -35,11 +35,7 @@ pub(crate) async fn list(State(backend): State<ApiBackend>, query: QueryParams) 
     let filters = query.parse_filters(&FILTERS)?;
     validate_mode_filter(&filters)?;
     let control = backend.swarm.manager_handle()?;
-    let tasks = if query.get_bool("status") { control.tasks() } else { vec![] };
-    let status = |service: &Model| {
-        let own = tasks.iter().filter(|task| task.service_id == service.id).map(|task| &**task);
-        query.get_bool("status").then(|| ServiceStatus::from_tasks(service, own))
-    };
+    let status = |service: &Model| query.get_bool("status").then(|| ServiceStatus::of_service(&control, service));
     let services = control.services();
     let chosen = services.iter().filter(|service| matches_filters(service, &filters));
     let defaults = query.get_bool("insertDefaults");

@@ -1,6 +1,6 @@
 //! Volume drivers: a local directory, sshfs, or a plugin.
 
-use super::records::{VolumeOwnership, VolumeRecordStore};
+use super::records::{VolumeLifetime, VolumeRecordStore};
 use super::{VolumeManager, VolumeUsageLookup, local_driver_mount, sshfs};
 use crate::id::generate_id;
 use crate::plugin::{PluginClient, volume_driver};
@@ -87,9 +87,9 @@ impl VolumeManager {
         owner: Option<&ContainerId>,
     ) -> Result<(VolumeInfo, bool)> {
         let use_for = match owner {
-            _ if !wanted.name.is_empty() => VolumeOwnership::Named,
-            Some(id) => VolumeOwnership::Container(id),
-            None => VolumeOwnership::Anonymous,
+            _ if !wanted.name.is_empty() => VolumeLifetime::Named,
+            Some(id) => VolumeLifetime::Container(id),
+            None => VolumeLifetime::Anonymous,
         };
         let name = if wanted.name.is_empty() { generate_id() } else { wanted.name };
         check_volume_name(&name)?;
@@ -98,7 +98,7 @@ impl VolumeManager {
         }
         let driver = match wanted.driver.as_str() {
             // A plugin may already have a volume of this name.
-            "" if use_for == VolumeOwnership::Named => {
+            "" if use_for == VolumeLifetime::Named => {
                 self.find_locally_or_in_plugins(&name).await.map_or_else(|_| "local".into(), |v| v.driver)
             }
             driver => normalize_driver_name(driver),

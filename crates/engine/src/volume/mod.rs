@@ -97,15 +97,15 @@ impl VolumeManager {
     }
 
     /// Returns the host path that containers bind-mount for this volume.
-    pub(crate) fn bind_mount_source(&self, volume: &VolumeInfo) -> String {
-        self.records.bind_mount_source(volume)
+    pub(crate) fn host_path_for_bind_mount(&self, volume: &VolumeInfo) -> String {
+        self.records.host_path_for_bind_mount(volume)
     }
 
     /// Returns the directory that holds a volume's content. If the volume's record is unreadable, returns the default
     /// data directory.
     pub(crate) fn content_dir(&self, name: &str) -> PathBuf {
         match self.records.find(name).filter(|volume| self.records.damaged_record_error(volume).is_none()) {
-            Some(volume) => self.bind_mount_source(&volume).into(),
+            Some(volume) => self.host_path_for_bind_mount(&volume).into(),
             None => self.records.data_dir(name),
         }
     }

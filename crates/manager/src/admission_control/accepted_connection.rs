@@ -2,7 +2,7 @@
 
 use super::connection_quota::QuotaPermit;
 use super::node_connections::ConnectionRegistration;
-use crate::grpc_caller::GrpcCaller;
+use crate::incoming_grpc_peer::IncomingGrpcPeer;
 use skep_identity::PeerIdentity;
 use skep_identity::tokio_or_simulated_tcp::TcpStream;
 use std::future::Future;
@@ -26,7 +26,7 @@ type CloseSignal = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// The peer of an accepted connection, and the permits that count the connection against the manager's limits while it
 /// is open.
 pub(crate) struct ConnectionLimits {
-    caller: GrpcCaller,
+    caller: IncomingGrpcPeer,
     end: CloseSignal,
     _entry: Option<ConnectionRegistration>,
     _guest_permit: Option<QuotaPermit>,
@@ -35,7 +35,7 @@ pub(crate) struct ConnectionLimits {
 
 impl ConnectionLimits {
     pub(super) fn for_swarm_node(address: SocketAddr, peer: PeerIdentity, entry: ConnectionRegistration) -> Self {
-        let caller = GrpcCaller { peer: Some(peer), address };
+        let caller = IncomingGrpcPeer { peer: Some(peer), address };
         let end = Box::pin(entry.cut.clone().cancelled_owned());
         Self { caller, end, _entry: Some(entry), _guest_permit: None, _permit: None }
     }
@@ -43,7 +43,7 @@ impl ConnectionLimits {
     /// Creates the limits for a peer that is not a swarm node, because it has no certificate or was removed from the
     /// swarm.
     pub(super) fn for_non_member(address: SocketAddr, peer: Option<PeerIdentity>, permit: QuotaPermit) -> Self {
-        let caller = GrpcCaller { peer, address };
+        let caller = IncomingGrpcPeer { peer, address };
         let end = Box::pin(tokio::time::sleep(GUEST_LIFETIME_MAX));
         Self { caller, end, _entry: None, _guest_permit: Some(permit), _permit: None }
     }
@@ -73,9 +73,9 @@ impl AcceptedConnection {
 }
 
 impl Connected for AcceptedConnection {
-    type ConnectInfo = GrpcCaller;
+    type ConnectInfo = IncomingGrpcPeer;
 
-    fn connect_info(&self) -> GrpcCaller {
+    fn connect_info(&self) -> IncomingGrpcPeer {
         self.limits.caller.clone()
     }
 }

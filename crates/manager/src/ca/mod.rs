@@ -8,8 +8,8 @@ pub(crate) mod root_rotation;
 pub(crate) mod self_renewal;
 
 use crate::admission_control::RejectionLog;
-use crate::grpc_caller::GrpcCaller;
 use crate::grpc_status::error_to_grpc_status;
+use crate::incoming_grpc_peer::IncomingGrpcPeer;
 use crate::raft::{RaftNode, commit_with_conflict_retry};
 use crate::random_ids::RandomIdSource;
 use external_ca::ExternalCaClient;
@@ -75,7 +75,7 @@ impl CaService {
             let node_id = identity.node_id();
             let cluster_id = identity.cluster_id();
             let peer = PeerIdentity { node_id, role: identity.role(), cluster_id };
-            let caller = GrpcCaller { peer: Some(peer), address: (Ipv4Addr::LOCALHOST, 0).into() };
+            let caller = IncomingGrpcPeer { peer: Some(peer), address: (Ipv4Addr::LOCALHOST, 0).into() };
             self.renew_node_certificate(&cluster, &request, &caller).await.map_err(failed)?
         } else {
             issue_certificate(&cluster, &self.external, key.pem(), &identity.node_id(), identity.role()).await?
@@ -134,7 +134,7 @@ impl CaService {
         &self,
         cluster: &Cluster,
         request: &IssueNodeCertificateRequest,
-        caller: &GrpcCaller,
+        caller: &IncomingGrpcPeer,
     ) -> Result<IssuedCertificate, Status> {
         let Some(peer) = &caller.peer else {
             return Err(Status::invalid_argument("A valid join token is necessary to join this cluster"));
@@ -184,7 +184,7 @@ impl NodeCa for CaService {
         &self,
         request: Request<IssueNodeCertificateRequest>,
     ) -> Result<Response<IssueNodeCertificateResponse>, Status> {
-        let caller = request.extensions().get::<GrpcCaller>().cloned();
+        let caller = request.extensions().get::<IncomingGrpcPeer>().cloned();
         let caller = caller.ok_or_else(|| Status::internal("the caller is not known"))?;
         let request = request.into_inner();
         let cluster = self.cluster_object()?;

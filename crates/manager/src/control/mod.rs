@@ -25,7 +25,7 @@ use skep_cluster::store_command::Write;
 use skep_cluster::{Store, plan};
 use skep_model::id::{ConfigId, NetworkId, NodeId, SecretId, ServiceId};
 use skep_model::network::NetworkSpec;
-use skep_model::node::{Node, NodeSpec};
+use skep_model::node::{Node, NodeSpec, NodeState};
 use skep_model::secret::{Config, ConfigSpec, Secret, SecretSpec};
 use skep_model::service::{ClusterNetwork, Service, ServiceSpec};
 use skep_model::task::Task;
@@ -126,6 +126,11 @@ impl ControlApi {
     pub fn nodes(&self) -> Vec<Arc<Node>> {
         let seen = self.live_raft_status();
         self.store_snapshot().nodes().map(|node| seen.update_manager_status(node)).collect()
+    }
+
+    /// Returns whether the leader has marked the node as down.
+    pub fn is_node_down(&self, id: &NodeId) -> bool {
+        self.store_snapshot().node(id.as_str()).is_some_and(|node| node.status.state == NodeState::Down)
     }
 
     /// Finds a node. The name `self` means this node.

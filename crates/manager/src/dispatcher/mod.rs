@@ -14,8 +14,8 @@ mod task_status_batching;
 
 use crate::admission_control::RejectionLog;
 use crate::config::host_without_port;
-use crate::grpc_caller::GrpcCaller;
 use crate::grpc_status::error_to_grpc_status;
+use crate::incoming_grpc_peer::IncomingGrpcPeer;
 use crate::raft::{RaftNode, commit_with_conflict_retry};
 use agent_change_notifier::AgentChangeNotifier;
 use session_registry::{AgentSession, SessionRegistry};
@@ -137,7 +137,7 @@ impl DispatcherInner {
         &self,
         node: &NodeId,
         description: &NodeDescription,
-        caller: &GrpcCaller,
+        caller: &IncomingGrpcPeer,
         data_path: &str,
     ) -> ModelResult<()> {
         let address = effective_node_address(caller.address.ip(), &self.own_address);
@@ -150,7 +150,7 @@ impl DispatcherInner {
     }
 
     /// Returns the session with this id, if it belongs to the calling node.
-    fn find_caller_session(&self, node: &NodeId, caller: &GrpcCaller, id: &str) -> Result<AgentSession, Status> {
+    fn find_caller_session(&self, node: &NodeId, caller: &IncomingGrpcPeer, id: &str) -> Result<AgentSession, Status> {
         self.sessions.get(node, id).inspect_err(|_| {
             if self.sessions.belongs_to_other_node(node, id) {
                 self.refusals
@@ -443,8 +443,8 @@ fn effective_node_address(seen: IpAddr, own_address: &str) -> String {
 }
 
 /// Identifies the node that sent a request by its TLS client certificate.
-fn authenticated_caller<T>(request: &Request<T>) -> Result<(NodeId, GrpcCaller), Status> {
-    let caller = request.extensions().get::<GrpcCaller>().cloned();
+fn authenticated_caller<T>(request: &Request<T>) -> Result<(NodeId, IncomingGrpcPeer), Status> {
+    let caller = request.extensions().get::<IncomingGrpcPeer>().cloned();
     let caller = caller.ok_or_else(|| Status::internal("the caller is not known"))?;
     match &caller.peer {
         Some(peer) => Ok((peer.node_id.clone(), caller)),
@@ -475,7 +475,7 @@ mod tests {
         let description = skep_proto::codec::encode(&NodeDescription::default());
         let mut request = Request::new(SessionRequest { description, ..SessionRequest::default() });
         let peer = PeerIdentity { node_id: "hasty".into(), role: Role::Worker, cluster_id: "c".into() };
-        request.extensions_mut().insert(GrpcCaller { peer: Some(peer), address: "192.0.2.7:1".parse().unwrap() });
+        request.extensions_mut().insert(IncomingGrpcPeer { peer: Some(peer), address: "192.0.2.7:1".parse().unwrap() });
 
         // Cancel the call at its first wait, which is for Raft to commit that the node is ready.
         let mut call = dispatcher.session(request);

@@ -2,7 +2,7 @@
 
 use super::{DispatcherInner, Status, authenticated_caller};
 use crate::adaptive_chunk_size::AdaptiveChunkSize;
-use crate::grpc_caller::GrpcCaller;
+use crate::incoming_grpc_peer::IncomingGrpcPeer;
 use futures_util::Stream;
 use skep_cluster::node_assignments::derive_assignments;
 use skep_model::id::NodeId;
@@ -20,7 +20,7 @@ pub(crate) type SecretOrConfigChunkStream = Pin<Box<dyn Stream<Item = Result<Con
 struct SecretConfigStream {
     inner: Arc<DispatcherInner>,
     node: NodeId,
-    caller: GrpcCaller,
+    caller: IncomingGrpcPeer,
     requests: Streaming<ContentRequest>,
     size: AdaptiveChunkSize,
     whole: Vec<u8>,

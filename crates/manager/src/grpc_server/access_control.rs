@@ -1,7 +1,7 @@
 //! Authorisation of gRPC calls. One table, checked before any handler sees a request.
 
 use crate::admission_control::RejectionLog;
-use crate::grpc_caller::GrpcCaller;
+use crate::incoming_grpc_peer::IncomingGrpcPeer;
 use crate::raft::RaftNode;
 use futures_util::future::{Either, Ready, ready};
 use http::{Request, Response};
@@ -144,7 +144,7 @@ pub(crate) struct AuthorisationService<S> {
 }
 
 impl RpcAuthoriser {
-    fn authorise_call(&self, method: &str, caller: Option<&GrpcCaller>) -> Result<(), Status> {
+    fn authorise_call(&self, method: &str, caller: Option<&IncomingGrpcPeer>) -> Result<(), Status> {
         let peer = caller.and_then(|caller| caller.peer.as_ref());
         let checked = authorise_method(
             method,
@@ -182,7 +182,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        match self.guard.authorise_call(request.uri().path(), request.extensions().get::<GrpcCaller>()) {
+        match self.guard.authorise_call(request.uri().path(), request.extensions().get::<IncomingGrpcPeer>()) {
             Ok(()) => Either::Left(self.inner.call(request)),
             Err(status) => Either::Right(ready(Ok(status.into_http()))),
         }

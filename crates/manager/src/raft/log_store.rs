@@ -28,7 +28,7 @@ const CHUNK_BYTES_MAX: usize = 2048;
 /// Number of chunk writes or deletions after which the sled database is flushed. sled can deadlock if one flush writes
 /// a whole segment (the unit in which it allocates its file) or more. This many changes to adjacent chunks write at
 /// most half a segment, including page splits and merges.
-const CHANGES_A_FLUSH: usize = 16;
+const CHANGES_PER_FLUSH: usize = 16;
 const SEGMENT_BYTES: usize = 256 * 1024;
 /// Size of sled's page cache. The log is read from disk only at startup and for slow followers.
 const SLED_CACHE_BYTES: u64 = 4 * 1024 * 1024;
@@ -46,7 +46,7 @@ const INLINE_BYTES_MAX: usize = 32 * 1024;
 /// Base number of chunks of purged log entries that each log write also deletes from disk. A write that adds n chunks
 /// deletes up to this number plus 2n. Spreading the deletions over many writes lets a log of any length be purged
 /// without a long pause.
-const PURGED_CHUNKS_A_WRITE: usize = 32;
+const PURGED_CHUNKS_PER_WRITE: usize = 32;
 
 const ENTRIES: usize = 0;
 const META: usize = 1;
@@ -82,7 +82,7 @@ impl LogStore {
             tables: &["entries", "meta"],
             cache_bytes: SLED_CACHE_BYTES,
             segment_bytes: SEGMENT_BYTES,
-            changes_per_flush: CHANGES_A_FLUSH,
+            changes_per_flush: CHANGES_PER_FLUSH,
             reopens_after_errors: false,
             #[cfg(skep_simulated)]
             acknowledges_early: || crate::InjectedBug::AnswerEarly.is_enabled(),
@@ -225,7 +225,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // Encrypt inside the closure, off this task: a large entry takes long, and Raft must keep sending heartbeats.
         let plan = move |view: &DatabaseReader<'_>| {
             let mut changes = build_append_writes(&seal, &entries)?;
-            let old = remove_purged_chunks(view, &seal, 2 * changes.len() + PURGED_CHUNKS_A_WRITE)?;
+            let old = remove_purged_chunks(view, &seal, 2 * changes.len() + PURGED_CHUNKS_PER_WRITE)?;
             changes.extend(old);
             Ok(changes)
         };

@@ -1,6 +1,6 @@
 //! The server side of the Raft RPCs from other managers.
 
-use crate::grpc_caller::GrpcCaller;
+use crate::incoming_grpc_peer::IncomingGrpcPeer;
 use crate::node_name::node_name_by_id;
 mod chunk_receiver;
 
@@ -283,7 +283,7 @@ impl RaftService {
         request: Request<RaftMessage>,
         leaves: bool,
     ) -> Result<JoinOrLeaveRequest, Status> {
-        let caller = request.extensions().get::<GrpcCaller>().and_then(|caller| caller.peer.clone());
+        let caller = request.extensions().get::<IncomingGrpcPeer>().and_then(|caller| caller.peer.clone());
         let request = request.into_inner();
         self.verify_target_member(request.target)?;
         // A new member has no epoch yet.

@@ -68,7 +68,7 @@ pub(crate) fn create_encrypted_backup(store: &Store, passphrase: Option<&str>, n
 /// The file is not a backup or is corrupt, or `secret` is wrong.
 pub(crate) fn decrypt_backup(file: &[u8], secret: &str) -> Result<Store> {
     let (prefix, header, sealed) =
-        split_backup_file(file).ok_or_else(|| Error::invalid("this is not a backup of a swarm"))?;
+        split_header_and_ciphertext(file).ok_or_else(|| Error::invalid("this is not a backup of a swarm"))?;
     let key = match header.sealed_with {
         BackupKeySource::Passphrase => {
             let salt = hex::decode(&header.salt).ok().and_then(|salt| salt.try_into().ok());
@@ -85,7 +85,7 @@ pub(crate) fn decrypt_backup(file: &[u8], secret: &str) -> Result<Store> {
 }
 
 /// Splits a backup into associated data, parsed header and ciphertext.
-fn split_backup_file(file: &[u8]) -> Option<(&[u8], BackupHeader, &[u8])> {
+fn split_header_and_ciphertext(file: &[u8]) -> Option<(&[u8], BackupHeader, &[u8])> {
     let rest = file.strip_prefix(MAGIC)?;
     let (length, rest) = rest.split_first_chunk::<4>()?;
     let length = u32::from_be_bytes(*length) as usize;

@@ -216,6 +216,8 @@ fn only_a_lost_leaders_tasks_are_replaced(lab: &mut Lab) -> Result<()> {
     let begin = Instant::now();
     let after = settled_without(lab.node(lost.number() % 3 + 1), "web", 4, lost.name())?;
     say(&format!("a lost leader's tasks run elsewhere after {:?}", begin.elapsed()));
+    let listed = lab.node(lost.number() % 3 + 1).ok(&["service", "ls", "--format", "{{.Replicas}}"])?;
+    ensure!(listed.trim() == "4/4", "the tasks of the lost node are counted: {listed}");
     let kept = ids_beside(&before, lost.name());
     ensure!(kept.iter().all(|id| after.iter().any(|task| task.id == *id)), "{before:?} {after:?}");
     lab.mend(&[lost.number()])

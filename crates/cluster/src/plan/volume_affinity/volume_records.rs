@@ -278,7 +278,8 @@ pub(crate) fn update_volume_records_of_nodes(draft: &mut DraftPlan<'_>, nodes: &
     }
 }
 
-/// Updates or removes one record. `tasks` are the non-terminated tasks on the record's node that mount the volume.
+/// Updates the swarm's record of which node holds a volume from that node's report, and removes the record once the
+/// volume is gone. `tasks` are the non-terminated tasks on the record's node that mount the volume.
 fn update_volume_record(draft: &mut DraftPlan<'_>, before: &Volume, node: Option<&Node>, tasks: &[Arc<Task>]) {
     let mut record = before.clone();
     if let Some(node) = node {

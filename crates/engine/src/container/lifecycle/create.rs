@@ -316,7 +316,7 @@ impl ContainerLifecycle {
             labels: request.labels,
         };
         let (volume, _) = self.volumes.find_or_create(wanted, Some(id)).await?;
-        let mut source = self.volumes.bind_mount_source(&volume);
+        let mut source = self.volumes.host_path_for_bind_mount(&volume);
         if !request.subpath.is_empty() {
             self.volumes.mount_for_container(&volume.name, id).await?;
             let found = resolve_volume_subpath(&volume.name, &source, &request.subpath).await;

@@ -23,7 +23,7 @@ pub(super) const DATA: &str = "_data";
 
 /// Who a new volume belongs to, which decides whether it is removed automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum VolumeOwnership<'a> {
+pub(crate) enum VolumeLifetime<'a> {
     Named,
     /// A volume that a user created without a name.
     Anonymous,
@@ -75,7 +75,7 @@ impl VolumeRecordStore {
         &self,
         volume: VolumeInfo,
         options: &DriverOptions,
-        use_for: VolumeOwnership<'_>,
+        use_for: VolumeLifetime<'_>,
     ) -> Result<(VolumeInfo, bool)> {
         let shown = password_options::mask_secrets(options);
         let sealed_options = if shown == *options { String::new() } else { self.key.encrypt(&volume.name, options)? };
@@ -86,15 +86,15 @@ impl VolumeRecordStore {
         let info = VolumeInfo {
             options: shown,
             labels: match use_for {
-                VolumeOwnership::Named => volume.labels,
-                VolumeOwnership::Container(_) | VolumeOwnership::Anonymous => {
+                VolumeLifetime::Named => volume.labels,
+                VolumeLifetime::Container(_) | VolumeLifetime::Anonymous => {
                     [(ANONYMOUS_LABEL.to_owned(), String::new())].into_iter().chain(volume.labels).collect()
                 }
             },
-            anonymous: use_for != VolumeOwnership::Named,
+            anonymous: use_for != VolumeLifetime::Named,
             made_for: match use_for {
-                VolumeOwnership::Container(id) => id.clone(),
-                VolumeOwnership::Named | VolumeOwnership::Anonymous => ContainerId::default(),
+                VolumeLifetime::Container(id) => id.clone(),
+                VolumeLifetime::Named | VolumeLifetime::Anonymous => ContainerId::default(),
             },
             ..volume
         };
@@ -110,7 +110,7 @@ impl VolumeRecordStore {
         // A named volume must be durable before it is acknowledged; a container's create syncs its own record.
         self.write_record(
             &record,
-            if use_for == VolumeOwnership::Named { Durability::Durable } else { Durability::Whole },
+            if use_for == VolumeLifetime::Named { Durability::Durable } else { Durability::Whole },
         )?;
         table.insert(info.name.clone(), record);
         Ok((info, true))
@@ -212,7 +212,7 @@ impl VolumeRecordStore {
     }
 
     /// Returns the host path that containers bind-mount: the volume's directory, its `device`, or its mount point.
-    pub(crate) fn bind_mount_source(&self, volume: &VolumeInfo) -> String {
+    pub(crate) fn host_path_for_bind_mount(&self, volume: &VolumeInfo) -> String {
         if Self::needs_mount(volume) {
             return self.mount_dirs.mount_point(&volume.name).to_string_lossy().into_owned();
         }
@@ -257,7 +257,7 @@ mod tests {
         let options = options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
         let mountpoint = volumes.data_dir(name).to_string_lossy().into_owned();
         let volume = VolumeInfo { name: name.into(), driver: "local".into(), mountpoint, ..VolumeInfo::default() };
-        volumes.find_or_create(volume, &options, VolumeOwnership::Named).unwrap().1
+        volumes.find_or_create(volume, &options, VolumeLifetime::Named).unwrap().1
     }
 
     #[tokio::test]
