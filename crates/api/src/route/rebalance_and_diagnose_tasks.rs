@@ -8,11 +8,15 @@ use crate::json::task_rebalancing_and_diagnosis::{Moves, Why};
 use axum::extract::State;
 use skep_manager::{ControlApi, ServiceDiagnosis as ModelWhy};
 use skep_model::node::Node;
+use skep_model::task::{Task, TaskState};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The name that selects all services in a request. It cannot be mistaken for a real service, because it is not a valid
 /// service name.
 const ALL: &str = "*";
+/// Maximum number of broken tunnels in a service's explanation. `skep doctor` lists all of them.
+const TUNNEL_WARNINGS_MAX: usize = 10;
 
 pub(crate) async fn rebalance_service(
     State(backend): State<ApiBackend>,
@@ -34,7 +38,23 @@ pub(crate) async fn explain_why_service_not_running(
     let mut why = Why::from_model(&add_no_leader_explanation(&control, control.diagnose_service(&name)?));
     let service = control.service(&name)?;
     why.warnings = Box::pin(image_volume_warnings(&backend, &control, &service.spec, false)).await;
+    why.warnings.extend(tunnel_warnings(&control.tasks_of_service(&service.id), &control.nodes()));
     ok_json(&why)
+}
+
+/// Describes the broken tunnels towards the nodes of a service's `tasks`. Such a task runs, but requests over an
+/// overlay network or the routing mesh do not reach it.
+fn tunnel_warnings(tasks: &[Arc<Task>], nodes: &[Arc<Node>]) -> Vec<String> {
+    let serving = tasks.iter().filter(|task| task.status.state == TaskState::Running && !task.attachments.is_empty());
+    let node_ids: BTreeSet<_> = serving.map(|task| &task.node_id).collect();
+    let addresses: BTreeSet<_> =
+        nodes.iter().filter(|node| node_ids.contains(&node.id)).map(|node| &node.data_path_address).collect();
+    let problems = nodes.iter().flat_map(|node| node.current_tunnel_problems());
+    problems
+        .filter(|problem| addresses.contains(&problem.peer_address))
+        .take(TUNNEL_WARNINGS_MAX)
+        .map(|problem| problem.description.clone())
+        .collect()
 }
 
 pub(crate) async fn explain_why_task_not_running(

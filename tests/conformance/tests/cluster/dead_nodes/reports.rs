@@ -23,6 +23,8 @@ pub(super) fn closed_port(lab: &Lab) -> Result<()> {
     WEB.wait_until_served_by(lab, &[1, 2], &[1, 2])?;
     WEB.wait_until_served_by(lab, &[3], &[3])?;
     wait_for_report(lab, UNREACHABLE, "4789/udp", &[&lab.node(3).address()])?;
+    let explanation = manager_output(lab, &["service", "why", WEB.name])?;
+    ensure!(names_pair(&explanation, "h2", UNREACHABLE, "h3"), "{explanation}");
     remove_firewall(lab, 3)?;
     wait_for_recovery(lab)
 }
