@@ -160,7 +160,7 @@ impl LeaderLoop {
                         tracing::error!(%error, "a planned write was refused");
                     }
                 }
-                Err(ProposeError::NoLeader) => {
+                Err(ProposeError::NoLeader | ProposeError::NotReceived) => {
                     self.dirty = DirtyObjects::All;
                     return Ok(());
                 }

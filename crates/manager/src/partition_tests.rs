@@ -64,7 +64,7 @@ pub(crate) async fn three(dirs: &[tempfile::TempDir; 3]) -> (Manager, Vec<Manage
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_reaches_all_leads_when_two_cannot_reach_each_other() {
+async fn the_manager_that_reaches_all_leads_when_two_cannot_reach_each_other() {
     let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
     let (first, others) = three(&dirs).await;
     first.replicator().simulate_one_way_partition(others[1].replicator());
@@ -76,6 +76,25 @@ async fn who_reaches_all_leads_when_two_cannot_reach_each_other() {
         eventually("it hears the leader", || control.leader_id().as_ref() == Some(middle.node_id())).await;
         write(&control, name).await.unwrap();
     }
+    for manager in others.into_iter().chain([first]) {
+        manager.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_the_leader_committed_is_not_reported_as_refused() {
+    let dirs = [0; 3].map(|_| tempfile::tempdir().unwrap());
+    let (first, others) = three(&dirs).await;
+    let isolated = others[1].control_api();
+    write(&isolated, "before").await.unwrap();
+
+    // The third manager can still forward a write, but receives no more entries.
+    for sender in [&first, &others[0]] {
+        sender.replicator().simulate_one_way_partition(others[1].replicator());
+    }
+    let error = write(&isolated, "committed").await.unwrap_err();
+    assert!(error.message.contains("the leader has committed the command"), "{error}");
+    assert!(first.control_api().configs().iter().any(|config| config.spec.name == "committed"));
     for manager in others.into_iter().chain([first]) {
         manager.shutdown().await;
     }

@@ -114,6 +114,11 @@ pub(crate) enum ProposeError {
     Rejected(#[from] CommandRejection),
     #[error("{NO_LEADER}")]
     NoLeader,
+    #[error(
+        "the leader has committed the command, but this manager has not received it: check the result on another \
+         manager before you repeat it"
+    )]
+    NotReceived,
     #[error("the command of {0} bytes is too large")]
     TooLarge(usize),
     #[error("raft: {0}")]
@@ -126,7 +131,7 @@ impl From<ProposeError> for Error {
         match error {
             ProposeError::Rejected(CommandRejection::NotFound(_)) => Self::not_found(text),
             ProposeError::Rejected(_) => Self::invalid(format!("rpc error: code = Unknown desc = {text}")),
-            ProposeError::NoLeader => Self::unavailable(text),
+            ProposeError::NoLeader | ProposeError::NotReceived => Self::unavailable(text),
             ProposeError::TooLarge(_) => Self::invalid(text),
             ProposeError::Stopped(_) => Self::internal(text),
         }
@@ -297,11 +302,19 @@ impl RaftNode {
                 return Err(ProposeError::TooLarge(bytes));
             }
             let command = Arc::new(command);
-            let timeout = PROPOSE_TIMEOUT + chunked_transfer::extra_timeout_for_size(bytes);
+            let deadline =
+                tokio::time::Instant::now() + PROPOSE_TIMEOUT + chunked_transfer::extra_timeout_for_size(bytes);
             let span = tracing::debug_span!("proposal", command = %command.id, writes = command.writes.len(), bytes);
             let proposing = self.propose_with_retry(&command).instrument(span.clone());
-            let proposed = tokio::time::timeout(timeout, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
-            match proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))? {
+            let proposed = tokio::time::timeout_at(deadline, proposing).await.unwrap_or(Err(ProposeError::NoLeader));
+            let committed = proposed.inspect_err(|error| tracing::debug!(parent: &span, %error, "not committed"))?;
+            tokio::select! {
+                biased;
+                () = self.store.wait_until_applied(committed.index) => {}
+                () = self.stop.cancelled() => return Err(ProposeError::NotReceived),
+                () = tokio::time::sleep_until(deadline) => return Err(ProposeError::NotReceived),
+            }
+            match committed.outcome {
                 LogEntryApplyResult::Applied(applied) => Ok(applied),
                 LogEntryApplyResult::Rejected(rejection) => Err(rejection.into()),
                 LogEntryApplyResult::Nothing => Ok(ApplyOutcome::default()),
@@ -311,7 +324,7 @@ impl RaftNode {
 
     /// Proposes a command, and retries with whichever manager is the leader until one responds. Retrying is safe,
     /// because a command with the same id is applied only once.
-    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<LogEntryApplyResult, ProposeError> {
+    async fn propose_with_retry(&self, command: &Arc<Command>) -> Result<ProposalResponse, ProposeError> {
         let mut leadership = self.watch_leadership();
         let stopped = || ProposeError::Stopped("has stopped".into());
         loop {
@@ -346,11 +359,11 @@ impl RaftNode {
     }
 
     /// Proposes a command to the local Raft. Returns `None` if Raft does not accept it at present.
-    async fn propose_locally(&self, command: &Arc<Command>) -> Result<Option<LogEntryApplyResult>, ProposeError> {
+    async fn propose_locally(&self, command: &Arc<Command>) -> Result<Option<ProposalResponse>, ProposeError> {
         match self.raft.client_write(Proposal(command.clone())).await {
             Ok(written) => {
                 tracing::debug!(index = written.log_id.index, outcome = %written.data, "committed");
-                Ok(Some(written.data))
+                Ok(Some(ProposalResponse { index: written.log_id.index, outcome: written.data }))
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_))) => {
                 tracing::debug!("this manager lost the leadership; retrying");
@@ -361,7 +374,7 @@ impl RaftNode {
     }
 
     /// Forwards a command to the leader. Returns `None` if the leader rejects it or does not respond.
-    async fn forward_to_leader(&self, leader: &RaftMember, command: &Arc<Command>) -> Option<LogEntryApplyResult> {
+    async fn forward_to_leader(&self, leader: &RaftMember, command: &Arc<Command>) -> Option<ProposalResponse> {
         let client = raft_client(self.network.leader_channel(&leader.address).ok()?);
         #[cfg(skep_simulated)]
         let command = &crate::InjectedBug::inject_new_command_id_bug(command);
@@ -383,8 +396,7 @@ impl RaftNode {
             leader = %leader.node_id,
             "committed by the leader"
         );
-        self.store.wait_until_applied(proposed.index).await;
-        Some(proposed.outcome)
+        Some(proposed)
     }
 
     /// Returns the index of the newest snapshot and of the last purged entry.
