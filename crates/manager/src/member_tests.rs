@@ -1,10 +1,11 @@
 //! Tests of managers that have another's address, a diverged store, or a lost log.
 
-use crate::config::SwarmInitOptions;
+use crate::config::{ManagerConfig, SwarmInitOptions};
 use crate::manager::Manager;
 use crate::partition_tests::{admitted, config, eventually, three, write};
 use crate::raft::LeadershipState;
 use skep_cluster::store_command::{Command, Write};
+use skep_identity::Identity;
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -15,6 +16,40 @@ async fn stop(managers: impl IntoIterator<Item = Manager>) {
     for manager in managers {
         manager.shutdown().await;
     }
+}
+
+/// Bootstraps a manager and stops it. Returns what is needed to restart it on the same port.
+async fn stopped_manager(dir: &tempfile::TempDir) -> (ManagerConfig, Identity) {
+    let manager = Manager::bootstrap_swarm(config(dir.path()), SwarmInitOptions::default()).await.unwrap();
+    let same_port = ManagerConfig { listen_addr: manager.local_addr(), ..config(dir.path()) };
+    let identity = manager.identity().clone();
+    manager.shutdown().await;
+    (same_port, identity)
+}
+
+#[tokio::test]
+async fn a_manager_refuses_connections_while_it_replays_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, identity) = stopped_manager(&dir).await;
+    let address = config.listen_addr;
+    let mut opening = Manager::open_existing(config, identity);
+    assert!(futures_util::poll!(&mut opening).is_pending());
+    let refused = std::net::TcpStream::connect(address).unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
+    opening.await.unwrap().shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manager_starts_once_its_port_is_free() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, identity) = stopped_manager(&dir).await;
+    let occupant = tokio::net::TcpListener::bind(config.listen_addr).await.unwrap();
+    let error = Manager::open_existing(config.clone(), identity.clone()).await.err().unwrap();
+    assert!(error.message.contains("cannot listen on"), "{error}");
+    drop(occupant);
+    let manager = Manager::open_existing(config, identity).await.unwrap();
+    write(&manager.control_api(), "after").await.unwrap();
+    manager.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

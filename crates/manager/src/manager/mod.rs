@@ -106,8 +106,16 @@ impl Manager {
             if !Self::has_resumable_raft_state(&config) {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-            let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
+            // Replaying the log can take seconds. The port stays closed meanwhile, so that agents, including this
+            // node's own, are refused and try another manager before their heartbeat deadline passes.
             let replicator = RaftNode::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
+            let (listener, address, advertise_addr) = match bind_cluster_port(&config).await {
+                Ok(bound) => bound,
+                Err(error) => {
+                    replicator.shutdown().await;
+                    return Err(error);
+                }
+            };
             replicator.elect_self_if_only_voter().await?;
             Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr))
         })
