@@ -395,7 +395,7 @@ impl Node {
         self.state().first.as_ref().map(Child::id).with_context(|| format!("{} is off", self.name))
     }
 
-    /// Returns the last log lines of the daemon and netd.
+    /// Returns the last log lines of the daemon and netd, preceded by the last earlier ones above the debug level.
     #[must_use]
     pub fn log(&self) -> String {
         let tail = |path: PathBuf| {
@@ -405,7 +405,10 @@ impl Node {
             // So would the requests with which a test polls.
             let is_request = |line: &&str| line.contains("skep_api::request_log");
             let lines: Vec<&str> = text.lines().filter(|line| !is_noise(line) && !is_request(line)).collect();
-            lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
+            let (earlier, last) = lines.split_at(lines.len().saturating_sub(LOG_LINES));
+            // The cause of a failure, such as a node being marked down, is often older than the last debug lines.
+            let events: Vec<&str> = earlier.iter().copied().filter(|line| !line.contains(" DEBUG ")).collect();
+            [&events[events.len().saturating_sub(LOG_LINES)..], last].concat().join("\n")
         };
         let netd = self.run.join("skep/netd/netd.log");
         format!("--- {}:\n{}\n--- netd of {}:\n{}", self.name, tail(self.log_path()), self.name, tail(netd))

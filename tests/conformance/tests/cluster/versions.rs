@@ -8,6 +8,7 @@ use crate::{Scenario, say};
 use anyhow::{Context, Result, ensure};
 use skep_conformance::{Cli, Client, Lab, Node, Options, client, wait};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 pub(crate) const SCENARIOS: &[Scenario] = &[
     Scenario {
@@ -43,7 +44,12 @@ const FIRST_RELEASE: &str = "0.1";
 const MODERN: &str = "service create --detach --no-resolve-image --name modern --replicas 0 \
                       --mount type=image,source=busybox,target=/tools busybox /tools/bin/busybox sleep 100000";
 
+/// Lets one upgrade run at a time. Its writers use all CPU time that they get, and a 0.1 leader resends a batch of
+/// entries forever if a starved follower needs more than a second for it.
+static ONE_UPGRADE_AT_A_TIME: Mutex<()> = Mutex::new(());
+
 fn upgrade(lab: &Lab, release: &str, leader_first: bool) -> Result<()> {
+    let _turn = ONE_UPGRADE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let old = client::environment(&format!("SKEP_TEST_RELEASED_{}", release.replace('.', "_")));
     let new = client::environment("SKEP_TEST_SKEP");
     populate(lab, &old)?;
@@ -52,9 +58,17 @@ fn upgrade(lab: &Lab, release: &str, leader_first: bool) -> Result<()> {
     let load = Load::start(lab, &lab.node(5).address(), 8080)?;
     let writers = Writers::start(&managers, 2);
     let step = |node: &Node, program: &Path| {
-        let done = restart(node, program).and_then(|()| all_ready(lab, 3)).and_then(|()| start_tasks(lab));
-        let done = done.and_then(|()| writers.wait_for(10)).and_then(|()| load.wait_for(100));
-        done.with_context(|| format!("{} with {}", node.name(), program.display()))
+        let restart_and_check = || -> Result<()> {
+            restart(node, program)?;
+            all_ready(lab, 3)?;
+            start_tasks(lab)?;
+            writers.wait_for(10)?;
+            load.wait_for(100)?;
+            let tasks = lab.node(1).ok(&["service", "ps", "--no-trunc", "web"])?;
+            ensure!(tasks.lines().skip(1).count() == 5, "a task was replaced: {tasks}");
+            Ok(())
+        };
+        restart_and_check().with_context(|| format!("{} with {}", node.name(), program.display()))
     };
 
     let mut waiting: Vec<&Node> = lab.nodes().iter().collect();
@@ -137,9 +151,13 @@ fn start_tasks(lab: &Lab) -> Result<()> {
 
 /// Checks that the first upgraded manager shows both versions, and holds back a feature that the others lack.
 fn is_mixed(upgraded: &Node, release: &str, waiting: &[&Node]) -> Result<()> {
-    let versions = upgraded.ok(&["node", "ls", "--format", "{{.EngineVersion}}"])?;
-    let old = versions.matches(&format!("skep-{release}.0")).count();
-    ensure!(old == 4 && versions.contains(env!("CARGO_PKG_VERSION")), "{versions}");
+    // A node stays ready during a restart, and reports its version only with its next session.
+    wait::until("the upgraded node to report its version", || {
+        let versions = upgraded.ok(&["node", "ls", "--format", "{{.EngineVersion}}"])?;
+        let old = versions.matches(&format!("skep-{release}.0")).count();
+        ensure!(old == 4 && versions.contains(env!("CARGO_PKG_VERSION")), "{versions}");
+        Ok(())
+    })?;
     let skep = upgraded.with(Client::skep());
     let info = skep.ok(&["info"])?;
     ensure!(info.contains(&format!("Feature Level: {release}")), "{info}");
