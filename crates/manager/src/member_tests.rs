@@ -39,6 +39,18 @@ async fn a_manager_refuses_connections_while_it_replays_its_log() {
     opening.await.unwrap().shutdown().await;
 }
 
+#[tokio::test]
+async fn a_voter_that_joins_again_refuses_connections_while_it_replays_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, identity) = stopped_manager(&dir).await;
+    let address = config.listen_addr;
+    let mut joining = Box::pin(Manager::join_raft(config, identity, &[]));
+    assert!(futures_util::poll!(&mut joining).is_pending());
+    let refused = std::net::TcpStream::connect(address).unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
+    joining.await.unwrap().shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_starts_once_its_port_is_free() {
     let dir = tempfile::tempdir().unwrap();

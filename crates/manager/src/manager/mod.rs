@@ -106,16 +106,8 @@ impl Manager {
             if !Self::has_resumable_raft_state(&config) {
                 return Err(Error::internal(format!("there is no manager state in {}", config.state_dir.display())));
             }
-            // Replaying the log can take seconds. The port stays closed meanwhile, so that agents, including this
-            // node's own, are refused and try another manager before their heartbeat deadline passes.
-            let replicator = RaftNode::open(&config.raft_dir(), &config.vault, FIRST_RAFT_ID, identity.clone()).await?;
-            let (listener, address, advertise_addr) = match bind_cluster_port(&config).await {
-                Ok(bound) => bound,
-                Err(error) => {
-                    replicator.shutdown().await;
-                    return Err(error);
-                }
-            };
+            let (replicator, (listener, address, advertise_addr)) =
+                open_raft_then_listen(&config, FIRST_RAFT_ID, &identity).await?;
             replicator.elect_self_if_only_voter().await?;
             Ok(Self::start(&config, replicator, identity, listener, address, advertise_addr))
         })
@@ -196,9 +188,9 @@ impl Manager {
                 previous = archive_unusable_raft_state(&config, &identity, managers) => previous?,
                 () = stop.cancelled() => return Err(Error::unavailable("joining was cancelled")),
             };
-            let (listener, address, advertise_addr) = bind_cluster_port(&config).await?;
             let new_raft_id = (RandomIdSource.next_u128() as u64).max(FIRST_RAFT_ID + 1);
-            let replicator = RaftNode::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
+            let (replicator, (listener, address, advertise_addr)) =
+                open_raft_then_listen(&config, new_raft_id, &identity).await?;
             // The `joined` marker was lost or never written, but a voter does not need to join again.
             if replicator.voter_ids().await?.contains(&replicator.raft_id()) {
                 replicator.elect_self_if_only_voter().await?;
@@ -462,6 +454,25 @@ async fn supervise_loops(
         stop.cancel();
     }
     while loops.join_next().await.is_some() {}
+}
+
+/// Opens the Raft log, and only then binds the cluster port. `new_raft_id` is used if the log is new.
+///
+/// Replaying the log can take seconds. The port stays closed meanwhile, so that agents, including this node's own, are
+/// refused and try another manager before their heartbeat deadline passes.
+async fn open_raft_then_listen(
+    config: &ManagerConfig,
+    new_raft_id: u64,
+    identity: &Identity,
+) -> Result<(RaftNode, (TcpListener, SocketAddr, String))> {
+    let replicator = RaftNode::open(&config.raft_dir(), &config.vault, new_raft_id, identity.clone()).await?;
+    match bind_cluster_port(config).await {
+        Ok(bound) => Ok((replicator, bound)),
+        Err(error) => {
+            replicator.shutdown().await;
+            Err(error)
+        }
+    }
 }
 
 pub(crate) async fn bind_cluster_port(config: &ManagerConfig) -> Result<(TcpListener, SocketAddr, String)> {
