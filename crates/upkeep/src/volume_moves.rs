@@ -172,7 +172,10 @@ async fn copy_volumes(control: &ControlApi, from: &NodeId, moving: &VolumeMove, 
         ("last", flag(is_last)),
         ("sparse", flag(node_requests::supports_multi_volume_backups(control, &moving.to))),
     ];
+    let source = control.node(from.as_str())?;
     for volume in &moving.volumes {
+        let created = source.copies.get(volume).map(|copy| copy.created.0.to_string()).unwrap_or_default();
+        let query = [query.as_slice(), &[("created", &created)]].concat();
         let path = path_with_query(&format!("/skep/volumes/{volume}/pass"), &query);
         with_retries(|| stream_volume_between_nodes(control, from, &moving.to, &path)).await?;
     }

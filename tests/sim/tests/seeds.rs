@@ -31,12 +31,17 @@ fn failure(seed: &u64) -> Option<String> {
     Some(format!("seed {seed}: {failure}; repeat with: cargo run --release -p skep-sim -- --seed {seed} --show"))
 }
 
+fn database_failure(seed: &u64) -> Option<String> {
+    Some(format!("seed {seed} with --databases: {}", run_with(Workload::Databases, *seed, None, false).failure?))
+}
+
 #[test]
 fn old_failures_stay_fixed() {
     let lines = include_str!("../regressions.txt").lines().filter(|line| !line.starts_with('#'));
     let seeds: Vec<u64> = lines.filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect();
     assert!(!seeds.is_empty());
     assert_eq!(on_all_cores(&seeds, failure), Vec::<String>::new());
+    assert_eq!(on_all_cores(&seeds, database_failure), Vec::<String>::new());
 }
 
 #[test]
@@ -48,10 +53,7 @@ fn fresh_seeds_pass() {
 #[test]
 fn databases_lose_no_row() {
     let seeds: Vec<u64> = (1..=2 * FRESH_SEEDS).collect();
-    let failure = |seed: &u64| {
-        Some(format!("seed {seed} with --databases: {}", run_with(Workload::Databases, *seed, None, false).failure?))
-    };
-    assert_eq!(on_all_cores(&seeds, failure), Vec::<String>::new());
+    assert_eq!(on_all_cores(&seeds, database_failure), Vec::<String>::new());
 }
 
 #[test]

@@ -15,7 +15,7 @@ use http::{StatusCode, header};
 use serde_json::json;
 use skep_engine::container::RemoveOptions;
 use skep_engine::volume::VolumeTransferOptions;
-use skep_model::Error;
+use skep_model::{Error, Timestamp};
 use tokio::io::AsyncRead;
 use tokio_util::io::ReaderStream;
 
@@ -103,7 +103,9 @@ async fn send_volume(
         ))
         .into());
     }
-    streaming_response(backend.engine.send_moving_volume_data(&name, parse_volume_move_params(&query)).await?)
+    // A leader older than 0.4 does not say which copy it expects.
+    let created = query.get("created").parse().ok().map(Timestamp);
+    streaming_response(backend.engine.send_moving_volume_data(&name, parse_volume_move_params(&query), created).await?)
 }
 
 async fn receive_volume(

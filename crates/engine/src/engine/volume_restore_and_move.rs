@@ -11,7 +11,7 @@ use crate::volume::disk_usage::size_on_disk;
 use crate::volume::driver::check_volume_name;
 use crate::volume::locks::VolumeLockPurpose;
 use skep_model::volume::VolumeInfo;
-use skep_model::{Error, ErrorKind, Result};
+use skep_model::{Error, ErrorKind, Result, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -141,8 +141,21 @@ impl Engine {
     /// Streams the content of a volume that is moving to another node. A move has two passes: the first sends
     /// everything, and the last sends what has changed since. The last pass fails if a running container uses the
     /// volume.
-    pub async fn send_moving_volume_data(&self, name: &str, pass: VolumeTransferOptions) -> Result<ArchiveStream> {
-        let VolumeInfo { name, mountpoint, labels, .. } = self.require_local_volume(name).await?;
+    ///
+    /// `expected_creation` identifies the copy that is to move. If the volume was removed and created again meanwhile,
+    /// the pass fails, because the new content would be taken for the service's data on the other node.
+    pub async fn send_moving_volume_data(
+        &self,
+        name: &str,
+        pass: VolumeTransferOptions,
+        expected_creation: Option<Timestamp>,
+    ) -> Result<ArchiveStream> {
+        let VolumeInfo { name, mountpoint, labels, created, .. } = self.require_local_volume(name).await?;
+        if expected_creation.is_some_and(|expected| expected != created) {
+            return Err(Error::conflict(format!(
+                "volume {name} was replaced during the move: check its content, and move it again"
+            )));
+        }
         if pass.is_last {
             self.check_volume_not_in_use(&name)?;
         }

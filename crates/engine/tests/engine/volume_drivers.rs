@@ -4,6 +4,7 @@
 use crate::machine::{Machine, shell, until};
 use serde_json::{Value, json};
 use skep_engine::container::RemoveOptions;
+use skep_engine::volume::VolumeTransferOptions;
 use skep_model::ErrorKind;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -43,6 +44,25 @@ async fn a_file_system_is_mounted_while_it_is_in_use() {
     // The previous engine still exists in this process and may be the one that unmounts.
     until(|| mounted_below(&places) == 0).await;
     machine.engine.remove_container(&id.0, RemoveOptions::default()).await.unwrap();
+    machine.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_volume_that_was_replaced_during_its_move_is_not_sent() {
+    let machine = Machine::new().await;
+    let engine = &machine.engine;
+    let create = async || {
+        engine.volume_create("data", "local", BTreeMap::new(), BTreeMap::new()).await.unwrap();
+        engine.volume_inspect("data").await.unwrap().created
+    };
+    let original = create().await;
+    engine.volume_remove("data", false).await.unwrap();
+    let replacement = create().await;
+    let pass = VolumeTransferOptions { move_id: "move".into(), is_last: true, has_no_sparse_limit: true };
+    let refused = engine.send_moving_volume_data("data", pass.clone(), Some(original)).await.err().unwrap();
+    assert_eq!(refused.kind, ErrorKind::Conflict, "{refused}");
+    let mut stream = engine.send_moving_volume_data("data", pass, Some(replacement)).await.unwrap();
+    assert!(stream.read_to_end(&mut Vec::new()).await.unwrap() > 0);
     machine.close().await;
 }
 

@@ -196,7 +196,7 @@ impl Storage {
             VolumeMovePhase::Copying | VolumeMovePhase::Stopping if fails => VolumeMovePhase::Failed,
             VolumeMovePhase::Copying => {
                 if world.sabotage == Some(Sabotage::NoLastPass) {
-                    self.copy(moving, source, target);
+                    self.copy(moving, from, source, target);
                 }
                 VolumeMovePhase::Stopping
             }
@@ -207,7 +207,7 @@ impl Storage {
                 if store.tasks_of_node(from.id.as_str()).any(is_running) {
                     return;
                 }
-                if world.sabotage != Some(Sabotage::NoLastPass) && !self.copy(moving, source, target) {
+                if world.sabotage != Some(Sabotage::NoLastPass) && !self.copy(moving, from, source, target) {
                     VolumeMovePhase::Failed
                 } else if self.is_reported(store, moving, target) {
                     VolumeMovePhase::Removing
@@ -228,14 +228,13 @@ impl Storage {
         }
     }
 
-    /// Returns whether the source has all volumes, and the target no others of their names.
-    fn copy(&mut self, moving: &VolumeMove, source: usize, target: usize) -> bool {
+    /// Returns whether the source has the copies that it has reported, and the target no others of their names.
+    fn copy(&mut self, moving: &VolumeMove, from: &Node, source: usize, target: usize) -> bool {
         for name in &moving.volumes {
             let is_in_the_way = self.disks[target].get(name).is_some_and(|copy| copy.moved_by != moving.id);
-            let Some(last_row) = self.disks[source].get(name).map(|copy| copy.last_row).filter(|_| !is_in_the_way)
-            else {
-                return false;
-            };
+            let is_expected = |copy: &&Copy| from.copies.get(name).is_none_or(|listed| listed.created == copy.created);
+            let original = self.disks[source].get(name).filter(is_expected).filter(|_| !is_in_the_way);
+            let Some(last_row) = original.map(|copy| copy.last_row) else { return false };
             let copy = self.ensure(target, name);
             copy.last_row = last_row;
             copy.moved_by.clone_from(&moving.id);
