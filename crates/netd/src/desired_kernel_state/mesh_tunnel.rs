@@ -22,6 +22,9 @@ const TABLE: u32 = 79_460_000;
 const PRIORITY_SKIP: u32 = 980;
 const PRIORITY_NODES: u32 = 981;
 const PRIORITY_END: u32 = 982;
+/// The kernel turns IPv6 off on a link with a smaller MTU. If the node's link has no room for this one, the largest
+/// tunnel packets are fragmented.
+const MTU_MIN: u32 = 1280;
 
 pub(super) fn add_mesh_tunnel(
     mesh: &RoutingMesh<'_>,
@@ -34,7 +37,7 @@ pub(super) fn add_mesh_tunnel(
         VxlanConfig { vni: mesh.vni, port: mesh.port, local, mac: Some(mac_from_ip(mesh.own)), encrypted: false };
     let link = LinkConfig {
         kind: LinkKind::Vxlan(tunnel),
-        mtu: network_mtu(mesh.network, host_properties),
+        mtu: network_mtu(mesh.network, host_properties).max(MTU_MIN),
         alias: link_alias("network", mesh.network.id.as_str()),
         port: None,
     };

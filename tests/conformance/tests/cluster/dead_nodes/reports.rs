@@ -4,6 +4,7 @@
 use super::{ALL, add_firewall, form, form_with_web, keeps_holding, remove_firewall, request_timeout};
 use crate::everyday::common::{own, shell};
 use anyhow::{Result, ensure};
+use serde_json::json;
 use skep_conformance::{Lab, Node, wait};
 use skep_lab::OUTSIDE_ADDRESS;
 use skep_lab::web_service::{WEB, ensure_served_by};
@@ -65,8 +66,14 @@ pub(super) fn large_packets_dropped(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn small_mtu(lab: &Lab) -> Result<()> {
-    shell(lab.node(3), "ip link set eth0 mtu 1400")?;
+    shell(lab.node(3), "ip link set eth0 mtu 1280")?;
     form_with_web(lab)?;
+    // A tunnel that fits into this link is too small for IPv6.
+    wait::until("the kernel of h3 to have the desired state", || {
+        let report = lab.node(3).get("/skep/networks/verify")?;
+        ensure!(report["Failing"] == json!([]) && report["Differences"] == json!([]), "{report}");
+        Ok(())
+    })?;
     mtu_is_reported_and_removes_no_backend(lab)?;
     shell(lab.node(3), "ip link set eth0 mtu 1500")?;
     wait_for_recovery(lab)
