@@ -64,11 +64,11 @@ pub trait SwarmLifecycle: Send + Sync + 'static {
     async fn unlock(&self, _key: String) -> Result<()> {
         Err(Error::not_implemented("this node cannot be locked"))
     }
-    /// Changes the addresses that this node joined with.
+    /// Changes the addresses that this node joined with, and returns warnings for the user.
     ///
     /// # Errors
     /// The node is not in a swarm, or an address is invalid.
-    async fn change_addresses(&self, _request: AddressChangeRequest) -> Result<()> {
+    async fn change_addresses(&self, _request: AddressChangeRequest) -> Result<Vec<String>> {
         Err(Error::not_implemented("this node has no addresses"))
     }
     /// Asks a manager to allocate addresses on a swarm network for a standalone container that is about to be created.

@@ -40,7 +40,7 @@ impl SwarmLifecycle for SwarmMembership {
         .await
     }
 
-    async fn change_addresses(&self, request: AddressChangeRequest) -> Result<()> {
+    async fn change_addresses(&self, request: AddressChangeRequest) -> Result<Vec<String>> {
         self.run_uncancellable(|shared| async move {
             let _changing = shared.changing.lock().await;
             shared.change_addresses(&request).await

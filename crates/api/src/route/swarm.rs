@@ -30,8 +30,8 @@ pub(crate) async fn change_addresses(
     JsonBody(body): JsonBody<AddressBody>,
 ) -> HandlerResult {
     let AddressBody { advertise_addr, data_path_addr, manager_addr } = body;
-    backend.swarm.change_addresses(AddressChangeRequest { advertise_addr, data_path_addr, manager_addr }).await?;
-    Ok(StatusCode::OK.into_response())
+    let request = AddressChangeRequest { advertise_addr, data_path_addr, manager_addr };
+    ok_json(&serde_json::json!({ "Warnings": backend.swarm.change_addresses(request).await? }))
 }
 
 pub(crate) async fn inspect(State(backend): State<ApiBackend>) -> HandlerResult {

@@ -43,8 +43,8 @@ impl MembershipController {
     }
 
     /// Implements `swarm address`, which changes this node's swarm addresses. `request` gives them in the same formats
-    /// as for `swarm join`, and an empty field leaves that address unchanged.
-    pub(crate) async fn change_addresses(&self, request: &AddressChangeRequest) -> Result<()> {
+    /// as for `swarm join`, and an empty field leaves that address unchanged. Returns warnings for the user.
+    pub(crate) async fn change_addresses(&self, request: &AddressChangeRequest) -> Result<Vec<String>> {
         let AddressChangeRequest { advertise_addr: advertise, data_path_addr: data_path, manager_addr } = request;
         let participant = match self.state() {
             MembershipState::Participant(participant) => participant,
@@ -55,6 +55,7 @@ impl MembershipController {
         };
         let interfaces = advertise_address::list_interfaces();
         let mut settings = participant.settings.clone();
+        let mut warnings = Vec::new();
         if !advertise.is_empty() {
             let listen = IpAndPort { ip: settings.listen_addr.ip(), port: settings.listen_addr.port() };
             let endpoint = advertise_address::choose_advertise_address(
@@ -64,6 +65,13 @@ impl MembershipController {
                 &interfaces,
                 &self.local_network_subnets(),
             )?;
+            if !interfaces.iter().any(|interface| interface.addresses.contains(&endpoint.ip)) {
+                reject_address_of_other_manager(&participant, endpoint)?;
+                warnings.push(format!(
+                    "{} is not an address of this machine: the other nodes reach it only if NAT forwards to it",
+                    endpoint.ip
+                ));
+            }
             settings.set_advertise_address(endpoint.to_string());
             settings.named.advertise = Some(advertise.to_owned());
             if settings.named.data_path.as_deref().is_none_or(str::is_empty) {
@@ -78,7 +86,8 @@ impl MembershipController {
             settings.managers = vec![verify_manager_address(&participant, manager_addr).await?];
         }
         self.deps.store.save_settings(&settings)?;
-        self.restart_agent_and_manager(&participant, settings).await
+        self.restart_agent_and_manager(&participant, settings).await?;
+        Ok(warnings)
     }
 
     /// Restarts the agent and manager with new address settings.
@@ -138,6 +147,18 @@ impl MembershipController {
         };
         found.ok().flatten()
     }
+}
+
+/// Fails if the swarm knows another manager at `endpoint`. That manager would get this node's traffic.
+fn reject_address_of_other_manager(participant: &JoinedNode, endpoint: IpAndPort) -> Result<()> {
+    let address = endpoint.to_string();
+    let view = participant.view.borrow();
+    if view.managers.iter().any(|(id, known)| *known == address && *id != participant.node_id) {
+        return Err(Error::invalid(format!(
+            "{address} is the address of another manager: give one of this machine's, or demote that manager first"
+        )));
+    }
+    Ok(())
 }
 
 /// Normalizes a manager address to `host:port` and verifies that a manager of this swarm responds there.

@@ -224,6 +224,10 @@ fn managers_that_advertise_ipv6_listen_on_it(lab: &mut Lab) -> Result<()> {
 fn a_manager_returns_from_a_wrong_address(lab: &mut Lab) -> Result<()> {
     formed(lab, 3)?;
     let third = lab.node(3);
+    let taken = lab.node(2).address();
+    knows_manager(third, &taken)?;
+    let refusal = third.with(Client::skep()).refused(&["swarm", "address", "--advertise-addr", &taken])?;
+    ensure!(refusal.contains("the address of another manager"), "{refusal}");
     for address in ["10.99.0.77", &third.address()] {
         third.with(Client::skep()).ok(&["swarm", "address", "--advertise-addr", address])?;
         knows_manager(lab.node(1), address)?;

@@ -137,7 +137,10 @@ async fn change_node_address(client: &Client, flags: ChangeAddressFlags) -> Comm
         "DataPathAddr": flags.data_path_addr.unwrap_or_default(),
         "ManagerAddr": flags.manager.unwrap_or_default(),
     });
-    client.post("/swarm/address", body).await?;
+    let response = client.post("/swarm/address", body).await?;
+    for warning in response["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        eprintln!("WARNING: {warning}");
+    }
     println!("Address updated. Tasks keep running.");
     Ok(())
 }
