@@ -104,7 +104,9 @@ impl SwarmDirectory {
     /// Writes the settings atomically and durably.
     pub(crate) fn save_settings(&self, settings: &SwarmSettings) -> Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
-        let text = serde_json::to_vec_pretty(settings).map_err(|e| Error::internal(e.to_string()))?;
+        // Versions before 0.4 listen on exactly the stored address, and must be reachable after a downgrade.
+        let settings = SwarmSettings { listen_addr: settings.bind_address(), ..settings.clone() };
+        let text = serde_json::to_vec_pretty(&settings).map_err(|e| Error::internal(e.to_string()))?;
         Ok(AtomicFile::new(&self.directory.join(FILE)).mode(0o666).write(&text)?)
     }
 
@@ -160,7 +162,9 @@ mod tests {
             leaving: false,
         };
         store.save_settings(&settings).unwrap();
-        assert_eq!(store.load_settings().unwrap(), Some(settings));
+        assert_eq!(store.load_settings().unwrap(), Some(settings.clone()));
+        store.save_settings(&SwarmSettings { advertise_addr: "[fd00::1]:2377".into(), ..settings }).unwrap();
+        assert_eq!(store.load_settings().unwrap().unwrap().listen_addr.to_string(), "[::]:2377");
         store.clear().unwrap();
         store.clear().unwrap();
         assert_eq!(store.load_settings().unwrap(), None);
