@@ -79,6 +79,15 @@ fn diagnose_unresponsive_peer(
     let port = format!("{}/udp", problem.port);
     let own_name = &own.name;
     let peer_name = &peer.name;
+    let own_address = own.node.and_then(|node| node.data_path_address.parse::<IpAddr>().ok());
+    if let Some(own_address) = own_address.filter(|address| address.is_ipv4() != problem.peer.is_ipv4()) {
+        let cause =
+            format!("their data path addresses, {own_address} and {}, are of different IP families", problem.peer);
+        return (
+            cause,
+            "give all nodes addresses of one family: skep swarm address --advertise-addr ADDRESS".to_owned(),
+        );
+    }
     if problem.other_networks_work && problem.only_encrypted {
         let cause = "unencrypted networks work, so a firewall probably blocks ESP".to_owned();
         return (cause, format!("allow IP protocol 50 between {own_name} and {peer_name}"));
@@ -175,7 +184,9 @@ mod tests {
         };
         change(&mut problem);
         let peer = TunnelEndpointNode::from_address(peer, [&node].into_iter());
-        explain_peer_problem(&problem, &TunnelEndpointNode::from_name("a"), &peer).description
+        let mut own = Node { data_path_address: "10.0.0.1".into(), ..Node::default() };
+        own.description.hostname = "a".into();
+        explain_peer_problem(&problem, &TunnelEndpointNode::from_node(&own), &peer).description
     }
 
     #[test]
@@ -187,6 +198,8 @@ mod tests {
                 .ends_with("b is behind NAT: it advertises 10.0.0.2, but connects from 192.0.2.7")
         );
         assert!(describe("10.0.0.2", |problem| problem.kind = PeerProblemKind::Mtu).contains("smaller MTU"));
+        let mixed = describe("10.0.0.2", |problem| problem.peer = "fd00::2".parse().unwrap());
+        assert!(mixed.ends_with("10.0.0.1 and fd00::2, are of different IP families"), "{mixed}");
         let encrypted = describe("10.0.0.2", |problem| {
             problem.only_encrypted = true;
             problem.other_networks_work = true;
