@@ -60,11 +60,12 @@ impl Netd for NetdAdapter {
 #[async_trait]
 impl NetworkDiagnostics for NetdAdapter {
     async fn netd_status(&self) -> Result<NetdStatus> {
-        self.0.status().await
+        // The ping reports a frozen netd long before the request would time out.
+        tokio::try_join!(self.0.status(), self.0.ping()).map(|(status, ())| status)
     }
 
     async fn verify_kernel_state(&self) -> Result<Vec<String>> {
-        self.0.verify_kernel_state().await
+        tokio::try_join!(self.0.verify_kernel_state(), self.0.ping()).map(|(lines, ())| lines)
     }
 
     async fn trace_service(&self, service: &str) -> Result<ServicePathTrace> {

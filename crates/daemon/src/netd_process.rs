@@ -27,8 +27,7 @@ use tokio_util::sync::CancellationToken;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between health checks of netd.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Number of consecutive failed health checks after which the network daemon is replaced. A check times out after the
-/// same time as any other request to it.
+/// Number of consecutive failed health checks after which the network daemon is replaced.
 const FAILED_CHECKS_MAX: u32 = 3;
 const READY_POLL: Duration = Duration::from_millis(3);
 /// Time between SIGTERM and SIGKILL when stopping netd.
@@ -316,11 +315,29 @@ async fn supervise_netd(
 }
 
 /// Returns once netd has failed `FAILED_CHECKS_MAX` health checks in a row.
+///
+/// A status request waits behind netd's work on the kernel, so it has a long timeout. A ping finds a frozen process
+/// sooner, which matters because the containers have no DNS meanwhile.
 async fn wait_until_unresponsive(client: &NetdClient) {
-    let mut silences = 0;
-    while silences < FAILED_CHECKS_MAX {
-        tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
-        silences = if client.status().await.is_ok() { 0 } else { silences + 1 };
+    let check_worker = async {
+        let mut silences = 0;
+        while silences < FAILED_CHECKS_MAX {
+            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+            silences = if client.status().await.is_ok() { 0 } else { silences + 1 };
+        }
+    };
+    let check_process = async {
+        let mut silences = 0;
+        while silences < FAILED_CHECKS_MAX {
+            if silences == 0 {
+                tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+            }
+            silences = if client.ping().await.is_ok() { 0 } else { silences + 1 };
+        }
+    };
+    tokio::select! {
+        () = check_worker => {}
+        () = check_process => {}
     }
 }
 

@@ -24,6 +24,8 @@ use tonic::{Code, Status};
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call keeps retrying while netd is being restarted by its supervisor.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for a ping, which waits for no other work.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum size of a message to or from netd.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -168,6 +170,12 @@ impl NetdClient {
         .await
     }
 
+    /// Checks that the netd process runs, without waiting for its work on the kernel.
+    pub async fn ping(&self) -> Result<()> {
+        let call = self.call_with_retry(|mut rpc| async move { rpc.ping(Empty {}).await.map(|_| ()) });
+        tokio::time::timeout(PING_TIMEOUT, call).await.unwrap_or_else(|_| Err(timeout_error()))
+    }
+
     pub async fn status(&self) -> Result<NetdStatus> {
         let caller = || Caller { version: env!("CARGO_PKG_VERSION").to_owned() };
         let response = self.call_with_retry(|mut rpc| async move { rpc.status(caller()).await }).await?;
@@ -204,7 +212,7 @@ impl NetdClient {
             let status = match tokio::time::timeout(CALL_TIMEOUT, attempt(rpc)).await {
                 Ok(Ok(value)) => return Ok(value),
                 Ok(Err(status)) => status,
-                Err(_) => return Err(Error::unavailable("the network daemon did not respond in time")),
+                Err(_) => return Err(timeout_error()),
             };
             if !is_connection_loss(&status) {
                 return Err(status_to_error(&status));
@@ -227,6 +235,10 @@ impl NetdClient {
         };
         self.inner.channel.get_or_init(connect).clone()
     }
+}
+
+fn timeout_error() -> Error {
+    Error::unavailable("the network daemon did not respond in time")
 }
 
 /// Whether the error is a connection failure rather than a response from netd.

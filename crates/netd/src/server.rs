@@ -190,6 +190,10 @@ impl Netd for NetdGrpcService {
         self.send_command(|reply| ReconcilerCommand::SetManagersUnreachable(is_silent, reply)).await.map(ack_response)
     }
 
+    async fn ping(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {
+        Ok(Response::new(Empty {}))
+    }
+
     async fn status(&self, request: Request<Caller>) -> Result<Response<State>, Status> {
         let is_for_old_daemon = request.into_inner().version.is_empty();
         let status = self.send_command(|reply| ReconcilerCommand::Status { is_for_old_daemon, reply }).await?;

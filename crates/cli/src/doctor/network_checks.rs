@@ -8,6 +8,8 @@ use serde_json::Value;
 
 /// The prefix of those warnings in the `/info` response that come from skep's network daemon.
 const NETD_WARNING_PREFIX: &str = "WARNING: network: ";
+/// The prefix of the warning in the `/info` response that the network daemon itself has failed.
+const NETD_SILENT_PREFIX: &str = "WARNING: the network service does not respond: ";
 /// The substring of a network warning that separates the description of the failure from the suggested commands, as in
 /// `FAILURE: type COMMANDS`.
 const REMEDY_SEPARATOR: &str = ": type ";
@@ -19,12 +21,18 @@ const OWNED_TABLE_SEPARATOR: &str = "only its program may change it: ";
 
 pub(super) fn run_network_checks(facts: &HostFacts) -> Vec<Finding> {
     let warnings = facts.daemon.iter().filter_map(|info| info["Warnings"].as_array()).flatten();
-    let failures = warnings
-        .filter_map(|warning| warning.as_str()?.strip_prefix(NETD_WARNING_PREFIX))
-        .map(network_error_line_to_finding);
+    let failures = warnings.filter_map(Value::as_str).filter_map(|warning| {
+        let silent = warning.strip_prefix(NETD_SILENT_PREFIX).map(silent_netd_finding);
+        silent.or_else(|| warning.strip_prefix(NETD_WARNING_PREFIX).map(network_error_line_to_finding))
+    });
     let cards = facts.network_drivers.iter().filter(|(_, driver)| *driver == "vmxnet3");
     let conflicts = facts.network["HostFindings"].as_array().into_iter().flatten().map(conflict_to_finding);
     failures.chain(conflicts).chain(cards.map(|(card, _)| vmware_nic_finding(card))).collect()
+}
+
+fn silent_netd_finding(reason: &str) -> Finding {
+    let cost = "containers on this node cannot resolve names, and new ones cannot start";
+    Finding::failed(Severity::Problem, "network", reason, cost, "the daemon restarts it; if this lasts, see its log")
 }
 
 fn network_error_line_to_finding(line: &str) -> Finding {
