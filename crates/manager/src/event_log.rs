@@ -70,16 +70,13 @@ impl LeaderChangeLogger {
             LeadershipState::Us | LeadershipState::Other(_) => return,
         };
         let members = replicator.members();
-        let answering = replicator.reachable_members().unwrap_or_default();
         if since.elapsed() < LOG_DELAY || members.voters.is_empty() {
             return;
         }
         if self.missing.record_failure("", Instant::now()).is_some() {
             let managers = members.voters.len();
-            let answering = members.voters.keys().filter(|id| answering.contains(id)).count();
             tracing::warn!(
                 managers,
-                answering,
                 needed = managers / 2 + 1,
                 "the swarm has no leader: nothing in it can be changed until a quorum of managers can reach each other"
             );

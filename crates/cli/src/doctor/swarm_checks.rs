@@ -102,6 +102,15 @@ fn check_quorum(facts: &SwarmFacts, managers: &[&Value]) -> Vec<Finding> {
     let all = managers.len();
     let reachable = managers.len() - away.len();
     let count = if all == 1 { "1 manager".to_owned() } else { format!("{all} managers") };
+    if facts.health["Leader"] == false && reachable > all / 2 {
+        return vec![Finding::failed(
+            Severity::Problem,
+            "managers",
+            format!("this manager has no contact with a leader, although {reachable} of {all} managers respond"),
+            "the swarm cannot be changed from here",
+            "if this lasts, check that the other managers can reach this one at its advertised address on 2377/tcp",
+        )];
+    }
     if facts.health["Leader"] == false {
         let missing = if away.is_empty() { String::new() } else { format!("; {} cannot be reached", away.join(", ")) };
         return vec![Finding::failed(
@@ -256,6 +265,10 @@ mod tests {
             &[
                 "problem managers: no majority: 1 of 3 answers; n2 (10.0.0.1:2377), n3 (10.0.0.1:2377) cannot be reached",
             ],
+        );
+        check(
+            |facts| facts.health["Leader"] = false.into(),
+            &["problem managers: this manager has no contact with a leader, although 3 of 3 managers respond"],
         );
         check(
             |facts| facts.nodes[1]["Status"] = json!({"State": "down", "Message": "heartbeat failure"}),
